@@ -7,7 +7,7 @@ use crate::scenario::{Edit, Event, Feature, Rollout, WATERMARK_DELAY_MS, Write};
 use rand::Rng;
 use std::collections::VecDeque;
 
-/// With more such rows, a source would take its own clock for the wrong one. A restarted source needs fewer.
+/// With more such rows, a source would take its own clock for the wrong one. A reopened partition needs fewer.
 const FUTURE_ROWS_MAX: usize = 10;
 const FUTURE_ROWS_WITH_RESTARTS_MAX: usize = 4;
 
@@ -89,7 +89,7 @@ impl Generator {
 
         // These steps would carry their values through the years, or take the row's time for their watermark.
         let accepts_future_rows = !self.has_step(|step| step.fills_gaps() || step == Step::SetEventTime);
-        let restarts = self.has_any(&[Feature::Kills, Feature::Restarts, Feature::Edits]);
+        let restarts = self.has_any(&[Feature::Kills, Feature::Restarts, Feature::Edits, Feature::MonitoredFile]);
         let future_rows_max = if restarts { FUTURE_ROWS_WITH_RESTARTS_MAX } else { FUTURE_ROWS_MAX };
         let future_share = self.pick(&[2.0 * once, 0.3]);
         let late_share = self.pick(&[0.04, 0.2, 0.2]);

@@ -168,7 +168,7 @@ impl SourceEventTime {
 
     /// Records that partitions had watermarks before a restart, also if these are not restored.
     pub fn record_restart(&mut self) {
-        self.partitions.is_restarted = true;
+        self.partitions.has_forgotten_watermarks = true;
     }
 
     /// Derives the time of the newest row from a restored watermark, because the input may end without another row.
@@ -240,7 +240,11 @@ impl SourceEventTime {
             }
             PollResult::Watermark(lane, watermark) => self.partitions.advance(*lane, *watermark),
             PollResult::Quiet(lane) => self.partitions.quieten(*lane),
-            PollResult::Closed(lane) => self.partitions.close(*lane),
+            PollResult::Closed(lane) => {
+                self.partitions.has_forgotten_watermarks |=
+                    self.closes_idle_partitions && self.partitions.greatest().is_some();
+                self.partitions.close(*lane)
+            }
             PollResult::Idle => self.partitions.rest(),
             PollResult::Apart => self.partitions.stand_apart(),
             PollResult::Wait(_) | PollResult::End => return Ok(self.steps.drain(..)),

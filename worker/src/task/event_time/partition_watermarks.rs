@@ -29,8 +29,8 @@ pub struct PartitionWatermarks {
     quiet_since: Option<u64>,
     /// The greatest watermark before a restart. Event time advances to it when all partitions are idle, as it would have then.
     restored: Option<i64>,
-    /// Whether a partition had a watermark before a restart.
-    pub is_restarted: bool,
+    /// Whether a partition had a watermark before a restart, or before it was closed for being idle.
+    pub has_forgotten_watermarks: bool,
     /// Whether the source has restored the watermarks of single partitions.
     has_restored_partitions: bool,
     /// For each partition without a watermark, the number of its far-future rows.
@@ -61,7 +61,7 @@ impl PartitionWatermarks {
 
     pub fn restore_greatest(&mut self, watermark: Option<i64>) {
         self.restored = watermark;
-        self.is_restarted |= watermark.is_some();
+        self.has_forgotten_watermarks |= watermark.is_some();
     }
 
     /// Whether more than one partition can still have rows.
@@ -123,7 +123,7 @@ impl PartitionWatermarks {
         }
 
         self.future_rows[partition] += rows;
-        let knows_history = !self.is_restarted || self.has_restored_partitions;
+        let knows_history = !self.has_forgotten_watermarks || self.has_restored_partitions;
         match knows_history || self.future_rows[partition] >= FUTURE_ROWS_AFTER_RESTART {
             true => self.merge.idle(partition),
             false => WatermarkChange::None,
