@@ -146,7 +146,7 @@ impl Generator {
             && !(self.features.contains(&Feature::Bounded) && query.list_tables().contains(&Table::Upserts))
             && !(self.features.contains(&Feature::Ties) && query.list_subqueries().iter().any(sorts_unordered_rows))
             && !(self.has_any(&[Feature::Ttl]) && !self.has_any(&[Feature::Expiry]) && allowances::may_expire(query))
-            && !(self.has_any(&[Feature::NullTimes]) && !allowances::drops_null_times(query))
+            && (!self.has_any(&[Feature::NullTimes]) || allowances::drops_null_times(query))
             && !query.any(|step| !self.accepts_step(step))
     }
 
