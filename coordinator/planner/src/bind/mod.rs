@@ -18,6 +18,7 @@ mod window;
 
 use crate::contract::inspector::ModelInspector;
 use crate::logical::catalog::{CatalogTable, CatalogView, SqlCatalog};
+use crate::logical::implied_keys::WrittenKeys;
 use crate::logical::{lookup, opaque, precision, size, subquery, time, udf, unnest, using};
 use crate::optimize::{analyze, optimize};
 use crate::rewrite::name_spans::NameSpans;
@@ -222,10 +223,12 @@ impl Binder<'_> {
     fn planned(&self, mut query: ast::Query, span: SqlSpan) -> Result<(LogicalPlan, NameSpans), PlannerError> {
         let (calls, places) = rewrite::query(&mut query, &self.bound.catalog)?;
         let context = StatementContext::new(&self.bound.catalog, calls, &places);
+        let written_keys = WrittenKeys::collect(&query);
         let plan = SqlToRel::new(&context)
             .sql_statement_to_plan(ast::Statement::Query(Box::new(query)))
             .map_err(|error| places.error(error, span))?;
         size::plan(&plan, span)?;
+        let plan = written_keys.remove_implied(plan).map_err(|error| places.error(error, span))?;
         let plan = using::resolve(plan).map_err(|error| places.error(error, span))?;
         let plan = array_subquery::resolve(plan).map_err(|error| places.error(error, span))?;
         let plan = unnest::resolve(lookup::resolve(plan)?)?;

@@ -52,6 +52,7 @@ pub enum PlannerEdition {
     /// - A temporal join over a window TVF gets each row once for each of its windows.
     /// - A filter before a `SESSION` without `GROUP BY` removes rows before they extend a session.
     /// - A window aggregate whose calls share an expression still assigns the rows to slices itself.
+    /// - A GROUP BY above a temporal join or an UNNEST has exactly the written keys, also if it reads another GROUP BY.
     #[default]
     Fourth,
 }

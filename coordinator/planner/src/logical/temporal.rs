@@ -2,8 +2,9 @@
 //! because no predicate may be pushed down past it.
 
 use super::nodes;
+use crate::contract::edition::{PlannerEdition, since};
 use crate::text::error::SqlSpan;
-use datafusion_common::{Column, DFSchemaRef, DataFusionError, JoinType, Result};
+use datafusion_common::{Column, DFSchema, DFSchemaRef, DataFusionError, FunctionalDependencies, JoinType, Result};
 use datafusion_expr::{Expr, LogicalPlan, UserDefinedLogicalNodeCore, build_join_schema};
 use std::cmp::Ordering;
 use std::collections::{BTreeSet, HashSet};
@@ -100,7 +101,14 @@ impl UserDefinedLogicalNodeCore for TemporalNode {
         let mut inputs = inputs.into_iter();
         let (left, right) = inputs.next().zip(inputs.next()).ok_or_else(broken)?;
         let kind = if self.outer { JoinType::Left } else { JoinType::Inner };
-        let schema = Arc::new(build_join_schema(left.schema(), right.schema(), &kind)?);
+
+        // A key of the table does not determine its other columns here: they differ between versions.
+        let mut table = DFSchema::clone(right.schema());
+        if !table.functional_dependencies().is_empty() && since(PlannerEdition::Fourth) {
+            table = table.with_functional_dependencies(FunctionalDependencies::empty())?;
+        }
+
+        let schema = Arc::new(build_join_schema(left.schema(), &table, &kind)?);
         let (left, right, filter) = (Arc::new(left), Arc::new(right), exprs.next());
         Ok(TemporalNode { left, right, outer: self.outer, on, versions, filter, schema, span: self.span })
     }
