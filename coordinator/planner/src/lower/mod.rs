@@ -85,7 +85,7 @@ pub fn lower(bound: BoundScript, options: &PlanOptions) -> Result<LoweredPlan, P
     sides.connect(&sources, &bound.catalog, &mut graph, &mut sinks)?;
     let mut declared = sources.constraints();
     declared.extend(places);
-    let sinks = sinks.finish(&bound.catalog, settings.state_ttl_ms.filter(|ms| *ms > 0), &mut graph)?;
+    let sinks = sinks.finish(&bound.catalog, &settings, &mut graph)?;
     declared.extend(sinks.iter().map(|(node, common)| (*node, common.constraint.clone())));
     statements.resize(graph.nodes.len(), SqlSpan::UNKNOWN);
     if let Some(zone) = &bound.catalog.zone {

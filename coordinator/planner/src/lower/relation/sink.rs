@@ -6,8 +6,9 @@ use super::side_table;
 use crate::bind::bound::{BoundInsert, InsertTarget};
 use crate::contract::edition::{PlannerEdition, since};
 use crate::logical::catalog::{CatalogTable, ColumnKind, SqlCatalog};
+use crate::lower::config::PlannerSettings;
 use crate::lower::graph::columns::identity;
-use crate::lower::graph::materialize::has_volatile_columns;
+use crate::lower::graph::materialize::{UpsertMaterialize, has_volatile_columns};
 use crate::lower::graph::{NodeId, OperatorGraph, OutputPort, labels, upsert};
 use crate::text::error::{PlannerError, SqlSpan, near};
 use ef_proto::connector::{CommonTableOptions, DeferredOptions, SinkChangelogMode, SinkConnector, TableFormat};
@@ -86,11 +87,11 @@ impl SinkLowering {
         &mut self.targets[at]
     }
 
-    /// Adds the sink operators and returns each with its table's common options. `ttl_ms` is the state TTL for deduplication.
+    /// Adds the sink operators and returns each with its table's common options.
     pub fn finish(
         mut self,
         catalog: &SqlCatalog,
-        ttl_ms: Option<u64>,
+        settings: &PlannerSettings,
         graph: &mut OperatorGraph,
     ) -> Result<Vec<(NodeId, CommonTableOptions)>, PlannerError> {
         let mut links = self.error_table_links(catalog)?;
@@ -99,7 +100,7 @@ impl SinkLowering {
         while let Some(at) = self.targets.iter().position(|sink| !links.iter().any(|(_, to)| sink.writes(to))) {
             let sink = self.targets.remove(at);
             let link = links.iter().position(|(from, _)| sink.writes(from)).map(|at| links.remove(at));
-            let (node, common) = sink.make(catalog, ttl_ms, graph)?;
+            let (node, common) = sink.make(catalog, settings, graph)?;
             if let Some((from, to)) = link {
                 self.add_side(to, side_table::errors(node, from, to, "rejected rows", graph)?, from.span);
             }
@@ -180,7 +181,7 @@ impl PendingSink {
     fn make(
         self,
         catalog: &SqlCatalog,
-        ttl_ms: Option<u64>,
+        settings: &PlannerSettings,
         graph: &mut OperatorGraph,
     ) -> Result<(NodeId, CommonTableOptions), PlannerError> {
         let changelog = self.inputs.iter().any(|input| input.changelog);
@@ -191,6 +192,9 @@ impl PendingSink {
             resolved => resolved?,
         };
         let ResolvedSink { sink, schema, with_op, common, kept, given } = resolved;
+        let ttl_ms = settings.state_ttl_ms.filter(|ms| *ms > 0);
+        let may_materialize = settings.upsert_materialize != UpsertMaterialize::None;
+
         let mut ports = Vec::new();
         for (input, is_kept) in self.inputs.into_iter().zip(kept) {
             let found: Vec<_> = input.schema.fields.iter().map(|field| &field.ty).collect();
@@ -205,7 +209,11 @@ impl PendingSink {
                 (false, true) => graph.with_op(input.ports, &input.schema),
                 (true, false) => plain(graph, input.ports, &input.schema),
                 // A deduplication retracts rows by all their columns. These rows get a materializer instead.
-                _ if is_kept && has_volatile_columns(graph, &input.ports) && since(PlannerEdition::Fourth) => {
+                _ if is_kept
+                    && may_materialize
+                    && has_volatile_columns(graph, &input.ports)
+                    && since(PlannerEdition::Fourth) =>
+                {
                     input.ports
                 }
                 _ if is_kept => {

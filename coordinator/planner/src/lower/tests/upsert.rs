@@ -138,6 +138,33 @@ fn materializer_ignores_columns_that_differ_in_a_retraction() {
 
             let last = kinds(&plan, "TopN").pop();
             assert!(matches!(last, Some(OperatorKind::TopN(top)) if top.materializes && top.volatile == [2]), "{sql}");
+
+            let plan = planned(&format!("SET 'table.exec.sink.upsert-materialize' = 'NONE'; {sql}"), 2);
+            assert_eq!(kinds(&plan, "TopN").len(), if from == ranking { 2 } else { 0 }, "{sql}");
+        }
+    }
+}
+
+#[test]
+fn group_by_over_another_has_the_written_keys() {
+    let versions = "t JOIN sums FOR SYSTEM_TIME AS OF t.now ON t.id = k";
+    let unnamed = format!("(SELECT k AS k, total AS total FROM {versions})");
+
+    for from in [versions, &unnamed, "joined", "sums CROSS JOIN UNNEST(ARRAY[1, 2]) AS items (item)"] {
+        for (keys, count) in
+            [("k", 1), ("k, total", 2), ("k HAVING MAX(total) > 1", 1), ("k HAVING total > COUNT(*)", 2)]
+        {
+            let sql = format!(
+                "CREATE TABLE t (id INT, now AS PROCTIME()) WITH ('connector' = 'datagen');
+                 CREATE TABLE u (k INT, v INT) WITH ('connector' = 'datagen');
+                 CREATE VIEW sums AS SELECT k, SUM(v) AS total FROM u GROUP BY k;
+                 CREATE VIEW joined AS SELECT k, total FROM {versions};
+                 SELECT k, COUNT(*) FROM {from} GROUP BY {keys};"
+            );
+            let plan = planned(&sql, 1);
+
+            let last = kinds(&plan, "GroupAggregate").pop();
+            assert!(matches!(last, Some(OperatorKind::GroupAggregate(group)) if group.keys.len() == count), "{sql}");
         }
     }
 }
