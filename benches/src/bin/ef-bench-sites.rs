@@ -247,7 +247,7 @@ fn send(sites: usize, rate: u64, heard: &ReceivedBySites, address: &str, directo
         let OperatorKind::Sink(sink) = stage.kind().clone() else { unreachable!("seen above") };
         let sink = plan::Sink { connector: SinkConnector::Bridge(bridge), ..sink };
         let place = SubtaskContext { durable: Some(directory.join(number.to_string())), ..place() };
-        let restore = SinkRestore { blobs: &[], permit: None, files: Vec::new() };
+        let restore = SinkRestore::default();
         sinks.push(connector::sink(
             &sink,
             stage.input(),

@@ -8,7 +8,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 /// The version of the planner's wording in a [`StateMeaning`]. It must be raised whenever the same SQL gets other words,
 /// or jobs with unchanged SQL would not find their state. Across versions, an equal operator id is trusted.
-pub const MEANING_VERSION: u32 = 2;
+pub const MEANING_VERSION: u32 = 3;
 
 /// The meaning of each source, stateful operator and changelog sink, by operator id.
 pub type StateMeanings = BTreeMap<OperatorId, StateMeaning>;
@@ -27,6 +27,18 @@ pub struct StateDescription {
     /// stored row of the stream can match again, so the state can be dropped without a loss.
     #[serde(default, skip_serializing_if = "is_default")]
     pub disposable_after: BTreeMap<OperatorId, Vec<OperatorId>>,
+    /// The tables that are published to sites and cannot be read again, by the id of their sink.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub published: BTreeMap<OperatorId, PublishedMeaning>,
+}
+
+/// What a table that is published to sites contains.
+#[derive(Debug, PartialEq, Serialize, Deserialize)]
+pub struct PublishedMeaning {
+    /// Describes which rows it has: their source, conditions, key and site.
+    pub rows: String,
+    /// The name of each column's lineage, and its type.
+    pub columns: Vec<(String, DataType)>,
 }
 
 /// Describes what an operator's state contains, independently of the operator's id. It is stored, so

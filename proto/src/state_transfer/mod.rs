@@ -9,10 +9,10 @@ mod tables;
 
 pub use matching::{RowProjection, StateOrigin, match_states};
 pub use meaning::{
-    AggregateMeaning, InputLineage, MEANING_VERSION, StateDescription, StateMeaning, StateMeanings, StoredColumn,
-    ValueLineage,
+    AggregateMeaning, InputLineage, MEANING_VERSION, PublishedMeaning, StateDescription, StateMeaning, StateMeanings,
+    StoredColumn, ValueLineage,
 };
-pub use tables::TableRebuild;
+pub use tables::{TableRebuild, is_replayable};
 
 use crate::checkpoint::{Manifest, OperatorState};
 use crate::compact::CompactCollect;
@@ -49,6 +49,7 @@ pub fn plan_state_transfer(manifest: &Manifest, plan: &Plan) -> StateTransfer {
         Some((_, new)) if new.meanings.get(&id).is_some_and(|meaning| !meaning.is_sink) => {
             matched.iter().find(|origin| origin.inheritance.new == id).cloned()
         }
+        Some((old, new)) if find_state(id).is_none() => tables::find_wider_table(old, new, id),
         // Without descriptions, the plan's list of heirs decides, and then the id.
         None if !is_same_revision && (!plan.state_description.is_empty() || find_state(id).is_none()) => {
             let applies =

@@ -1,10 +1,11 @@
 //! Operators that need all rows of a table, such as a join with a file. If one starts empty while the table's source
 //! keeps its position, the table is read again, or the change needs consent.
 
+use super::{RowProjection, StateDescription, StateOrigin};
 use crate::checkpoint::OperatorState;
 use crate::connector::{KafkaStartupMode, SourceConnector};
 use crate::ids::OperatorId;
-use crate::plan::{EdgeOutput, OperatorKind, Plan, PlanEdge, PlanOperator};
+use crate::plan::{EdgeOutput, OperatorKind, Plan, PlanEdge, PlanOperator, StateInheritance};
 
 /// The tables that a job reads again after a change of its SQL.
 #[derive(Debug, Default)]
@@ -68,6 +69,27 @@ pub(super) fn plan_rebuild<'a>(
     rebuild
 }
 
+/// Finds a published table of the old revision that has all rows and columns of the one that `sink` publishes.
+pub(super) fn find_wider_table(
+    old: &StateDescription,
+    new: &StateDescription,
+    sink: OperatorId,
+) -> Option<StateOrigin> {
+    let wanted = new.published.get(&sink)?;
+
+    old.published.iter().filter(|(_, table)| table.rows == wanted.rows).find_map(|(id, table)| {
+        let find_column = |column| table.columns.iter().position(|stored| stored == column);
+        let kept = wanted.columns.iter().map(find_column).collect::<Option<_>>()?;
+        let written = table.columns.iter().map(|(_, ty)| ty.clone()).collect();
+
+        Some(StateOrigin {
+            inheritance: StateInheritance { old: *id, new: sink, ..StateInheritance::default() },
+            projections: vec![RowProjection { written, kept }],
+            key_order: Vec::new(),
+        })
+    })
+}
+
 /// Whether a source had read all of its input at the checkpoint.
 pub(super) fn has_finished(source: &OperatorState) -> bool {
     source.subtasks.iter().all(|subtask| subtask.contents.is_some())
@@ -88,7 +110,7 @@ fn needs_all_rows(operator: &PlanOperator, edge: &PlanEdge) -> bool {
 }
 
 /// Whether a source without a position delivers the rows that the job has read before.
-fn is_replayable(connector: &SourceConnector) -> bool {
+pub fn is_replayable(connector: &SourceConnector) -> bool {
     match connector {
         SourceConnector::Filesystem(_) | SourceConnector::Datagen(_) | SourceConnector::Nexmark(_) => true,
         SourceConnector::Kafka(kafka) => !matches!(kafka.startup, KafkaStartupMode::Latest | KafkaStartupMode::Group),

@@ -7,6 +7,7 @@ use ef_tests::program;
 use ef_tests::proxy::LinkProxy;
 use ef_tests::rows::directory;
 use ef_tests::seed::seed;
+use ef_tests::servers::mosquitto::{MosquittoOptions, MosquittoServer, TestMqttLogin};
 use ef_tests::servers::postgres::PostgresDatabase;
 use ef_tests::table::objects;
 use ef_tests::wait::{self, PATIENCE};
@@ -222,4 +223,57 @@ fn sites_get_their_own_rows_and_totals_over_all_sites() {
             copies.iter().any(|copy| copy["table"] == "limits" && copy["rows"] == 1)
         });
     }
+}
+
+#[test]
+fn new_alarm_gets_the_limits_that_the_job_has_read_from_mqtt() {
+    let broker = MosquittoServer::start(MosquittoOptions::default());
+    let mut publisher = broker.session(&TestMqttLogin::new("publisher")).expect("it connects");
+    publisher.retain("limits/1", r#"{"id":1,"least":2,"most":7,"spare":9}"#).expect("it is taken");
+
+    let work = tempfile::tempdir().expect("a temporary directory");
+    let site = work.path().join("a");
+    let cloud = ServeProcess::start(&work.path().join("cloud"), &[]);
+    let _gateway = cloud.child(&site, "gateway", "a");
+
+    let write_alarm = |number: u32, table: &str, value: &str| {
+        format!(
+            "INSERT INTO alarms SELECT seq, {number}, {value}
+             FROM readings AS r JOIN {table} FOR SYSTEM_TIME AS OF r.now AS l ON r.pump = l.id;"
+        )
+    };
+    let mut seq = 0;
+    let mut await_alarms = |expected: Rules| {
+        let has_all = wait::until(PATIENCE, || {
+            seq += 1;
+            arrive(&site, seq, &format!("{seq},1\n"));
+            wait::found(PATIENCE, || alarms(&site).remove(&seq)).expect("an alarm") == expected
+        });
+        assert!(has_all, "{:?}", alarms(&site));
+    };
+
+    let mut sql = format!(
+        "SET 'execution.checkpointing.interval' = '300 ms';
+         CREATE TABLE limits (id INT, `least` INT, most INT, spare INT, PRIMARY KEY (id) NOT ENFORCED)
+         WITH ('connector' = 'mqtt', 'url' = 'mqtt://127.0.0.1:{}', 'topic' = 'limits/+', 'format' = 'json', 'tier' = 'cloud');
+         CREATE TABLE readings (seq BIGINT, pump INT, now AS PROCTIME()) WITH ({FOLLOW}, 'tier' = 'gateway');
+         CREATE TABLE alarms (seq BIGINT, id INT, revision INT)
+         WITH ('connector' = 'filesystem', 'path' = 'alarms', 'format' = 'json', 'tier' = 'gateway'); {}",
+        broker.port(),
+        write_alarm(1, "limits", "most - `least`")
+    );
+    let job = cloud.ctl.submit("limits", &sql, &[]);
+    let replace = |sql: &str| cloud.ctl.efctl(&["submit", &cloud.ctl.write_sql("new", sql), "--replace", &job]);
+    await_alarms(Rules::from([(1, 5)]));
+
+    sql += &write_alarm(2, "limits", "most");
+    replace(&sql).success();
+    await_alarms(Rules::from([(1, 5), (2, 7)]));
+
+    // No copy has this column, so only a new subscription can provide it.
+    let refused = replace(&(sql.clone() + &write_alarm(3, "limits", "spare")));
+    assert!(refused.stderr.contains("read the table under another name"), "{}", refused.stderr);
+
+    replace(&(sql + "CREATE TABLE spares LIKE limits;" + &write_alarm(3, "spares", "spare"))).success();
+    await_alarms(Rules::from([(1, 5), (2, 7), (3, 9)]));
 }

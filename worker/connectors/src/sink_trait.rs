@@ -9,6 +9,7 @@ use ef_proto::checkpoint::StateFile;
 use ef_proto::counters::Counter;
 use ef_proto::ids::Epoch;
 use ef_proto::rpc::SinkBacklog;
+use ef_proto::state_transfer::RowProjection;
 use std::time::Duration;
 
 /// Proof that the checkpoint of an epoch has completed: its manifest is recorded. A sink may publish rows only with this permit.
@@ -46,6 +47,8 @@ pub struct SinkRestore<'a> {
     /// The checkpointed files that this subtask takes over: those of the previous subtasks whose index, modulo the new
     /// parallelism, equals its own.
     pub files: Vec<DownloadedState>,
+    /// Set if the state is that of a published table with further columns.
+    pub projection: Option<&'a RowProjection>,
 }
 
 /// A sink's subtask. Rows become visible on `commit` (transactional sinks) or on `write` (print, stdout).

@@ -104,7 +104,7 @@ fn open(
     let permit = restored.map(|(epoch, _)| CommitPermit::for_recorded(Epoch(epoch)));
     let room = DiskBudget::on(directory, None);
     let place = SubtaskContext { durable: Some(directory.to_path_buf()), room, bridges: at.bridges.clone(), ..place() };
-    BridgeSink::open(options, schema, &place, &SinkRestore { blobs: &blobs, permit, files: vec![] })
+    BridgeSink::open(options, schema, &place, &SinkRestore { blobs: &blobs, permit, ..SinkRestore::default() })
 }
 
 /// Writes rows and completes a checkpoint for them.

@@ -39,7 +39,8 @@ impl<'a> Builder<'a> {
             }
             let enforcer = connector::SinkRequirements::of(&self.plan.config);
             let files = self.restored.remove(&subtask).unwrap_or_default();
-            let restore = SinkRestore { blobs: &blobs, permit, files };
+            let projection = self.transfer.find_origin(op.id).and_then(|origin| origin.projections.first());
+            let restore = SinkRestore { blobs: &blobs, permit, files, projection };
             let sink = match &self.with.stand_ins {
                 Some(stand_ins) => stand_ins.open_sink(&filled, &place, &blobs),
                 None => connector::sink(&filled, &schema, &place, restore, enforcer, &self.with.config.bugs),

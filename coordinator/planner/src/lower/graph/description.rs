@@ -1,10 +1,12 @@
 //! Writes the description of a plan's state, which its checkpoints store.
 
-use super::VALUES_TABLE;
+use super::{VALUES_TABLE, wording};
+use ef_proto::connector::{BroadcastOptions, SinkConnector};
 use ef_proto::ids::OperatorId;
 use ef_proto::keys::hash_bytes;
-use ef_proto::plan::{JoinKind, OperatorKind, Plan, PlanOperator};
-use ef_proto::state_transfer::{StateDescription, StateMeanings};
+use ef_proto::plan::{EdgeOutput, JoinKind, OperatorKind, Plan, PlanOperator};
+use ef_proto::state_transfer::{PublishedMeaning, StateDescription, StateMeanings, is_replayable};
+use std::collections::BTreeSet;
 
 /// The size up to which a plan has a whole description. It is below the limit for submitted plans.
 const PLAN_BYTES_MAX: usize = 320 << 10;
@@ -20,12 +22,53 @@ pub fn describe_state(plan: &Plan, meanings: &StateMeanings) -> String {
         plan.operators.iter().filter(|operator| is_disposable(plan, operator)).map(|operator| operator.id).collect();
     let disposable_after =
         plan.operators.iter().filter_map(|join| Some((join.id, list_joined_tables(plan, join)?))).collect();
+    let published = plan.operators.iter().filter_map(|sink| Some((sink.id, describe_published(plan, sink)?))).collect();
 
-    let json = serde_json::to_string(&StateDescription { meanings, disposable, disposable_after }).expect("plain data");
+    let description = StateDescription { meanings, disposable, disposable_after, published };
+    let json = serde_json::to_string(&description).expect("plain data");
     if json.len() + plan.encode().len() <= PLAN_BYTES_MAX {
         json
     } else {
         format!("{:016x}", hash_bytes(json.as_bytes()))
+    }
+}
+
+/// None unless the operator publishes the rows of a table that cannot be read again.
+fn describe_published(plan: &Plan, operator: &PlanOperator) -> Option<PublishedMeaning> {
+    let OperatorKind::Sink(sink) = &operator.kind else { return None };
+    let SinkConnector::Described(spec) = &sink.connector else { return None };
+    let options = BroadcastOptions::of_spec(&spec.connector)?;
+
+    let mut selection = BTreeSet::new();
+    let mut names = trace_input(plan, operator.id, &mut selection)?;
+    let row_kind = names.pop();
+    let key: Vec<&String> = sink.keys.iter().map(|column| &names[*column]).collect();
+    let site = options.site_column.map(|column| &names[column]);
+
+    Some(PublishedMeaning {
+        rows: wording::brief(format!("{selection:?} as {row_kind:?} by {key:?} for {site:?}")),
+        columns: names.into_iter().zip(operator.schema.fields.iter().map(|field| field.ty.clone())).collect(),
+    })
+}
+
+/// Names the input columns of an operator, and adds their source and conditions to `selection`. None if the source can be read
+/// again, or if anything but projections and filters lies between the two.
+fn trace_input(plan: &Plan, operator: OperatorId, selection: &mut BTreeSet<String>) -> Option<Vec<String>> {
+    let [edge] = plan.inputs_of(operator).collect::<Vec<_>>()[..] else { return None };
+    let input = plan.operator(edge.from).filter(|_| edge.output == EdgeOutput::Main)?;
+
+    match &input.kind {
+        OperatorKind::Source(source) if !is_replayable(&source.connector) => {
+            selection.insert(input.id.to_string());
+            Some(wording::name_source_columns(source, &input.schema))
+        }
+        OperatorKind::Calc(calc) => {
+            let names = trace_input(plan, input.id, selection)?;
+            let describe = |expr| wording::expression(expr, &names, true);
+            selection.extend(calc.filter.iter().flat_map(wording::split_conjunction).map(describe));
+            Some(calc.project.iter().map(describe).collect())
+        }
+        _ => None,
     }
 }
 

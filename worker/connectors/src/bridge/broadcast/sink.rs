@@ -17,7 +17,8 @@ use ef_proto::checkpoint::{KeyedStateLayout, StateFile};
 use ef_proto::connector::{BroadcastOptions, ConnectorSpec, TableCompletion};
 use ef_proto::ids::Epoch;
 use ef_proto::plan;
-use ef_proto::schema::{RowKind, Schema};
+use ef_proto::schema::{Field, RowKind, Schema};
+use ef_proto::state_transfer::RowProjection;
 use std::collections::VecDeque;
 use std::sync::Arc;
 use tokio::sync::watch;
@@ -74,7 +75,7 @@ impl BroadcastSink {
         restore: &SinkRestore<'_>,
     ) -> Result<BroadcastSink> {
         let options = stored::options(spec)?;
-        let (table, is_complete) = match (restore.blobs.first().map(Vec::as_slice), restore.files.first()) {
+        let (mut table, is_complete) = match (restore.blobs.first().map(Vec::as_slice), restore.files.first()) {
             (None, _) => (PublishedTable::default(), options.completion == TableCompletion::AtOnce),
             (Some([VERSION, is_complete]), Some(state)) => {
                 let bytes = std::fs::read(state.directory.path().join(FILE));
@@ -86,6 +87,10 @@ impl BroadcastSink {
         let unfit = || format!("the columns of table `{}` cannot be sent to sites", sink.table);
         let keys = RowFormat::of(sink.keys.iter().map(|column| &schema.fields[*column])).invalid(unfit)?;
         let values = RowFormat::of(&schema.fields).invalid(unfit)?;
+        if let Some(projection) = restore.projection {
+            table = select_columns(&table, projection, &values)?;
+        }
+
         let is_committed = is_complete && !restore.blobs.is_empty();
         let (committed, offered) = watch::channel(is_committed.then(|| Arc::new(table.clone())));
         place.bridges.publish(&spec.identity, offered);
@@ -107,6 +112,18 @@ impl BroadcastSink {
             upload: TableUpload::default(),
         })
     }
+}
+
+fn select_columns(table: &PublishedTable, projection: &RowProjection, format: &RowFormat) -> Result<PublishedTable> {
+    const FAILED: &str = "cannot select the columns of a published table";
+    let fields: Vec<Field> = projection.written.iter().map(|ty| Field::new("", ty.clone(), true)).collect();
+    let stored_format = RowFormat::of(&fields).internal(|| FAILED.into())?;
+
+    table.convert_rows(|row| {
+        let columns = stored_format.decode(std::iter::once(row), FAILED)?;
+        let kept: Vec<ArrayRef> = projection.kept.iter().map(|column| columns[*column].clone()).collect();
+        Ok(Bytes::copy_from_slice(format.encode(&kept, FAILED)?.row(0).data()))
+    })
 }
 
 impl Sink for BroadcastSink {

@@ -82,6 +82,18 @@ impl PublishedTable {
         self.bytes += partition.row_bytes;
     }
 
+    /// A table with the same keys, whose rows `convert` has rewritten.
+    pub fn convert_rows(&self, convert: impl Fn(&[u8]) -> Result<Bytes>) -> Result<PublishedTable> {
+        let mut table =
+            PublishedTable { version: self.version, changed_ms: self.changed_ms, ..PublishedTable::default() };
+        for (site, partition) in &self.partitions {
+            for (version, (key, row)) in &partition.log {
+                table.record(site, *version, key.clone(), row.as_deref().map(&convert).transpose()?);
+            }
+        }
+        Ok(table)
+    }
+
     /// Forgets deleted keys that take too much memory.
     pub fn compact(&mut self) {
         self.partitions.retain(|_, partition| partition.row_bytes > 0);
