@@ -177,3 +177,19 @@ fn query_does_not_lose_shared_state_without_consent() {
     let sql = format!("{TABLES}{others}{}", insert("results", "k || CAST(w AS STRING)"));
     job.assert_refused(&sql, "the query for table `results` loses the state of `TopN(1)`");
 }
+
+#[test]
+fn learner_keeps_its_model_when_its_sort_is_reset() {
+    let job = ResumedJob::new();
+    let sql = format!(
+        "{} CREATE MODEL line INPUT (v DOUBLE) OUTPUT (guess DOUBLE)
+         WITH ('provider' = 'learn', 'algorithm' = 'linear-regression', 'scale' = 'none', 'publish.every' = '1 h');
+         INSERT INTO results SELECT 'guess' || CAST(CAST(ROUND(guess) AS INT) AS STRING)
+         FROM ML_LEARN(TABLE t, MODEL line, DESCRIPTOR(w), DESCRIPTOR(v));",
+        TABLES.replace("room AS k || '$1'", "ts AS TO_TIMESTAMP_LTZ(v, 0), WATERMARK FOR ts AS ts")
+    );
+    job.run_until(&sql, &[], "a,1,100", "guess0");
+
+    // One step of the gradient descent has set the weight and the intercept to 2.
+    job.run_until(&sql.replace("'guess'", "k"), &["--allow-non-restored-state"], "a,2,100", "a6");
+}

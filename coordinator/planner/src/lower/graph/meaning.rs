@@ -147,6 +147,8 @@ impl MeaningBuilder<'_> {
             }),
             OperatorKind::Sink(_) => Vec::new(),
             OperatorKind::WindowAggregate(window) if window.phase == AggregationPhase::Merge => first(),
+            // A sort passes all rows on unchanged. So a learner after it keeps its model even if the sort is reset.
+            OperatorKind::Over(over) if over.sorts => first(),
             // The global phase of a two-phase window aggregate merges the sites' partial results, and ends up with the
             // same windows as a single-phase aggregate.
             OperatorKind::WindowAggregate(window) if window.phase == AggregationPhase::Global => each(&|flow| {
