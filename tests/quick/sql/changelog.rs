@@ -195,3 +195,18 @@ fn repeated_delete_is_applied_once_despite_a_ttl() {
 
     assert_eq!(results.last().expect("a result")["n"], 2);
 }
+
+#[test]
+fn delete_of_an_unknown_key_is_reported_despite_a_ttl() {
+    let work = tempfile::tempdir().expect("a temporary directory");
+    let changes = [r#"{"op":"c","after":{"id":1,"k":1}}"#, r#"{"op":"d","before":{"id":2,"k":1}}"#];
+    std::fs::write(work.path().join("changes.json"), changes.join("\n")).expect("writable");
+
+    let sql = "SET 'table.exec.state.ttl' = '1 d';
+        CREATE TABLE t (id INT, k INT, PRIMARY KEY (id) NOT ENFORCED)
+        WITH ('connector' = 'filesystem', 'path' = 'changes.json', 'format' = 'debezium-json');
+        SELECT k, COUNT(*) AS n FROM t GROUP BY k;";
+    let done = EfctlRun::sql(work.path(), sql).done().success();
+
+    assert!(done.stderr.contains("1 retracted rows were not in the state"), "{}", done.stderr);
+}

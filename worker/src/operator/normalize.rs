@@ -74,7 +74,7 @@ impl NormalizeOperator {
 
     /// Whether a row that this operator lacks may exist downstream: in a sink's table, or in state that expires later.
     fn forwards_unknown_rows(&self) -> bool {
-        !self.plan.replaces && (!self.downstream.exists || self.plan.ttl_ms.is_some())
+        !self.downstream.exists || self.plan.ttl_ms.is_some()
     }
 }
 
@@ -100,8 +100,11 @@ impl StreamOperator for NormalizeOperator {
                 continue;
             }
             if kind.retracts() {
-                previous = previous.or((self.forwards_unknown_rows() && !was_deleted).then_some(row));
-                self.unmatched_retractions += u64::from(previous.is_none() && !self.plan.replaces);
+                if previous.is_none() && !self.plan.replaces {
+                    // Only a sink can delete by key. Other operators cannot tell an expired row from one that they never had.
+                    self.unmatched_retractions += u64::from(self.downstream.exists || was_deleted);
+                    previous = (self.forwards_unknown_rows() && !was_deleted).then_some(row);
+                }
 
                 // The old row of an update is emitted with the new one.
                 if kind == RowKind::UpdateBefore && slots.get(index + 1) == Some(&slot) {
