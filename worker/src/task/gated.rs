@@ -16,7 +16,7 @@ use crate::barrier::{AlignmentStep, BarrierAlignment};
 use crate::exchange::{GateInput, InputGate};
 use crate::frame::{CheckpointBarrier, END_OF_TIME, StreamElement};
 use crate::metrics::checkpoint_passed;
-use crate::time::{WatermarkChange, WatermarkMerger};
+use crate::time::{ChannelGroup, WatermarkChange, WatermarkMerger};
 use ef_proto::connector::COPY_BYTES_MAX;
 use ef_proto::counters::Counter;
 
@@ -35,6 +35,7 @@ pub struct InputLayout {
     pub table_end: TableEnd,
     /// See [`WatermarkMerger::set_leaders`].
     pub leaders: Vec<Vec<usize>>,
+    pub groups: Vec<ChannelGroup>,
     /// For each channel, the channels from all subtasks of the same operator.
     pub siblings: Vec<Range<usize>>,
 }
@@ -110,6 +111,7 @@ impl InputGateTask {
         let timeless: Vec<bool> = layout.inputs.iter().map(|input| layout.timeless == Some(*input)).collect();
         let mut watermarks = WatermarkMerger::new(channels);
         watermarks.set_leaders(std::mem::take(&mut layout.leaders));
+        watermarks.set_groups(std::mem::take(&mut layout.groups));
         for channel in (0..channels).filter(|channel| timeless[*channel]) {
             watermarks.close(channel);
         }

@@ -7,6 +7,7 @@
 //!
 //! Channels that come from the same sources become idle and active together, but not at the same instant. So an idle channel
 //! still holds back those whose sources all feed it too. Otherwise the first to resume would make the others' rows late.
+//! Channels that each have a part of those sources do that together, while all of them are idle.
 //!
 //! A channel at `END_OF_TIME` has no more rows and counts as closed, so that it cannot end event time for an idle one.
 //! Event time ends when all open channels, including idle ones, have reached it.
@@ -16,6 +17,7 @@
 //! now.
 
 use crate::frame::END_OF_TIME;
+use std::ops::Range;
 
 /// The watermark and status of one input channel of a task.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -37,6 +39,14 @@ pub enum WatermarkChange {
     Idle(Option<i64>),
 }
 
+/// The channels from all subtasks of an operator, each of which follows only a part of the operator's sources.
+#[derive(Clone, Debug)]
+pub struct ChannelGroup {
+    pub members: Range<usize>,
+    /// The other channels whose sources all feed the group too.
+    pub leaders: Vec<usize>,
+}
+
 /// A merger of the watermarks of a task's input channels into one, their minimum. Channels can be added at any time.
 #[derive(Clone, Debug, Default)]
 pub struct WatermarkMerger {
@@ -52,6 +62,7 @@ pub struct WatermarkMerger {
     settled: Option<i64>,
     /// For each channel, the channels whose sources all feed it too. Empty if the channels are independent.
     leaders: Vec<Vec<usize>>,
+    groups: Vec<ChannelGroup>,
 }
 
 impl WatermarkMerger {
@@ -66,6 +77,17 @@ impl WatermarkMerger {
         self.leaders = leaders;
     }
 
+    pub fn set_groups(&mut self, groups: Vec<ChannelGroup>) {
+        self.groups = groups;
+    }
+
+    /// The watermark that a group has reached, if all of its unfinished channels are idle.
+    fn find_idle_watermark(&self, group: &ChannelGroup) -> Option<i64> {
+        let mut unfinished =
+            self.channels[group.members.clone()].iter().filter(|member| member.watermark != END_OF_TIME);
+        unfinished.try_fold(None, |greatest, member| member.idle.then_some(Some(member.watermark).max(greatest)))?
+    }
+
     /// The lowest watermark of the idle channels that follow one for which `is_leader` holds.
     fn least_follower(&self, is_leader: &dyn Fn(usize) -> bool) -> i64 {
         let followers = self
@@ -73,7 +95,11 @@ impl WatermarkMerger {
             .iter()
             .zip(&self.leaders)
             .filter(|(channel, leaders)| channel.idle && leaders.iter().any(|leader| is_leader(*leader)));
-        followers.map(|(channel, _)| channel.watermark).min().unwrap_or(END_OF_TIME)
+        let groups = self.groups.iter().filter_map(|group| {
+            self.find_idle_watermark(group).filter(|_| group.leaders.iter().any(|leader| is_leader(*leader)))
+        });
+
+        followers.map(|(channel, _)| channel.watermark).chain(groups).min().unwrap_or(END_OF_TIME)
     }
 
     /// The lowest watermark of the idle channels that are about to resume.
@@ -241,6 +267,18 @@ mod tests {
         assert_eq!(m.current(), Some(10));
         assert_eq!(m.advance(1, 20), WatermarkChange::None);
         assert_eq!(m.advance(0, 15), WatermarkChange::Advanced(15));
+    }
+
+    #[test]
+    fn idle_group_holds_its_leader_back_until_a_member_resumes() {
+        let mut merger = WatermarkMerger::new(3);
+        merger.set_groups(vec![ChannelGroup { members: 0..2, leaders: vec![2] }]);
+        merger.advance(0, 10);
+        merger.advance(2, 10);
+        (0..3).for_each(|channel| _ = merger.idle(channel));
+
+        assert_eq!(merger.advance(2, 50), WatermarkChange::Advanced(10));
+        assert_eq!(merger.advance(0, 50), WatermarkChange::Advanced(50));
     }
 
     #[test]

@@ -8,5 +8,5 @@ mod merge;
 mod wall;
 
 pub use idle_time::IdleEventTime;
-pub use merge::{WatermarkChange, WatermarkMerger};
+pub use merge::{ChannelGroup, WatermarkChange, WatermarkMerger};
 pub use wall::WindowTimeZone;

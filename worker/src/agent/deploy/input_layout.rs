@@ -3,9 +3,11 @@
 use crate::agent::wiring::{operator, senders_of};
 use crate::error::Result;
 use crate::task::{InputLayout, TableEnd};
+use crate::time::ChannelGroup;
 use ef_proto::connector::SourceConnector;
 use ef_proto::ids::OperatorId;
 use ef_proto::plan::{ExchangeStrategy, OperatorKind, Plan, PlanEdge, PlanOperator};
+use std::ops::Range;
 
 /// An unbounded source whose watermarks reach an operator.
 #[derive(Clone, Copy, PartialEq)]
@@ -47,8 +49,30 @@ pub(super) fn describe_inputs(plan: &Plan, op: &PlanOperator, index: u32, inputs
         waits: plan.is_bounded(op.id),
         table_end: find_table_end(plan, op),
         leaders: leaders.collect(),
+        groups: list_groups(&channels, &siblings),
         siblings,
     })
+}
+
+/// `channels` has the index and the sources of each sender.
+fn list_groups(channels: &[(u32, Vec<TimeSource>)], siblings: &[Range<usize>]) -> Vec<ChannelGroup> {
+    let mut groups = Vec::new();
+    for (first, members) in
+        siblings.iter().enumerate().filter(|(first, members)| members.start == *first && members.len() > 1)
+    {
+        let sources = &channels[first].1;
+        let feeds_group = |other: &TimeSource| sources.iter().any(|source| source.id == other.id);
+        let is_leader = |channel: &usize| {
+            let others = &channels[*channel].1;
+            !members.contains(channel) && others.iter().any(|other| other.is_whole) && others.iter().all(feeds_group)
+        };
+
+        let leaders: Vec<usize> = (0..channels.len()).filter(is_leader).collect();
+        if !leaders.is_empty() && sources.iter().any(|source| !source.is_whole) {
+            groups.push(ChannelGroup { members: members.clone(), leaders });
+        }
+    }
+    groups
 }
 
 fn find_table_end(plan: &Plan, join: &PlanOperator) -> TableEnd {
