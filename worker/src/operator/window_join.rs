@@ -262,7 +262,7 @@ impl StreamOperator for WindowJoinOperator {
 
     fn restore(&mut self, store: &mut dyn KeyedStateStore, blobs: &[Vec<u8>]) -> Result<()> {
         self.kind = store.kind();
-        let mut watermark = None;
+        let mut watermarks = Vec::new();
         for blob in blobs {
             let time = blob.as_slice().try_into().map(i64::from_le_bytes);
             let time = time.map_err(|_| {
@@ -271,12 +271,14 @@ impl StreamOperator for WindowJoinOperator {
                     blob.len()
                 ))
             })?;
-            // Barriers are aligned, so the watermarks should be equal. The minimum is safe in any case: it makes no row
-            // wrongly late.
-            watermark = Some(watermark.map_or(time, |least: i64| least.min(time)));
+            watermarks.push(time);
         }
-        self.watermark = watermark.unwrap_or(i64::MIN);
-        self.event_time = if self.watermark == i64::MIN { i64::MIN } else { self.wall.instant(self.watermark) };
+
+        // In a pause, each subtask closes only the windows for which it has rows. None of these may be joined a second time.
+        self.watermark = watermarks.iter().copied().max().unwrap_or(i64::MIN);
+        let reached = watermarks.into_iter().min().filter(|time| *time != i64::MIN);
+        self.event_time = reached.map_or(i64::MIN, |time| self.wall.instant(time));
+
         let (from, to) = (self.key_groups.start.to_be_bytes(), self.key_groups.end.to_be_bytes());
         let mut values: HashMap<(WindowId, u8), Vec<u8>> = HashMap::new();
         store.scan(&from, &to, &mut |key, value| {
