@@ -1,7 +1,7 @@
 //! Where correct behaviour leaves some freedom. Each allowance names the page of the manual that grants it.
 
-use crate::query::{JoinType, Learner, Query, Step, Table, Window};
-use crate::scenario::{Edit, Event, Feature, Scenario};
+use crate::query::{Frame, JoinType, Learner, Query, Step, Table, Window};
+use crate::scenario::{Edit, Event, Feature, Job, Scenario};
 use ef_proto::plan::{OperatorKind, Plan};
 
 /// Floating-point sums depend on the order of their rows in the last digits.
@@ -85,7 +85,9 @@ pub fn includes_or_counts_rows(scenario: &Scenario, query: &Query) -> bool {
     let is_all_or_nothing = |step: Step| match step {
         Step::Window(window, _) | Step::WindowTotal(window, _) | Step::WindowRows(window) => !window.overlaps(),
         Step::IntervalJoin(join) | Step::RangeJoin { join, .. } => join == JoinType::Inner,
-        Step::Over(..) | Step::WindowJoin(_) | Step::BackwardJoin | Step::LastRow | Step::Drift => true,
+        // event-time.md: with a `RANGE` frame, a late row of a key whose state has expired starts a new frame.
+        Step::Over(frame, _) => frame != Frame::Range,
+        Step::WindowJoin(_) | Step::BackwardJoin | Step::LastRow | Step::Drift => true,
         Step::Resample | Step::SeriesTotal | Step::CounterIncrease { .. } => true,
         Step::FirstRow => false,
         _ => !step.needs_event_time() || step.ranks_windows() || step.drops_rows_behind_watermark(),
@@ -206,9 +208,14 @@ pub fn drops_null_times(query: &Query) -> bool {
 }
 
 /// state.md: "If a change makes two operators equal, they become one", and a guard is a further query. edge.md rejects "adding a
-/// table to a `UNION ALL` that the site sends as one stream".
-pub fn may_refuse(scenario: &Scenario, edit: &Edit) -> bool {
-    scenario.has(Feature::Guard) || scenario.has(Feature::Tiers) && *edit == Edit::ToggleUnion
+/// table to a `UNION ALL` that the site sends as one stream", and "giving different rows to two sinks that received the same rows".
+pub fn may_refuse(scenario: &Scenario, job: &Job, edit: &Edit) -> bool {
+    let changes_stream = match edit {
+        Edit::Both(edits) => edits.iter().any(|edit| may_refuse(scenario, job, edit)),
+        Edit::ToggleExtraAggregate => job.inserts.len() > 1,
+        _ => *edit == Edit::ToggleUnion,
+    };
+    scenario.has(Feature::Guard) || scenario.has(Feature::Tiers) && changes_stream
 }
 
 /// A bounded source holds a late row back from all queries, until its other partitions have closed the row's window too.

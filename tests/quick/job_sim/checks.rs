@@ -17,6 +17,7 @@ pub enum Violation {
     Lateness,
     Progress,
     Edit,
+    Protocol,
 }
 
 #[derive(Debug)]

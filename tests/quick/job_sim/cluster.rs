@@ -65,6 +65,8 @@ impl Cluster {
             inputs: Arc::new(Mutex::new(Inputs::new(scenario))),
             pending: Arc::default(),
             committed: Arc::default(),
+            calls: Arc::default(),
+            has_remote_connectors: scenario.has(Feature::RemoteConnectors),
             seed: scenario.schedule,
             spills: scenario.has(Feature::Spilling),
             stores_watermarks: scenario.has(Feature::StoredWatermarks),
@@ -107,6 +109,7 @@ impl Cluster {
         self.is_checkpoint_wanted = false;
         self.watermarks.clear();
         lock(&self.outside.pending).clear();
+        *lock(&self.outside.calls) = Default::default();
         self.change_link(Link::roll_back);
     }
 
@@ -173,18 +176,18 @@ impl Cluster {
         }
 
         self.stop = None;
-        self.wait_for_end()
+        self.wait_for_end(drain)
     }
 
     /// Waits for all subtasks to end, and takes the checkpoints that they request. Some of those are aborted.
-    pub fn wait_for_end(&mut self) -> Checked {
+    pub fn wait_for_end(&mut self, is_final: bool) -> Checked {
         self.wake_sources();
         self.settle()?;
 
         let mut aborts: bool = self.random.random();
         for _ in 0..CHECKPOINT_TIMEOUT_MS / TICK_MS {
             if self.ended == self.count_subtasks() {
-                return Ok(());
+                return lock(&self.outside.calls).check_end(is_final);
             }
 
             self.pass_tick()?;
@@ -197,6 +200,17 @@ impl Cluster {
             }
         }
         Err(Failure(Violation::Progress, "the tasks do not end".into()))
+    }
+
+    /// Waits until the sinks have published the last checkpoint, as a job does before it finishes.
+    pub fn wait_for_sinks(&mut self) -> Checked {
+        for _ in 0..CHECKPOINT_TIMEOUT_MS / TICK_MS {
+            if lock(&self.outside.calls).is_published() {
+                return Ok(());
+            }
+            self.tick()?;
+        }
+        Err(Failure(Violation::Progress, "the sinks do not report their last checkpoint".into()))
     }
 
     fn count_subtasks(&self) -> usize {
@@ -260,19 +274,30 @@ impl Cluster {
                 })?;
             }
 
-            for event in deployment.step(task, input)? {
-                match event {
-                    TaskToAgentEvent::Snapshot { epoch, nodes } if epoch == self.epoch => {
-                        nodes.into_iter().for_each(|snapshot| self.acknowledge(snapshot))
-                    }
-                    TaskToAgentEvent::Ended { subtasks } => self.ended += subtasks.len(),
-                    TaskToAgentEvent::CheckpointWanted => self.is_checkpoint_wanted = true,
-                    _ => {}
-                }
-            }
+            deployment.step(task, input)?.into_iter().try_for_each(|event| self.handle_event(event))?;
             self.models.wait_for_publishers();
         }
         Ok(false)
+    }
+
+    fn handle_event(&mut self, event: TaskToAgentEvent) -> Checked {
+        match event {
+            TaskToAgentEvent::Snapshot { epoch, nodes } if epoch == self.epoch => {
+                nodes.into_iter().for_each(|snapshot| self.acknowledge(snapshot))
+            }
+            TaskToAgentEvent::Ended { subtasks } => self.ended += subtasks.len(),
+            TaskToAgentEvent::CheckpointWanted => {
+                self.is_checkpoint_wanted = true;
+                lock(&self.outside.calls).requests = 0;
+            }
+            TaskToAgentEvent::Committed { epoch, subtask } => {
+                if let Some(OperatorKind::Sink(sink)) = self.plan.operator(subtask.operator).map(|sink| &sink.kind) {
+                    lock(&self.outside.calls).record_report(&(sink.table.clone(), subtask.index), epoch)?;
+                }
+            }
+            _ => {}
+        }
+        Ok(())
     }
 
     /// Advances the clock by one tick.
@@ -315,7 +340,8 @@ impl Cluster {
                 self.pass_tick()?;
             }
         }
-        require(self.acknowledged.is_none(), Violation::Progress, || "a checkpoint does not complete".into())
+        require(self.acknowledged.is_none(), Violation::Progress, || "a checkpoint does not complete".into())?;
+        lock(&self.outside.calls).check_notifications()
     }
 
     /// Lets the learner publish all its versions, one at each tick, and returns them.
@@ -356,6 +382,7 @@ impl Cluster {
         lock(&self.outside.committed)
             .extend(lock(&self.outside.pending).extract_if(.., |change| change.epoch.is_some()));
         self.change_link(Link::commit);
+        lock(&self.outside.calls).completed.insert(self.epoch);
         self.send_control(&TaskControlMessage::Complete(self.epoch));
     }
 

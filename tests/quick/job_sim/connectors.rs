@@ -5,6 +5,7 @@ use crate::inputs::Inputs;
 use crate::links::{LinkSink, LinkSource, Links, find_stream};
 use crate::lookup::SimulatedLookup;
 use crate::planning::Location;
+use crate::protocol::ConnectorCalls;
 use crate::sink::{RecordingSink, SinkChange};
 use crate::source::open_topic;
 use crate::table_copy::CopySource;
@@ -28,11 +29,13 @@ pub struct OutsideSystems {
     pub pending: Arc<Mutex<Vec<SinkChange>>>,
     /// The committed changes of the sinks at all locations.
     pub committed: Arc<Mutex<Vec<SinkChange>>>,
+    pub calls: Arc<Mutex<ConnectorCalls>>,
     pub seed: u64,
     pub spills: bool,
     pub stores_watermarks: bool,
     pub closes_idle_partitions: bool,
     pub prescans: bool,
+    pub has_remote_connectors: bool,
     /// See [`SimulatedLookup::rejected_value`].
     pub rejected_value: Option<i64>,
     pub links: Links,
@@ -86,6 +89,7 @@ impl StandIns for OutsideSystems {
     fn open_lookup(&self, join: &plan::LookupJoin) -> Result<Box<dyn LookupTable>> {
         Ok(Box::new(SimulatedLookup {
             plan: join.clone(),
+            inputs: self.inputs.clone(),
             random: SmallRng::seed_from_u64(self.seed),
             rejected_value: self.rejected_value,
             responses: Vec::new(),

@@ -30,6 +30,8 @@ pub struct SinkHistory {
     pub extra_since: Option<usize>,
     /// Whether all state has expired, so that later results owe nothing to earlier rows.
     pub has_expired: bool,
+    /// The results after this many writes are those of the query over all rows, although earlier ones are not.
+    pub exact_since: Option<usize>,
 }
 
 impl SinkHistory {
@@ -39,6 +41,7 @@ impl SinkHistory {
             earlier_inputs: Vec::new(),
             extra_since: insert.has_extra_aggregate.then_some(0),
             has_expired: false,
+            exact_since: None,
         }
     }
 
@@ -53,6 +56,7 @@ impl SinkHistory {
             self.expectation = Expectation::RowsSince(writes);
         }
         self.extra_since = self.extra_since.map(|_| writes);
+        self.exact_since = None;
     }
 }
 
@@ -77,6 +81,9 @@ pub fn resets_state(old_job: &Job, new_job: &Job) -> bool {
     let has_keys = stores_rows || new_step.pairs_rows() || matches!(new_step, Step::Group(_) | Step::Window(..));
     match (*old_step, *new_step) {
         _ if old_job.key_offset != new_job.key_offset => has_keys,
+        (Step::Group(was), Step::Group(is)) => {
+            was != is && [was, is].iter().all(|it| Aggregate::COMMON.contains(it)) && !old.has_extra_aggregate
+        }
         (Step::Window(old, _), Step::Window(new, _)) => old != new,
         (Step::Over(old, _), Step::Over(new, _)) if old != new => true,
         (Step::TopN { limit: old, .. }, Step::TopN { limit: new, .. }) if old != new => true,
@@ -107,6 +114,11 @@ fn survives_filter(query: &Query) -> bool {
         Step::Join(JoinType::Inner) => query.1.iter().all(is_stream),
         _ => is_stream(query),
     }
+}
+
+/// Whether the aggregates of a step keep their arguments if `v` gets a wider type. Otherwise the job reports them as new.
+fn survives_widening(step: Step) -> bool {
+    step.find_aggregate().is_none_or(|it| Aggregate::COMMON.contains(&it) && it != Aggregate::Median)
 }
 
 /// The limit of the strictest filter of a query.
@@ -155,14 +167,14 @@ pub fn must_accept(old: &Job, edit: &Edit) -> bool {
             old.inserts.iter().all(|insert| !insert.has_extra_aggregate || stores_no_rows(&insert.query))
         }
         Edit::WidenValues => {
-            let keeps_layout = |step: Step| step.find_aggregate().is_none_or(|it| Aggregate::COMMON.contains(&it));
             is_unshared
-                && !old.any(|step| !keeps_layout(step))
+                && !old.any(|step| !survives_widening(step))
                 && old.inserts.iter().all(|insert| stores_no_rows(&insert.query) && insert.query.1[0].1.is_empty())
         }
         Edit::OmitX | Edit::ReorderColumns => {
             let migrates = |step: Step| {
                 step.count_inputs() == 0
+                    || matches!(step, Step::Learn | Step::DetectChange)
                     || matches!(step, Step::Join(_) | Step::FilteredJoin(_) | Step::Enrich(_) | Step::TopN { .. })
             };
             matches!(&old.inserts[..], [Insert { query, .. }] if stores_no_rows(query) || query.list_subqueries().len() <= 3 && !query.any(|step| !migrates(step)))
@@ -301,6 +313,13 @@ impl AcceptedEdit<'_> {
             _ => history.expectation = self.update_expectation(insert, previous.map(|previous| previous.expectation)),
         }
 
+        // state.md: without a warning, all state is kept as it is. Only modules and some arguments apply from the change on.
+        let keeps_all_state = !self.has_warning
+            && previous.is_some_and(|it| it.expectation == Expectation::AllRows && it.earlier_inputs.is_empty())
+            && self.old.module == self.new.module
+            && !insert.query.any(Step::fills_gaps);
+        history.exact_since = (keeps_all_state && !updates(&insert.query)).then_some(self.writes);
+
         let has_filter = matches!(insert.query.0, Step::Group(Aggregate::Count) | Step::Window(_, Aggregate::Count));
         let changes_filter = has_filter && self.old.filter_offset != self.new.filter_offset;
         if changes_filter || old.is_none_or(|old| old.has_extra_aggregate != insert.has_extra_aggregate) {
@@ -323,7 +342,9 @@ impl AcceptedEdit<'_> {
         let reads_file = query.any(|step| step == Step::Scan(Table::File) || step.broadcasts_file());
         let changes_module = self.old.module != self.new.module;
         let removes_table = self.old.has_union && !self.new.has_union;
+        let widens = self.old.has_wide_values != self.new.has_wide_values;
         let is_untouched = old_query == Some(query)
+            && !(widens && self.has_warning && query.any(|step| !survives_widening(step)))
             && !(removes_table && self.has_warning && !survives_union(query))
             && !(reads_key && self.old.sum_key_offsets() != self.new.sum_key_offsets())
             && !(changes_module && query.any(|step| step == Step::Function))

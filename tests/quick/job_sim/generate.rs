@@ -6,7 +6,7 @@ mod features;
 mod steps;
 
 use crate::allowances;
-use crate::query::{JoinType, Query, Step, Table};
+use crate::query::{JoinType, Query, Step, Table, Training};
 use crate::scenario::{Edit, Feature, Insert, Job, Scenario, TimeType};
 use rand::rngs::SmallRng;
 use rand::{Rng, SeedableRng};
@@ -40,22 +40,30 @@ fn draft_job(number: u64) -> JobDraft {
     let mut generator = Generator { random, features, favorites, reads_only_file: false, inserts: Vec::new() };
 
     let has_one_insert = generator.uses(Feature::OneStep, 1.0) || generator.uses(Feature::Aggregations, 0.5);
-    let insert_count = if has_one_insert { 1 } else { generator.pick(&[1, 1, 2, 2, 2, 3]) };
+    let has_variety = generator.has_any(&[Feature::Variety]);
+    let insert_count = match () {
+        () if has_one_insert => 1,
+        () if has_variety => 3,
+        () => generator.pick(&[1, 1, 2, 2, 2, 3]),
+    };
     let inserts = (0..insert_count).map(|_| generator.add_insert()).collect();
     let time_type = if generator.has_step(|step| matches!(step, Step::CalendarWindow(_))) {
         TimeType::Millis
     } else {
         generator.pick(&[TimeType::Millis, TimeType::Millis, TimeType::Micros, TimeType::Nanos, TimeType::Instant])
     };
-    let has_zone = generator.uses(Feature::Edits, 0.2) || time_type == TimeType::Instant && generator.random.random();
+    let has_zone = generator.uses(Feature::Edits, if has_variety { 1.0 } else { 0.2 })
+        || time_type == TimeType::Instant && generator.random.random();
     let job = Job {
         inserts,
         has_extra_first: generator.random.random(),
         time_type,
         key_groups: generator.pick(&[None, None, Some(4), Some(11)]),
         zone_hours: has_zone.then_some((time_type == TimeType::Instant).into()),
-        has_second_key_first: (generator.uses(Feature::Aggregations, 0.4) || generator.random.random_bool(0.2))
-            .then_some(false),
+        has_second_key_first: (has_variety
+            || generator.uses(Feature::Aggregations, 0.4)
+            || generator.random.random_bool(0.2))
+        .then_some(false),
         has_union: generator.uses(Feature::InputEdits, 0.3) && !generator.has_any(&[Feature::Tiers]),
         ..Job::default()
     };
@@ -117,7 +125,12 @@ impl Generator {
 
     /// Whether a result depends on the order of arrival, which only one partition determines.
     fn needs_one_partition(&self) -> bool {
-        self.sorts_ties() || self.has_step(Step::reads_arrival_order) || self.features.contains(&Feature::SlowClock)
+        let has_one_window =
+            self.has_step(|step| step == Step::Train(Training::Federated)) && !self.has_any(&[Feature::Tiers]);
+        has_one_window
+            || self.sorts_ties()
+            || self.has_step(Step::reads_arrival_order)
+            || self.features.contains(&Feature::SlowClock)
     }
 
     fn pick_parallelism(&mut self) -> u32 {
@@ -168,6 +181,7 @@ impl Generator {
             Step::EndTimes => !self.has_any(&[Parallelism, Ties]),
             Step::HintedScan(_) => !self.has_any(&[InputEdits]),
             Step::RuleJoin(_) => !self.has_any(&[Ttl, SlowClock]),
+            Step::VersionedLookup => !self.has_any(&[Ttl, ClockSteps]),
             Step::VersionJoin(_) | Step::FreshRows => !self.has_any(&[SlowClock]),
             Step::Track | Step::Crossings => cfg!(feature = "vision"),
             _ => step.count_inputs() < 2 && !step.fills_gaps() || !self.has_any(&[SlowClock]),
@@ -233,7 +247,8 @@ impl Generator {
         let needs_exact_backlog = self.uses(Feature::Backlog, 0.5);
         let query = loop {
             let depth = if self.features.contains(&Feature::OneStep) { 1 } else { self.pick(&[1, 2, 2, 2, 3, 4]) };
-            let is_similar = !self.inserts.is_empty() && self.random.random_bool(0.7);
+            let is_similar =
+                !self.inserts.is_empty() && !self.has_any(&[Feature::Variety]) && self.random.random_bool(0.7);
             let mut query = match () {
                 () if self.uses(Feature::Dimensions, 0.8) => self.generate_enrichment(),
                 () if is_similar && self.uses(Feature::Edits, 0.2) => self.inserts[0].query.clone(),

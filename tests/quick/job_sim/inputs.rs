@@ -13,6 +13,9 @@ const FUTURE_MINUTES_MS: i64 = 40 * 60_000;
 /// The table that [`Job::has_union`] adds.
 pub const ADDED_TABLE: &str = "Added";
 
+/// How the messages begin that no format can decode.
+pub const BAD_MESSAGE: &str = "broken";
+
 const SKEW_MS: i64 = 4_000;
 
 /// The time after which a slow file is complete at the latest.
@@ -56,6 +59,8 @@ pub struct Inputs {
     pub is_file_slow: bool,
     /// The versions of the registry's model, by the number of writes before the switch to them.
     pub rollouts: BTreeMap<usize, Rollout>,
+    /// The partition of each write.
+    pub partitions: Vec<usize>,
     /// For each write, its table, the elapsed time, and the watermark of its partition afterwards.
     progress: Vec<(Table, i64, i64)>,
 }
@@ -169,6 +174,7 @@ impl Inputs {
         if !is_future && !write.has_no_time {
             *reached = (ts.unwrap_or_default() - WATERMARK_DELAY_MS - 1).max(*reached);
         }
+        self.partitions.push(write.id % scenario.partitions);
         self.progress.push((table, self.elapsed_ms, *reached));
         let ts = ts
             .filter(|_| !write.has_no_time)
@@ -244,6 +250,9 @@ impl Inputs {
         };
         if repeats && self.writes.is_multiple_of(3) {
             partition.push(Message { json: json.clone(), is_tombstone: deletes });
+        }
+        if table == Table::A && self.writes.is_multiple_of(3) && scenario.has_bad_messages() {
+            partition.push(Message { json: format!("{BAD_MESSAGE} {}", self.writes), is_tombstone: false });
         }
         partition.push(Message { json, is_tombstone: deletes });
     }

@@ -1,19 +1,21 @@
 //! The simulated lookup tables. They answer late, and in any order.
 
-use crate::inputs::list_file_rows;
+use crate::inputs::{Inputs, list_file_rows};
 use arrow_array::cast::AsArray;
 use arrow_array::types::Int32Type;
 use arrow_array::{ArrayRef, Int64Array, RecordBatch};
 use ef_proto::plan;
+use ef_worker::connector::sync::lock;
 use ef_worker::error::Result;
 use ef_worker::lookup::{LookupResponse, LookupTable};
 use rand::Rng;
 use rand::rngs::SmallRng;
-use std::sync::Arc;
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 pub struct SimulatedLookup {
     pub plan: plan::LookupJoin,
+    pub inputs: Arc<Mutex<Inputs>>,
     /// What a lookup finds for a key that the file lacks. The join's condition rejects it.
     pub rejected_value: Option<i64>,
     pub random: SmallRng,
@@ -22,6 +24,10 @@ pub struct SimulatedLookup {
 
 impl SimulatedLookup {
     fn find_values(&self, key: Option<i64>) -> Vec<i64> {
+        if self.plan.table == "versions" {
+            let version = i64::from(lock(&self.inputs).read_rollout(usize::MAX).champion);
+            return Vec::from_iter(key.filter(|key| *key != version).map(|_| version));
+        }
         if self.plan.table == "numbers" {
             return (0..key.unwrap_or(0) % 4).collect();
         }

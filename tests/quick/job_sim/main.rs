@@ -17,6 +17,7 @@ mod lookup;
 mod models;
 mod oracle;
 mod planning;
+mod protocol;
 mod query;
 mod results;
 mod scenario;

@@ -6,8 +6,9 @@ use ef_proto::model::{ModelAssignment, ModelReference, PinnedVersion, ServedMode
 use ef_proto::plan::Plan;
 use ef_proto::wire::generated::control::{FeatureProfile, ModelVersion};
 use ef_registry::{ModelRegistry, sha256};
+use ef_tests::wait::PATIENCE;
 use ef_worker::model::{ModelGeneration, OfferedGeneration};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 use tokio::runtime::{Builder, Handle, Runtime};
 
 pub const VERSION_COUNT: u32 = 4;
@@ -57,12 +58,16 @@ impl Models {
         }
 
         let Rollout { champion, percent } = self.rollout;
-        let resolve = |reference: &ModelReference| ServedModel {
+        let serve = |reference: &ModelReference| ServedModel {
             reference: reference.to_string(),
             champion: Some(self.registered[champion as usize - 1].clone()),
             candidate: percent.map(|_| self.registered[champion as usize].clone()),
             share: 100 * percent.unwrap_or(0),
             rollout: percent.map_or(0, |_| self.generation),
+        };
+        let resolve = |reference: &ModelReference| match reference.model.as_str() {
+            "served" => serve(reference),
+            _ => ServedModel { reference: reference.to_string(), ..ServedModel::default() },
         };
         let assignment =
             ModelAssignment { generation: self.generation, models: references.iter().map(resolve).collect() };
@@ -88,7 +93,9 @@ impl Models {
 
     /// Waits for the versions that are being stored, so that the next step does not depend on another thread.
     pub fn wait_for_publishers(&self) {
+        let mut started = None;
         while self.runtime.metrics().num_alive_tasks() > 0 {
+            assert!(started.get_or_insert_with(Instant::now).elapsed() < PATIENCE, "a version is never stored");
             std::thread::sleep(Duration::from_micros(100));
         }
     }

@@ -21,7 +21,7 @@ use std::cmp::Reverse;
 use std::collections::BTreeMap;
 use windows::{format_time, list_windows};
 
-pub use learners::{has_label, list_version_times};
+pub use learners::{has_label, is_least_squares_fit, list_version_times};
 pub use windows::count_late_rows;
 
 /// The size of tumbling windows, the slide of others, and the range of frames.
@@ -48,9 +48,7 @@ pub struct Sources<'a> {
 pub fn evaluate(Query(step, inputs): &Query, sources: &Sources) -> Option<Vec<Row>> {
     let carries_values =
         matches!(step, Step::Resample | Step::Interpolate | Step::Gauge(_) | Step::Integral(Window::Tumble));
-    if carries_values && !inputs[0].1.is_empty()
-        || matches!(step, Step::Outputs(Learner::PageHinkley | Learner::Recommender) | Step::Track)
-    {
+    if carries_values && !inputs[0].1.is_empty() || matches!(step, Step::Outputs(Learner::Recommender) | Step::Track) {
         return None;
     }
 
@@ -281,11 +279,21 @@ pub fn apply_step(step: Step, mut rows: Vec<Row>, mut right: Vec<Row>, sources: 
         Step::Outputs(Learner::Classifier) => map_groups(rows, |row| row.k, learners::classify),
         Step::Outputs(Learner::Policy) => map_groups(rows, |row| row.k, learners::learn_action_values),
         Step::Outputs(Learner::ProposalCount) => learners::count_proposals(&rows),
+        Step::Outputs(Learner::PageHinkley) => map_groups(rows, |row| row.k, learners::detect_changes),
         Step::Outputs(_) | Step::Track => unreachable!("{step:?} is not recomputed"),
         Step::Train(Training::Windowed) => learners::mark_predictions(&rows),
+        // The simulated registry promotes no version.
+        Step::Train(Training::Federated) => rows.into_iter().map(|row| Row { x: None, ..row }).collect(),
         Step::Train(_) => learners::predict_by_gradient_descent(&rows),
         Step::VersionedScore => {
             rows.iter().map(|row| models::score(row.clone(), (sources.read_rollout)(row.arrival))).collect()
+        }
+        Step::VersionedLookup => {
+            let look_up = |row: Row| {
+                let version = i64::from((sources.read_rollout)(row.arrival).champion);
+                (row.k? != version).then(|| Row { v: Some(row.v.unwrap_or(0) + version), ..row })
+            };
+            rows.into_iter().filter_map(look_up).collect()
         }
         Step::Drift => {
             let find_version = |row: &Row| (sources.read_rollout)(row.arrival).champion;

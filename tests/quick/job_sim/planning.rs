@@ -91,17 +91,18 @@ impl Revision {
         let mut tiers = vec![Tier::Gateway, Tier::Regional, Tier::Cloud];
         tiers.retain(|tier| *tier != Tier::Regional || scenario.has(Feature::Region));
 
-        // No query reads a site's name, so all gateways have the same plan.
+        // Only a federated learner reads its site's name. Other gateways share one plan.
         let (here, site) = match location {
-            Location::Gateway(_) => (Tier::Gateway, "north/gateway"),
-            Location::Region => (Tier::Regional, "north"),
-            Location::Cloud => (Tier::Cloud, ""),
+            Location::Gateway(number) if scenario.is_federated() => (Tier::Gateway, format!("north/{number}")),
+            Location::Gateway(_) => (Tier::Gateway, "north/gateway".into()),
+            Location::Region => (Tier::Regional, "north".into()),
+            Location::Cloud => (Tier::Cloud, String::new()),
         };
         JobPartSpec {
             job: "job".into(),
             tiers,
             here,
-            site: site.into(),
+            site,
             labels: BTreeMap::new(),
             slices: true,
             continued: self.continued.clone(),

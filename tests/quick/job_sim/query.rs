@@ -64,8 +64,8 @@ pub enum Learner {
     FixedBaseline,
     /// A logistic regression over a category and an array.
     Classifier,
-    /// The outputs of these two are compared only with those of a run without faults.
     PageHinkley,
+    /// Its outputs are compared only with those of a run without faults.
     Recommender,
 }
 
@@ -76,6 +76,8 @@ pub enum Training {
     ByPeriod,
     /// Each period's version is fitted to the rows of a training window.
     Windowed,
+    /// The newest rows of each site.
+    Federated,
 }
 
 /// Windows in the local time of Oslo, over rows whose times are stretched to hours or weeks.
@@ -294,6 +296,8 @@ pub enum Step {
     MultiLookup(JoinType),
     /// A processing-time join with an aggregation of the bounded table.
     DerivedBroadcast(JoinType),
+    /// A lookup in a table that has the number of its version for all other keys.
+    VersionedLookup,
 }
 
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
@@ -353,7 +357,7 @@ impl Step {
     }
 
     pub fn is_lookup(self) -> bool {
-        matches!(self, Step::LookupJoin(_) | Step::MultiLookup(_))
+        matches!(self, Step::LookupJoin(_) | Step::MultiLookup(_) | Step::VersionedLookup)
     }
 
     pub fn reads_registry(self) -> bool {
@@ -362,7 +366,7 @@ impl Step {
 
     /// Whether a row's result depends on the rules or the model versions at its arrival.
     pub fn reads_current_version(self) -> bool {
-        matches!(self, Step::RuleJoin(_) | Step::VersionedScore | Step::Drift)
+        matches!(self, Step::RuleJoin(_) | Step::VersionedLookup | Step::VersionedScore | Step::Drift)
     }
 
     /// Whether the step follows objects, and so drops a row that is older than its key's last.
@@ -486,7 +490,8 @@ impl Step {
                 | Step::Regress
                 | Step::Outputs(_)
                 | Step::VersionedScore
-                | Step::Train(Training::ByClock)
+                | Step::VersionedLookup
+                | Step::Train(Training::ByClock | Training::Federated)
                 | Step::Rollup
                 | Step::EndTimes
         );

@@ -33,7 +33,7 @@ impl SinkCheck<'_> {
         let skipped = match self.history.expectation {
             Expectation::AllRows => 0,
             Expectation::RowsSince(writes) => writes,
-            Expectation::Unknown => return Ok(()),
+            Expectation::Unknown => return self.find_wrong_later_result().map_or(Ok(()), fail),
         };
         let has_all_rows = self.history.expectation == Expectation::AllRows;
         let starts_over = self.history.has_expired && !self.scenario.has(Feature::Edits);
@@ -70,6 +70,20 @@ impl SinkCheck<'_> {
             return fail(format!("emitted again without a new row: {rows:?}"));
         }
         find_difference(contents, &expected, is_complete).map_or(Ok(()), fail)
+    }
+
+    /// Describes a result that contradicts [`SinkHistory::exact_since`].
+    fn find_wrong_later_result(&self) -> Option<String> {
+        let is_determined = !self.depends_on_timing() && !self.scenario.has(Feature::Ttl);
+        let since = self.history.exact_since.filter(|_| is_determined)?;
+
+        let mut changes = lock(self.committed).clone();
+        changes.retain(|change| change.row.arrival > since);
+        let contents = read_sink(&changes, self.insert, self.job.omits_x).ok()?;
+
+        let mut expected = self.recompute(0)?;
+        expected.retain(|row| contents.contains_key(&row.id));
+        find_difference(contents, &expected, true)
     }
 
     /// Whether a window's last result follows an earlier one that had all rows of that window already.

@@ -1,6 +1,6 @@
 //! A scenario: a job, and everything that happens to it. Any event can be left out, and the rest is still valid.
 
-use crate::query::{Query, Step, Table};
+use crate::query::{Query, Step, Table, Training};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeSet;
 
@@ -105,6 +105,12 @@ pub enum Feature {
     WatermarkTies,
     /// Bounded sources scan their input first, as those of files do, and find that an old row may follow until the end.
     Prescan,
+    /// Sinks publish some time after a commit, sources acknowledge messages on receipt, and both request checkpoints.
+    RemoteConnectors,
+    /// Some messages of the table `A` cannot be decoded, and go to its error table.
+    BadMessages,
+    /// The job has several unrelated queries with the rarest operators, and all kinds of edits are equally likely.
+    Variety,
 }
 
 /// The type of the column `ts`.
@@ -212,7 +218,7 @@ pub enum Event {
     ToggleLink(usize),
     /// A pause in which all keys exceed the TTL, if the results are then still defined.
     Expire,
-    /// Switches the versions of the registry's model at a checkpoint.
+    /// Switches the versions of the registry's model, and of a lookup table, at a checkpoint.
     SwitchModel(Rollout),
 }
 
@@ -308,6 +314,16 @@ impl Scenario {
         self.has(Feature::LateTable)
             && !self.job.any(|step| matches!(step, Step::HintedScan(_)))
             && self.job.inserts.iter().any(|insert| aggregates_table(&insert.query))
+    }
+
+    /// These steps read the topic of `A` as a table of their own.
+    pub fn has_bad_messages(&self) -> bool {
+        self.has(Feature::BadMessages)
+            && !self.job.any(|step| matches!(step, Step::HintedScan(_) | Step::CalendarWindow(_)))
+    }
+
+    pub fn is_federated(&self) -> bool {
+        self.job.any(|step| step == Step::Train(Training::Federated))
     }
 
     pub fn idle_timeout_ms(&self) -> Option<i64> {

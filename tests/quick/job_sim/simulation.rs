@@ -42,8 +42,10 @@ pub fn simulate(scenario: &Scenario) -> Checked<Outcome> {
         scenario.events.iter().try_for_each(|event| simulation.play(event))?;
         simulation.check_progress()?;
         simulation.check_guards()?;
+        simulation.check_federation()?;
         simulation.finish()?;
         simulation.check_rejected_rows()?;
+        simulation.check_undecoded_messages()?;
         simulation.check_results()?;
         Ok(Outcome { first_plans, committed: lock(&simulation.outside.committed).clone() })
     };
@@ -77,7 +79,8 @@ impl<'a> Simulation<'a> {
             let plan = revision.plan(scenario, scenario.parallelism, location)?;
             let mut cluster = Cluster::new(scenario, plan.clone());
             let shared = &clusters.first().unwrap_or(&cluster).outside;
-            cluster.outside = OutsideSystems { location, pending: Default::default(), ..shared.clone() };
+            cluster.outside =
+                OutsideSystems { location, pending: Default::default(), calls: Default::default(), ..shared.clone() };
             cluster.set_plan(plan);
             clusters.push(cluster);
         }
@@ -283,7 +286,8 @@ impl<'a> Simulation<'a> {
             let plan = revision.plan(self.scenario, self.parallelism, cluster.outside.location)?;
             if let Some(manifest) = &cluster.manifest {
                 if let Err(refusal) = replacement::check_state(manifest, &plan, consents_to_loss) {
-                    let may_refuse = !must_accept(&old_job, edit) || allowances::may_refuse(self.scenario, edit);
+                    let may_refuse =
+                        !must_accept(&old_job, edit) || allowances::may_refuse(self.scenario, &old_job, edit);
                     return require(may_refuse, Violation::Edit, || refusal.message);
                 }
                 has_warning |= !savepoint::list_notices(manifest, &plan).is_empty();
@@ -372,10 +376,11 @@ impl<'a> Simulation<'a> {
         lock(&self.outside.inputs).is_closed = !drains;
         match self.clusters.as_mut_slice() {
             [cluster] if drains => cluster.stop(true, self.scenario.events.contains(&Event::Kill))?,
-            [cluster] => cluster.wait_for_end()?,
+            [cluster] => cluster.wait_for_end(true)?,
             _ => {}
         }
         self.commit_all()?;
+        self.clusters.iter_mut().try_for_each(Cluster::wait_for_sinks)?;
 
         lock(&self.outside.inputs).is_closed = true;
         self.check_versions()?;

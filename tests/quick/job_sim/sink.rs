@@ -2,17 +2,20 @@
 
 use crate::connectors::OutsideSystems;
 use crate::inputs::Inputs;
+use crate::protocol::{ConnectorCalls, SinkCalls};
 use crate::query::Row;
 use arrow_array::cast::AsArray;
 use arrow_array::types::{Float64Type, Int8Type, Int64Type, TimestampMillisecondType};
 use arrow_array::{ArrayRef, ArrowPrimitiveType, RecordBatch};
+use ef_proto::checkpoint::KeyedStateLayout;
 use ef_proto::connector::OnClientError;
 use ef_proto::ids::Epoch;
 use ef_proto::plan;
 use ef_proto::schema::RowKind;
 use ef_worker::connector::sync::lock;
-use ef_worker::connector::{CommitPermit, RejectedRows, Sink, SubtaskContext};
+use ef_worker::connector::{CommitPermit, PublishProgress, RejectedRows, Sink, SubtaskContext};
 use ef_worker::error::Result;
+use ef_worker::state::StagedSnapshot;
 use std::sync::{Arc, Mutex};
 
 /// A change that a sink has received.
@@ -43,6 +46,11 @@ pub struct RecordingSink {
     rejected: RejectedRows,
     /// The ids of the rows to reject when their epoch is committed.
     to_reject: Vec<(u64, String)>,
+    calls: Arc<Mutex<ConnectorCalls>>,
+    /// Whether the sink publishes a checkpoint some time after its commit.
+    is_remote: bool,
+    polls_until_published: u32,
+    wants_checkpoint: bool,
 }
 
 impl RecordingSink {
@@ -58,12 +66,26 @@ impl RecordingSink {
             inputs: outside.inputs.clone(),
             subtask: subtask.index,
             pending: outside.pending.clone(),
+            calls: outside.calls.clone(),
+            is_remote: outside.has_remote_connectors,
+            polls_until_published: 0,
+            wants_checkpoint: outside.has_remote_connectors,
             rejected: RejectedRows::new(OnClientError::Fail, subtask),
             to_reject: own_states.flat_map(|state| serde_json::from_slice::<Vec<_>>(state).expect("a list")).collect(),
         };
 
-        sink.commit(&CommitPermit::for_recorded(Epoch(u64::MAX)))?;
+        sink.record(|_| ());
+        sink.reject_rows(Epoch(u64::MAX))?;
         Ok(sink)
+    }
+
+    fn record<T>(&self, change: impl FnOnce(&mut SinkCalls) -> T) -> T {
+        change(lock(&self.calls).sinks.entry((self.plan.table.clone(), self.subtask)).or_default())
+    }
+
+    fn reject_rows(&mut self, published: Epoch) -> Result<()> {
+        let mut due = self.to_reject.extract_if(.., |(epoch, _)| *epoch <= published.0);
+        due.try_for_each(|(_, id)| self.rejected.reject(id.as_bytes(), "the value is not even"))
     }
 }
 
@@ -112,9 +134,58 @@ impl Sink for RecordingSink {
         })
     }
 
+    fn stage(&mut self, epoch: Epoch) -> Result<(Vec<u8>, Option<StagedSnapshot>)> {
+        let staged = StagedSnapshot {
+            sequence: epoch.0,
+            db_uid: String::new(),
+            layout: KeyedStateLayout::Entries,
+            key_groups: 0..0,
+            files: Vec::new(),
+            directory: None,
+            synced: Default::default(),
+        };
+        Ok((self.prepare(epoch)?, Some(staged)))
+    }
+
+    fn confirm(&mut self, sequence: u64) {
+        self.record(|calls| calls.confirmed.insert(Epoch(sequence)));
+    }
+
     fn commit(&mut self, permit: &CommitPermit) -> Result<()> {
-        let mut due = self.to_reject.extract_if(.., |(epoch, _)| *epoch <= permit.epoch().0);
-        due.try_for_each(|(_, id)| self.rejected.reject(id.as_bytes(), "the value is not even"))
+        self.record(|calls| calls.committed.insert(permit.epoch()));
+        self.polls_until_published = if self.is_remote { 2 } else { 0 };
+        Ok(())
+    }
+
+    fn published(&mut self) -> Result<PublishProgress> {
+        let Some(committed) = self.record(|calls| calls.committed.last().copied()) else {
+            return Ok(PublishProgress::All);
+        };
+
+        if self.polls_until_published == 0 {
+            self.reject_rows(committed)?;
+            self.record(|calls| calls.published = committed);
+        }
+        self.polls_until_published = self.polls_until_published.saturating_sub(1);
+        Ok(if self.is_remote {
+            PublishProgress::UpTo(self.record(|calls| calls.published))
+        } else {
+            PublishProgress::All
+        })
+    }
+
+    fn ended(&mut self) -> Result<()> {
+        self.record(|calls| calls.end = Some(true));
+        Ok(())
+    }
+
+    fn stopped(&mut self) {
+        self.record(|calls| calls.end = Some(false));
+    }
+
+    fn wants_checkpoint(&mut self) -> bool {
+        lock(&self.calls).requests += usize::from(self.wants_checkpoint);
+        std::mem::take(&mut self.wants_checkpoint)
     }
 
     fn rejected(&self) -> Option<&RejectedRows> {

@@ -1,11 +1,14 @@
 //! The simulated source: replayable partitions, whose messages the real formats decode.
 
 use crate::connectors::{OutsideSystems, wrap_batch};
-use crate::inputs::Inputs;
+use crate::inputs::{BAD_MESSAGE, Inputs};
 use crate::planning::Location;
-use arrow_array::{Int8Array, Int64Array};
+use crate::protocol::{ConnectorCalls, ConnectorId, SourceCalls};
+use crate::scenario::WATERMARK_DELAY_MS;
+use arrow_array::{ArrayRef, Int8Array, Int64Array, RecordBatch, StringArray};
 use ef_proto::connector::SourceConnector;
 use ef_proto::connector::kafka_source::ROW_KIND;
+use ef_proto::ids::Epoch;
 use ef_proto::plan;
 use ef_proto::schema::RowKind;
 use ef_worker::connector::sync::lock;
@@ -37,6 +40,11 @@ struct ScriptedSource {
     decoder: Box<dyn RowDecoder>,
     random: SmallRng,
     polls: usize,
+    id: ConnectorId,
+    calls: Arc<Mutex<ConnectorCalls>>,
+    /// Whether the source acknowledges messages on receipt, so that a stop must wait for them.
+    acknowledges: bool,
+    wants_checkpoint: bool,
 }
 
 pub fn open_topic(
@@ -60,7 +68,17 @@ pub fn open_topic(
         _ => 0..lock(&outside.inputs).messages[&topic].len(),
     };
 
+    let id = (source.table.clone(), subtask.index);
+    lock(&outside.calls).sources.insert(id.clone(), SourceCalls::default());
+
     Ok(Box::new(ScriptedSource {
+        id,
+        calls: outside.calls.clone(),
+        // A gateway's sources may have to wait for the copy of a table.
+        acknowledges: outside.has_remote_connectors
+            && outside.location == Location::Cloud
+            && !source.connector.is_bounded(),
+        wants_checkpoint: outside.has_remote_connectors,
         positions: partitions.skip(subtask.index as usize).step_by(subtask.parallelism as usize).map(resume).collect(),
         stores_watermarks: outside.stores_watermarks,
         decoder: format::decoder(source.format.as_ref().expect("a format"), &source.decoded_and_metadata().0)?,
@@ -76,8 +94,39 @@ pub fn open_topic(
     }))
 }
 
+impl ScriptedSource {
+    fn record<T>(&self, change: impl FnOnce(&mut SourceCalls) -> T) -> T {
+        change(lock(&self.calls).sources.get_mut(&self.id).expect("an open source"))
+    }
+
+    /// Returns whether acknowledged messages are unread.
+    fn record_unread_messages(&self) -> bool {
+        let is_behind =
+            |read: &PartitionPosition| read.offset < lock(&self.inputs).messages[&self.topic][read.partition].len();
+        let has_unread_messages = self.acknowledges && self.positions.iter().any(is_behind);
+
+        self.record(|calls| calls.has_unread_messages = has_unread_messages);
+        has_unread_messages
+    }
+}
+
+/// The rows for the error table.
+fn describe_errors(messages: Vec<&str>) -> RecordBatch {
+    let lines: ArrayRef = Arc::new(Int64Array::new_null(messages.len()));
+    let texts: ArrayRef = Arc::new(StringArray::from(messages));
+
+    let columns = vec![texts.clone(), texts.clone(), lines, texts.clone(), texts];
+    RecordBatch::try_new(plan::error_schema().to_arrow(), columns).expect("the columns of errors")
+}
+
 impl PartitionTimes for ScriptedSource {
-    fn look_ahead(&mut self, _times: &mut dyn EventTimeExtractor) -> Result<bool> {
+    fn look_ahead(&mut self, times: &mut dyn EventTimeExtractor) -> Result<bool> {
+        for sample in [r#"{"ts":"1970-01-01 00:00:07Z"}"#, "{}"] {
+            self.decoder.decode_record(sample.as_bytes(), &mut Default::default()).expect("a row");
+        }
+        assert_eq!(times.of(&self.decoder.take()?)?, [Some(7_000), None]);
+        assert_eq!(times.delay_ms(), WATERMARK_DELAY_MS);
+
         self.has_scanned = self.random.random();
         Ok(self.has_scanned)
     }
@@ -149,7 +198,14 @@ impl Source for ScriptedSource {
         let unread = &partitions[*partition][*offset..];
         let mut offsets = Vec::new();
         let mut kinds = Vec::new();
+        let mut bad_messages = Vec::new();
         for message in &unread[..self.random.random_range(1..=unread.len() - withheld)] {
+            if message.json.starts_with(BAD_MESSAGE) {
+                bad_messages.push(message.json.as_str());
+                *offset += 1;
+                continue;
+            }
+
             let decoded = self.decoder.decode_record(message.json.as_bytes(), &mut Default::default());
             for _ in 0..decoded.map_err(|error| Error::invalid(error.to_string()))? {
                 offsets.push(*offset as i64);
@@ -165,7 +221,31 @@ impl Source for ScriptedSource {
                 _ => columns.insert(*position, Arc::new(Int64Array::from(offsets.clone()))),
             }
         }
-        Ok(wrap_batch(lane, &self.plan.physical, columns))
+
+        let mut polled = wrap_batch(lane, &self.plan.physical, columns);
+        if let PollResult::Batch(batch) = &mut polled {
+            batch.errors = (!bad_messages.is_empty()).then(|| describe_errors(bad_messages));
+        }
+        Ok(polled)
+    }
+
+    fn completed(&mut self, epoch: Epoch) -> Result<()> {
+        self.record(|calls| calls.completed.insert(epoch));
+        Ok(())
+    }
+
+    fn stop(&mut self) {
+        self.acknowledges &= self.polls > 0;
+        self.record_unread_messages();
+    }
+
+    fn is_dry(&self) -> bool {
+        !self.record_unread_messages()
+    }
+
+    fn wants_checkpoint(&mut self) -> bool {
+        lock(&self.calls).requests += usize::from(self.wants_checkpoint);
+        std::mem::take(&mut self.wants_checkpoint)
     }
 
     fn position(&self) -> Result<Vec<u8>> {

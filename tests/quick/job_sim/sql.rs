@@ -25,6 +25,7 @@ const HTTP: &str = "'connector' = 'http', 'url' = 'http://127.0.0.1:1/{k}', 'for
 const LOOKUP_CACHE: &str = ", 'lookup.cache.max-rows' = '2', 'lookup.cache.ttl' = '3 s'";
 pub const LATE_TABLE: &str = "late";
 pub const ERROR_TABLE: &str = "rejected";
+pub const UNDECODED_TABLE: &str = "undecoded";
 const KEY: &str = "PRIMARY KEY (id) NOT ENFORCED";
 
 pub fn write_job(scenario: &Scenario, job: &Job) -> String {
@@ -79,6 +80,10 @@ pub fn write_job(scenario: &Scenario, job: &Job) -> String {
     if scenario.has(Feature::RejectedRows) {
         statements.push(format!("CREATE TABLE {ERROR_TABLE} (raw STRING) WITH ('connector' = 'print')"));
     }
+    if scenario.has_bad_messages() {
+        let tier = write_tier(scenario, "cloud");
+        statements.push(format!("CREATE TABLE {UNDECODED_TABLE} (raw STRING) WITH ('connector' = 'print'{tier})"));
+    }
     if scenario.has_late_table() {
         let tier = write_tier(scenario, "cloud");
         statements.push(format!("CREATE TABLE {LATE_TABLE} (id STRING) WITH ('connector' = 'print'{tier})"));
@@ -130,6 +135,9 @@ fn declare_helpers(scenario: &Scenario, job: &Job) -> BTreeSet<String> {
         Step::LookupJoin(_) => Some(format!(
             "CREATE TABLE looked_up (k INT, v BIGINT, PRIMARY KEY (k) NOT ENFORCED) WITH ({REDIS}{cache})"
         )),
+        Step::VersionedLookup => {
+            Some(format!("CREATE TABLE versions (k INT, v BIGINT, PRIMARY KEY (k) NOT ENFORCED) WITH ({REDIS}{cache})"))
+        }
         Step::MultiLookup(_) => Some(format!("CREATE TABLE numbers (k INT, v BIGINT) WITH ({HTTP}{cache})")),
         Step::CalendarWindow(kind) => Some(calendar::declare_table(kind, &write_tier(scenario, "gateway"))),
         step if step.reads_registry() => Some(models::SERVED_MODEL.into()),
@@ -167,7 +175,11 @@ fn declare_source(table: Table, scenario: &Scenario, job: &Job) -> String {
             let end = if scenario.has(Feature::Bounded) { ", 'scan.bounded.mode' = 'latest-offset'" } else { "" };
             let has_late_table = table == Table::A && scenario.has_late_table();
             let late = if has_late_table { format!(", 'late.table' = '{LATE_TABLE}'") } else { String::new() };
-            format!("{KAFKA}, {BROKERS}, 'topic' = '{table:?}', 'format' = 'json', 'json.nan' = 'keep'{end}{late}")
+            let has_errors = table == Table::A && scenario.has_bad_messages();
+            let errors = if has_errors { format!(", 'error.table' = '{UNDECODED_TABLE}'") } else { String::new() };
+            format!(
+                "{KAFKA}, {BROKERS}, 'topic' = '{table:?}', 'format' = 'json', 'json.nan' = 'keep'{end}{late}{errors}"
+            )
         }
         Table::Upserts => format!("{UPSERT_KAFKA}, {BROKERS}, 'topic' = '{table:?}', 'value.json.nan' = 'keep'"),
         Table::Debezium => format!("{KAFKA}, {BROKERS}, 'topic' = '{table:?}', 'format' = 'debezium-json'"),

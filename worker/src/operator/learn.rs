@@ -5,7 +5,7 @@
 //! belongs to the [`ModelVersionPublisher`]. Patch memories, Q-learning and the halves of a federated learner have operators of
 //! their own.
 
-mod background;
+pub(crate) mod background;
 #[cfg(feature = "vision")]
 mod patches;
 mod policy;

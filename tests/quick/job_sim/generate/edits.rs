@@ -35,12 +35,24 @@ impl Generator {
         }
     }
 
+    /// Puts a step without state before the last one, or replaces the one that is there.
+    fn vary_input(&mut self, Query(_, inputs): &mut Query) {
+        let step = self.pick_row_wise_step();
+        match inputs.first_mut() {
+            Some(input) if input.0.is_row_wise() && input.1.len() == 1 => input.0 = step,
+            Some(input) => *input = Query(step, vec![input.clone()]),
+            None => {}
+        }
+    }
+
     /// One of the INSERTs so far, with a similar query.
     pub(super) fn vary_insert(&mut self) -> Insert {
         loop {
             let mut insert = self.pick(&self.inserts.clone());
             if self.random.random_bool(0.45) {
                 self.toggle_filter(&mut insert.query);
+            } else if self.uses(Feature::Edits, 0.25) {
+                self.vary_input(&mut insert.query);
             } else {
                 self.mutate(&mut insert.query);
             }
@@ -71,6 +83,18 @@ impl Generator {
     }
 
     fn generate_edit(&mut self, job: &Job) -> Edit {
+        if self.uses(Feature::Variety, 0.6) {
+            use Edit::*;
+            return self.pick(&[
+                RemoveFirst,
+                Reverse,
+                ReorderAggregates,
+                ReorderColumns,
+                ToggleOptions,
+                WidenValues,
+                ChangeFile,
+            ]);
+        }
         if self.uses(Feature::Aggregations, 0.25) {
             let of_keys = job.has_second_key_first.map(|_| Edit::ReorderKeys);
             let of_columns = self.pick(&[Edit::WidenValues, Edit::ReorderColumns]);

@@ -94,6 +94,9 @@ impl Generator {
         let future_share = self.pick(&[2.0 * once, 0.3]);
         let late_share = self.pick(&[0.04, 0.2, 0.2]);
         let run_share = self.pick(&[0.1, 0.5, 0.5, 0.9]);
+        // A minute after one input of a join has ended, the rows of the other are no longer stored.
+        let may_pause_long =
+            self.has_step(|step| step == Step::Scan(Table::File)) && !self.has_any(&[Feature::Ttl, Feature::Tiers]);
         let mut future_rows = 0;
         let mut joined_bursts = JOINED_BURSTS.into_iter();
 
@@ -120,15 +123,21 @@ impl Generator {
             } else if !self.features.contains(&Feature::ShortPauses) && self.uses(Feature::Pauses, 2.0 * once) {
                 events.push(Event::Pause(self.pick(&[2, 2, 4, 4, 7, 12])));
             }
+            if may_pause_long && self.uses(Feature::Pauses, 0.3 * once) {
+                events.push(Event::Pause(62));
+            }
             if self.uses(Feature::Backlog, 2.0 * once) {
                 events.push(Event::Outage(self.pick(&[6, 12])));
             }
             if self.uses(Feature::Ttl, once) {
                 events.push(Event::Expire);
             }
+            let has_lookup = self.has_step(|step| step == Step::VersionedLookup);
             let has_model = self.has_step(Step::reads_registry) || self.features.contains(&Feature::Guard);
-            if has_model && self.random.random_bool(2.0 * once) {
+            if (has_model || has_lookup) && self.random.random_bool(2.0 * once) {
                 events.push(Event::SwitchModel(self.pick_rollout()));
+                // The cached rows of the old version expire.
+                events.extend((has_lookup && self.has_any(&[Feature::LookupCache])).then_some(Event::Pause(4)));
             }
             let follows_pause = matches!(events.last(), Some(Event::Pause(_)));
             if self.uses(Feature::Checkpoints, if follows_pause { 0.6 } else { 2.0 * once })

@@ -65,6 +65,9 @@ const FEATURES: &[(Feature, f64)] = &[
     (Skew, 0.4),
     (Prescan, 0.5),
     (WatermarkTies, 0.12),
+    (RemoteConnectors, 0.3),
+    (BadMessages, 0.1),
+    (Variety, 0.06),
 ];
 
 /// Where the first feature is on, the second is more likely, because they share code.
@@ -81,6 +84,7 @@ const AFFINITIES: &[(Feature, Feature)] = &[
     (InputEdits, Aggregations),
     (Aggregations, Edits),
     (Dimensions, Edits),
+    (Variety, Edits),
     (CoarseSinks, UpsertSinks),
     (CoarseSinks, Changelogs),
 ];
@@ -92,7 +96,7 @@ const EXCLUSIONS: &[(Feature, &[Feature])] = &[
     (SlowClock, &[Tiers, Edits, IdleTimeout, LateRows, FutureRows, NullTimes, Changelogs, Bounded, Dimensions]),
     (Backlog, &[Ttl, SiteSinks, Edits]),
     (Expiry, &[Pauses, ShortPauses, Edits]),
-    (Edits, &[CoarseSinks, LateTable]),
+    (Edits, &[CoarseSinks, LateTable, BadMessages]),
     (InputEdits, &[LateRows, IdleTimeout, FutureRows, Ttl]),
     (Ttl, &[ClockSteps, LongTtl, SlowFile, RejectedRows]),
     (IdleTimeout, &[ClockSteps, NullTimes, Skew]),

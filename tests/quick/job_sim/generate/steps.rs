@@ -54,9 +54,18 @@ impl Generator {
         let least_ms = self.pick(&[-3_000, -1_000, 0, 500]);
         let most_ms = least_ms + self.pick(&[0, 1_000, 2_500]);
 
+        if self.uses(Feature::Variety, 0.9) {
+            let with_models =
+                [Drift, DetectChange, Recommend, Predict, Score, Learn, Crossings, Track, Function, Function];
+            let others =
+                [SumItems, RunningSum, SetEventTime, WindowJoin(join), WindowTopN, Resample, Group(Aggregate::Count)];
+            return self.pick(&[&with_models[..], &others].concat());
+        }
+
         if self.uses(Feature::Aggregations, 0.7) {
             let aggregate = self.pick(&[aggregate, aggregate, Aggregate::Count]);
             let ranking = TopN { limit, numbered: false };
+            let row_wise = self.pick_row_wise_step();
             return self.pick(&[
                 Group(aggregate),
                 Group(aggregate),
@@ -64,6 +73,7 @@ impl Generator {
                 Join(join),
                 Filter(number),
                 ranking,
+                row_wise,
             ]);
         }
 
@@ -109,14 +119,14 @@ impl Generator {
             (3, &[IntervalJoin(any_join), BackwardJoin, RangeJoin { join: any_join, least_ms, most_ms }]),
             (2, &[WindowJoin(any_join), HopJoin(any_join)]),
             (3, &[TemporalJoin(join), VersionJoin(join)]),
-            (2, &[LookupJoin(join), MultiLookup(join)]),
+            (3, &[LookupJoin(join), MultiLookup(join), VersionedLookup]),
             (3, &[BroadcastJoin(join), UnequalBroadcast(join), DerivedBroadcast(join), RuleJoin(join)]),
             (3, &[CounterIncrease { max_step: number }, Gauge(grid), Rate(grid), SeriesTotal]),
             (3, &[Resample, Interpolate, Integral(Windows::Tumble), Integral(Windows::Session)]),
             (2, &[SetEventTime, SetEventTime, Learn, DetectChange, Recommend]),
             (3, &[Regress, Outputs(learner), Outputs(learner), Outputs(learner)]),
             (3, &[Score, VersionedScore, Drift]),
-            (3, &[Training::ByClock, Training::ByPeriod, Training::Windowed].map(Train)),
+            (5, &[Training::ByClock, Training::ByPeriod, Training::Windowed, Training::Federated].map(Train)),
             (3, &[Track, Crossings, FreshRows]),
             (6, &[CalendarWindow(self.pick_calendar())]),
         ];
@@ -124,6 +134,14 @@ impl Generator {
         let seed = if self.uses(Feature::FewSteps, 0.8) { self.pick(&favorites) } else { self.random.random() };
         let family = families.choose_weighted(&mut SmallRng::seed_from_u64(seed), |(weight, _)| *weight);
         self.pick(family.expect("positive weights").1)
+    }
+
+    pub(super) fn pick_row_wise_step(&mut self) -> Step {
+        use Step::*;
+
+        let join = self.pick(&[JoinType::Inner, JoinType::Left]);
+        let joins = [LookupJoin, MultiLookup, BroadcastJoin, UnequalBroadcast].map(|step| step(join));
+        self.pick(&[&joins[..], &[Rekey(2), Unnest, Items, SumItems, Predict, Score]].concat())
     }
 
     fn pick_aggregate(&mut self) -> Aggregate {

@@ -57,13 +57,13 @@ pub fn learn_action_values(rows: &[Row]) -> Vec<Row> {
     rows.iter().map(learn).collect()
 }
 
-/// For each click on `v` by `k`, the number of known items that this customer has not had.
+/// For each click on `v` by `k`, the number of known items that this customer has not had, up to 20.
 pub fn count_proposals(rows: &[Row]) -> Vec<Row> {
     let mut clicks: BTreeSet<(i64, i64)> = BTreeSet::new();
     let mut count = |click: (i64, i64)| {
         clicks.insert(click);
         let items: BTreeSet<i64> = clicks.iter().map(|(_, item)| *item).collect();
-        items.into_iter().filter(|item| !clicks.contains(&(click.0, *item))).count() as i64
+        items.into_iter().filter(|item| !clicks.contains(&(click.0, *item))).take(20).count() as i64
     };
     rows.iter().map(|row| Row { v: row.k.zip(row.v).map(&mut count), ..row.clone() }).collect()
 }
@@ -108,4 +108,40 @@ pub fn list_version_times(training: Training, rows: &[Row]) -> Vec<i64> {
 pub fn mark_predictions(rows: &[Row]) -> Vec<Row> {
     let first_ms = list_version_times(Training::Windowed, rows).first().copied().unwrap_or(i64::MAX);
     rows.iter().map(|row| Row { x: row.v.filter(|_| time(row) >= first_ms).map(|_| 0.0), ..row.clone() }).collect()
+}
+
+/// Whether the errors of a linear model sum to zero, also when they are weighted by the input.
+pub fn is_least_squares_fit(parameters: &[f64], values: &[i64]) -> bool {
+    let [count, mean, variance, intercept, weight] = *parameters else { return false };
+    let standardize = |v: i64| if variance > 1e-12 { ((v % 3) as f64 - mean) / variance.sqrt() } else { 0.0 };
+    let sum_errors = |power: u32| -> f64 {
+        values.iter().map(|v| (weight * standardize(*v) + intercept - *v as f64) * (v % 3).pow(power) as f64).sum()
+    };
+    count == values.len() as f64 && sum_errors(0).abs() < 0.01 && sum_errors(1).abs() < 0.01
+}
+
+/// The Page-Hinkley test of River in both directions, with a threshold of 3.
+pub fn detect_changes(rows: &[Row]) -> Vec<Row> {
+    let has_moved = |values: &[f64], direction: f64| {
+        let mut total = 0.0;
+        let mut deviation: f64 = 0.0;
+        let mut least = f64::INFINITY;
+        for (value, count) in values.iter().zip(1..) {
+            total += value;
+            deviation = 0.9999 * deviation + direction * (value - total / f64::from(count)) - 0.005;
+            least = least.min(deviation);
+        }
+        deviation - least > 3.0
+    };
+
+    let mut values = Vec::new();
+    let mut detect = |v: i64| {
+        values.push(v as f64);
+        let has_changed = values.len() >= 30 && (has_moved(&values, 1.0) || has_moved(&values, -1.0));
+        if has_changed {
+            values.clear();
+        }
+        i64::from(has_changed)
+    };
+    rows.iter().map(|row| Row { v: row.v.map(&mut detect), ..row.clone() }).collect()
 }

@@ -104,6 +104,7 @@ impl Query {
             // The table of upserts keeps no order among the keys of a batch.
             Step::EndTimes => self.1[0].0 != Step::Scan(Table::Debezium),
             Step::CalendarWindow(_) | Step::FreshRows => self.1[0].0 != Step::Scan(Table::A),
+            Step::VersionedLookup if self.1[0].0 == Step::Scan(Table::Debezium) => false,
             _ if step.reads_arrival_order() || step.reads_current_version() => !self.1[0].keeps_arrival_order(),
             Step::Train(_) => !self.1[0].keeps_arrival_order(),
             _ if input.is_rounded

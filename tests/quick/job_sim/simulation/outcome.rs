@@ -4,10 +4,11 @@ use super::Simulation;
 use crate::allowances;
 use crate::checks::{Checked, Violation, require};
 use crate::edits::Expectation;
-use crate::query::Step;
+use crate::inputs::BAD_MESSAGE;
+use crate::query::{Step, Table};
 use crate::results::SinkCheck;
 use crate::scenario::{Feature, Insert};
-use crate::sql::{ERROR_TABLE, LATE_TABLE};
+use crate::sql::{ERROR_TABLE, LATE_TABLE, UNDECODED_TABLE};
 use ef_proto::counters::{Counter, CounterValues};
 use ef_worker::connector::sync::lock;
 use std::collections::BTreeSet;
@@ -60,6 +61,21 @@ impl Simulation<'_> {
             && !allowances::may_have_late_rows(self.scenario)
             && !self.revision.job.inserts.iter().any(may_be_late);
         require(late_rows == 0 || !is_punctual, Violation::Lateness, || format!("{late_rows} punctual rows were late"))
+    }
+
+    pub(super) fn check_undecoded_messages(&self) -> Checked {
+        let inputs = lock(&self.outside.inputs);
+        let is_read = self.scenario.job.any(|step| step == Step::Scan(Table::A));
+        let messages = inputs.messages["A"].iter().flatten().map(|message| &message.json);
+        let mut expected: Vec<&String> = messages.filter(|text| is_read && text.starts_with(BAD_MESSAGE)).collect();
+        expected.sort();
+
+        let committed = lock(&self.outside.committed);
+        let mut found: Vec<&String> =
+            committed.iter().filter(|change| change.table == UNDECODED_TABLE).map(|change| &change.row.id).collect();
+        found.sort();
+
+        require(found == expected, Violation::Result, || format!("the error table has {found:?}, not {expected:?}"))
     }
 
     /// connectors.md: "A rejected row reaches the error table at least once, also after a crash".

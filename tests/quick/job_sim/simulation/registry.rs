@@ -83,6 +83,41 @@ impl Simulation<'_> {
             .collect())
     }
 
+    /// Checks that a federated model is complete while its input is still open.
+    pub(super) fn check_federation(&mut self) -> Checked {
+        if !self.scenario.is_federated()
+            || !self.scenario.has(Feature::Pauses)
+            || self.scenario.has(Feature::ClockSteps)
+        {
+            return Ok(());
+        }
+
+        self.pass_time(1_000)?;
+        self.commit_all()?;
+        self.check_versions()
+    }
+
+    /// federated.md: the merged model "is the model of all the windows' rows".
+    fn check_merged_model(&mut self, rows: &[Row]) -> Checked {
+        let mut sites: BTreeMap<usize, BTreeMap<usize, i64>> = BTreeMap::new();
+        for row in rows.iter().filter(|row| oracle::has_label(row)) {
+            let write: usize = row.id.parse().expect("a write");
+            sites.entry(lock(&self.outside.inputs).partitions[write]).or_default().extend(row.v.map(|v| (write, v)));
+        }
+        let windows =
+            sites.values().filter(|values| values.len() >= 3).flat_map(|values| values.values().rev().take(8));
+        let values: Vec<i64> = windows.copied().collect();
+
+        let versions = self.clusters.last_mut().expect("the cloud").collect_versions()?;
+        let parameters: Vec<&Vec<f64>> = versions.iter().map(|version| &version.parameters).collect();
+        let is_fitted = match parameters.last() {
+            Some(last) => values.len() >= 4 && oracle::is_least_squares_fit(last, &values),
+            None => values.len() < 4,
+        };
+        let has_repeats = parameters.windows(2).any(|pair| pair[0] == pair[1]);
+        require(is_fitted && !has_repeats, Violation::Result, || format!("{values:?} have the versions {parameters:?}"))
+    }
+
     /// learning.md: the versions are the same, "byte for byte, […] at any speed, and after a crash".
     pub(super) fn check_versions(&mut self) -> Checked {
         let insert = &self.scenario.job.inserts[0];
@@ -92,6 +127,10 @@ impl Simulation<'_> {
         }
 
         let rows = self.list_rows(insert)?;
+        if training == Training::Federated {
+            return self.check_merged_model(&rows);
+        }
+
         let versions = self.clusters.last_mut().expect("the cloud").collect_versions()?;
         let plain_versions = self.run_plainly(insert)?.collect_versions()?;
 

@@ -36,6 +36,11 @@ pub fn declare_model(step: Step) -> Option<String> {
         Step::Train(Training::Windowed) => {
             (TRAINED, "'linear-regression', 'publish.min-rows' = '3', 'publish.every' = '2 s', 'window.time' = '6 s'")
         }
+        Step::Train(Training::Federated) => (
+            TRAINED,
+            "'linear-regression', 'federated' = 'true', 'federated.min-rows' = '3', 'window.rows' = '8', \
+             'publish.min-rows' = '4', 'publish.interval' = '1 s'",
+        ),
         _ => return None,
     };
     Some(format!("CREATE MODEL {signature} WITH ('provider' = 'learn', 'algorithm' = {options})"))

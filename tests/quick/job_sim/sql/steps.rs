@@ -290,6 +290,10 @@ impl SqlWriter {
                  {join:?} JOIN numbers FOR SYSTEM_TIME AS OF l.arrived AS r ON CAST(l.k AS INT) = r.k",
                 self.add_arrival_time(input)
             ),
+            Step::VersionedLookup => format!(
+                "SELECT l.id, l.k, {JOINED} FROM {} AS l JOIN versions FOR SYSTEM_TIME AS OF l.arrived AS r ON l.k = r.k",
+                self.add_arrival_time(input)
+            ),
             Step::DerivedBroadcast(join) => {
                 self.tables.insert(Table::File);
                 let sums = self.name_view("SELECT k, SUM(v) AS v FROM `File` GROUP BY k".into());

@@ -12,6 +12,7 @@ use crate::exchange::GateInput;
 use crate::metrics::LabelledMetrics;
 use crate::model::OfferedGeneration;
 use crate::module::LoadedModules;
+use crate::operator::learn::background::await_fits_on_this_thread;
 use crate::state::DownloadedState;
 use crate::task::{ProcessingTimeClock, TaskControlMessage, TaskExit, TaskInput, TaskToAgentEvent};
 use ef_proto::checkpoint::{Manifest, SubtaskState};
@@ -83,6 +84,7 @@ impl SteppedDeployment {
             models: Some(DeploymentModels::new(registry, models)),
         });
 
+        await_fits_on_this_thread();
         let transfer = assign_states(restore.as_mut(), plan);
         let command = DeployRequest { stop, ..request_all_tasks(plan, restore) };
         let (wiring, _) = TaskWiring::new(&context, plan, command.placement.clone())?;

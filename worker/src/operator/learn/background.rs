@@ -1,7 +1,17 @@
 //! Runs one fit at a time on a thread of its own, so that the stream does not wait for it.
 
 use crate::error::{Error, ErrorCode, ErrorContext, Result};
+use std::cell::Cell;
 use std::thread::JoinHandle;
+
+thread_local! {
+    static AWAITS_FITS: Cell<bool> = const { Cell::new(false) };
+}
+
+/// Makes the operators on this thread wait for each fit, so that a run can be repeated exactly.
+pub fn await_fits_on_this_thread() {
+    AWAITS_FITS.set(true);
+}
 
 /// A fit in progress, if any, whose result is a `T`.
 pub struct BackgroundFit<T>(Option<JoinHandle<Result<T>>>);
@@ -27,7 +37,9 @@ impl<T: Send + 'static> BackgroundFit<T> {
 
     /// Returns the result of the fit once it has finished.
     pub fn finish(&mut self, waits: bool) -> Result<Option<T>> {
-        let Some(ended) = self.0.take_if(|fit| waits || fit.is_finished()) else { return Ok(None) };
+        let Some(ended) = self.0.take_if(|fit| waits || AWAITS_FITS.get() || fit.is_finished()) else {
+            return Ok(None);
+        };
         ended
             .join()
             .map_err(|_| Error::new(ErrorCode::Internal, "the thread that fits a model has panicked"))?
