@@ -46,6 +46,7 @@ impl Generator {
         let has_no_gap =
             self.uses(Feature::Ties, 0.4) || delay_ms.abs_diff(WATERMARK_DELAY_MS) <= 1 && self.random.random_bool(0.7);
 
+        let burst = if self.uses(Feature::Bursts, 0.07) { self.pick(&[70, 70, 300]) } else { 0 };
         let table = self.pick(&tables);
         Write {
             table,
@@ -56,11 +57,11 @@ impl Generator {
             k: (!self.uses(Feature::Nulls, 0.1)).then(|| self.random.random_range(keys)),
             v: (!self.uses(Feature::Nulls, 0.1)).then(|| self.random.random_range(0..8)),
             x,
-            deletes: self.random.random_bool(0.2),
+            deletes: self.random.random_bool(if burst > 0 { 0.4 } else { 0.2 }),
             changes_id: !self.features.contains(&Feature::Ttl) && self.random.random_bool(0.2),
             gap_ms: if has_no_gap { 0 } else { self.pick(&[250, 250, 500, 1_000, 2_000]) },
             delay_ms,
-            burst: if self.uses(Feature::Bursts, 0.07) { self.pick(&[70, 70, 300]) } else { 0 },
+            burst,
             burst_step: self.pick(&[0, 1, 3]),
             // With a TTL, pauses repeat only the first row.
             spreads_burst: !self.features.contains(&Feature::Ttl) && self.random.random_bool(0.8),

@@ -77,8 +77,11 @@ impl Generator {
             ]);
         }
 
-        if self.uses(Feature::Bursts, 0.15) {
-            return Match(self.pick_pattern());
+        // These have other data structures for a key with many rows.
+        if self.uses(Feature::Bursts, 0.35) {
+            let patterns = [self.pick_pattern(), self.pick_waiting_pattern()].map(Match);
+            let others = [EndTimes, TopSum { limit }, Group(Aggregate::Median), Outputs(Learner::PageHinkley)];
+            return self.pick(&[&patterns[..], &others].concat());
         }
         if self.uses(Feature::TimedSteps, 0.7) {
             let windows = Window(window, aggregate);
@@ -178,6 +181,18 @@ impl Generator {
             if pattern.is_valid() {
                 return pattern;
             }
+        }
+    }
+
+    /// A pattern whose partial matches pile up until a high value ends them.
+    fn pick_waiting_pattern(&mut self) -> Pattern {
+        let single = Variable { least: 1, most: Some(1), is_greedy: false, condition: Condition::Any };
+        let condition = self.pick(&[Condition::Rises, Condition::HasParity]);
+        let repeated = Variable { least: self.pick(&[1, 2]), most: None, condition, ..single };
+
+        Pattern {
+            variables: [single, repeated, Variable { condition: Condition::Above(3), ..single }],
+            ..self.pick_pattern()
         }
     }
 

@@ -72,7 +72,7 @@ fn reduce_integers(function: Aggregate, integers: &[i64], count: usize) -> Optio
 fn reduce_digits(value_type: ValueType, function: Function, rows: &[Row]) -> Option<i64> {
     let convert = |v: i64| match value_type {
         ValueType::Boolean => i64::from(v % 10 > 4),
-        ValueType::String | ValueType::Timestamp => v % 10,
+        ValueType::String | ValueType::Timestamp | ValueType::Array => v % 10,
         _ => v % 10 - 4,
     };
     let for_null = matches!(function, Function::First | Function::Last).then_some(9);

@@ -64,6 +64,8 @@ pub enum ValueType {
     Timestamp,
     /// Whether the digit is above 4.
     Boolean,
+    /// An array of the digit.
+    Array,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Serialize, Deserialize)]
@@ -80,9 +82,9 @@ pub enum Function {
 }
 
 impl ValueType {
-    pub const ALL: [ValueType; 8] = {
+    pub const ALL: [ValueType; 9] = {
         use ValueType::*;
-        [SmallInt, Int, Double, Float, Decimal, String, Timestamp, Boolean]
+        [SmallInt, Int, Double, Float, Decimal, String, Timestamp, Boolean, Array]
     };
 
     /// The functions that accept the type.
@@ -91,6 +93,7 @@ impl ValueType {
 
         match self {
             ValueType::String | ValueType::Timestamp | ValueType::Boolean => &[Min, Max, First, Last, CountDistinct],
+            ValueType::Array => &[First, Last],
             _ => &[Min, Max, First, Last, CountDistinct, Sum, Average, SumDistinct, AverageDistinct],
         }
     }

@@ -61,6 +61,7 @@ fn write_typed_call(value_type: ValueType, function: Function, over: &str) -> St
         ValueType::String => format!("CAST({digit} AS STRING)"),
         ValueType::Timestamp => format!("TO_TIMESTAMP_LTZ({digit}, 0)"),
         ValueType::Decimal => format!("CAST({digit} - 4 AS DECIMAL(10, 2))"),
+        ValueType::Array => format!("ARRAY[{digit}]"),
         other => format!("CAST({digit} - 4 AS {other:?})"),
     };
     let opening = match function {
@@ -77,6 +78,7 @@ fn write_typed_call(value_type: ValueType, function: Function, over: &str) -> St
 
     match value_type {
         ValueType::Timestamp if function != Function::CountDistinct => format!("SECOND({opening}{value}){over})"),
+        ValueType::Array => format!("ARRAY_MAX({opening}{value}){over})"),
         _ => format!("ABS(CAST({opening}{value}){over} AS BIGINT))"),
     }
 }

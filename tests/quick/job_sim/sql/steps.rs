@@ -104,6 +104,10 @@ impl SqlWriter {
             }
             Step::Filter(least) => format!("SELECT * FROM {input} WHERE v > {least}"),
             Step::Rekey(keys) => format!("SELECT id, CAST(MOD(v, {keys}) AS INT) AS k, v, x, ts FROM {input}"),
+            Step::Unnest if self.has_other_notation => format!(
+                "SELECT id || item AS id, k, kept AS v, x, ts FROM {input} AS t \
+                 CROSS JOIN UNNEST(ARRAY[ROW('p', t.v), ROW('q', t.v)]) AS items (item, kept)"
+            ),
             Step::Unnest => format!(
                 "SELECT id || item AS id, k, v, x, ts FROM {input} CROSS JOIN UNNEST(ARRAY['p', 'q']) AS items (item)"
             ),
@@ -123,7 +127,9 @@ impl SqlWriter {
             Step::TopN { limit, numbered } => {
                 write_rank(if numbered { "v + n AS v" } else { "v" }, input, "k ORDER BY v DESC, id", limit)
             }
-            Step::FirstRow => write_rank("v", input, "k, v ORDER BY ts", 1),
+            Step::FirstRow => {
+                write_rank(if self.has_other_notation { "v * n AS v" } else { "v" }, input, "k, v ORDER BY ts", 1)
+            }
             Step::LastRow => write_rank("v", input, "k ORDER BY ts DESC", 1),
             Step::Window(window, aggregate) => {
                 let (input, keys) = self.add_second_key(input);
@@ -320,7 +326,12 @@ impl SqlWriter {
     fn write_binary(&mut self, step: Step, left: &str, right: &str) -> String {
         let hint = if self.has_ttl_hints { "/*+ STATE_TTL('l' = '0 s', 'r' = '0 s') */ " } else { "" };
         let no_time = format!("CAST(NULL AS {})", self.time_type);
-        let on = write_join_condition(step);
+        let same_key = match step {
+            Step::WindowJoin(_) if self.has_other_notation => "CAST(l.k AS BIGINT) = CAST(r.k AS BIGINT)",
+            Step::HopJoin(_) if self.has_other_notation => "l.k - r.k = 0",
+            _ => "l.k = r.k",
+        };
+        let on = write_join_condition(step).replace("l.k = r.k", same_key);
         let [left, right] = &[left, right].map(|input| match step {
             Step::WindowJoin(_) => format!("(SELECT * FROM {})", write_window(Window::Tumble, input)),
             Step::HopJoin(_) => format!(
