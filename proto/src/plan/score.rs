@@ -164,6 +164,10 @@ impl DescribeOperator for Bins {
         format!("Bins(model={}, inputs=[{}])", self.reference, column_names(&inputs[0], &self.args))
     }
 
+    fn added(&self, input: &Schema) -> String {
+        format!("bins {} of {}", self.reference.model, column_names(input, &self.args))
+    }
+
     fn reference(&self) -> Option<&ModelReference> {
         Some(&self.reference)
     }
