@@ -146,7 +146,7 @@ impl StateTransfer {
             }
 
             let gets_updates = is.is_sink && plan.inputs_of(operator.id).any(|edge| !inserting.contains(&edge.from));
-            if gets_updates && self.is_stale(was, is) {
+            if gets_updates && self.is_stale(was, is, new) {
                 self.stale_sinks.push(operator.id);
 
                 // The rows that a materializer holds for the sink would never be retracted.
@@ -172,8 +172,16 @@ impl StateTransfer {
         abandoned
     }
 
-    fn is_stale(&self, was: Option<&StateMeaning>, is: &StateMeaning) -> bool {
-        let Some(was) = was else { return is.behind.iter().any(|id| self.find_origin(*id).is_some()) };
+    /// Whether an operator gets the updates of a restored one, directly or through new ones.
+    fn reads_restored_state(&self, is: &StateMeaning, new: &StateMeanings) -> bool {
+        is.behind.iter().any(|id| {
+            self.find_origin(*id).is_some()
+                || new.get(id).is_some_and(|upstream| upstream.is_updated && self.reads_restored_state(upstream, new))
+        })
+    }
+
+    fn is_stale(&self, was: Option<&StateMeaning>, is: &StateMeaning, new: &StateMeanings) -> bool {
+        let Some(was) = was else { return self.reads_restored_state(is, new) };
         let is_unchanged = |(from, then): (&String, &InputLineage)| {
             is.inputs.get(from).is_some_and(|now| now.columns == then.columns && now.since == then.since)
         };
