@@ -30,7 +30,8 @@ impl TickPace {
 
     /// Whether to tick now. If so, the caller must set `is_urgent` again if that still holds.
     pub fn ticks(&mut self, now_ms: i64) -> bool {
-        let is_due = now_ms - self.ticked_ms >= TICK_MS;
+        // The clock may have been set back.
+        let is_due = (now_ms - self.ticked_ms).abs() >= TICK_MS;
         if is_due {
             (self.ticked_ms, self.is_urgent) = (now_ms, false);
         }
