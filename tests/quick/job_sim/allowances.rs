@@ -77,6 +77,7 @@ pub fn depends_on_timing(scenario: &Scenario, query: &Query) -> bool {
         || scenario.has(Feature::IdleTimeout) && query.any(follows_idle_time)
         || scenario.has(Feature::InputEdits) && query.any(has_open_end)
         || query.any(|step| step == Step::FreshRows) && !has_exact_watermarks
+        || may_hold_late_rows(scenario) && query.any(Step::reads_current_version)
         || may_be_overtaken(scenario, query) && query.any(hides_overtaken_rows)
 }
 
@@ -137,13 +138,17 @@ pub fn may_be_overtaken(scenario: &Scenario, query: &Query) -> bool {
             && scans.len() > 1
             && query.1.iter().any(|input| input.any(|step| step.needs_event_time() && !step.sorts_by_time()))
     };
-    // sql.md: "In a pause, windows do not wait for a held-back match".
-    let reads_held_matches = query.1.iter().any(|input| input.any(|step| matches!(step, Step::Echo | Step::Match(_))));
+    // sql.md: "In a pause, windows do not wait for a held-back match". event-time.md says the same of these joins.
+    let holds_rows = |step| match step {
+        Step::IntervalJoin(join) | Step::RangeJoin { join, .. } => join != JoinType::Inner,
+        _ => matches!(step, Step::Echo | Step::Match(_)) || step.broadcasts_file() && scenario.has(Feature::SlowFile),
+    };
+    let reads_held_rows = query.1.iter().any(|input| input.any(holds_rows));
     let refuses_backlog =
         scenario.has(Feature::Backlog) && query.any(Step::needs_event_time) && !accepts_backlog(query);
 
     scenario.has(Feature::IdleTimeout)
-        && (reads_held_matches || refuses_backlog || query.list_subqueries().iter().any(meets_held_rows))
+        && (reads_held_rows || refuses_backlog || query.list_subqueries().iter().any(meets_held_rows))
 }
 
 /// event-time.md: "A window that was emitted during the pause is emitted again, complete, if it received new rows".

@@ -61,7 +61,7 @@ pub struct Inputs {
     pub rollouts: BTreeMap<usize, Rollout>,
     /// The partition of each write.
     pub partitions: Vec<usize>,
-    /// For each write, its table, the elapsed time, and the watermark of its partition afterwards.
+    /// For each write with a plausible time, its table, the elapsed time, and the watermark of its partition afterwards.
     progress: Vec<(Table, i64, i64)>,
 }
 
@@ -173,9 +173,9 @@ impl Inputs {
         let is_future = write.is_future && *reached > i64::MIN;
         if !is_future && !write.has_no_time {
             *reached = (ts.unwrap_or_default() - WATERMARK_DELAY_MS - 1).max(*reached);
+            self.progress.push((table, self.elapsed_ms, *reached));
         }
         self.partitions.push(write.id % scenario.partitions);
-        self.progress.push((table, self.elapsed_ms, *reached));
         let ts = ts
             .filter(|_| !write.has_no_time)
             .map(|ts| if is_future { FUTURE_YEAR_MS + FUTURE_MINUTES_MS + ts } else { ts });
