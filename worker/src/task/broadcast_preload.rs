@@ -29,6 +29,40 @@ pub enum TableEnd {
     SharedEnd,
 }
 
+/// Tells the source of an unbounded broadcast table when it has read the existing rows. It holds its first barrier back until then,
+/// because that ends the join's wait.
+pub struct TableLoad {
+    clock_ms: Option<i64>,
+    /// What remains of the longest wait, which a table that is never silent gets too.
+    remaining_ms: i64,
+    /// The time since the last rows, once there were any.
+    silent_ms: Option<i64>,
+}
+
+impl TableLoad {
+    pub fn new(checkpoint_timeout_ms: u64) -> TableLoad {
+        TableLoad { clock_ms: None, remaining_ms: EMPTY_MS.min((checkpoint_timeout_ms / 2) as i64), silent_ms: None }
+    }
+
+    pub fn record_rows(&mut self) {
+        self.silent_ms = Some(0);
+    }
+
+    /// Returns whether the table counts as loaded.
+    pub fn advance_clock(&mut self, now_ms: i64) -> bool {
+        let elapsed_ms = measure_interval(&mut self.clock_ms, now_ms);
+        self.remaining_ms -= elapsed_ms;
+        self.silent_ms = self.silent_ms.map(|silent_ms| silent_ms + elapsed_ms);
+
+        self.remaining_ms <= 0 || self.silent_ms >= Some(SILENT_MS)
+    }
+}
+
+/// The time since the previous call, which `clock_ms` remembers.
+fn measure_interval(clock_ms: &mut Option<i64>, now_ms: i64) -> i64 {
+    (now_ms - clock_ms.replace(now_ms).unwrap_or(now_ms)).clamp(0, INTERVAL_MS_MAX)
+}
+
 /// Blocks a task's other input channels until the broadcast table is loaded.
 pub struct BroadcastPreload {
     /// For each channel, whether it carries the broadcast table and more of its rows may follow.
@@ -117,8 +151,7 @@ impl BroadcastPreload {
             return Ok(());
         }
 
-        let previous_ms = self.clock_ms.replace(now_ms).unwrap_or(now_ms);
-        self.silent_ms += (now_ms - previous_ms).clamp(0, INTERVAL_MS_MAX);
+        self.silent_ms += measure_interval(&mut self.clock_ms, now_ms);
 
         let enough_ms = if self.has_rows { SILENT_MS } else { EMPTY_MS };
         if self.end == TableEnd::Silence && self.silent_ms >= enough_ms {

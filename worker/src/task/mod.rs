@@ -17,7 +17,7 @@ mod outputs;
 mod source;
 mod tick_pace;
 
-pub use broadcast_preload::TableEnd;
+pub use broadcast_preload::{TableEnd, TableLoad};
 pub use driver::{SteppedTask, TaskInput, run_on_thread};
 pub use event_time::{ParkedLateRows, SourceEventTime};
 pub use gated::{InputGateTask, InputLayout};

@@ -9,8 +9,8 @@ use super::node::{failed, named};
 use super::outputs::OperatorOutputs;
 use super::tick_pace::TickPace;
 use super::{
-    ProcessingTimeClock, SourceEventTime, SubtaskSnapshot, TaskControlMessage, TaskEventSender, TaskExit, TaskResult,
-    TaskToAgentEvent,
+    ProcessingTimeClock, SourceEventTime, SubtaskSnapshot, TableLoad, TaskControlMessage, TaskEventSender, TaskExit,
+    TaskResult, TaskToAgentEvent,
 };
 use crate::config::ReachedPositions;
 use crate::connector::sync::lock;
@@ -57,6 +57,8 @@ pub struct SourceTask {
     pub outlasts_input: bool,
     /// The source reads all of its bounded input before it takes a checkpoint or stops.
     pub defers_checkpoints: bool,
+    /// Set while the source reads the existing rows of an unbounded broadcast table. A checkpoint or a stop waits for that too.
+    pub table_load: Option<TableLoad>,
     pub state: SourceTaskState,
 }
 
@@ -136,7 +138,12 @@ impl SteppedTask for SourceTask {
             self.event_time.dry(since(then, now_ms));
         }
 
-        let defers = self.defers_checkpoints && !self.state.is_exhausted;
+        if self.table_load.take_if(|load| load.advance_clock(now_ms)).is_some() {
+            self.state.deferred_trigger.take().map_or(Ok(()), |trigger| self.control(trigger))?;
+            self.resend_deferred_stop();
+        }
+
+        let defers = (self.defers_checkpoints || self.table_load.is_some()) && !self.state.is_exhausted;
         self.state.pace.is_urgent |= matches!(input, GateInput::Control(_));
         match input {
             GateInput::Control(TaskControlMessage::Cancel) => return Err(TaskExit::Cancelled),
@@ -199,9 +206,7 @@ impl SourceTask {
             }
             SourceLoopStep::Ended => {
                 self.state.is_exhausted = true;
-                if let Some(stop) = self.state.deferred_stop.take() {
-                    self.gate.sender(0).control(stop);
-                }
+                self.resend_deferred_stop();
 
                 // Operators emit their last rows at the final watermark, so the deferred checkpoint must follow it.
                 if self.outlasts_input {
@@ -214,6 +219,12 @@ impl SourceTask {
                     None => Ok(Duration::ZERO),
                 }
             }
+        }
+    }
+
+    fn resend_deferred_stop(&mut self) {
+        if let Some(stop) = self.state.deferred_stop.take() {
+            self.gate.sender(0).control(stop);
         }
     }
 
@@ -283,6 +294,7 @@ impl SourceTask {
 
     /// Computes all table columns for a batch; None if it is empty. Undecodable rows are sent to the error table.
     fn rows(&mut self, batch: &mut SourceBatch, now_ms: i64) -> TaskResult<Option<RecordBatch>> {
+        self.table_load.iter_mut().for_each(TableLoad::record_rows);
         self.debloater.record(batch.batch.num_rows(), now_ms);
         #[cfg(all(feature = "failpoints", feature = "program"))]
         crate::faults::delay_rows(batch.batch.num_rows());

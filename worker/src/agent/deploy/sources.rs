@@ -8,9 +8,10 @@ use crate::debloat::BufferDebloater;
 use crate::error::{Error, Result};
 use crate::expr::CompiledCalc;
 use crate::metrics::{LabelledMetrics, OperatorRole};
-use crate::task::{ParkedLateRows, SourceEventTime, SourceTask};
+use crate::task::{ParkedLateRows, SourceEventTime, SourceTask, TableLoad};
 use ef_proto::connector::SourceConnector;
 use ef_proto::ids::{OperatorId, SubtaskId};
+use ef_proto::job_config::JobConfig;
 use ef_proto::plan::Plan;
 use ef_proto::plan::{Calc, PlanEdge, PlanOperator, Source, TimeDomain};
 
@@ -80,6 +81,16 @@ impl<'a> Builder<'a> {
             && (self.transfer.rebuild.sources.contains(&id) || is_instant && is_broadcast_table(self.plan, id))
     }
 
+    /// None unless the source reads an unbounded broadcast table from its beginning.
+    fn begin_table_load(&self, op: &PlanOperator, source: &Source) -> Option<TableLoad> {
+        let is_new = self.restored_state(op.id).is_none();
+        if source.connector.is_bounded() || op.kind.is_bridge() || !is_new || !is_broadcast_table(self.plan, op.id) {
+            return None;
+        }
+
+        Some(TableLoad::new(JobConfig::parse(&self.plan.config).ok()?.checkpoints.config(None).timeout_ms))
+    }
+
     pub(super) fn source(
         &mut self,
         op: &'a PlanOperator,
@@ -136,12 +147,13 @@ impl<'a> Builder<'a> {
             awaited_copies: Vec::new(),
             outlasts_input: self.plan.feeds_broadcast(op.id),
             defers_checkpoints: self.must_finish_first(op.id, source),
+            table_load: self.begin_table_load(op, source),
             state: Default::default(),
         })
     }
 }
 
-/// Whether a bounded source contributes to the table of a broadcast join.
+/// Whether a source contributes to the table of a broadcast join.
 fn is_broadcast_table(plan: &Plan, source: OperatorId) -> bool {
     let mut reached = plan.downstream(source).into_iter().map(|operator| operator.id).chain([source]);
     let enters_as_table =

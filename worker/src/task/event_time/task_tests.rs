@@ -227,6 +227,7 @@ fn task(
         awaited_copies: Default::default(),
         outlasts_input: false,
         defers_checkpoints: false,
+        table_load: None,
         state: Default::default(),
     }
 }
