@@ -134,9 +134,14 @@ pub fn may_be_overtaken(scenario: &Scenario, query: &Query) -> bool {
     let meets_held_rows = |query: &&Query| {
         let mut scans: Vec<Step> = query.list_subqueries().iter().filter(|it| it.1.is_empty()).map(|it| it.0).collect();
         scans.dedup();
+        // event-time.md: the subtasks of such a `UNION ALL` resume one by one.
+        let awaits_sorted_rows = query.0 != Step::Union || scenario.is_serial();
         query.1.len() == 2
             && scans.len() > 1
-            && query.1.iter().any(|input| input.any(|step| step.needs_event_time() && !step.sorts_by_time()))
+            && query
+                .1
+                .iter()
+                .any(|input| input.any(|step| step.needs_event_time() && !(step.sorts_by_time() && awaits_sorted_rows)))
     };
     // sql.md: "In a pause, windows do not wait for a held-back match". event-time.md says the same of these joins.
     let holds_rows = |step| match step {

@@ -11,6 +11,7 @@ use ef_proto::checkpoint::{Manifest, OperatorState, StateFile, SubtaskState};
 use ef_proto::counters::CounterValues;
 use ef_proto::ids::{DeploymentId, Epoch, Incarnation, JobId, SubtaskId};
 use ef_proto::plan::{OperatorKind, Plan};
+use ef_proto::state_transfer::StateDescription;
 use ef_proto::wire::generated::control::ModelVersion;
 use ef_worker::agent::{SteppedDeployment, SteppedEnvironment};
 use ef_worker::config::WorkerConfig;
@@ -164,6 +165,21 @@ impl Cluster {
         self.deployment = Some(SteppedDeployment::start(&self.plan, self.manifest.clone(), environment)?);
         self.models.wait_for_publishers();
         Ok(())
+    }
+
+    /// Makes the last checkpoint look like one of an earlier release.
+    pub fn age_checkpoint(&mut self) {
+        let Some(Manifest { state_description, .. }) = &mut self.manifest else { return };
+        let mut description: StateDescription = serde_json::from_str(state_description).unwrap_or_default();
+        for meaning in description.meanings.values_mut() {
+            meaning.version = 1;
+            meaning.what.push_str(" in other words");
+        }
+
+        state_description.clear();
+        if !description.meanings.is_empty() && self.random.random() {
+            *state_description = serde_json::to_string(&description).expect("plain data");
+        }
     }
 
     /// Stops the job, and waits for its tasks to end. With `is_killed`, it restarts while it is being stopped.

@@ -7,7 +7,7 @@ use crate::scenario::{Edit, Insert, Job};
 use ef_proto::plan::{OperatorKind, Plan};
 use ef_proto::state_transfer::StateTransfer;
 
-pub use refusals::must_refuse;
+pub use refusals::{discards_groups, must_refuse};
 
 /// What a sink must hold at the end.
 #[derive(Clone, Copy, Debug, PartialEq)]
@@ -92,6 +92,17 @@ pub fn resets_state(old_job: &Job, new_job: &Job) -> bool {
     }
 }
 
+/// Whether only their filters, aggregates or tables tell apart two aggregations for one sink.
+fn unites_aggregations(Query(step, inputs): &Query) -> bool {
+    let is_plain = |input: &Query| match list_other_steps(input)[..] {
+        [Step::Group(aggregate) | Step::Window(_, aggregate), Step::Scan(Table::A | Table::B)] => {
+            input.aggregates_rows() && Aggregate::COMMON.contains(&aggregate)
+        }
+        _ => false,
+    };
+    *step == Step::Union && inputs.iter().all(is_plain)
+}
+
 fn is_nested_aggregation(query: &Query) -> bool {
     matches!(list_other_steps(query)[..], [Step::Group(_), Step::Group(_), Step::Scan(Table::A | Table::B)])
 }
@@ -138,6 +149,9 @@ pub fn must_accept(old: &Job, edit: &Edit) -> bool {
         Edit::ToggleUnion => old.inserts.iter().all(|insert| survives_union(&insert.query)),
         Edit::Both(edits) => must_accept(old, &edits[0]) && must_accept(&old.apply_edit(&edits[0]), &edits[1]),
         Edit::ChangeModule => !old.inserts.iter().any(|insert| calls_function(&insert.query, true)),
+        Edit::ReorderKeys | Edit::OmitX if matches!(&old.inserts[..], [only] if unites_aggregations(&only.query)) => {
+            true
+        }
         Edit::ReorderKeys => old.inserts.iter().all(|insert| stores_no_rows(&insert.query)),
         Edit::Put(insert) if changes_only_join_filters(old, insert) => true,
         Edit::Put(insert) if changes_only_filters(old, insert) => true,

@@ -256,6 +256,9 @@ impl Generator {
                 () if is_similar => self.vary_insert().query,
                 () => self.generate_query(depth),
             };
+            if self.uses(Feature::Aggregations, 0.15) && !self.has_any(&[Feature::Tiers]) {
+                query = self.unite_with_variant(query);
+            }
             if query.is_local() && self.uses(Feature::SiteSinks, 0.8) && !self.features.contains(&Feature::Ttl) {
                 let joined =
                     Query(Step::BroadcastJoin(self.pick(&[JoinType::Inner, JoinType::Left])), vec![query.clone()]);

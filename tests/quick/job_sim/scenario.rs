@@ -111,6 +111,10 @@ pub enum Feature {
     BadMessages,
     /// The job has several unrelated queries with the rarest operators, and all kinds of edits are equally likely.
     Variety,
+    /// A further run changes one word of the SQL.
+    TextEdit,
+    /// A restart finds a checkpoint of an earlier release, which describes its state in other words, or not at all.
+    Upgrades,
 }
 
 /// The type of the column `ts`.
@@ -179,6 +183,9 @@ pub struct Job {
     /// Queries read `A` in a `UNION ALL` with a further table, which then gets the writes.
     #[serde(default)]
     pub has_union: bool,
+    /// Selects a word of the queries, and its replacement.
+    #[serde(skip)]
+    pub text_edit: Option<u64>,
 }
 
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]

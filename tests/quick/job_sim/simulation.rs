@@ -2,12 +2,14 @@
 
 mod outcome;
 mod registry;
+mod text_edit;
 
 use crate::checks::{Checked, Failure, Violation, read_sink, require};
 use crate::cluster::{Cluster, TICK_MS};
 use crate::connectors::OutsideSystems;
 use crate::edits::{
-    AcceptedEdit, Expectation, SinkHistory, find_refiltered_rows, must_accept, must_refuse, resets_state,
+    AcceptedEdit, Expectation, SinkHistory, discards_groups, find_refiltered_rows, must_accept, must_refuse,
+    resets_state,
 };
 use crate::planning::{Location, Revision};
 use crate::query::{Query, Row, Step, Table};
@@ -16,6 +18,7 @@ use crate::scenario::{Edit, Event, Feature, Insert, Job, Scenario, TTL_MS, Write
 use crate::sink::SinkChange;
 use crate::{allowances, files};
 use ef_coordinator::manifests::{replacement, savepoint};
+use ef_proto::checkpoint::Manifest;
 use ef_proto::plan::Plan;
 use ef_proto::state_transfer::plan_state_transfer;
 use ef_worker::connector::sync::lock;
@@ -47,6 +50,9 @@ pub fn simulate(scenario: &Scenario) -> Checked<Outcome> {
         simulation.check_rejected_rows()?;
         simulation.check_undecoded_messages()?;
         simulation.check_results()?;
+        if scenario.has(Feature::TextEdit) {
+            text_edit::check_text_edit(scenario)?;
+        }
         Ok(Outcome { first_plans, committed: lock(&simulation.outside.committed).clone() })
     };
     std::panic::catch_unwind(run).unwrap_or_else(|_| Err(Failure(Violation::JobFailed, "a panic".into())))
@@ -156,6 +162,9 @@ impl<'a> Simulation<'a> {
             cluster.stop(false, false)?;
         }
         cluster.complete_checkpoint()?;
+        if scenario.has(Feature::Upgrades) {
+            cluster.age_checkpoint();
+        }
 
         cluster.set_plan(revision.plan(scenario, parallelism, cluster.outside.location)?);
         cluster.restart()
@@ -275,22 +284,31 @@ impl<'a> Simulation<'a> {
         let old_job = self.revision.job.clone();
         let job = old_job.apply_edit(edit);
         let revision = self.revision.replace_job(self.scenario, job.clone(), self.parallelism)?;
-        self.commit_all()?;
+
+        // state.md: a table can be read again "once the table has been read". A broadcast join allows no checkpoint before that.
+        let interrupts_file = lock(&self.outside.inputs).is_file_slow
+            && job.inserts.len() > old_job.inserts.len()
+            && !job.any(|step| step.broadcasts_file() || matches!(step, Step::RuleJoin(_)))
+            && old_job.any(|step| step == Step::Scan(Table::File));
+        if interrupts_file { self.take_checkpoints() } else { self.commit_all() }?;
 
         let removes_table = old_job.has_union && !job.has_union;
         let consents_to_loss = *edit == Edit::RemoveFirst || removes_table || resets_state(&old_job, &job);
         let mut plans = Vec::new();
         let mut has_warning = false;
         let mut has_stale_sink = false;
+        let mut needs_consent = false;
         for cluster in &self.clusters {
             let plan = revision.plan(self.scenario, self.parallelism, cluster.outside.location)?;
             if let Some(manifest) = &cluster.manifest {
                 if let Err(refusal) = replacement::check_state(manifest, &plan, consents_to_loss) {
                     let may_refuse =
                         !must_accept(&old_job, edit) || allowances::may_refuse(self.scenario, &old_job, edit);
-                    return require(may_refuse, Violation::Edit, || refusal.message);
+                    return require(may_refuse || interrupts_file, Violation::Edit, || refusal.message);
                 }
-                has_warning |= !savepoint::list_notices(manifest, &plan).is_empty();
+                has_warning |=
+                    !savepoint::list_notices(manifest, &plan).is_empty() || reports_missing_rows(manifest, &plan);
+                needs_consent |= consents_to_loss && replacement::check_state(manifest, &plan, false).is_err();
 
                 let transfer = plan_state_transfer(manifest, &plan);
                 has_stale_sink |= !transfer.stale_sinks.is_empty();
@@ -300,14 +318,18 @@ impl<'a> Simulation<'a> {
                 })?;
             }
 
-            let mut mapping = cluster.manifest.iter().flat_map(|manifest| savepoint::mapping(manifest, &plan));
-            has_warning |= mapping.any(|state| state.starts_empty || state.refiltered || !state.fresh.is_empty());
             has_warning |= cluster.manifest.is_none() && !plan.operators.is_empty();
             plans.push(plan);
         }
 
         let is_allowed = consents_to_loss || has_stale_sink || !must_refuse(&old_job, edit);
         require(is_allowed, Violation::Edit, || "an edit that spoils results was accepted".into())?;
+        let has_results =
+            |sink: usize| lock(&self.outside.committed).iter().any(|it| it.table == format!("sink{sink}"));
+        let loses_state = old_job == self.scenario.job
+            && !self.scenario.has(Feature::Ttl)
+            && old_job.inserts.iter().any(|old| discards_groups(&old_job, &job, old) && has_results(old.sink));
+        require(needs_consent || !loses_state, Violation::Edit, || "state was dropped without consent".into())?;
 
         let writes = lock(&self.outside.inputs).writes;
         let accepted = AcceptedEdit { old: &old_job, new: &job, has_warning, writes };
@@ -325,10 +347,21 @@ impl<'a> Simulation<'a> {
 
         lock(&self.outside.inputs).create_file(job.file);
         files::install_module(job.module);
-        self.revision = revision;
         self.has_stale_sink |= has_stale_sink;
+        self.deploy(revision, plans)
+    }
+
+    /// Restarts each location with its plan of a revision.
+    fn deploy(&mut self, revision: Revision, plans: Vec<Plan>) -> Checked {
+        self.revision = revision;
         self.has_restarted = true;
-        self.clusters.iter_mut().zip(plans).for_each(|(cluster, plan)| cluster.set_plan(plan));
+
+        for (cluster, plan) in self.clusters.iter_mut().zip(plans) {
+            if let Some(manifest) = &mut cluster.manifest {
+                plan_state_transfer(manifest, &plan).drop_unused(manifest);
+            }
+            cluster.set_plan(plan);
+        }
         self.clusters.iter_mut().try_for_each(Cluster::restart)
     }
 
@@ -427,6 +460,13 @@ impl<'a> Simulation<'a> {
         cluster.complete_checkpoint()?;
         Ok(cluster)
     }
+}
+
+/// Whether `--dry-run` shows state that starts empty, or that has the rows of another filter.
+fn reports_missing_rows(manifest: &Manifest, plan: &Plan) -> bool {
+    savepoint::mapping(manifest, plan)
+        .iter()
+        .any(|state| state.starts_empty || state.refiltered || !state.fresh.is_empty())
 }
 
 fn list_locations(scenario: &Scenario) -> Vec<Location> {

@@ -6,6 +6,7 @@ mod learners;
 mod models;
 mod patterns;
 mod steps;
+mod text_edits;
 mod time_series;
 
 use crate::files;
@@ -89,9 +90,14 @@ pub fn write_job(scenario: &Scenario, job: &Job) -> String {
         statements.push(format!("CREATE TABLE {LATE_TABLE} (id STRING) WITH ('connector' = 'print'{tier})"));
     }
     statements.extend(job.inserts.iter().map(|insert| declare_sink(insert, scenario)));
-    statements
-        .extend(writer.views.iter().enumerate().map(|(number, select)| format!("CREATE VIEW q{number} AS {select}")));
-    statements.extend(inserts);
+
+    let views = writer.views.iter().enumerate().map(|(number, select)| format!("CREATE VIEW q{number} AS {select}"));
+    let mut queries = Vec::from_iter(views.chain(inserts)).join(";\n");
+    if let Some(seed) = job.text_edit {
+        text_edits::apply_text_edit(&mut queries, job, seed);
+    }
+
+    statements.push(queries);
     statements.join(";\n") + ";\n"
 }
 
@@ -135,9 +141,9 @@ fn declare_helpers(scenario: &Scenario, job: &Job) -> BTreeSet<String> {
         Step::LookupJoin(_) => Some(format!(
             "CREATE TABLE looked_up (k INT, v BIGINT, PRIMARY KEY (k) NOT ENFORCED) WITH ({REDIS}{cache})"
         )),
-        Step::VersionedLookup => {
-            Some(format!("CREATE TABLE versions (k INT, v BIGINT, PRIMARY KEY (k) NOT ENFORCED) WITH ({REDIS}{cache})"))
-        }
+        Step::VersionedLookup => Some(format!(
+            "CREATE TABLE versions (k INT, kind STRING, v BIGINT, PRIMARY KEY (k, kind) NOT ENFORCED) WITH ({REDIS}{cache})"
+        )),
         Step::MultiLookup(_) => Some(format!("CREATE TABLE numbers (k INT, v BIGINT) WITH ({HTTP}{cache})")),
         Step::CalendarWindow(kind) => Some(calendar::declare_table(kind, &write_tier(scenario, "gateway"))),
         step if step.reads_registry() => Some(models::SERVED_MODEL.into()),

@@ -1,15 +1,25 @@
 //! The edits that docs/operate/state.md rejects without consent, because results would be wrong afterwards.
 
-use super::{differs_in_filters, find_filter_limit, list_other_steps};
+use super::{differs_in_filters, find_filter_limit, list_other_steps, resets_state};
 use crate::query::{JoinType, Query, Step, Table};
 use crate::scenario::{Edit, Insert, Job};
 
 pub fn must_refuse(old: &Job, edit: &Edit) -> bool {
-    let Edit::Put(new) = edit else { return false };
+    let Edit::Put(new) = edit else {
+        return *edit == Edit::ChangeFile && old.any(|step| step == Step::Scan(Table::File) || step.broadcasts_file());
+    };
     match old.find_insert(new.sink) {
         Some(was) => differs_in_filters(old, new) && refilters_updates(&was.query, &new.query),
         None => needs_earlier_rows(old, new),
     }
+}
+
+/// Whether a query loses the groups or the ranking that it has of an append-only table, whatever other queries keep.
+pub fn discards_groups(old_job: &Job, new_job: &Job, old: &Insert) -> bool {
+    let isolate = |job: &Job, insert: &Insert| Job { inserts: vec![insert.clone()], ..job.clone() };
+    let is_reset = |new: &Insert| resets_state(&isolate(old_job, old), &isolate(new_job, new));
+
+    matches!(old.query.0, Step::Group(_) | Step::TopN { .. }) && new_job.find_insert(old.sink).is_some_and(is_reset)
 }
 
 /// Whether a changed `WHERE` would keep the retractions of a changelog from the rows that a step has stored.

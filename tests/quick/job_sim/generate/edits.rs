@@ -62,6 +62,20 @@ impl Generator {
         }
     }
 
+    /// The union of a query and a similar one, if that is accepted.
+    pub(super) fn unite_with_variant(&mut self, query: Query) -> Query {
+        let mut variant = query.clone();
+        if self.random.random() {
+            self.toggle_filter(&mut variant)
+        } else {
+            self.mutate(&mut variant)
+        }
+
+        let union = Query(Step::Union, vec![query.clone(), variant]);
+        let is_alone = |step| matches!(step, Step::Train(_) | Step::CalendarWindow(_));
+        if self.accepts(&union) && !union.any(is_alone) { union } else { query }
+    }
+
     /// The first query with a further step, if that is accepted.
     pub(super) fn extend_first_query(&mut self) -> Query {
         let first = self.inserts[0].query.clone();

@@ -68,6 +68,8 @@ const FEATURES: &[(Feature, f64)] = &[
     (RemoteConnectors, 0.3),
     (BadMessages, 0.1),
     (Variety, 0.06),
+    (TextEdit, 0.06),
+    (Upgrades, 0.2),
 ];
 
 /// Where the first feature is on, the second is more likely, because they share code.

@@ -297,7 +297,8 @@ impl SqlWriter {
                 self.add_arrival_time(input)
             ),
             Step::VersionedLookup => format!(
-                "SELECT l.id, l.k, {JOINED} FROM {} AS l JOIN versions FOR SYSTEM_TIME AS OF l.arrived AS r ON l.k = r.k",
+                "SELECT l.id, r.k * CHAR_LENGTH(r.kind) AS k, {JOINED} FROM {} AS l \
+                 JOIN versions FOR SYSTEM_TIME AS OF l.arrived AS r ON l.k = r.k AND r.kind = 'p'",
                 self.add_arrival_time(input)
             ),
             Step::DerivedBroadcast(join) => {
@@ -329,6 +330,9 @@ impl SqlWriter {
         let same_key = match step {
             Step::WindowJoin(_) if self.has_other_notation => "CAST(l.k AS BIGINT) = CAST(r.k AS BIGINT)",
             Step::HopJoin(_) if self.has_other_notation => "l.k - r.k = 0",
+            _ if self.has_other_notation && self.has_second_key_first.is_some() => {
+                "MOD(l.k, 2) = MOD(r.k, 2) AND l.k / 2 = r.k / 2"
+            }
             _ => "l.k = r.k",
         };
         let on = write_join_condition(step).replace("l.k = r.k", same_key);
