@@ -389,7 +389,8 @@ impl SourceEventTime {
         self.cuts = cuts;
         Ok(match reached {
             Some(watermark) => self.partitions.advance(lane, watermark.saturating_sub(disorder_ms)),
-            None if future_rows > 0 => self.partitions.record_future_rows(lane, future_rows),
+            // An idle partition would end the wait for the out-of-order rows of a bounded input.
+            None if future_rows > 0 && !self.looks_ahead() => self.partitions.record_future_rows(lane, future_rows),
             None => WatermarkChange::None,
         })
     }
