@@ -88,7 +88,7 @@ pub fn continued(old: &PlannedBridges, new: &PlannedBridges) -> BTreeMap<Operato
     pairs
 }
 
-/// Adds to `pairs` the old bridges that have the same origins and sink tables as another, as the two sides of a self-join do,
+/// Adds to `pairs` the old bridges that share their origins and a sink table with another, as the two sides of a self-join do,
 /// if one of them now feeds further tables. They are matched by their columns, and the last one by elimination.
 fn pair_twins(old: &PlannedBridges, new: &PlannedBridges, pairs: &mut BTreeMap<OperatorId, OperatorId>) {
     let is_extended_twin =
@@ -112,7 +112,7 @@ fn pair_twins(old: &PlannedBridges, new: &PlannedBridges, pairs: &mut BTreeMap<O
 }
 
 fn has_twin(all: &PlannedBridges, bridge: &PlannedBridge) -> bool {
-    all.values().filter(|other| other.from == bridge.from && other.tables == bridge.tables).count() > 1
+    all.values().filter(|other| other.from == bridge.from && !other.tables.is_disjoint(&bridge.tables)).count() > 1
 }
 
 /// The expressions that compute a bridge's columns.
