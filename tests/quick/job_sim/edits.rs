@@ -201,6 +201,13 @@ pub fn must_accept(old: &Job, edit: &Edit) -> bool {
     }
 }
 
+/// Whether the first releases could make this edit too.
+pub fn needs_no_description(old: &Job, edit: &Edit) -> bool {
+    let is_plain = |query: &Query| query.aggregates_rows() && query.1[0].0 == Step::Scan(Table::A);
+    matches!(&old.inserts[..], [only] if is_plain(&only.query))
+        && matches!(edit, Edit::ToggleExtraAggregate | Edit::ReorderAggregates | Edit::ChangeComputedKey)
+}
+
 /// Names an operator that keeps the rows of an earlier `WHERE`, although state.md promises a reset.
 pub fn find_refiltered_rows<'a>(plan: &'a Plan, transfer: &StateTransfer) -> Option<&'a str> {
     let refiltered = transfer.origins.iter().filter(|origin| origin.inheritance.refiltered);
@@ -244,8 +251,13 @@ fn changes_only_join_filters(old: &Job, new: &Insert) -> bool {
 /// Whether a new INSERT joins a table that all others also read only as rules, so that reading it again does no harm.
 fn adds_reader_of_rules(old: &Job, new: &Insert) -> bool {
     old.find_insert(new.sink).is_none()
-        && matches!(list_other_steps(&new.query)[..], [Step::RuleJoin(_), Step::Scan(Table::A | Table::B)])
-        && !old.any(|step| matches!(step, Step::Scan(Table::Upserts) | Step::VersionJoin(_)))
+        && matches!(
+            list_other_steps(&new.query)[..],
+            [Step::RuleJoin(JoinType::Inner), Step::Scan(Table::A | Table::B)]
+        )
+        && !old.any(|step| {
+            matches!(step, Step::Scan(Table::Upserts) | Step::VersionJoin(_) | Step::RuleJoin(JoinType::Left))
+        })
 }
 
 fn differs_in_filters(old: &Job, new: &Insert) -> bool {

@@ -39,7 +39,9 @@ fn draft_job(number: u64) -> JobDraft {
     let favorites = random.random();
     let mut generator = Generator { random, features, favorites, reads_only_file: false, inserts: Vec::new() };
 
-    let has_one_insert = generator.uses(Feature::OneStep, 1.0) || generator.uses(Feature::Aggregations, 0.5);
+    let has_one_insert = generator.uses(Feature::OneStep, 1.0)
+        || generator.uses(Feature::Aggregations, 0.5)
+        || generator.uses(Feature::TextEdit, 0.7);
     let has_variety = generator.has_any(&[Feature::Variety]);
     let insert_count = match () {
         () if has_one_insert => 1,
@@ -254,6 +256,7 @@ impl Generator {
                 () if is_similar && self.uses(Feature::Edits, 0.2) => self.inserts[0].query.clone(),
                 () if is_similar && self.uses(Feature::Edits, 0.15) => self.extend_first_query(),
                 () if is_similar => self.vary_insert().query,
+                () if depth > 1 && self.uses(Feature::TextEdit, 0.8) => self.generate_summary(),
                 () => self.generate_query(depth),
             };
             if self.uses(Feature::Aggregations, 0.15) && !self.has_any(&[Feature::Tiers]) {

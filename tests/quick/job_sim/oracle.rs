@@ -241,10 +241,12 @@ pub fn apply_step(step: Step, mut rows: Vec<Row>, mut right: Vec<Row>, sources: 
             rows.into_iter().filter(|row| mean.is_some() && row.v >= mean).collect()
         }
         Step::NullSafeJoin(kind) => join(kind, &rows, &right, true, |l, r| l.k == r.k),
-        Step::RuleJoin(kind) => rows
-            .chunks(1)
-            .flat_map(|row| join(kind, row, &(sources.read_rules)(row[0].arrival), false, has_key_as_id))
-            .collect(),
+        Step::RuleJoin(kind) => {
+            let matches = |l: &Row, r: &Row| has_key_as_id(l, r) && (kind != JoinType::Left || r.v > Some(1));
+            rows.chunks(1)
+                .flat_map(|row| join(kind, row, &(sources.read_rules)(row[0].arrival), false, matches))
+                .collect()
+        }
         Step::Items => rows.iter().flat_map(list_items).collect(),
         Step::UnequalBroadcast(kind) => join(kind, &rows, &read(Table::File), true, |l, r| l.v > r.v),
         Step::WindowTotal(window, function) => {

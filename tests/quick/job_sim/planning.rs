@@ -7,7 +7,7 @@ use crate::sql;
 use ef_coordinator::planner::{self, ColumnNames, JobPartSpec, PlanOptions, PlannedJob, bridges};
 use ef_proto::ids::OperatorId;
 use ef_proto::placement::Tier;
-use ef_proto::plan::Plan;
+use ef_proto::plan::{Plan, StateInheritance};
 use std::cell::RefCell;
 use std::collections::{BTreeMap, VecDeque};
 use std::rc::Rc;
@@ -54,6 +54,13 @@ impl Revision {
         next.continued.extend(bridges::continued(&bridges::inherited(old.bridges.clone(), &heirs), &new.bridges));
         next.columns = columns;
         Ok(next)
+    }
+
+    /// What a replacement derives from the two texts, for a checkpoint without a description.
+    pub fn list_heirs(&self, next: &Revision, scenario: &Scenario, parallelism: u32) -> Checked<Vec<StateInheritance>> {
+        let old = self.plan_part(scenario, parallelism, Location::Cloud)?;
+        let new = next.plan_part(scenario, parallelism, Location::Cloud)?;
+        Ok(planner::inherit_state(&old.meanings, &new.meanings, &self.columns).0)
     }
 
     /// The plan of the operators at one location, which may be none.

@@ -225,7 +225,7 @@ pub enum Step {
     /// A comparison with a scalar subquery.
     AboveMean,
     NullSafeJoin(JoinType),
-    /// A processing-time join with the table of upserts, which changes.
+    /// A processing-time join with the table of upserts, which changes. A left join reads it through a `HAVING`.
     RuleJoin(JoinType),
     /// An outer `UNNEST` with ordinality, of arrays that may be empty or NULL.
     Items,

@@ -2,25 +2,20 @@
 
 mod outcome;
 mod registry;
+mod replace;
 mod text_edit;
 
-use crate::checks::{Checked, Failure, Violation, read_sink, require};
+use crate::checks::{Checked, Failure, Violation, read_sink};
 use crate::cluster::{Cluster, TICK_MS};
 use crate::connectors::OutsideSystems;
-use crate::edits::{
-    AcceptedEdit, Expectation, SinkHistory, discards_groups, find_refiltered_rows, must_accept, must_refuse,
-    resets_state,
-};
+use crate::edits::SinkHistory;
 use crate::planning::{Location, Revision};
 use crate::query::{Query, Row, Step, Table};
 use crate::results::SinkCheck;
-use crate::scenario::{Edit, Event, Feature, Insert, Job, Scenario, TTL_MS, Write};
+use crate::scenario::{Event, Feature, Insert, Job, Scenario, TTL_MS, Write};
 use crate::sink::SinkChange;
 use crate::{allowances, files};
-use ef_coordinator::manifests::{replacement, savepoint};
-use ef_proto::checkpoint::Manifest;
 use ef_proto::plan::Plan;
-use ef_proto::state_transfer::plan_state_transfer;
 use ef_worker::connector::sync::lock;
 use std::collections::BTreeMap;
 
@@ -279,92 +274,6 @@ impl<'a> Simulation<'a> {
         Ok(())
     }
 
-    /// Replaces the SQL at all locations at once, unless one of them refuses.
-    fn edit(&mut self, edit: &Edit) -> Checked {
-        let old_job = self.revision.job.clone();
-        let job = old_job.apply_edit(edit);
-        let revision = self.revision.replace_job(self.scenario, job.clone(), self.parallelism)?;
-
-        // state.md: a table can be read again "once the table has been read". A broadcast join allows no checkpoint before that.
-        let interrupts_file = lock(&self.outside.inputs).is_file_slow
-            && job.inserts.len() > old_job.inserts.len()
-            && !job.any(|step| step.broadcasts_file() || matches!(step, Step::RuleJoin(_)))
-            && old_job.any(|step| step == Step::Scan(Table::File));
-        if interrupts_file { self.take_checkpoints() } else { self.commit_all() }?;
-
-        let removes_table = old_job.has_union && !job.has_union;
-        let consents_to_loss = *edit == Edit::RemoveFirst || removes_table || resets_state(&old_job, &job);
-        let mut plans = Vec::new();
-        let mut has_warning = false;
-        let mut has_stale_sink = false;
-        let mut needs_consent = false;
-        for cluster in &self.clusters {
-            let plan = revision.plan(self.scenario, self.parallelism, cluster.outside.location)?;
-            if let Some(manifest) = &cluster.manifest {
-                if let Err(refusal) = replacement::check_state(manifest, &plan, consents_to_loss) {
-                    let may_refuse =
-                        !must_accept(&old_job, edit) || allowances::may_refuse(self.scenario, &old_job, edit);
-                    return require(may_refuse || interrupts_file, Violation::Edit, || refusal.message);
-                }
-                has_warning |=
-                    !savepoint::list_notices(manifest, &plan).is_empty() || reports_missing_rows(manifest, &plan);
-                needs_consent |= consents_to_loss && replacement::check_state(manifest, &plan, false).is_err();
-
-                let transfer = plan_state_transfer(manifest, &plan);
-                has_stale_sink |= !transfer.stale_sinks.is_empty();
-                let refiltered = find_refiltered_rows(&plan, &transfer);
-                require(refiltered.is_none(), Violation::Edit, || {
-                    format!("{refiltered:?} keeps rows of the old WHERE")
-                })?;
-            }
-
-            has_warning |= cluster.manifest.is_none() && !plan.operators.is_empty();
-            plans.push(plan);
-        }
-
-        let is_allowed = consents_to_loss || has_stale_sink || !must_refuse(&old_job, edit);
-        require(is_allowed, Violation::Edit, || "an edit that spoils results was accepted".into())?;
-        let has_results =
-            |sink: usize| lock(&self.outside.committed).iter().any(|it| it.table == format!("sink{sink}"));
-        let loses_state = old_job == self.scenario.job
-            && !self.scenario.has(Feature::Ttl)
-            && old_job.inserts.iter().any(|old| discards_groups(&old_job, &job, old) && has_results(old.sink));
-        require(needs_consent || !loses_state, Violation::Edit, || "state was dropped without consent".into())?;
-
-        let writes = lock(&self.outside.inputs).writes;
-        let accepted = AcceptedEdit { old: &old_job, new: &job, has_warning, writes };
-        for insert in &job.inserts {
-            let mut history = accepted.update_history(insert, self.histories.get(&insert.sink));
-            // A new filter may leave a key idle.
-            if self.scenario.has(Feature::Ttl) && !history.earlier_inputs.is_empty() {
-                history.expectation = Expectation::Unknown;
-            }
-            self.histories.insert(insert.sink, history);
-        }
-        for removed in old_job.inserts.iter().filter(|old| job.find_insert(old.sink).is_none()) {
-            self.histories.entry(removed.sink).and_modify(|history| history.expectation = Expectation::Unknown);
-        }
-
-        lock(&self.outside.inputs).create_file(job.file);
-        files::install_module(job.module);
-        self.has_stale_sink |= has_stale_sink;
-        self.deploy(revision, plans)
-    }
-
-    /// Restarts each location with its plan of a revision.
-    fn deploy(&mut self, revision: Revision, plans: Vec<Plan>) -> Checked {
-        self.revision = revision;
-        self.has_restarted = true;
-
-        for (cluster, plan) in self.clusters.iter_mut().zip(plans) {
-            if let Some(manifest) = &mut cluster.manifest {
-                plan_state_transfer(manifest, &plan).drop_unused(manifest);
-            }
-            cluster.set_plan(plan);
-        }
-        self.clusters.iter_mut().try_for_each(Cluster::restart)
-    }
-
     fn check_timeliness(&mut self) -> Checked {
         self.commit_all()?;
         self.revision.job.inserts.iter().try_for_each(|insert| self.inspect_sink(insert).check_timeliness())
@@ -460,13 +369,6 @@ impl<'a> Simulation<'a> {
         cluster.complete_checkpoint()?;
         Ok(cluster)
     }
-}
-
-/// Whether `--dry-run` shows state that starts empty, or that has the rows of another filter.
-fn reports_missing_rows(manifest: &Manifest, plan: &Plan) -> bool {
-    savepoint::mapping(manifest, plan)
-        .iter()
-        .any(|state| state.starts_empty || state.refiltered || !state.fresh.is_empty())
 }
 
 fn list_locations(scenario: &Scenario) -> Vec<Location> {

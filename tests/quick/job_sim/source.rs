@@ -121,7 +121,7 @@ fn describe_errors(messages: Vec<&str>) -> RecordBatch {
 
 impl PartitionTimes for ScriptedSource {
     fn look_ahead(&mut self, times: &mut dyn EventTimeExtractor) -> Result<bool> {
-        for sample in [r#"{"ts":"1970-01-01 00:00:07Z"}"#, "{}"] {
+        for sample in [r#"{"ts":"1970-01-01 00:00:07Z","ms":7000}"#, "{}"] {
             self.decoder.decode_record(sample.as_bytes(), &mut Default::default()).expect("a row");
         }
         assert_eq!(times.of(&self.decoder.take()?)?, [Some(7_000), None]);

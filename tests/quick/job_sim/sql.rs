@@ -92,13 +92,13 @@ pub fn write_job(scenario: &Scenario, job: &Job) -> String {
     statements.extend(job.inserts.iter().map(|insert| declare_sink(insert, scenario)));
 
     let views = writer.views.iter().enumerate().map(|(number, select)| format!("CREATE VIEW q{number} AS {select}"));
-    let mut queries = Vec::from_iter(views.chain(inserts)).join(";\n");
-    if let Some(seed) = job.text_edit {
-        text_edits::apply_text_edit(&mut queries, job, seed);
-    }
+    statements.extend(views.chain(inserts));
 
-    statements.push(queries);
-    statements.join(";\n") + ";\n"
+    let mut sql = statements.join(";\n") + ";\n";
+    if let Some(seed) = job.text_edit {
+        text_edits::apply_text_edit(&mut sql, job, seed);
+    }
+    sql
 }
 
 fn name_time_type(time_type: TimeType) -> &'static str {
@@ -196,6 +196,12 @@ fn declare_source(table: Table, scenario: &Scenario, job: &Job) -> String {
 
     let time_type = name_time_type(job.time_type);
     let mut columns = ["id STRING", &format!("v {value}"), "x DOUBLE", &format!("ts {time_type}")].map(String::from);
+    if job.time_type == TimeType::Instant
+        && scenario.has(Feature::OtherNotation)
+        && matches!(table, Table::A | Table::B)
+    {
+        columns[3] = "ms BIGINT, ts AS TO_TIMESTAMP_LTZ(ms * SIGN(UNIX_TIMESTAMP()), 3)".into();
+    }
     if job.reverses_columns {
         columns.reverse();
     }

@@ -1,7 +1,7 @@
 //! Generates the edits of a job, and queries that resemble its others.
 
 use super::Generator;
-use crate::query::{Aggregate, Query, Step};
+use crate::query::{Aggregate, Query, Step, Window};
 use crate::scenario::{Edit, Feature, Insert, Job};
 use rand::Rng;
 use std::collections::VecDeque;
@@ -60,6 +60,23 @@ impl Generator {
                 return insert;
             }
         }
+    }
+
+    /// An aggregation of one step, whose state depends on all that the step does.
+    pub(super) fn generate_summary(&mut self) -> Query {
+        let depth = self.pick(&[0, 1, 1]);
+        let input = self.generate_query(depth);
+        let step = self.pick(&[
+            Step::Group(Aggregate::Sum),
+            Step::Group(Aggregate::Count),
+            Step::Window(Window::Hop, Aggregate::Sum),
+        ]);
+
+        let mut summary = Query(step, vec![input.clone()]);
+        if depth == 0 {
+            self.vary_input(&mut summary);
+        }
+        if self.accepts(&summary) { summary } else { input }
     }
 
     /// The union of a query and a similar one, if that is accepted.

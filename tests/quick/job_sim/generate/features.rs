@@ -68,7 +68,7 @@ const FEATURES: &[(Feature, f64)] = &[
     (RemoteConnectors, 0.3),
     (BadMessages, 0.1),
     (Variety, 0.06),
-    (TextEdit, 0.06),
+    (TextEdit, 0.1),
     (Upgrades, 0.2),
 ];
 

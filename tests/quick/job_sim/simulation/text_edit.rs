@@ -1,11 +1,15 @@
 //! Checks an arbitrary edit of the SQL. If the job claims to keep all state, it must continue like one that always had the new SQL.
+//! Otherwise it must still run, and each retraction must find its row.
 
 use super::Simulation;
+use super::replace::reports_missing_rows;
 use crate::checks::{Checked, Violation, require};
+use crate::cluster::Cluster;
 use crate::planning::Revision;
 use crate::query::Step;
-use crate::scenario::{Event, Feature, Job, Scenario, Write};
+use crate::scenario::{Event, Feature, Insert, Job, Scenario, Write};
 use ef_coordinator::manifests::replacement;
+use ef_proto::counters::Counter;
 use ef_proto::plan::Plan;
 use ef_worker::connector::sync::lock;
 use std::collections::BTreeMap;
@@ -25,7 +29,11 @@ pub fn check_text_edit(scenario: &Scenario) -> Checked {
 
     let mut edited = Simulation::start(&old)?;
     edited.play_and_commit(earlier)?;
-    let Some((revision, plans)) = edited.plan_without_loss(&new.job) else { return Ok(()) };
+    let Ok((revision, plans)) = edited.plan_revision(&new.job) else { return Ok(()) };
+    let keeps_all_state = edited.clusters.iter().zip(&plans).all(|(cluster, plan)| keeps_all_state(cluster, plan));
+    if !keeps_all_state && !edited.retracts_only_results(&plans) {
+        return Ok(());
+    }
 
     // The new SQL may fail on these rows.
     let run_new_sql = || {
@@ -37,10 +45,17 @@ pub fn check_text_edit(scenario: &Scenario) -> Checked {
     let Ok(expected) = run_new_sql() else { return Ok(()) };
 
     let found = edited.continue_with(revision, plans, later)?;
-    require(found == expected, Violation::Edit, || {
+    let unmatched: u64 = edited.clusters.iter().map(|cluster| cluster.counters[Counter::UnmatchedRetractions]).sum();
+    require(unmatched == 0 && (found == expected || !keeps_all_state), Violation::Edit, || {
         let [old_sql, new_sql] = [&old, &new].map(|it| crate::sql::write_job(it, &it.job));
         let change = old_sql.lines().zip(new_sql.lines()).find(|(was, is)| was != is);
-        format!("after {change:?}, the sinks get {found:?}, not {expected:?}")
+        format!("after {change:?}, {unmatched} retractions match no row, and the sinks get {found:?}, not {expected:?}")
+    })
+}
+
+fn keeps_all_state(cluster: &Cluster, plan: &Plan) -> bool {
+    cluster.manifest.as_ref().map_or(plan.operators.is_empty(), |manifest| {
+        replacement::check_state(manifest, plan, false).is_ok() && !reports_missing_rows(manifest, plan)
     })
 }
 
@@ -68,20 +83,18 @@ impl Simulation<'_> {
         self.commit_all()
     }
 
-    /// None if the SQL is invalid, or if any location refuses it or reports that state lacks rows.
-    fn plan_without_loss(&self, job: &Job) -> Option<(Revision, Vec<Plan>)> {
-        let revision = self.revision.replace_job(self.scenario, job.clone(), 1).ok()?;
+    fn plan_revision(&self, job: &Job) -> Checked<(Revision, Vec<Plan>)> {
+        let revision = self.revision.replace_job(self.scenario, job.clone(), 1)?;
+        let plans = self.clusters.iter().map(|cluster| revision.plan(self.scenario, 1, cluster.outside.location));
+        let plans = plans.collect::<Checked<_>>()?;
+        Ok((revision, plans))
+    }
 
-        let mut plans = Vec::new();
-        for cluster in &self.clusters {
-            let plan = revision.plan(self.scenario, 1, cluster.outside.location).ok()?;
-            let keeps_all = cluster.manifest.as_ref().map_or(plan.operators.is_empty(), |manifest| {
-                replacement::check_state(manifest, &plan, false).is_ok()
-                    && !super::reports_missing_rows(manifest, &plan)
-            });
-            plans.push(keeps_all.then_some(plan)?);
-        }
-        Some((revision, plans))
+    /// Whether operators read retractions, all of which come from state. state.md: such operators "must all keep their state, or all
+    /// be reset".
+    fn retracts_only_results(&self, plans: &[Plan]) -> bool {
+        let reads_changelog = |insert: &Insert| insert.query.any(Step::reads_changelog);
+        plans.iter().any(|plan| !plan.updates().is_empty()) && !self.scenario.job.inserts.iter().any(reads_changelog)
     }
 
     /// Restarts with these plans, and returns what the remaining events change.

@@ -217,9 +217,15 @@ impl SqlWriter {
             Step::LastArrival => write_rank("v", &self.add_arrival_time(input), "k ORDER BY arrived DESC", 1),
             Step::RuleJoin(join) => {
                 self.tables.insert(Table::Upserts);
+                let rules = match join {
+                    JoinType::Left => {
+                        self.name_view("SELECT id, MAX(v) AS v FROM `Upserts` GROUP BY id HAVING MAX(v) > 1".into())
+                    }
+                    _ => "`Upserts`".into(),
+                };
                 format!(
                     "SELECT l.id, l.k, {JOINED} FROM {} AS l \
-                     {join:?} JOIN `Upserts` FOR SYSTEM_TIME AS OF l.arrived AS r ON CAST(l.k AS STRING) = r.id",
+                     {join:?} JOIN {rules} FOR SYSTEM_TIME AS OF l.arrived AS r ON CAST(l.k AS STRING) = r.id",
                     self.add_arrival_time(input)
                 )
             }
