@@ -86,6 +86,8 @@ impl DownstreamWindowEnds {
                         ends.in_order |= time != TimeDomain::Processing;
                         ends.computes_in_order |= match kind {
                             OperatorKind::Over(over) if over.sorts => false,
+                            // These forget a key at the watermark.
+                            OperatorKind::Track(_) | OperatorKind::Crossings(_) => true,
                             OperatorKind::Match(_) => ends.in_order,
                             OperatorKind::Learn(learn) => ends.in_order && learn.time.is_some(),
                             _ => time != TimeDomain::Processing,
