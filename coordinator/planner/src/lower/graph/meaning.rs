@@ -189,6 +189,10 @@ impl MeaningBuilder<'_> {
             kind if kind.has_state() => self.results(node, meaning.expect("it has state")),
             kind => each(&|flow| {
                 let added = kind.about().added(&named(&flow.columns, node));
+                // The windows decide how often a row is repeated, also if no later operator reads their bounds.
+                if matches!(kind, OperatorKind::WindowAssign(_)) {
+                    flow.from = brief(format!("{added} of {}", flow.from));
+                }
                 if let OperatorKind::LookupJoin(join) = kind {
                     let inner = if join.kind == JoinKind::Inner { "inner" } else { "" };
                     let filter = join.filter.as_ref().map(Expr::to_string).unwrap_or_default();
