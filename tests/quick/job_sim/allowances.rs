@@ -89,7 +89,8 @@ pub fn includes_or_counts_rows(scenario: &Scenario, query: &Query) -> bool {
         // event-time.md: with a `RANGE` frame, a late row of a key whose state has expired starts a new frame.
         Step::Over(frame, _) => frame != Frame::Range,
         Step::WindowJoin(_) | Step::BackwardJoin | Step::LastRow | Step::Drift => true,
-        Step::Resample | Step::SeriesTotal | Step::CounterIncrease { .. } => true,
+        // Not a counter: the increase up to a reading on the boundary of a closed window goes to the next one.
+        Step::Resample | Step::SeriesTotal => true,
         Step::FirstRow => false,
         _ => !step.needs_event_time() || step.ranks_windows() || step.drops_rows_behind_watermark(),
     };

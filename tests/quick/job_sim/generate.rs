@@ -63,7 +63,7 @@ fn draft_job(number: u64) -> JobDraft {
         key_groups: generator.pick(&[None, None, Some(4), Some(11)]),
         zone_hours: has_zone.then_some((time_type == TimeType::Instant).into()),
         has_second_key_first: (has_variety
-            || generator.uses(Feature::Aggregations, 0.4)
+            || generator.uses(Feature::Aggregations, 0.6)
             || generator.random.random_bool(0.2))
         .then_some(false),
         has_union: generator.uses(Feature::InputEdits, 0.3) && !generator.has_any(&[Feature::Tiers]),

@@ -115,6 +115,8 @@ pub enum Feature {
     TextEdit,
     /// A restart finds a checkpoint of an earlier release, which describes its state in other words, or not at all.
     Upgrades,
+    /// All rows exist before the job reads the first, and nothing else happens.
+    History,
 }
 
 /// The type of the column `ts`.

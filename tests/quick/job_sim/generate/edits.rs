@@ -126,7 +126,7 @@ impl Generator {
                 ChangeFile,
             ]);
         }
-        if self.uses(Feature::Aggregations, 0.25) {
+        if self.uses(Feature::Aggregations, 0.35) {
             let of_keys = job.has_second_key_first.map(|_| Edit::ReorderKeys);
             let of_columns = self.pick(&[Edit::WidenValues, Edit::ReorderColumns]);
             let of_results = self.pick(&[Edit::ToggleExtraAggregate, Edit::ReorderAggregates, Edit::OmitX]);

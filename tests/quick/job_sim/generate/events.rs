@@ -27,7 +27,8 @@ impl Generator {
         // event-time.md: rows with the time of the watermark may be emitted before the other rows with that time arrive.
         let reads_later_ties =
             |step| matches!(step, Step::Over(Frame::Range | Frame::Unbounded, _) | Step::MixedFrames);
-        let avoids_watermark = self.sorts_ties() && self.has_step(reads_later_ties)
+        let is_read_at_once = self.has_any(&[Feature::History]) && !self.has_step(Step::reads_current_version);
+        let avoids_watermark = !is_read_at_once && self.sorts_ties() && self.has_step(reads_later_ties)
             || self.has_step(|step| matches!(step, Step::TemporalJoin(_)));
         let longest_delay_ms = WATERMARK_DELAY_MS - i64::from(avoids_watermark);
         let delay_ms = match () {
@@ -115,6 +116,9 @@ impl Generator {
                 && self.uses(Feature::FutureRows, future_share);
             future_rows += usize::from(write.is_future);
             events.push(Event::Write(write));
+            if self.has_any(&[Feature::History]) {
+                continue;
+            }
 
             if self.random.random_bool(run_share) {
                 events.push(Event::Run(self.pick(&[3, 20, 200])));

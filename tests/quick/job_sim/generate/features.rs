@@ -70,6 +70,7 @@ const FEATURES: &[(Feature, f64)] = &[
     (Variety, 0.06),
     (TextEdit, 0.1),
     (Upgrades, 0.2),
+    (History, 0.2),
 ];
 
 /// Where the first feature is on, the second is more likely, because they share code.
@@ -87,6 +88,7 @@ const AFFINITIES: &[(Feature, Feature)] = &[
     (Aggregations, Edits),
     (Dimensions, Edits),
     (Variety, Edits),
+    (History, OneStep),
     (CoarseSinks, UpsertSinks),
     (CoarseSinks, Changelogs),
 ];
@@ -104,6 +106,7 @@ const EXCLUSIONS: &[(Feature, &[Feature])] = &[
     (IdleTimeout, &[ClockSteps, NullTimes, Skew]),
     (Tiers, &[Drain, RejectedRows, SlowFile]),
     (Metadata, &[RepeatedChanges]),
+    (History, &[Lockstep, IdleTimeout, Tiers, Pauses, Ttl, Checkpoints, Kills, Restarts, Edits, ClockSteps, SlowFile]),
 ];
 
 /// The first feature needs the second.
@@ -120,6 +123,7 @@ const REQUIREMENTS: &[(Feature, Feature)] = &[
     (InputEdits, Edits),
     (Expiry, Ttl),
     (SlowClock, OneStep),
+    (History, WatermarkTies),
 ];
 
 pub fn draw_features(random: &mut SmallRng) -> BTreeSet<Feature> {

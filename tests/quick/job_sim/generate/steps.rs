@@ -65,6 +65,7 @@ impl Generator {
         if self.uses(Feature::Aggregations, 0.7) {
             let aggregate = self.pick(&[aggregate, aggregate, Aggregate::Count]);
             let ranking = TopN { limit, numbered: false };
+            let window = self.pick(&[window, window, Windows::Session]);
             let row_wise = self.pick_row_wise_step();
             return self.pick(&[
                 Group(aggregate),
@@ -184,16 +185,18 @@ impl Generator {
         }
     }
 
-    /// A pattern whose partial matches pile up until a high value ends them.
+    /// A pattern whose partial matches pile up until a rare value ends them.
     fn pick_waiting_pattern(&mut self) -> Pattern {
         let single = Variable { least: 1, most: Some(1), is_greedy: false, condition: Condition::Any };
-        let condition = self.pick(&[Condition::Rises, Condition::HasParity]);
+        let (condition, end) = self.pick(&[
+            (Condition::Rises, Condition::Above(3)),
+            (Condition::HasParity, Condition::Above(3)),
+            (Condition::IsSoon, Condition::Above(3)),
+            (Condition::IsSoon, Condition::WithinRange),
+        ]);
         let repeated = Variable { least: self.pick(&[1, 2]), most: None, condition, ..single };
 
-        Pattern {
-            variables: [single, repeated, Variable { condition: Condition::Above(3), ..single }],
-            ..self.pick_pattern()
-        }
+        Pattern { variables: [single, repeated, Variable { condition: end, ..single }], ..self.pick_pattern() }
     }
 
     fn pick_variable(&mut self, reads_other_rows: bool) -> Variable {

@@ -323,11 +323,11 @@ impl SqlWriter {
         self.name_view(format!("SELECT *, PROCTIME() AS arrived FROM {input}"))
     }
 
-    /// Returns the input and the keys of an aggregation. A second key follows from the first, so the groups are the same.
+    /// Returns the input and the keys of an aggregation. Further keys follow from the first, so the groups are the same.
     fn add_second_key(&mut self, input: &str) -> (String, &'static str) {
         let Some(is_first) = self.has_second_key_first else { return (input.into(), "k") };
-        let view = self.name_view(format!("SELECT *, CAST(k AS STRING) AS label FROM {input}"));
-        (view, if is_first { "label, k" } else { "k, label" })
+        let view = self.name_view(format!("SELECT *, CAST(k AS STRING) AS label, k > 1 AS is_high FROM {input}"));
+        (view, if is_first { "label, is_high, k" } else { "k, label, is_high" })
     }
 
     fn write_binary(&mut self, step: Step, left: &str, right: &str) -> String {
