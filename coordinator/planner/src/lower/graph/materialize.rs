@@ -41,6 +41,7 @@ struct StreamChanges {
     upsert_key: Option<BTreeSet<usize>>,
     /// The columns in which a retraction may differ from the row that it retracts.
     volatile: BTreeSet<usize>,
+    lifetime_ms: u64,
 }
 
 /// How the main output of each node changes.
@@ -77,6 +78,11 @@ impl ChangeAnalysis {
             .then(|| (updated, Vec::from_iter(changes.volatile)))
     }
 
+    /// For how long a row of these outputs may still be retracted. `u64::MAX`: forever.
+    pub fn find_lifetime_ms(&self, ports: &[OutputPort]) -> u64 {
+        self.merge(ports).lifetime_ms
+    }
+
     /// The changes of a union.
     fn merge(&self, ports: &[OutputPort]) -> StreamChanges {
         let mut merged = StreamChanges::default();
@@ -85,6 +91,7 @@ impl ChangeAnalysis {
             merged.has_retractions |= changes.has_retractions;
             merged.upsert_key = changes.upsert_key.clone().filter(|_| ports.len() == 1);
             merged.volatile.extend(&changes.volatile);
+            merged.lifetime_ms = merged.lifetime_ms.max(changes.lifetime_ms);
         }
         merged
     }
@@ -113,13 +120,35 @@ impl ChangeAnalysis {
         let origins = graph.columns(node).unwrap_or_default().into_iter().map(|column| column.origin).enumerate();
         let volatile = origins.filter(is_volatile).map(|(column, _)| column).collect();
 
-        StreamChanges { is_updated, has_retractions, upsert_key: derive_upsert_key(node, &inputs), volatile }
+        let lifetime_ms = if is_updated { derive_lifetime_ms(&node.kind, &inputs) } else { 0 };
+        StreamChanges {
+            is_updated,
+            has_retractions,
+            upsert_key: derive_upsert_key(node, &inputs),
+            volatile,
+            lifetime_ms,
+        }
     }
 }
 
 /// Whether a retraction from these outputs may differ from the row that it retracts.
 pub fn has_volatile_columns(graph: &OperatorGraph, ports: &[OutputPort]) -> bool {
     !ChangeAnalysis::new(graph).merge(ports).volatile.is_empty()
+}
+
+/// An operator retracts a result only while it has the state behind it, which a `STATE_TTL` hint may keep longer than the job's TTL.
+fn derive_lifetime_ms(kind: &OperatorKind, inputs: &[StreamChanges]) -> u64 {
+    let [left_ms, right_ms] = [0, 1].map(|input| kind.ttl_ms(input).unwrap_or(u64::MAX));
+    match kind {
+        OperatorKind::Join(join) => match join.kind {
+            JoinKind::Inner => left_ms.min(right_ms),
+            JoinKind::Full => left_ms.max(right_ms),
+            JoinKind::Right => right_ms,
+            _ => left_ms,
+        },
+        OperatorKind::GroupAggregate(_) | OperatorKind::TopN(_) => left_ms,
+        _ => inputs.first().map_or(0, |input| input.lifetime_ms),
+    }
 }
 
 fn derive_upsert_key(node: &GraphNode, inputs: &[StreamChanges]) -> Option<BTreeSet<usize>> {

@@ -132,12 +132,14 @@ impl ParallelPlanBuilder<'_> {
             return Vec::new();
         };
 
+        // Without the old row, a retraction that follows an equal new row would delete the key.
+        let lifetime_ms = self.changes.find_lifetime_ms(&ports);
+        let ttl_ms =
+            self.settings.state_ttl_ms.map(|ttl_ms| ttl_ms.max(lifetime_ms)).filter(|ttl_ms| *ttl_ms != u64::MAX);
+
         let id = id::derived(self.ids[index], &format!("materializer by {:?}", sink.keys));
-        let kind = OperatorKind::TopN(TopN {
-            materializes: true,
-            volatile,
-            ..upsert::last_of_each(&sink.keys, self.settings.state_ttl_ms)
-        });
+        let kind =
+            OperatorKind::TopN(TopN { materializes: true, volatile, ..upsert::last_of_each(&sink.keys, ttl_ms) });
         // The sink enforces NOT NULL itself.
         let mut schema = node.schema.clone();
         schema.fields.iter_mut().rev().skip(1).for_each(|field| field.nullable = true);
