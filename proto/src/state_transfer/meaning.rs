@@ -85,6 +85,9 @@ pub struct StateMeaning {
     /// A hash of each output column's lineage, if the columns may change while the state is kept.
     #[serde(default, skip_serializing_if = "is_default")]
     pub outputs: Vec<u64>,
+    /// For a temporal join: the sources of its table, in any tier.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub table_sources: BTreeSet<OperatorId>,
     /// What a source's read position refers to. Empty if that is unknown.
     #[serde(default, skip_serializing_if = "is_default")]
     pub location: String,

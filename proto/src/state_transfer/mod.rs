@@ -73,6 +73,7 @@ pub fn plan_state_transfer(manifest: &Manifest, plan: &Plan) -> StateTransfer {
     });
 
     if let Some((old, new)) = descriptions {
+        transfer.rebuild.check_new_streams(plan, &new.meanings, &matched);
         transfer.compare_tables(plan, &old.meanings, &new.meanings);
         transfer.disposable = list_disposable(&old, &new.meanings, manifest);
         transfer.abandoned = transfer.list_abandoned(&old.meanings, &new.meanings);

@@ -1,7 +1,7 @@
 //! Operators that need all rows of a table, such as a join with a file. If one starts empty while the table's source
 //! keeps its position, the table is read again, or the change needs consent.
 
-use super::{RowProjection, StateDescription, StateOrigin};
+use super::{RowProjection, StateDescription, StateMeanings, StateOrigin};
 use crate::checkpoint::OperatorState;
 use crate::connector::{KafkaStartupMode, SourceConnector};
 use crate::ids::OperatorId;
@@ -17,6 +17,23 @@ pub struct TableRebuild {
     pub muted: Vec<PlanEdge>,
     /// The sources and stateful operators whose earlier rows a new operator needs, and cannot get.
     pub incomplete: Vec<OperatorId>,
+    /// The new streams from sites of which a join needs all rows.
+    new_streams: Vec<OperatorId>,
+}
+
+impl TableRebuild {
+    /// Marks the new streams as incomplete whose tables the sites have read before. `origins` are those of all tiers.
+    pub(super) fn check_new_streams(&mut self, plan: &Plan, meanings: &StateMeanings, origins: &[StateOrigin]) {
+        for stream in &self.new_streams {
+            let joins = plan.downstream(*stream).into_iter().filter_map(|operator| meanings.get(&operator.id));
+            let mut remote_sources =
+                joins.flat_map(|join| &join.table_sources).filter(|id| plan.operator(**id).is_none());
+
+            if remote_sources.any(|source| origins.iter().any(|origin| origin.inheritance.new == *source)) {
+                self.incomplete.push(*stream);
+            }
+        }
+    }
 }
 
 pub(super) fn plan_rebuild<'a>(
@@ -51,6 +68,11 @@ pub(super) fn plan_rebuild<'a>(
             }
             (_, Some(_)) if is_needed => rebuild.incomplete.push(operator.id),
             (_, Some(_)) => {}
+            (OperatorKind::Source(source), None)
+                if is_needed && matches!(source.connector, SourceConnector::Bridge(_)) =>
+            {
+                rebuild.new_streams.push(operator.id)
+            }
             (kind, None) => {
                 // A new aggregate of a stream begins with the change, as it does anywhere else.
                 let passes_need = is_needed

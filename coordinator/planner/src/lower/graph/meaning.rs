@@ -57,6 +57,9 @@ pub fn meanings(graph: &OperatorGraph, ids: &[OperatorId]) -> StateMeanings {
             meaning.ends = tables.into_iter().map(str::to_owned).collect();
             meaning.version = MEANING_VERSION;
             meaning.settings = settings[index];
+            if matches!(node.kind, OperatorKind::TemporalJoin(_)) {
+                meaning.table_sources = all.list_sources(&node.inputs[1]);
+            }
             if !meaning.stored.is_empty() || node.kind.shared_input().is_some() || wording::appends_columns(&node.kind)
             {
                 meaning.outputs = merge_columns(&flows).iter().map(|name| hash_bytes(name.as_bytes())).collect();
@@ -423,6 +426,18 @@ impl MeaningBuilder<'_> {
     /// The names of the columns of each input.
     fn name_inputs(&self, node: &GraphNode) -> Vec<Vec<String>> {
         node.inputs.iter().map(|ports| merge_columns(&self.arriving(ports))).collect()
+    }
+
+    /// The sources whose rows reach these outputs.
+    fn list_sources(&self, ports: &[OutputPort]) -> BTreeSet<OperatorId> {
+        let mut sources = BTreeSet::new();
+        let mut unvisited: BTreeSet<usize> = ports.iter().map(|port| port.node.0).collect();
+        while let Some(index) = unvisited.pop_last() {
+            let inputs = &self.graph.nodes[index].inputs;
+            sources.extend(inputs.is_empty().then_some(self.ids[index]));
+            unvisited.extend(inputs.iter().flatten().map(|port| port.node.0));
+        }
+        sources
     }
 
     fn is_bounded(&self, ports: &[OutputPort]) -> bool {
