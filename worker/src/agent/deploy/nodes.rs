@@ -174,7 +174,7 @@ fn describe_downstream(plan: &Plan, op: &PlanOperator) -> DownstreamState {
     let may_read_time = |next: &&PlanOperator| next.kind.has_state() || next.kind.is_bridge();
 
     DownstreamState {
-        exists: plan.feeds_state(op.id),
+        exists: plan.feeds_state(op.id) || downstream.iter().any(|next| matches!(next.kind, OperatorKind::Guard(_))),
         expires: downstream.iter().any(expires) && !plan.inserting().contains(&op.id),
         reads_order: downstream.iter().any(|next| reads_arrival_order(&next.kind)),
         awaits_results: has_time_limit && downstream.iter().any(may_read_time),
