@@ -72,11 +72,15 @@ pub fn depends_on_timing(scenario: &Scenario, query: &Query) -> bool {
     let has_open_end = |step: Step| step.fills_gaps() && !is_plain_series;
     let follows_idle_time = |step: Step| has_open_end(step) || matches!(step, Step::VersionJoin(_));
     let has_exact_watermarks = has_exact_lateness(scenario, query) && !scenario.has_restarts();
+    // lookup.md: rows that the query cannot tell apart may retract each other's results.
+    let confuses_lookups =
+        query.any(Step::reads_changelog) && query.1.iter().any(|it| it.any(|step| step == Step::VersionedLookup));
 
     may_have_late_rows(scenario) && query.any(Step::needs_event_time) && !has_exact_lateness(scenario, query)
         || scenario.has(Feature::IdleTimeout) && query.any(follows_idle_time)
         || scenario.has(Feature::InputEdits) && query.any(has_open_end)
         || query.any(|step| step == Step::FreshRows) && !has_exact_watermarks
+        || confuses_lookups
         || may_hold_late_rows(scenario) && query.any(Step::reads_current_version)
         || may_be_overtaken(scenario, query) && query.any(hides_overtaken_rows)
 }
@@ -109,8 +113,11 @@ pub fn has_exact_idleness(scenario: &Scenario, query: &Query) -> bool {
 pub fn guards_same_rows(scenario: &Scenario, query: &Query) -> bool {
     let has_timing = scenario.has(Feature::IdleTimeout) || depends_on_timing(scenario, query);
     !scenario.has(Feature::Ttl)
-        && !query
-            .any(|step| step.is_interval_join() || step == Step::ClockWindow || step.needs_event_time() && has_timing)
+        && !query.any(|step| {
+            step.is_interval_join()
+                || matches!(step, Step::ClockWindow | Step::VersionedLookup)
+                || step.needs_event_time() && has_timing
+        })
 }
 
 /// event-time.md: "In a bounded table, out-of-order rows are not late", but "when an unsampled source pauses, the watermark
@@ -224,6 +231,8 @@ pub fn may_refuse(scenario: &Scenario, job: &Job, edit: &Edit) -> bool {
     let changes_stream = match edit {
         Edit::Both(edits) => edits.iter().any(|edit| may_refuse(scenario, job, edit)),
         Edit::ToggleExtraAggregate => job.inserts.len() > 1,
+        // It also rejects "changing the order in which queries read a site's table with `OPTIONS` hints".
+        Edit::Reverse | Edit::Put(_) => job.any(|step| matches!(step, Step::HintedScan(_))),
         _ => *edit == Edit::ToggleUnion,
     };
     scenario.has(Feature::Guard) || scenario.has(Feature::Tiers) && changes_stream

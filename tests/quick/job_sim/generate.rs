@@ -183,7 +183,7 @@ impl Generator {
             Step::EndTimes => !self.has_any(&[Parallelism, Ties]),
             Step::HintedScan(_) => !self.has_any(&[InputEdits]),
             Step::RuleJoin(_) => !self.has_any(&[Ttl, SlowClock]),
-            Step::VersionedLookup => !self.has_any(&[Ttl, ClockSteps]),
+            Step::VersionedLookup => !self.has_any(&[Ttl, ClockSteps, Bounded]),
             Step::VersionJoin(_) | Step::FreshRows => !self.has_any(&[SlowClock]),
             Step::Track | Step::Crossings => cfg!(feature = "vision"),
             _ => step.count_inputs() < 2 && !step.fills_gaps() || !self.has_any(&[SlowClock]),

@@ -201,12 +201,7 @@ impl<'a> Simulation<'a> {
 
     fn pause(&mut self, seconds: i64) -> Checked {
         let may_idle = !self.scenario.has(Feature::Edits)
-            && self
-                .revision
-                .job
-                .inserts
-                .iter()
-                .all(|insert| !insert.upserts && allowances::keeps_idle_keys(&insert.query));
+            && self.revision.job.inserts.iter().all(|insert| allowances::keeps_idle_keys(&insert.query));
         if !self.scenario.has(Feature::Ttl) || may_idle {
             return self.pass_time(seconds * 1_000);
         }

@@ -141,8 +141,6 @@ impl Generator {
             let has_model = self.has_step(Step::reads_registry) || self.features.contains(&Feature::Guard);
             if (has_model || has_lookup) && self.random.random_bool(2.0 * once) {
                 events.push(Event::SwitchModel(self.pick_rollout()));
-                // The cached rows of the old version expire.
-                events.extend((has_lookup && self.has_any(&[Feature::LookupCache])).then_some(Event::Pause(4)));
             }
             let follows_pause = matches!(events.last(), Some(Event::Pause(_)));
             if self.uses(Feature::Checkpoints, if follows_pause { 0.6 } else { 2.0 * once })

@@ -30,6 +30,10 @@ impl Simulation<'_> {
         self.commit_all()?;
         self.clusters.iter_mut().try_for_each(|cluster| cluster.models.switch_versions(rollout, &cluster.plan))?;
         self.commit_all()?;
+        if self.scenario.has(Feature::LookupCache) && self.revision.job.any(|step| step == Step::VersionedLookup) {
+            // The cached rows of the old version expire.
+            self.pass_time(4_000)?;
+        }
 
         let mut inputs = lock(&self.outside.inputs);
         let writes = inputs.writes;

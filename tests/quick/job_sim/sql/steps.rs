@@ -7,8 +7,9 @@ use crate::query::{Frame, JoinType, Query, Step, Table, Window};
 use std::collections::BTreeSet;
 
 pub(super) const KEY_TEXT: &str = "COALESCE(CAST(k AS STRING), '-')";
-/// The same text, from both keys of an aggregation.
-const BOTH_KEYS_TEXT: &str = "COALESCE(SUBSTRING(label || CAST(k AS STRING), CHAR_LENGTH(label) + 1), '-')";
+/// The same text, from all keys of an aggregation.
+const ALL_KEYS_TEXT: &str =
+    "COALESCE(SUBSTRING(label || CAST(k AS STRING), CHAR_LENGTH(label) + SIGN(ASCII(CAST(is_high AS STRING)))), '-')";
 const KEY_AND_VALUE_TEXT: &str = "COALESCE(CAST(k AS STRING), '-') || ':' || COALESCE(CAST(v AS STRING), '-')";
 const BY_KEY_AND_TIME: &str = "PARTITION BY k ORDER BY ts";
 
@@ -424,7 +425,7 @@ fn write_join_condition(step: Step) -> String {
 }
 
 fn write_key_text(keys: &str) -> &'static str {
-    if keys == "k" { KEY_TEXT } else { BOTH_KEYS_TEXT }
+    if keys == "k" { KEY_TEXT } else { ALL_KEYS_TEXT }
 }
 
 pub(super) fn group_by_window(window: Window, input: &str, keys: &str, aggregates: &str) -> String {
