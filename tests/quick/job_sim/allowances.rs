@@ -151,7 +151,7 @@ pub fn may_be_overtaken(scenario: &Scenario, query: &Query) -> bool {
                 .iter()
                 .any(|input| input.any(|step| step.needs_event_time() && !(step.sorts_by_time() && awaits_sorted_rows)))
     };
-    // sql.md: "In a pause, windows do not wait for a held-back match". event-time.md says the same of these joins.
+    // sql.md: "In a pause, windows do not wait for a held-back match". event-time.md lists the joins.
     let holds_rows = |step| match step {
         Step::IntervalJoin(join) | Step::RangeJoin { join, .. } => join != JoinType::Inner,
         _ => matches!(step, Step::Echo | Step::Match(_)) || step.broadcasts_file() && scenario.has(Feature::SlowFile),
@@ -226,7 +226,8 @@ pub fn drops_null_times(query: &Query) -> bool {
 }
 
 /// state.md: "If a change makes two operators equal, they become one", and a guard is a further query. edge.md rejects "adding a
-/// table to a `UNION ALL` that the site sends as one stream", and "giving different rows to two sinks that received the same rows".
+/// table to a `UNION ALL` that the site sends as one stream", and "giving different rows to two sinks that received the same
+/// rows".
 pub fn may_refuse(scenario: &Scenario, job: &Job, edit: &Edit) -> bool {
     let changes_stream = match edit {
         Edit::Both(edits) => edits.iter().any(|edit| may_refuse(scenario, job, edit)),

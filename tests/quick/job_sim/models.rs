@@ -8,10 +8,11 @@ use ef_proto::wire::generated::control::{FeatureProfile, ModelVersion};
 use ef_registry::{ModelRegistry, sha256};
 use ef_tests::wait::PATIENCE;
 use ef_worker::model::{ModelGeneration, OfferedGeneration};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 use tokio::runtime::{Builder, Handle, Runtime};
 
 pub const VERSION_COUNT: u32 = 4;
+const POLL_INTERVAL: Duration = Duration::from_micros(100);
 
 thread_local! {
     /// Loads and publishes the versions of this thread's jobs.
@@ -93,10 +94,11 @@ impl Models {
 
     /// Waits for the versions that are being stored, so that the next step does not depend on another thread.
     pub fn wait_for_publishers(&self) {
-        let mut started = None;
+        let mut waited = Duration::ZERO;
         while self.runtime.metrics().num_alive_tasks() > 0 {
-            assert!(started.get_or_insert_with(Instant::now).elapsed() < PATIENCE, "a version is never stored");
-            std::thread::sleep(Duration::from_micros(100));
+            assert!(waited < PATIENCE, "a version is never stored");
+            std::thread::sleep(POLL_INTERVAL);
+            waited += POLL_INTERVAL;
         }
     }
 

@@ -56,7 +56,7 @@ impl Revision {
         Ok(next)
     }
 
-    /// What a replacement derives from the two texts, for a checkpoint without a description.
+    /// What a replacement derives from the SQL of both revisions, for a checkpoint without a description.
     pub fn list_heirs(&self, next: &Revision, scenario: &Scenario, parallelism: u32) -> Checked<Vec<StateInheritance>> {
         let old = self.plan_part(scenario, parallelism, Location::Cloud)?;
         let new = next.plan_part(scenario, parallelism, Location::Cloud)?;

@@ -7,7 +7,7 @@ use std::collections::{BTreeMap, BTreeSet};
 /// A table, and the index of a subtask.
 pub type ConnectorId = (String, u32);
 
-/// What the connectors of one attempt have been told.
+/// The calls that the connectors of one attempt have received.
 #[derive(Debug, Default)]
 pub struct ConnectorCalls {
     pub sources: BTreeMap<ConnectorId, SourceCalls>,

@@ -29,8 +29,8 @@ pub enum TableEnd {
     SharedEnd,
 }
 
-/// Tells the source of an unbounded broadcast table when it has read the existing rows. It holds its first barrier back until then,
-/// because that ends the join's wait.
+/// Decides when the source of an unbounded broadcast table has read the existing rows. It holds its first barrier back until
+/// then, because a barrier ends the join's wait.
 pub struct TableLoad {
     clock_ms: Option<i64>,
     /// What remains of the longest wait, which a table that is never silent gets too.

@@ -1,8 +1,8 @@
-//! Removes the grouping keys that DataFusion adds because they follow from the written ones, such as the sums of a subquery that is
-//! grouped by the same key.
+//! Removes the grouping keys that DataFusion adds because they follow from the written ones, such as the sums of a subquery
+//! that is grouped by the same key.
 //!
-//! Its optimizer removes them too, but not above an UNNEST or a temporal join. After a temporal join they would split groups, because
-//! a key has other values in each version of the table.
+//! Its optimizer removes them too, but not above an UNNEST or a temporal join. After a temporal join they would split groups,
+//! because a key has other values in each version of the table.
 
 use crate::contract::edition::{PlannerEdition, since};
 use datafusion_common::tree_node::{Transformed, TreeNode, TreeNodeRecursion};

@@ -1,5 +1,5 @@
-//! Checks an arbitrary edit of the SQL. If the job claims to keep all state, it must continue like one that always had the new SQL.
-//! Otherwise it must still run, and each retraction must find its row.
+//! Checks an arbitrary edit of the SQL. If the job claims to keep all state, it must continue like one that always had
+//! the new SQL. Otherwise it must still run, and each retraction must find its row.
 
 use super::Simulation;
 use super::replace::reports_missing_rows;
@@ -90,8 +90,8 @@ impl Simulation<'_> {
         Ok((revision, plans))
     }
 
-    /// Whether operators read retractions, all of which come from state. state.md: such operators "must all keep their state, or all
-    /// be reset".
+    /// Whether operators read retractions, all of which come from state. state.md: such operators "must all keep their state,
+    /// or all be reset".
     fn retracts_only_results(&self, plans: &[Plan]) -> bool {
         let reads_changelog = |insert: &Insert| insert.query.any(Step::reads_changelog);
         plans.iter().any(|plan| !plan.updates().is_empty()) && !self.scenario.job.inserts.iter().any(reads_changelog)
@@ -107,7 +107,7 @@ impl Simulation<'_> {
         let mut changes = NetChanges::new();
         for change in lock(&self.outside.committed).iter() {
             let row = &change.row;
-            // The factor moves round numbers away from the points at which the last digits decide the rounding.
+            // Without the factor, the last digits would decide how a number such as 8.32505 is rounded.
             let x = row.x.map(|x| format!("{:.4e}", (x + 1.0) * PI));
             let text = format!("{:?}", (&change.table, &row.id, row.k, row.v, x, row.ts, row.extra));
             *changes.entry(text).or_default() += if change.retracts { -1 } else { 1 };

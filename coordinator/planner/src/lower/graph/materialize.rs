@@ -136,7 +136,7 @@ pub fn has_volatile_columns(graph: &OperatorGraph, ports: &[OutputPort]) -> bool
     !ChangeAnalysis::new(graph).merge(ports).volatile.is_empty()
 }
 
-/// An operator retracts a result only while it has the state behind it, which a `STATE_TTL` hint may keep longer than the job's TTL.
+/// An operator retracts a result only while it has the state behind it, which a `STATE_TTL` hint may prolong.
 fn derive_lifetime_ms(kind: &OperatorKind, inputs: &[StreamChanges]) -> u64 {
     let [left_ms, right_ms] = [0, 1].map(|input| kind.ttl_ms(input).unwrap_or(u64::MAX));
     match kind {
