@@ -60,7 +60,7 @@ impl Revision {
     pub fn list_heirs(&self, next: &Revision, scenario: &Scenario, parallelism: u32) -> Checked<Vec<StateInheritance>> {
         let old = self.plan_part(scenario, parallelism, Location::Cloud)?;
         let new = next.plan_part(scenario, parallelism, Location::Cloud)?;
-        Ok(planner::inherit_state(&old.meanings, &new.meanings, &self.columns).0)
+        Ok(planner::heirs(&old, &new))
     }
 
     /// The plan of the operators at one location, which may be none.
