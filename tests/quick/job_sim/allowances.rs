@@ -72,6 +72,10 @@ pub fn depends_on_timing(scenario: &Scenario, query: &Query) -> bool {
     let has_open_end = |step: Step| step.fills_gaps() && !is_plain_series;
     let follows_idle_time = |step: Step| has_open_end(step) || matches!(step, Step::VersionJoin(_));
     let has_exact_watermarks = has_exact_lateness(scenario, query) && !scenario.has_restarts();
+    // event-time.md: for "equal timestamps arriving separately", "emitted results stay unchanged". A delayed row may be at the
+    // watermark.
+    let may_split_ties =
+        scenario.has(Feature::Ties) && scenario.has(Feature::LateRows) && query.any(Step::reads_later_ties);
     // lookup.md: rows that the query cannot tell apart may retract each other's results.
     let confuses_lookups =
         query.any(Step::reads_changelog) && query.1.iter().any(|it| it.any(|step| step == Step::VersionedLookup));
@@ -81,6 +85,7 @@ pub fn depends_on_timing(scenario: &Scenario, query: &Query) -> bool {
         || scenario.has(Feature::InputEdits) && query.any(has_open_end)
         || query.any(|step| step == Step::FreshRows) && !has_exact_watermarks
         || confuses_lookups
+        || may_split_ties
         || may_hold_late_rows(scenario) && query.any(Step::reads_current_version)
         || may_be_overtaken(scenario, query) && query.any(hides_overtaken_rows)
 }

@@ -399,6 +399,11 @@ impl Step {
             )
     }
 
+    /// Whether a row's result includes the rows with its time that arrive after it.
+    pub fn reads_later_ties(self) -> bool {
+        matches!(self, Step::Over(Frame::Range | Frame::Unbounded, _) | Step::MixedFrames)
+    }
+
     /// Whether every row that is older than the watermark is late.
     pub fn drops_rows_behind_watermark(self) -> bool {
         self.is_pattern()

@@ -2,7 +2,7 @@
 
 use super::Generator;
 use crate::models::VERSION_COUNT;
-use crate::query::{Frame, Step, Table};
+use crate::query::{Step, Table};
 use crate::scenario::{Edit, Event, Feature, Rollout, WATERMARK_DELAY_MS, Write};
 use rand::Rng;
 use std::collections::VecDeque;
@@ -25,10 +25,8 @@ impl Generator {
             () => self.pick(&["0.1", "0.7", "20", "33.3"]).into(),
         };
         // event-time.md: rows with the time of the watermark may be emitted before the other rows with that time arrive.
-        let reads_later_ties =
-            |step| matches!(step, Step::Over(Frame::Range | Frame::Unbounded, _) | Step::MixedFrames);
         let is_read_at_once = self.has_any(&[Feature::History]) && !self.has_step(Step::reads_current_version);
-        let avoids_watermark = !is_read_at_once && self.sorts_ties() && self.has_step(reads_later_ties)
+        let avoids_watermark = !is_read_at_once && self.sorts_ties() && self.has_step(Step::reads_later_ties)
             || self.has_step(|step| matches!(step, Step::TemporalJoin(_)));
         let longest_delay_ms = WATERMARK_DELAY_MS - i64::from(avoids_watermark);
         let delay_ms = match () {
