@@ -140,7 +140,8 @@ fn below(args: &Args, plan: &Path) -> Result<()> {
     let OperatorKind::Sink(spec) = stage.kind() else { bail!("no sink") };
     let pool = stage.rows();
     let durable = args.directory.as_ref().map(|directory| directory.join("site"));
-    let (place, restore) = (SubtaskContext { durable, ..place() }, SinkRestore::default());
+    let place = SubtaskContext { durable, ..place() };
+    let restore = SinkRestore::default();
     let mut sink = connector::sink(
         spec,
         stage.input(),
