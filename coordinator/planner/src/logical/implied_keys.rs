@@ -13,20 +13,24 @@ use datafusion_sql::sqlparser::ast::{self, Visit, Visitor};
 use std::collections::HashSet;
 use std::ops::ControlFlow;
 
-/// The unqualified names in the GROUP BY clauses of a query.
+/// The unqualified names in each GROUP BY clause of a query.
 #[derive(Default)]
-pub struct WrittenKeys(HashSet<String>);
+pub struct WrittenKeys(Vec<HashSet<String>>);
 
 impl Visitor for WrittenKeys {
     type Break = ();
 
     fn pre_visit_select(&mut self, select: &ast::Select) -> ControlFlow<()> {
+        let mut names = HashSet::new();
         ast::visit_expressions(&select.group_by, |key| {
             if let ast::Expr::Identifier(name) = key {
-                self.0.insert(name.value.clone());
+                names.insert(name.value.clone());
             }
-            ControlFlow::Continue(())
-        })
+            ControlFlow::<()>::Continue(())
+        })?;
+
+        self.0.push(names);
+        ControlFlow::Continue(())
     }
 }
 
@@ -62,7 +66,9 @@ impl WrittenKeys {
 
     fn remove_from(&self, aggregate: Aggregate, read: &HashSet<Column>) -> Result<Transformed<LogicalPlan>> {
         let mut keys = aggregate.group_expr.clone();
-        keys.retain(|key| key.try_as_col().is_none_or(|column| self.contains(column) || read.contains(column)));
+        keys.retain(|key| {
+            key.try_as_col().is_none_or(|column| self.contains(&aggregate, column) || read.contains(column))
+        });
 
         // Keys that a rewrite of the SQL has added have no position either, but they do not follow from the others.
         let implied = add_group_by_exprs_from_dependencies(keys.clone(), aggregate.input.schema())?;
@@ -75,9 +81,16 @@ impl WrittenKeys {
         Ok(Transformed::yes(LogicalPlan::Aggregate(Aggregate::try_new(aggregate.input, kept, aggregate.aggr_expr)?)))
     }
 
-    /// DataFusion keeps the position in the SQL only for columns that belong to a named table.
-    fn contains(&self, column: &Column) -> bool {
-        if column.relation.is_some() { column.spans().first().is_some() } else { self.0.contains(&column.name) }
+    /// DataFusion keeps the position in the SQL only for columns that belong to a named table. Others are looked up in the
+    /// clauses that have the aggregation's first key.
+    fn contains(&self, aggregate: &Aggregate, column: &Column) -> bool {
+        if column.relation.is_some() {
+            return column.spans().first().is_some();
+        }
+
+        let is_named = |key: &&Column| key.relation.is_none() && self.0.iter().any(|names| names.contains(&key.name));
+        let first = aggregate.group_expr[0].try_as_col().filter(is_named).unwrap_or(column);
+        self.0.iter().any(|names| names.contains(&first.name) && names.contains(&column.name))
     }
 }
 

@@ -159,7 +159,7 @@ fn group_by_over_another_has_the_written_keys() {
                  CREATE TABLE u (k INT, v INT) WITH ('connector' = 'datagen');
                  CREATE VIEW sums AS SELECT k, SUM(v) AS total FROM u GROUP BY k;
                  CREATE VIEW joined AS SELECT k, total FROM {versions};
-                 SELECT k, COUNT(*) FROM {from} GROUP BY {keys};"
+                 WITH other AS (SELECT total FROM sums GROUP BY total) SELECT k, COUNT(*) FROM {from} GROUP BY {keys};"
             );
             let plan = planned(&sql, 1);
 
