@@ -30,10 +30,16 @@ mod tests {
     fn process_with_a_clock_that_is_behind_sees_another_day() {
         let work = tempfile::tempdir().expect("a temporary directory");
         let library = build(work.path()).required();
-        let year = |environment: Vec<(String, String)>| -> i64 {
-            let date = Command::new("date").arg("+%Y").envs(environment).output().expect("it runs");
-            String::from_utf8_lossy(&date.stdout).trim().parse().expect("a year")
+        let read_clock = |environment: Vec<(String, String)>| -> u64 {
+            let date = Command::new("date").arg("+%s").envs(environment).output().expect("it runs");
+            String::from_utf8_lossy(&date.stdout).trim().parse().expect("a number of seconds")
         };
-        assert_eq!(year(behind(&library, 2 * 366 * 86_400)), year(Vec::new()) - 2);
+        let offset = 2 * 366 * 86_400;
+
+        let before = read_clock(Vec::new());
+        let shifted = read_clock(behind(&library, offset));
+        let after = read_clock(Vec::new());
+
+        assert!((before..=after).contains(&(shifted + offset)), "{shifted} is not {offset} s before {before}");
     }
 }
