@@ -303,6 +303,14 @@ impl StreamOperator for WindowJoinOperator {
         Ok(())
     }
 
+    fn snapshot_watermark(&self) -> Option<i64> {
+        Some(self.event_time)
+    }
+
+    fn restore_watermark(&mut self, watermark: i64) {
+        self.event_time = watermark;
+    }
+
     fn spill(&mut self, store: &mut dyn KeyedStateStore) -> Result<()> {
         self.store(store, true)
     }

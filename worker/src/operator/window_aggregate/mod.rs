@@ -335,6 +335,16 @@ impl StreamOperator for WindowAggregateOperator {
         Ok(())
     }
 
+    /// A pause advances `progress` by another amount in each of several chained windows. After a restart, their clocks must
+    /// start from the same time again, or a window would fire before its input.
+    fn snapshot_watermark(&self) -> Option<i64> {
+        (!self.plan.phase.is_partial()).then_some(self.watermark)
+    }
+
+    fn restore_watermark(&mut self, watermark: i64) {
+        self.watermark = watermark;
+    }
+
     fn spill(&mut self, store: &mut dyn KeyedStateStore) -> Result<()> {
         for (span, pane) in self.panes.iter_mut().filter(|(_, pane)| !pane.keys.is_empty()) {
             pane.put(*span, self.max_parallelism, store)?;
