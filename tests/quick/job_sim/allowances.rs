@@ -159,7 +159,7 @@ pub fn may_be_overtaken(scenario: &Scenario, query: &Query) -> bool {
     // sql.md: "In a pause, windows do not wait for a held-back match". event-time.md lists the joins.
     let holds_rows = |step| match step {
         Step::IntervalJoin(join) | Step::RangeJoin { join, .. } => join != JoinType::Inner,
-        _ => matches!(step, Step::Echo | Step::Match(_)) || step.broadcasts_file() && scenario.has(Feature::SlowFile),
+        _ => matches!(step, Step::Echo | Step::Match(_)),
     };
     let reads_held_rows = query.1.iter().any(|input| input.any(holds_rows));
     let refuses_backlog =

@@ -29,6 +29,15 @@ pub enum StreamElement {
     End,
 }
 
+impl StreamElement {
+    /// Whether this is an idle status that one of the channel's queued elements has already ended. If a task that is behind
+    /// acted on it, other channels would make the queued rows late.
+    pub fn is_outdated<'a>(&self, mut queued: impl Iterator<Item = &'a StreamElement>) -> bool {
+        matches!(self, StreamElement::Idle(_))
+            && queued.any(|element| matches!(element, StreamElement::Watermark(_) | StreamElement::Settled(_)))
+    }
+}
+
 /// A checkpoint barrier: the marker in a stream that separates the rows of one checkpoint from those of the next.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct CheckpointBarrier {

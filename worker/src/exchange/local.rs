@@ -137,6 +137,15 @@ impl ChannelQueue {
         unreported > 0 && (self.bytes == 0 || unreported >= credit_bytes as u64 / 4)
     }
 
+    fn pop_frame(&mut self) -> Option<(StreamElement, usize)> {
+        loop {
+            let (frame, bytes) = self.frames.pop_front()?;
+            if !frame.is_outdated(self.frames.iter().map(|(frame, _)| frame)) {
+                return Some((frame, bytes));
+            }
+        }
+    }
+
     /// Records that `bytes` were consumed from the queue. Returns the waker of the remote sender's connection if credit is due.
     fn taken(&mut self, bytes: usize, credit_bytes: usize) -> Option<Waker> {
         self.bytes -= bytes;
@@ -321,7 +330,7 @@ impl<C> InputGate<C> {
                     continue;
                 }
                 let queue = &mut state.queues[channel];
-                if let Some((frame, bytes)) = queue.frames.pop_front() {
+                if let Some((frame, bytes)) = queue.pop_frame() {
                     let waker = queue.taken(bytes, self.shared.credit_bytes);
                     if let (rows @ 1.., None) = (frame_rows(&frame), &queue.line) {
                         queue.rows = queue.rows.saturating_sub(rows);
@@ -392,6 +401,19 @@ mod tests {
         assert_eq!(taken(&|c| c == 1), Some((0, 2)));
         assert_eq!(taken(&|c| c == 1), None);
         assert_eq!(taken(&|_| false), Some((1, 9)));
+    }
+
+    #[test]
+    fn idle_status_is_skipped_if_the_channel_has_resumed_since() {
+        use StreamElement::{Idle, Watermark};
+
+        let gate = gate::<()>(1, 1 << 20);
+        for frame in [Idle(Some(1)), Watermark(2), Idle(Some(3)), data(1)] {
+            gate.sender(0).send(frame).expect("open");
+        }
+
+        assert!(matches!(gate.receive(&|_| false, NOW), GateInput::Frame(0, Watermark(2))));
+        assert!(matches!(gate.receive(&|_| false, NOW), GateInput::Frame(0, Idle(Some(3)))));
     }
 
     #[test]

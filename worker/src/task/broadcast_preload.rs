@@ -112,6 +112,7 @@ impl BroadcastPreload {
         self.silent_ms = 0;
 
         self.buffered.resize_with(self.reading.len(), VecDeque::new);
+        self.buffered[channel].pop_back_if(|(_, last)| last.is_outdated([&frame].into_iter()));
         self.buffered[channel].push_back((self.next_number, frame));
         self.next_number += 1;
     }
