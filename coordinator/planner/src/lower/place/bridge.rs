@@ -24,23 +24,37 @@ pub type TierCrossing = (OutputPort, Tier);
 /// The id of each bridge (stream between tiers), and the tables or operators that its rows come from. `crossings` maps
 /// each output that crosses tiers to the sink tables that its rows reach.
 pub fn ids(
-    graph: &OperatorGraph,
-    operators: &[OperatorId],
+    columns: &BridgeColumnNamer,
     crossings: &BTreeMap<TierCrossing, BTreeSet<&str>>,
 ) -> BTreeMap<TierCrossing, (OperatorId, BTreeSet<String>)> {
-    let mut origins: Vec<BTreeSet<String>> = Vec::with_capacity(graph.nodes.len());
-    let output = |port: OutputPort| format!("{} {:?}", operators[port.node.0], port.output);
+    let output = |port: OutputPort| format!("{} {:?}", columns.ids[port.node.0], port.output);
     let origin = |port: OutputPort, origins: &[BTreeSet<String>]| match port.output {
-        EdgeOutput::Main if passes_rows(&graph.nodes[port.node.0]) => origins[port.node.0].clone(),
+        EdgeOutput::Main => origins[port.node.0].clone(),
         _ => BTreeSet::from([output(port)]),
     };
-    for node in &graph.nodes {
-        origins.push(node.inputs.iter().flatten().flat_map(|port| origin(*port, &origins)).collect());
-    }
+    let trace_origins = |follows_items: bool| {
+        let mut origins = Vec::new();
+        for (index, node) in columns.graph.nodes.iter().enumerate() {
+            let inputs = node.inputs.iter().flatten().flat_map(|port| origin(*port, &origins));
+            let from = match &node.kind {
+                OperatorKind::Unnest(unnest) if follows_items => {
+                    let array = &columns.input(node).fields[unnest.column].name;
+                    inputs.map(|from| format!("items of {array} of {from}")).collect()
+                }
+                _ if passes_rows(node) => inputs.collect(),
+                _ => BTreeSet::from([output(OutputPort::main(index))]),
+            };
+            origins.push(from);
+        }
+        origins
+    };
+
+    // Released ids derive from that of an UNNEST, which changes with every filter and column before it.
+    let producers = trace_origins(false);
+    let origins = trace_origins(true);
     let key = |((port, tier), tables): (&TierCrossing, &BTreeSet<&str>)| {
-        let from = origin(*port, &origins);
-        let ends = format!("bridge of {from:?} into {tables:?} to {tier}");
-        (ends, from.into_iter().map(|from| format!("{from} to {tier}")).collect())
+        let ends = format!("bridge of {:?} into {tables:?} to {tier}", origin(*port, &producers));
+        (ends, origin(*port, &origins).into_iter().map(|from| format!("{from} to {tier}")).collect())
     };
     let keys: Vec<(String, BTreeSet<String>)> = crossings.iter().map(key).collect();
     let id = |(crossing, (key, from)): (&TierCrossing, &(String, BTreeSet<String>))| {

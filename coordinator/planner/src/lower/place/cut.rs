@@ -108,7 +108,8 @@ fn divided(
             crossings.entry((port, cut.tiers[place.level])).or_default().extend(&ends[index]);
         }
     }
-    let named = bridge::ids(&graph, &ids, &crossings);
+    let columns = BridgeColumnNamer::new(&graph, &ids, &cut.columns, placement.drops_nulls)?;
+    let named = bridge::ids(&columns, &crossings);
     let mut taken: BTreeSet<OperatorId> = named.values().map(|(id, _)| *id).collect();
     let mut continued = |id| cut.continued.get(id).copied().filter(|old| taken.insert(*old)).unwrap_or(*id);
     let bridges = named.iter().map(|(crossing, (id, _))| (*crossing, continued(id))).collect();
@@ -121,7 +122,7 @@ fn divided(
         max_holds_ms: placement.max_holds_ms.iter().map(|(node, ms)| (placed[node.0], *ms)).collect(),
         max_behinds_ms: placement.max_behinds_ms.iter().map(|(node, ms)| (placed[node.0], *ms)).collect(),
         uplinks: uplink::uplinks(&graph, placement.catalog, &crossings),
-        columns: BridgeColumnNamer::new(&graph, &ids, &cut.columns, placement.drops_nulls)?,
+        columns,
         tables: broadcast::tables(&graph, &ids, &places, placement.catalog)?,
         part: OperatorGraph::default(),
         part_ids: vec![],
