@@ -64,6 +64,8 @@ struct MatchRank {
     has_same_contents: bool,
     has_same_settings: bool,
     kept_aggregates: usize,
+    kept_columns: usize,
+    drops_nothing: bool,
     has_same_id: bool,
 }
 
@@ -178,6 +180,8 @@ fn compare<'a>(
         has_same_contents: was.inputs == is.inputs && !inheritance.rewrites() && key_order.is_empty(),
         has_same_settings: was.settings == is.settings,
         kept_aggregates: inheritance.kept.len(),
+        kept_columns: is.stored.iter().map(Vec::len).sum(),
+        drops_nothing: inheritance.gone.is_empty() && projections.is_empty(),
         has_same_id: old == new,
     };
     Some(Candidate { rank, origin: StateOrigin { inheritance, projections, key_order }, sinks })
