@@ -114,7 +114,12 @@ fn survives_union(query: &Query) -> bool {
             || matches!(step, Step::Scan(_) | Step::Filter(_) | Step::Group(_) | Step::Window(..) | Step::Over(..))
             || matches!(step, Step::TopN { .. } | Step::FirstRow | Step::LastRow)
     };
-    !query.any(|step| !keeps_state(step))
+    let aggregates_union = matches!(
+        list_other_steps(query)[..],
+        [Step::Group(_) | Step::Total(_), Step::Union, Step::Scan(_), Step::Scan(_)]
+    );
+
+    aggregates_union || !query.any(|step| !keeps_state(step))
 }
 
 /// Whether state.md promises that the query keeps its state if a `WHERE` on its tables changes.

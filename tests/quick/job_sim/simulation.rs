@@ -64,6 +64,8 @@ struct Simulation<'a> {
     has_restarted: bool,
     /// Whether an edit has warned that retractions may not match a sink's rows.
     has_stale_sink: bool,
+    /// Whether the user has agreed to reset an operator that reads a changelog, whose earlier rows may still be deleted.
+    has_reset_reader: bool,
     /// Counts kills and restarts, which hit the clusters in turn.
     faults: usize,
     histories: BTreeMap<usize, SinkHistory>,
@@ -99,6 +101,7 @@ impl<'a> Simulation<'a> {
             outside,
             has_restarted: true,
             has_stale_sink: false,
+            has_reset_reader: false,
             faults: scenario.schedule as usize,
             histories: scenario.job.inserts.iter().map(|insert| (insert.sink, SinkHistory::new(insert))).collect(),
             heartbeats: Vec::new(),

@@ -34,6 +34,7 @@ impl Simulation<'_> {
             unmatched == 0
                 || lock(&self.outside.inputs).has_unknown_deletes
                 || self.scenario.has(Feature::Ttl)
+                || self.has_reset_reader
                 || self.has_stale_sink && has_new_upsert_sink,
             Violation::Retraction,
             || format!("{unmatched} retractions matched no row"),

@@ -56,6 +56,7 @@ impl Simulation<'_> {
 
                 let transfer = plan_state_transfer(manifest, &plan);
                 has_stale_sink |= !transfer.stale_sinks.is_empty();
+                self.has_reset_reader |= !transfer.unprepared.is_empty() && old_job.any(Step::reads_changelog);
                 let refiltered = find_refiltered_rows(&plan, &transfer);
                 require(refiltered.is_none(), Violation::Edit, || {
                     format!("{refiltered:?} keeps rows of the old WHERE")

@@ -4,6 +4,7 @@
 //! position, and conditions are recorded separately. So a change that does not affect what an operator counts does not
 //! change its meaning.
 
+use super::columns::insertion;
 use super::wording::{self, brief, expression};
 use super::{GraphNode, OperatorGraph, OutputPort, sink_targets};
 use ef_proto::expr::Expr;
@@ -369,8 +370,8 @@ impl MeaningBuilder<'_> {
                     column.of.entry(from.clone()).or_default().insert(name(key));
                 }
 
-                if !is_changelog {
-                    meaning.retracted_by.insert(from.clone(), None);
+                if !is_changelog || flow.columns.last() == Some(&expression(&insertion(), &[], true)) {
+                    meaning.retracted_by.entry(from.clone()).or_default();
                 } else if let Some(upstream) = flow.behind.filter(|upstream| self.is_output_of(*upstream, &flow)) {
                     meaning.retracted_by.insert(from.clone(), Some(upstream));
                 }
