@@ -18,7 +18,7 @@ mod window;
 
 use crate::contract::inspector::ModelInspector;
 use crate::logical::catalog::{CatalogTable, CatalogView, SqlCatalog};
-use crate::logical::implied_keys::WrittenKeys;
+use crate::logical::implied_keys;
 use crate::logical::{lookup, opaque, precision, size, subquery, time, udf, unnest, using};
 use crate::optimize::{analyze, optimize};
 use crate::rewrite::name_spans::NameSpans;
@@ -213,22 +213,31 @@ impl Binder<'_> {
 
     fn query(&self, mut query: ast::Query, span: SqlSpan) -> Result<(LogicalPlan, NameSpans), PlannerError> {
         loop {
-            match self.planned(query.clone(), span) {
+            match self.planned(&query, span) {
                 Err(error) if rewrite::constant(&mut query, &error) => {}
                 planned => return planned,
             }
         }
     }
 
-    fn planned(&self, mut query: ast::Query, span: SqlSpan) -> Result<(LogicalPlan, NameSpans), PlannerError> {
-        let (calls, places) = rewrite::query(&mut query, &self.bound.catalog)?;
-        let context = StatementContext::new(&self.bound.catalog, calls, &places);
-        let written_keys = WrittenKeys::collect(&query);
-        let plan = SqlToRel::new(&context)
-            .sql_statement_to_plan(ast::Statement::Query(Box::new(query)))
-            .map_err(|error| places.error(error, span))?;
+    fn planned(&self, written: &ast::Query, span: SqlSpan) -> Result<(LogicalPlan, NameSpans), PlannerError> {
+        let catalog = &self.bound.catalog;
+        let mut query = written.clone();
+        let (calls, places) = rewrite::query(&mut query, catalog)?;
+        let plan_query = |query, calls| {
+            SqlToRel::new(&StatementContext::new(catalog, calls, &places))
+                .sql_statement_to_plan(ast::Statement::Query(Box::new(query)))
+        };
+        let plan = plan_query(query, calls).map_err(|error| places.error(error, span))?;
         size::plan(&plan, span)?;
-        let plan = written_keys.remove_implied(plan).map_err(|error| places.error(error, span))?;
+
+        let plan = implied_keys::mark_written(plan, || {
+            let mut query = written.clone();
+            let (mut calls, _) = rewrite::query(&mut query, catalog)?;
+            implied_keys::add_key_counts(&mut query, &mut calls);
+            plan_query(query, calls)
+        });
+        let plan = plan.and_then(implied_keys::remove_implied).map_err(|error| places.error(error, span))?;
         let plan = using::resolve(plan).map_err(|error| places.error(error, span))?;
         let plan = array_subquery::resolve(plan).map_err(|error| places.error(error, span))?;
         let plan = unnest::resolve(lookup::resolve(plan)?)?;

@@ -5,93 +5,137 @@
 //! because a key has other values in each version of the table.
 
 use crate::contract::edition::{PlannerEdition, since};
+use crate::rewrite::TableCall;
+use crate::text::build;
 use datafusion_common::tree_node::{Transformed, TreeNode, TreeNodeRecursion};
-use datafusion_common::{Column, Result};
+use datafusion_common::{Column, Location, Result, Span};
 use datafusion_expr::builder::add_group_by_exprs_from_dependencies;
 use datafusion_expr::{Aggregate, Expr, LogicalPlan};
-use datafusion_sql::sqlparser::ast::{self, Visit, Visitor};
+use datafusion_sql::sqlparser::ast::{self, VisitMut, VisitorMut};
 use std::collections::HashSet;
 use std::ops::ControlFlow;
 
-/// The unqualified names in each GROUP BY clause of a query.
-#[derive(Default)]
-pub struct WrittenKeys(Vec<HashSet<String>>);
+/// With a number, the argument of the aggregate that carries the length of a GROUP BY clause through planning.
+const COUNT_PREFIX: &str = "$written_keys=";
 
-impl Visitor for WrittenKeys {
+/// Adds the number of keys to each grouped SELECT, as an aggregate in its HAVING clause.
+struct KeyCounter;
+
+impl VisitorMut for KeyCounter {
     type Break = ();
 
-    fn pre_visit_select(&mut self, select: &ast::Select) -> ControlFlow<()> {
-        let mut names = HashSet::new();
-        ast::visit_expressions(&select.group_by, |key| {
-            if let ast::Expr::Identifier(name) = key {
-                names.insert(name.value.clone());
-            }
-            ControlFlow::<()>::Continue(())
-        })?;
-
-        self.0.push(names);
+    fn post_visit_select(&mut self, select: &mut ast::Select) -> ControlFlow<()> {
+        if let ast::GroupByExpr::Expressions(keys, _) = &select.group_by
+            && !keys.is_empty()
+        {
+            let count = build::string(&format!("{COUNT_PREFIX}{}", keys.len()));
+            let condition = ast::Expr::IsNull(Box::new(build::call(ast::Ident::new("count"), vec![count])));
+            select.having = Some(select.having.take().into_iter().fold(condition, |left, right| ast::Expr::BinaryOp {
+                left: Box::new(left),
+                op: ast::BinaryOperator::And,
+                right: Box::new(right),
+            }));
+        }
         ControlFlow::Continue(())
     }
 }
 
-impl WrittenKeys {
-    pub fn collect(query: &ast::Query) -> WrittenKeys {
-        let mut keys = WrittenKeys::default();
-        let _ = query.visit(&mut keys);
-        keys
+/// Prepares a copy of a query for [`mark_written`].
+pub fn add_key_counts(query: &mut ast::Query, calls: &mut [TableCall]) {
+    let _ = query.visit(&mut KeyCounter);
+    for call in calls {
+        let _ = call.input.visit(&mut KeyCounter);
+        let _ = call.other.visit(&mut KeyCounter);
+    }
+}
+
+/// Gives all written keys a position in the SQL. DataFusion keeps that only for the columns of named tables. If there are
+/// others, `plan_with_counts` plans the query again after [`add_key_counts`].
+pub fn mark_written(plan: LogicalPlan, plan_with_counts: impl FnOnce() -> Result<LogicalPlan>) -> Result<LogicalPlan> {
+    if !map_aggregates(&plan, has_ambiguous_keys)?.contains(&true) {
+        return Ok(plan);
     }
 
-    /// Removes the other keys from the query's plan, unless the query reads them.
-    pub fn remove_implied(&self, plan: LogicalPlan) -> Result<LogicalPlan> {
-        let rewritten = plan.transform_down_with_subqueries(|plan| match plan {
-            LogicalPlan::Projection(_) => self.remove_below(plan, &mut HashSet::new()),
-            other => Ok(Transformed::no(other)),
-        });
-        Ok(rewritten?.data)
-    }
+    let mut counts = map_aggregates(&plan_with_counts()?, read_key_count)?.into_iter();
+    let marked = plan.transform_down_with_subqueries(|plan| {
+        let LogicalPlan::Aggregate(mut aggregate) = plan else { return Ok(Transformed::no(plan)) };
+        let start = Location { line: 1, column: 1 };
 
-    /// Descends from a SELECT list to its aggregation, and adds the columns on the way to `read`.
-    fn remove_below(&self, plan: LogicalPlan, read: &mut HashSet<Column>) -> Result<Transformed<LogicalPlan>> {
-        if !has_implied_candidates(&plan) {
-            return Ok(Transformed::no(plan));
+        for key in aggregate.group_expr.iter_mut().take(counts.next().flatten().unwrap_or(usize::MAX)) {
+            if let Expr::Column(column) = key {
+                column.spans_mut().add_span(Span::new(start, start));
+            }
         }
-        collect_columns(&plan, read)?;
+        Ok(Transformed::yes(LogicalPlan::Aggregate(aggregate)))
+    });
+    Ok(marked?.data)
+}
 
-        let rewritten = plan.map_children(|input| match input {
-            LogicalPlan::Aggregate(aggregate) => self.remove_from(aggregate, read),
-            other => self.remove_below(other, read),
-        })?;
-        if rewritten.transformed { rewritten.map_data(LogicalPlan::recompute_schema) } else { Ok(rewritten) }
-    }
-
-    fn remove_from(&self, aggregate: Aggregate, read: &HashSet<Column>) -> Result<Transformed<LogicalPlan>> {
-        let mut keys = aggregate.group_expr.clone();
-        keys.retain(|key| {
-            key.try_as_col().is_none_or(|column| self.contains(&aggregate, column) || read.contains(column))
-        });
-
-        // Keys that a rewrite of the SQL has added have no position either, but they do not follow from the others.
-        let implied = add_group_by_exprs_from_dependencies(keys.clone(), aggregate.input.schema())?;
-        let is_kept = |key: &&Expr| keys.contains(key) || !implied.contains(key);
-        let kept: Vec<Expr> = aggregate.group_expr.iter().filter(is_kept).cloned().collect();
-        if kept.is_empty() || kept.len() == aggregate.group_expr.len() || !since(PlannerEdition::Fourth) {
-            return Ok(Transformed::no(LogicalPlan::Aggregate(aggregate)));
+fn map_aggregates<T>(plan: &LogicalPlan, read: impl Fn(&Aggregate) -> T) -> Result<Vec<T>> {
+    let mut values = Vec::new();
+    plan.apply_with_subqueries(|plan| {
+        if let LogicalPlan::Aggregate(aggregate) = plan {
+            values.push(read(aggregate));
         }
+        Ok(TreeNodeRecursion::Continue)
+    })?;
+    Ok(values)
+}
 
-        Ok(Transformed::yes(LogicalPlan::Aggregate(Aggregate::try_new(aggregate.input, kept, aggregate.aggr_expr)?)))
+fn has_ambiguous_keys(aggregate: &Aggregate) -> bool {
+    let mut columns = aggregate.group_expr.iter().filter_map(Expr::try_as_col);
+    !aggregate.input.schema().functional_dependencies().is_empty()
+        && columns.any(|column| column.relation.is_none() && !is_written(column))
+}
+
+/// None for an aggregation that is not from a GROUP BY of this query, such as that of a view.
+fn read_key_count(aggregate: &Aggregate) -> Option<usize> {
+    aggregate.aggr_expr.iter().find_map(|call| {
+        let Expr::AggregateFunction(call) = call else { return None };
+        call.params.args.first()?.as_literal()?.try_as_str()??.strip_prefix(COUNT_PREFIX)?.parse().ok()
+    })
+}
+
+fn is_written(column: &Column) -> bool {
+    column.spans().first().is_some()
+}
+
+/// Removes the keys without a position in the SQL, unless the query reads them.
+pub fn remove_implied(plan: LogicalPlan) -> Result<LogicalPlan> {
+    let rewritten = plan.transform_down_with_subqueries(|plan| match plan {
+        LogicalPlan::Projection(_) => remove_below(plan, &mut HashSet::new()),
+        other => Ok(Transformed::no(other)),
+    });
+    Ok(rewritten?.data)
+}
+
+/// Descends from a SELECT list to its aggregation, and adds the columns on the way to `read`.
+fn remove_below(plan: LogicalPlan, read: &mut HashSet<Column>) -> Result<Transformed<LogicalPlan>> {
+    if !has_implied_candidates(&plan) {
+        return Ok(Transformed::no(plan));
+    }
+    collect_columns(&plan, read)?;
+
+    let rewritten = plan.map_children(|input| match input {
+        LogicalPlan::Aggregate(aggregate) => remove_from(aggregate, read),
+        other => remove_below(other, read),
+    })?;
+    if rewritten.transformed { rewritten.map_data(LogicalPlan::recompute_schema) } else { Ok(rewritten) }
+}
+
+fn remove_from(aggregate: Aggregate, read: &HashSet<Column>) -> Result<Transformed<LogicalPlan>> {
+    let mut keys = aggregate.group_expr.clone();
+    keys.retain(|key| key.try_as_col().is_none_or(|column| is_written(column) || read.contains(column)));
+
+    // Keys that a rewrite of the SQL has added have no position either, but they do not follow from the others.
+    let implied = add_group_by_exprs_from_dependencies(keys.clone(), aggregate.input.schema())?;
+    let is_kept = |key: &&Expr| keys.contains(key) || !implied.contains(key);
+    let kept: Vec<Expr> = aggregate.group_expr.iter().filter(is_kept).cloned().collect();
+    if kept.is_empty() || kept.len() == aggregate.group_expr.len() || !since(PlannerEdition::Fourth) {
+        return Ok(Transformed::no(LogicalPlan::Aggregate(aggregate)));
     }
 
-    /// DataFusion keeps the position in the SQL only for columns that belong to a named table. Others are looked up in the
-    /// clauses that have the aggregation's first key.
-    fn contains(&self, aggregate: &Aggregate, column: &Column) -> bool {
-        if column.relation.is_some() {
-            return column.spans().first().is_some();
-        }
-
-        let is_named = |key: &&Column| key.relation.is_none() && self.0.iter().any(|names| names.contains(&key.name));
-        let first = aggregate.group_expr[0].try_as_col().filter(is_named).unwrap_or(column);
-        self.0.iter().any(|names| names.contains(&first.name) && names.contains(&column.name))
-    }
+    Ok(Transformed::yes(LogicalPlan::Aggregate(Aggregate::try_new(aggregate.input, kept, aggregate.aggr_expr)?)))
 }
 
 /// Whether the node reads an aggregation of the same SELECT, whose input has columns that follow from others.

@@ -159,7 +159,31 @@ fn group_by_over_another_has_the_written_keys() {
                  CREATE TABLE u (k INT, v INT) WITH ('connector' = 'datagen');
                  CREATE VIEW sums AS SELECT k, SUM(v) AS total FROM u GROUP BY k;
                  CREATE VIEW joined AS SELECT k, total FROM {versions};
-                 WITH other AS (SELECT total FROM sums GROUP BY total) SELECT k, COUNT(*) FROM {from} GROUP BY {keys};"
+                 WITH other AS (SELECT total FROM sums GROUP BY k, total) SELECT k, COUNT(*) FROM {from} GROUP BY {keys};"
+            );
+            let plan = planned(&sql, 1);
+
+            let last = kinds(&plan, "GroupAggregate").pop();
+            assert!(matches!(last, Some(OperatorKind::GroupAggregate(group)) if group.keys.len() == count), "{sql}");
+        }
+    }
+}
+
+#[test]
+fn keys_of_an_unnamed_subquery_are_kept_in_views_and_table_arguments() {
+    let unnamed = "(SELECT k AS k, total AS total FROM t JOIN sums FOR SYSTEM_TIME AS OF t.now ON t.id = k)";
+
+    for (keys, count) in [("k", 1), ("k, total", 2)] {
+        let grouped = format!("SELECT k, COUNT(*) AS n FROM {unnamed} GROUP BY {keys}");
+        for query in [
+            format!("CREATE VIEW grouped AS {grouped}; SELECT * FROM grouped"),
+            format!("SELECT /*+ STATE_TTL('g' = '1 d') */ g.k, n FROM ({grouped}) AS g JOIN u ON g.k = u.k"),
+        ] {
+            let sql = format!(
+                "CREATE TABLE t (id INT, now AS PROCTIME()) WITH ('connector' = 'datagen');
+                 CREATE TABLE u (k INT, v INT) WITH ('connector' = 'datagen');
+                 CREATE VIEW sums AS SELECT k, SUM(v) AS total FROM u GROUP BY k;
+                 {query};"
             );
             let plan = planned(&sql, 1);
 
