@@ -45,7 +45,7 @@ fn draft_job(number: u64) -> JobDraft {
     let has_variety = generator.has_any(&[Feature::Variety]);
     let insert_count = match () {
         () if has_one_insert => 1,
-        () if has_variety => 3,
+        () if has_variety => 4,
         () => generator.pick(&[1, 1, 2, 2, 2, 3]),
     };
     let inserts = (0..insert_count).map(|_| generator.add_insert()).collect();
@@ -248,10 +248,15 @@ impl Generator {
         let needs_site = !needs_exact_lateness && self.inserts.is_empty() && self.uses(Feature::SiteSinks, 1.0);
         let needs_exact_backlog = self.uses(Feature::Backlog, 0.5);
         let query = loop {
-            let depth = if self.features.contains(&Feature::OneStep) { 1 } else { self.pick(&[1, 2, 2, 2, 3, 4]) };
+            let depth = if self.has_any(&[Feature::OneStep]) || self.uses(Feature::Variety, 0.6) {
+                1
+            } else {
+                self.pick(&[1, 2, 2, 2, 3, 4])
+            };
             let is_similar =
                 !self.inserts.is_empty() && !self.has_any(&[Feature::Variety]) && self.random.random_bool(0.7);
             let mut query = match () {
+                () if self.inserts.len() == 3 && self.uses(Feature::Variety, 0.9) => self.generate_edit_target(),
                 () if self.uses(Feature::Dimensions, 0.8) => self.generate_enrichment(),
                 () if is_similar && self.uses(Feature::Edits, 0.2) => self.inserts[0].query.clone(),
                 () if is_similar && self.uses(Feature::Edits, 0.15) => self.extend_first_query(),

@@ -1,7 +1,7 @@
 //! Generates the edits of a job, and queries that resemble its others.
 
 use super::Generator;
-use crate::query::{Aggregate, Query, Step, Window};
+use crate::query::{Aggregate, JoinType, Query, Step, Table, Window};
 use crate::scenario::{Edit, Feature, Insert, Job};
 use rand::Rng;
 use std::collections::VecDeque;
@@ -79,6 +79,15 @@ impl Generator {
         if self.accepts(&summary) { summary } else { input }
     }
 
+    /// A query that the edits of modules, files and aggregates all affect, if that is accepted.
+    pub(super) fn generate_edit_target(&mut self) -> Query {
+        let scans = [self.pick_scan(), Step::Scan(Table::File)].map(|scan| Query(scan, Vec::new()));
+        let joined = Query(Step::Enrich(JoinType::Left), scans.to_vec());
+        let counted = Query(Step::Group(Aggregate::Count), vec![Query(Step::Function, vec![joined])]);
+
+        if self.accepts(&counted) { counted } else { self.generate_query(1) }
+    }
+
     /// The union of a query and a similar one, if that is accepted.
     pub(super) fn unite_with_variant(&mut self, query: Query) -> Query {
         let mut variant = query.clone();
@@ -109,22 +118,18 @@ impl Generator {
             return edits;
         }
 
-        let count = if self.uses(Feature::Edits, 1.0) { self.pick(&[1, 2, 3]) } else { 0 };
+        let counts: &[usize] = if self.has_any(&[Feature::Variety]) { &[3] } else { &[1, 2, 3] };
+        let count = if self.uses(Feature::Edits, 1.0) { self.pick(counts) } else { 0 };
         (0..count).map(|_| self.generate_edit(job)).collect()
     }
 
     fn generate_edit(&mut self, job: &Job) -> Edit {
-        if self.uses(Feature::Variety, 0.6) {
+        if self.uses(Feature::Variety, 0.8) {
             use Edit::*;
-            return self.pick(&[
-                RemoveFirst,
-                Reverse,
-                ReorderAggregates,
-                ReorderColumns,
-                ToggleOptions,
-                WidenValues,
-                ChangeFile,
-            ]);
+
+            let of_tables = [ReorderColumns, ToggleOptions, WidenValues, ChangeFile, ChangeModule];
+            let of_queries = [RemoveFirst, Reverse, ReorderAggregates, ChangeAggregateFilter];
+            return self.pick(&[&of_tables[..], &of_queries].concat());
         }
         if self.uses(Feature::Aggregations, 0.35) {
             let of_keys = job.has_second_key_first.map(|_| Edit::ReorderKeys);

@@ -95,6 +95,7 @@ const AFFINITIES: &[(Feature, Feature)] = &[
 
 /// Where the first feature is on, the others are off. testing.md has the reasons.
 const EXCLUSIONS: &[(Feature, &[Feature])] = &[
+    (Variety, &[OneStep, Aggregations, TextEdit]),
     (Bounded, &[Changelogs, Tiers, Edits, IdleTimeout, Ttl, ClockSteps, LateTable, MonitoredFile]),
     (BatchMode, &[StreamingMode]),
     (SlowClock, &[Tiers, Edits, IdleTimeout, LateRows, FutureRows, NullTimes, Changelogs, Bounded, Dimensions]),

@@ -55,11 +55,11 @@ impl Generator {
         let most_ms = least_ms + self.pick(&[0, 1_000, 2_500]);
 
         if self.uses(Feature::Variety, 0.9) {
-            let with_models =
-                [Drift, DetectChange, Recommend, Predict, Score, Learn, Crossings, Track, Function, Function];
-            let others =
-                [SumItems, RunningSum, SetEventTime, WindowJoin(join), WindowTopN, Resample, Group(Aggregate::Count)];
-            return self.pick(&[&with_models[..], &others].concat());
+            let with_models = [Drift, Drift, DetectChange, Recommend, Predict, Score, Learn, Crossings, Track];
+            let joins = [WindowJoin, IntervalJoin, TemporalJoin, LookupJoin].map(|step| step(join));
+            let series = [SetEventTime, Resample, Gauge(grid), Climb];
+            let others = [SumItems, Unnest, RunningSum, WindowTopN];
+            return self.pick(&[&with_models[..], &joins, &series, &others].concat());
         }
 
         if self.uses(Feature::Aggregations, 0.7) {
