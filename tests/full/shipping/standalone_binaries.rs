@@ -101,6 +101,11 @@ fn efctl_build_names_missing_feature_and_runtime_that_has_it() {
         let lacks = format!("lacks `{feature}` (for ");
         refused(try_build(work, &sql, &["--runtime", "lean"]), &[&lacks, "--runtime full", "make runtime WITH="]);
     }
+
+    let images = "CREATE TABLE t (image BYTES) WITH ('connector' = 'mqtt', 'url' = 'mqtts://127.0.0.1:1', 'topic' = 't', \
+                  'format' = 'image'); SELECT COUNT(image) FROM t";
+    refused(try_build(work, images, &["--runtime", "lean"]), &["`tls` (for ", "`vision` (for "]);
+
     let fits = format!("{plain} SELECT k, COUNT(*) FROM t GROUP BY k");
     refused(try_build(work, &fits, &["--runtime", "lean", "--for", "armv7"]), &["is for armv7"]);
     refused(try_build(work, &fits, &["--runtime", "lean.c"]), &["not a complete EdgeFlow runtime"]);

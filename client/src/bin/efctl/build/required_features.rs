@@ -78,9 +78,6 @@ fn of_kind(kind: &OperatorKind, models: &BTreeMap<String, Vec<u8>>) -> Vec<&'sta
         {
             files(connector)
         }
-        OperatorKind::Source(source) if kind.reads_images() => {
-            [table(source.connector.name(), &source.format, None), vec!["vision"]].concat()
-        }
         OperatorKind::Track(_) | OperatorKind::Crossings(_) => vec!["vision"],
         OperatorKind::Predict(predict) if needs_vision(&predict.model) => vec!["vision"],
         OperatorKind::Score(Score { model, .. }) | OperatorKind::Learn(Learn { model, .. }) if needs_vision(model) => {
@@ -89,7 +86,10 @@ fn of_kind(kind: &OperatorKind, models: &BTreeMap<String, Vec<u8>>) -> Vec<&'sta
         OperatorKind::Source(source) => {
             let tls =
                 matches!(&source.connector, SourceConnector::Mqtt(it) if it.connection.brokers.iter().any(|at| at.tls));
-            table(source.connector.name(), &source.format, tls.then_some(Feature::Tls))
+
+            let mut features: Vec<_> = table(source.connector.name(), &source.format, tls.then_some(Feature::Tls));
+            features.extend(kind.reads_images().then_some("vision"));
+            features
         }
         OperatorKind::Sink(sink) => {
             let tls =
