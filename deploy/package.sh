@@ -78,7 +78,7 @@ Priority: optional
 Installed-Size: $(du -sk "$package" | cut -f1)
 Depends: adduser, $depends
 Description: stream processing from the edge to the cloud
- Flink's SQL and semantics over sensors,: efctl, which is also
+ Flink's SQL and semantics over sensors: efctl, which is also
  ef-coordinator and ef-worker, and the runtimes of efctl build.
 END
 chmod -R u+rwX,go+rX,go-w "$package"

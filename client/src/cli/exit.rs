@@ -8,8 +8,8 @@ use std::os::unix::net::UnixStream;
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 
-/// The data directory of a coordinator that runs as a system service.
-const DATA_DIR: &str = "/var/lib/edgeflow/coordinator";
+/// The data directories of the packaged services, and of the manual's coordinator.
+const DATA_DIRS: [&str; 3] = ["/var/lib/edgeflow/coordinator", "/var/lib/edgeflow-coordinator", "/var/lib/edgeflow"];
 
 /// The outcome of a command, which determines its exit code and error message.
 #[derive(Debug, PartialEq, Eq)]
@@ -67,7 +67,7 @@ fn local_socket(error: &Error, data_dir: &Path) -> Option<PathBuf> {
 impl From<Error> for Exit {
     fn from(error: Error) -> Exit {
         let mut error = error;
-        if let Some(socket) = local_socket(&error, Path::new(DATA_DIR)) {
+        if let Some(socket) = DATA_DIRS.iter().find_map(|directory| local_socket(&error, Path::new(directory))) {
             let socket = socket.display();
             error.message.push_str(&format!(
                 "; a coordinator on this machine has a socket that you can use: `efctl login {socket}`"

@@ -74,10 +74,8 @@ pub fn recognize(
     let mut variables = Vec::new();
     sequence(&pattern, at, &mut variables)?;
     if let Some(ParsedPatternVariable { name, greedy: true, .. }) = variables.last() {
-        let error = PlannerError::new(
-            format!("the pattern ends with `{name}`, which may match an unlimited number of rows"),
-            span(at),
-        );
+        let error =
+            PlannerError::new(format!("the pattern ends with `{name}`, which has a greedy quantifier"), span(at));
         return Err(error.hint(format!(
             "accepted: `{name}` with ? after its quantifier (reluctant), or another variable after it"
         )));

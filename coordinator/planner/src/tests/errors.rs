@@ -128,7 +128,7 @@ const BAD: &[(&str, &str, u64, u64)] = &[
     ("SELECT k FROM s WHERE k SIMILAR TO k;", "SIMILAR TO without a literal pattern is not supported", 1, 23),
     (
         "SELECT * FROM s MATCH_RECOGNIZE (ORDER BY ts MEASURES a.v AS v PATTERN (a b+) DEFINE a AS a.v > 1);",
-        "the pattern ends with `b`, which may match an unlimited number of rows",
+        "the pattern ends with `b`, which has a greedy quantifier",
         1,
         15,
     ),
