@@ -24,10 +24,11 @@ impl Default for EarlyFiredWindows {
 
 impl EarlyFiredWindows {
     /// A window counts as fired only if all checkpointed subtasks with rows in it had fired it. Otherwise it is emitted again.
-    pub(super) fn restore(&mut self, subtasks: &[WindowAggregateBlob]) {
+    /// Without `is_sliced`, the stored spans are whole windows, which may overlap.
+    pub(super) fn restore(&mut self, subtasks: &[WindowAggregateBlob], is_sliced: bool) {
         let is_pending = |window @ &(end, start): &SliceSpan, subtask: &WindowAggregateBlob| {
-            !subtask.shown.contains(window)
-                && subtask.slices.iter().any(|((slice_end, _), _)| start < *slice_end && *slice_end <= end)
+            let is_part = |span: &SliceSpan| if is_sliced { start < span.0 && span.0 <= end } else { span == window };
+            !subtask.shown.contains(window) && subtask.slices.iter().any(|(span, _)| is_part(span))
         };
 
         self.windows = subtasks.iter().flat_map(|subtask| &subtask.shown).copied().collect();

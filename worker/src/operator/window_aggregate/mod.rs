@@ -304,7 +304,7 @@ impl StreamOperator for WindowAggregateOperator {
         if let Some(progress) = blobs.iter().map(|blob| blob.progress).min() {
             self.progress = progress;
             self.watermark = if progress == i64::MIN { progress } else { self.wall.instant(progress) };
-            self.shown.restore(&blobs);
+            self.shown.restore(&blobs, self.slicer.is_some());
         }
         if !self.plan.phase.is_partial() {
             self.restored = RestoredProgress::new(&blobs);
