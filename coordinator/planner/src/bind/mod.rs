@@ -6,6 +6,7 @@ pub mod changelog;
 pub mod columns;
 pub mod context;
 pub mod declare;
+mod implied_keys;
 pub mod model;
 pub mod multiset;
 pub mod readings;
@@ -18,7 +19,6 @@ mod window;
 
 use crate::contract::inspector::ModelInspector;
 use crate::logical::catalog::{CatalogTable, CatalogView, SqlCatalog};
-use crate::logical::implied_keys;
 use crate::logical::{lookup, opaque, precision, size, subquery, time, udf, unnest, using};
 use crate::optimize::{analyze, optimize};
 use crate::rewrite::name_spans::NameSpans;

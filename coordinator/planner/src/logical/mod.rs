@@ -3,7 +3,6 @@
 pub mod as_of;
 pub mod catalog;
 pub mod changelog;
-pub mod implied_keys;
 pub mod lookup;
 pub mod models;
 pub mod nodes;
