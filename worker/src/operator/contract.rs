@@ -307,7 +307,8 @@ pub trait StreamOperator: Send {
         None
     }
 
-    /// Restores the lowest [`StreamOperator::snapshot_watermark`] of the checkpointed subtasks.
+    /// Restores the lowest [`StreamOperator::snapshot_watermark`] of the checkpointed subtasks, or the highest for
+    /// `SET_EVENT_TIME`.
     fn restore_watermark(&mut self, _watermark: i64) {}
 
     /// A description of the state for the user, called after [`StreamOperator::snapshot`]. None: the operator has no state.

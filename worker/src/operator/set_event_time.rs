@@ -36,6 +36,14 @@ impl StreamOperator for SetEventTimeOperator {
         self.newest_ms
     }
 
+    fn snapshot_watermark(&self) -> Option<i64> {
+        self.newest_ms
+    }
+
+    fn restore_watermark(&mut self, watermark: i64) {
+        self.newest_ms = Some(watermark);
+    }
+
     fn delay_ms(&self) -> u64 {
         self.plan.delay_ms.unsigned_abs()
     }

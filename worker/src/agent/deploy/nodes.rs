@@ -116,7 +116,9 @@ impl<'a> Builder<'a> {
             operator.restore(store.as_mut(), &blobs).map_err(named)?;
 
             let checkpointed = self.restored_state(op.id).into_iter().flat_map(|state| &state.subtasks);
-            if let Some(watermark) = checkpointed.map(|subtask| subtask.watermark).min().flatten() {
+            let times = checkpointed.map(|subtask| subtask.watermark);
+            let restored = if matches!(op.kind, OperatorKind::SetEventTime(_)) { times.max() } else { times.min() };
+            if let Some(watermark) = restored.flatten() {
                 operator.restore_watermark(watermark);
             }
             OperatorOrSink::Operator(operator)
@@ -126,12 +128,7 @@ impl<'a> Builder<'a> {
         let mut node = TaskNode::new(subtask, op.name.clone(), body, store, outputs, self.memory_share);
         (node.batch_budget, node.in_flight) = (self.batch_budget, self.in_flight.clone());
         node.idle_release = idle_release;
-        node.announces_newest_result = (op.kind.has_state() || matches!(op.kind, OperatorKind::SetEventTime(_)))
-            && self
-                .plan
-                .downstream(op.id)
-                .iter()
-                .any(|next| matches!(next.kind, OperatorKind::Figures(_) | OperatorKind::Resample(_)));
+        node.announces_newest_result = announces_newest_result(self.plan, op);
         Ok(node.keyed(op.kind.has_state()).restored(restored))
     }
 
@@ -189,6 +186,16 @@ fn reads_arrival_order(kind: &OperatorKind) -> bool {
     matches!(kind, OperatorKind::TopN(_))
         || kind.is_bridge()
         || calls.any(|call| matches!(call.function, FirstValue | LastValue | ArrayAgg | Own))
+}
+
+/// See [`TaskNode::announces_newest_result`]. A site does not know which operators read its streams.
+fn announces_newest_result(plan: &Plan, op: &PlanOperator) -> bool {
+    let sets_time = matches!(op.kind, OperatorKind::SetEventTime(_));
+    let may_fill_gaps = |next: &&PlanOperator| {
+        matches!(next.kind, OperatorKind::Figures(_) | OperatorKind::Resample(_)) || sets_time && next.kind.is_bridge()
+    };
+
+    (sets_time || op.kind.has_state()) && plan.downstream(op.id).iter().any(may_fill_gaps)
 }
 
 /// Returns None unless the operator buffers rows by event time, and event time downstream advances without it in a pause.
