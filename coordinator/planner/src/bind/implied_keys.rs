@@ -16,7 +16,7 @@ use std::collections::HashSet;
 use std::ops::ControlFlow;
 
 /// With a number, the argument of the aggregate that carries the length of a GROUP BY clause through planning.
-const COUNT_PREFIX: &str = "$written_keys=";
+const COUNT_PREFIX: &str = "\0written_keys=";
 
 /// Adds the number of keys to each grouped SELECT, as an aggregate in its HAVING clause.
 struct KeyCounter;
