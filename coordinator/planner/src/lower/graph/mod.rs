@@ -99,6 +99,28 @@ impl OperatorGraph {
         OutputPort { node, output: EdgeOutput::Main }
     }
 
+    /// These nodes, and all that their streams reach.
+    pub fn list_downstream(&self, first: impl IntoIterator<Item = NodeId>) -> BTreeSet<NodeId> {
+        let mut reached: BTreeSet<NodeId> = first.into_iter().collect();
+        for (index, node) in self.nodes.iter().enumerate() {
+            if node.streams().any(|port| reached.contains(&port.node)) {
+                reached.insert(NodeId(index));
+            }
+        }
+        reached
+    }
+
+    /// The node, and all whose streams reach it.
+    pub fn list_upstream(&self, last: NodeId) -> BTreeSet<NodeId> {
+        let mut found = BTreeSet::from([last]);
+        for (index, node) in self.nodes.iter().enumerate().rev() {
+            if found.contains(&NodeId(index)) {
+                found.extend(node.streams().map(|port| port.node));
+            }
+        }
+        found
+    }
+
     /// Whether a source of images or a `TRACK` is upstream of the node.
     pub fn follows_images_or_tracks(&self, node: NodeId) -> bool {
         let mut is_upstream = vec![false; node.0 + 1];

@@ -176,6 +176,7 @@ impl<'a> PlacementSolver<'a> {
             (OperatorKind::GroupAggregate(_) | OperatorKind::TopN(_), _) => false,
             (OperatorKind::Learn(learn), _) if learn.at_sites().is_some() => true,
             (kind, _) if kind.joins_copy() => true,
+            (OperatorKind::Join(_), _) if self.updates_higher_tier(index, node) => false,
             (kind, _) => match kind.about().facts().inputs.as_slice() {
                 [InputRequirement { rows: InputDistribution::ByKey(keys), .. }] => {
                     let columns = self.input_columns(node, 0);
@@ -194,18 +195,25 @@ impl<'a> PlacementSolver<'a> {
     /// Whether a deduplication reads images or tracks, or feeds a table in the tier of its input. Any other one stays in the
     /// top tier, where jobs of earlier releases have its state.
     fn is_needed_at_sites(&self, index: usize, node: &GraphNode) -> bool {
-        let (nodes, level) = (&self.graph.nodes, self.meeting(node).level);
-        let mut downstream = BTreeSet::from([index]);
-        for (at, node) in nodes.iter().enumerate().skip(index) {
-            if node.streams().any(|port| downstream.contains(&port.node.0)) {
-                downstream.insert(at);
-            }
-        }
-        let is_local_sink = |at: &usize| {
-            matches!(nodes[*at].kind, OperatorKind::Sink(_))
+        let level = self.meeting(node).level;
+        let is_local_sink = |NodeId(at): &NodeId| {
+            matches!(self.graph.nodes[*at].kind, OperatorKind::Sink(_))
                 && self.table(*at).is_some_and(|it| self.declared(Some(it)).level == level)
         };
-        self.graph.follows_images_or_tracks(NodeId(index)) || level == 0 && downstream.iter().any(is_local_sink)
+
+        self.graph.follows_images_or_tracks(NodeId(index))
+            || level == 0 && self.graph.list_downstream([NodeId(index)]).iter().any(is_local_sink)
+    }
+
+    /// Whether an operator's updates would have to leave the tier of its input, which they cannot.
+    fn updates_higher_tier(&self, index: usize, node: &GraphNode) -> bool {
+        let level = self.meeting(node).level;
+        let downstream = self.graph.list_downstream([NodeId(index)]);
+
+        downstream.iter().all(|NodeId(at)| match &self.graph.nodes[*at] {
+            GraphNode { kind: OperatorKind::Sink(_), .. } => self.declared(self.table(*at)).level > level,
+            other => other.changelog,
+        })
     }
 
     fn top(&self) -> OperatorPlacement {
