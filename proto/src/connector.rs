@@ -44,7 +44,8 @@ pub mod telemetry;
 mod time_parsing;
 mod units;
 pub use bridge::{
-    BRIDGE_MESSAGE_BYTES_MAX, BridgeGapPolicy, BridgeRowTime, BridgeSinkOptions, BridgeSourceOptions, UplinkOptions,
+    BRIDGE_MESSAGE_BYTES_MAX, BridgeGapPolicy, BridgeReaders, BridgeRowTime, BridgeSinkOptions, BridgeSourceOptions,
+    UplinkOptions,
 };
 pub use broadcast::{BROADCAST, BroadcastOptions, COPY_BYTES_MAX, TableCompletion};
 pub use canal::CanalJsonOptions;

@@ -3,7 +3,7 @@
 //! A [`Plan`] that passes [`Plan::validate`] can be deployed: edges match schemas, every column exists with its type,
 //! changelogs reach only operators that accept them, keyed operators get keyed exchanges, and there is no cycle.
 
-use crate::connector::{DeferredOptions, SinkConnector, SourceConnector};
+use crate::connector::{BridgeReaders, DeferredOptions, SinkConnector, SourceConnector};
 use crate::expr::Expr;
 use crate::ids::OperatorId;
 use crate::placement::PlacementConstraint;
@@ -229,6 +229,24 @@ impl OperatorKind {
         }
     }
 
+    /// For the sink of a bridge, the operators at its other end.
+    pub fn bridge_readers(&self) -> BridgeReaders {
+        match self {
+            OperatorKind::Sink(Sink { connector: SinkConnector::Bridge(bridge), .. }) => bridge.readers,
+            _ => BridgeReaders::default(),
+        }
+    }
+
+    /// Whether the operator generates rows for the times between and after its input rows.
+    pub fn fills_gaps(&self) -> bool {
+        matches!(self, OperatorKind::Figures(_) | OperatorKind::Resample(_))
+    }
+
+    /// Whether the operator emits partial aggregates of windows.
+    pub fn is_partial_window(&self) -> bool {
+        matches!(self, OperatorKind::WindowAggregate(window) if window.phase.is_partial())
+    }
+
     /// The table that a source reads or a sink writes, and whether its rows are a changelog. `None` for other
     /// operators, and for the sinks and sources that the planner inserts to carry rows from sites to their parents.
     pub fn table(&self) -> Option<(&str, bool)> {
@@ -297,12 +315,12 @@ impl Plan {
         0
     }
 
-    /// Whether a stateful operator is downstream of this one. A materializer counts as a part of its sink.
+    /// Whether a stateful operator is downstream of this one, in any tier. A materializer counts as a part of its sink.
     pub fn feeds_state(&self, id: OperatorId) -> bool {
         let mut fed = std::collections::BTreeSet::from([id]);
         for op in &self.operators {
             if self.inputs_of(op.id).any(|edge| fed.contains(&edge.from) && edge.output == EdgeOutput::Main) {
-                if op.kind.has_state() && !op.kind.is_materializer() {
+                if op.kind.has_state() && !op.kind.is_materializer() || op.kind.bridge_readers().keep_state {
                     return true;
                 }
                 fed.insert(op.id);

@@ -1,9 +1,9 @@
 //! Finds the faults in a plan that an earlier release stored. A job keeps its plan across an upgrade.
 
 use super::finding::{FindingSeverity, FindingSubject};
-use ef_proto::connector::TableFormat;
+use ef_proto::connector::{SinkConnector, TableFormat};
 use ef_proto::ids::OperatorId;
-use ef_proto::plan::{OperatorKind, Plan};
+use ef_proto::plan::{OperatorKind, Plan, Sink};
 use ef_proto::wire::generated::control::Finding;
 use std::collections::BTreeSet;
 
@@ -32,6 +32,19 @@ pub fn list_findings(job: FindingSubject<'_>, plan: &Plan) -> Vec<Finding> {
                     &[format!("efctl cancel {}", job.id), "efctl submit FILE".into()],
                 )
             }
+            OperatorKind::Source(source)
+                if source.watermark.as_ref().is_some_and(|time| time.idle_timeout_ms.is_some())
+                    && may_repeat_windows_to_parent(plan, operator.id) =>
+            {
+                report(
+                    format!(
+                        "a query in a higher tier may count a window of table `{}` twice after a pause",
+                        source.table
+                    ),
+                    "If the job aggregates or joins these windows again, replace it in the cloud.",
+                    &["efctl submit FILE --replace JOB".into()],
+                )
+            }
             OperatorKind::Sink(sink) if is_reordered && !sink.keys.is_empty() => report(
                 format!("table `{}` may lose rows whose join key is updated", sink.table),
                 "Restart the job from a savepoint. Rows that are already lost return with their next update.",
@@ -45,6 +58,18 @@ pub fn list_findings(job: FindingSubject<'_>, plan: &Plan) -> Vec<Finding> {
         }
     }
     findings
+}
+
+fn may_repeat_windows_to_parent(plan: &Plan, source: OperatorId) -> bool {
+    plan.downstream(source).iter().any(|operator| {
+        matches!(&operator.kind, OperatorKind::WindowAggregate(window) if !window.phase.is_partial())
+            && !plan.feeds_state(operator.id)
+            && plan.downstream(operator.id).iter().any(|next| sends_to_parent(&next.kind))
+    })
+}
+
+fn sends_to_parent(kind: &OperatorKind) -> bool {
+    matches!(kind, OperatorKind::Sink(Sink { connector: SinkConnector::Bridge(bridge), .. }) if bridge.address.is_empty())
 }
 
 #[cfg(test)]
@@ -79,5 +104,27 @@ mod tests {
             let named: Vec<&str> = findings.iter().filter_map(|finding| finding.text.split('`').nth(1)).collect();
             assert_eq!(named, tables);
         }
+    }
+
+    #[test]
+    fn windows_that_an_idle_site_may_repeat_are_reported() {
+        let sql = "
+            CREATE TABLE readings (ts TIMESTAMP(3), WATERMARK FOR ts AS ts)
+              WITH ('connector' = 'datagen', 'scan.watermark.idle-timeout' = '1 s');
+            CREATE TABLE up (n BIGINT) WITH ('connector' = 'bridge', 'address' = '127.0.0.1:1', 'stream' = 'up', 'site' = 'a');
+            INSERT INTO up SELECT COUNT(*) FROM TUMBLE(TABLE readings, DESCRIPTOR(ts), INTERVAL '1' MINUTE)
+              GROUP BY window_start, window_end;";
+        let mut plan =
+            planner::plan_part(sql, &Default::default(), PlanOptions::default(), &NoModels).expect("a plan").plan;
+        let job = FindingSubject { about: "job", id: "1", name: "up" };
+        plan.state_description.clear();
+        assert_eq!(list_findings(job, &plan), [], "a new plan would be the same");
+
+        for operator in &mut plan.operators {
+            if let OperatorKind::Sink(Sink { connector: SinkConnector::Bridge(bridge), .. }) = &mut operator.kind {
+                bridge.address.clear();
+            }
+        }
+        assert_eq!(list_findings(job, &plan).len(), 1);
     }
 }

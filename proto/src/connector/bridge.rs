@@ -90,6 +90,24 @@ pub struct BridgeSinkOptions {
     /// This stream's rows are sent to the parent before those of the site's other streams.
     #[serde(default)]
     pub urgent: bool,
+    #[serde(default, skip_serializing_if = "BridgeReaders::is_empty")]
+    pub readers: BridgeReaders,
+}
+
+/// What a site's operators must know about the operators that read their results in higher tiers. Each field is set only
+/// where it changes what the site does.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct BridgeReaders {
+    /// Some keep state, so an idle site must send each result once, and before it reports being idle.
+    pub keep_state: bool,
+    /// Some fill gaps up to the newest row, when the input ends.
+    pub fill_gaps: bool,
+}
+
+impl BridgeReaders {
+    fn is_empty(&self) -> bool {
+        *self == BridgeReaders::default()
+    }
 }
 
 /// A table's options for sending its rows from a site to the parent.
@@ -198,6 +216,7 @@ impl BridgeSinkOptions {
             drops_oldest: uplink.drops_oldest,
             rate_limit: uplink.rate_limit,
             urgent: uplink.urgent,
+            readers: BridgeReaders::default(),
         })
     }
 }

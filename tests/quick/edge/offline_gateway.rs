@@ -96,22 +96,52 @@ fn gateway_raises_alarms_offline_and_the_cloud_catches_up() {
     await_totals(cloud_dir, 5);
 }
 
+/// Starts a cloud and a gateway in `work`, and submits the job with an idle timeout.
+fn start_idle_job(work: &Path, sql: &str) -> [TestProcess; 2] {
+    let gateway_dir = &work.join("gateway");
+    fs::create_dir_all(gateway_dir.join("in")).expect("writable");
+    let sql = format!("SET 'table.exec.source.idle-timeout' = '500 ms';{sql}");
+
+    let address = format!("127.0.0.1:{}", ports::free(1)[0]);
+    let cloud = start_process(&binary("examples/small-cloud"), work, &[&address]);
+    let executable = program::build(gateway_dir, &sql, &["--tier", "gateway", "--runtime", &efctl().to_string_lossy()]);
+    let gateway =
+        start_process(&executable, gateway_dir, &["--state-dir", "data", "--site", "plant", "--parent", &address]);
+
+    EfctlClient::new(work, TestHost::loopback(), &address).submit("pump", &sql, &[]);
+    [gateway, cloud]
+}
+
 #[test]
 fn last_window_fires_when_all_sites_are_idle() {
     let work = tempfile::tempdir().expect("a temporary directory");
-    let gateway_dir = &work.path().join("gateway");
-    fs::create_dir_all(gateway_dir.join("in")).expect("writable");
-    let sql = format!("SET 'table.exec.source.idle-timeout' = '500 ms';{SQL}");
-
-    let address = format!("127.0.0.1:{}", ports::free(1)[0]);
-    let _cloud = start_process(&binary("examples/small-cloud"), work.path(), &[&address]);
-    let executable = program::build(gateway_dir, &sql, &["--tier", "gateway", "--runtime", &efctl().to_string_lossy()]);
-    let _gateway =
-        start_process(&executable, gateway_dir, &["--state-dir", "data", "--site", "plant", "--parent", &address]);
-    EfctlClient::new(work.path(), TestHost::loopback(), &address).submit("pump", &sql, &[]);
+    let _processes = start_idle_job(work.path(), SQL);
 
     for minute in 0..2 {
-        feed_minute(gateway_dir, minute);
+        feed_minute(&work.path().join("gateway"), minute);
         await_totals(work.path(), minute + 1);
     }
+}
+
+#[test]
+fn cloud_adds_the_window_of_an_idle_site_once() {
+    let (at_site, _) = SQL.split_once("CREATE TABLE totals").expect("the last statement");
+    let sql = at_site.replace("n INT,", "n INT, site STRING METADATA VIRTUAL,")
+        + "CREATE VIEW by_site AS SELECT window_time AS ts, COUNT(*) AS readings, SUM(n) AS total
+             FROM TUMBLE(TABLE readings, DESCRIPTOR(ts), INTERVAL '1' MINUTE)
+             GROUP BY site, window_start, window_end, window_time;
+           CREATE TABLE totals WITH ('connector' = 'filesystem', 'path' = 'totals', 'format' = 'csv') AS
+             SELECT SUM(readings) AS readings, SUM(total) AS total FROM TUMBLE(TABLE by_site, DESCRIPTOR(ts), INTERVAL '1' MINUTE)
+             GROUP BY window_start, window_end;";
+    let work = tempfile::tempdir().expect("a temporary directory");
+    let gateway_dir = &work.path().join("gateway");
+    let _processes = start_idle_job(work.path(), &sql);
+
+    feed_minute(gateway_dir, 0);
+    await_totals(work.path(), 1);
+
+    // This row is late. If the site sent its window again, the cloud would count 121 readings.
+    fs::write(gateway_dir.join("in/0-rest.csv"), "0,2026-03-14 06:00:59.500\n").expect("writable");
+    feed_minute(gateway_dir, 1);
+    await_totals(work.path(), 2);
 }

@@ -129,7 +129,11 @@ impl Generator {
     fn needs_one_partition(&self) -> bool {
         let has_one_window =
             self.has_step(|step| step == Step::Train(Training::Federated)) && !self.has_any(&[Feature::Tiers]);
+        // time-series.md: a site carries values "until its own latest timestamp".
+        let has_one_end = self.has_any(&[Feature::SiteKey]) && self.has_step(Step::fills_gaps);
+
         has_one_window
+            || has_one_end
             || self.sorts_ties()
             || self.has_step(Step::reads_arrival_order)
             || self.features.contains(&Feature::SlowClock)

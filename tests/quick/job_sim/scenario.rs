@@ -44,6 +44,8 @@ pub enum Feature {
     Region,
     /// Queries that need only a gateway's rows write their results there.
     SiteSinks,
+    /// Each value of `k` occurs at one gateway, which runs the operators with that key.
+    SiteKey,
     /// A TTL that no key exceeds, which every query may have.
     LongTtl,
     /// The idle timeout is longer than most pauses.
@@ -308,6 +310,16 @@ pub enum Edit {
 }
 
 impl Scenario {
+    /// With a `site.key`, the key selects the partition.
+    pub fn route_to_site(&self, write: &Write) -> Write {
+        let mut write = write.clone();
+        if self.has(Feature::SiteKey) && matches!(write.table, Table::A | Table::B) {
+            write.id = write.k.unwrap_or_default() as usize;
+            write.has_many_keys = false;
+        }
+        write
+    }
+
     pub fn has(&self, feature: Feature) -> bool {
         self.features.contains(&feature)
     }

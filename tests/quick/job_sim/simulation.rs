@@ -169,6 +169,8 @@ impl<'a> Simulation<'a> {
     }
 
     fn write(&mut self, write: &Write) -> Checked {
+        let write = &self.scenario.route_to_site(write);
+
         // A row of an idle partition is punctual only if it is read before the newer rows of others.
         let partition = (write.table, write.id % self.scenario.partitions);
         let has_idle_timeout = self.scenario.has(Feature::IdleTimeout);

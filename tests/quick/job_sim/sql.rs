@@ -183,8 +183,9 @@ fn declare_source(table: Table, scenario: &Scenario, job: &Job) -> String {
             let late = if has_late_table { format!(", 'late.table' = '{LATE_TABLE}'") } else { String::new() };
             let has_errors = table == Table::A && scenario.has_bad_messages();
             let errors = if has_errors { format!(", 'error.table' = '{UNDECODED_TABLE}'") } else { String::new() };
+            let key = if scenario.has(Feature::SiteKey) { ", 'site.key' = 'k'" } else { "" };
             format!(
-                "{KAFKA}, {BROKERS}, 'topic' = '{table:?}', 'format' = 'json', 'json.nan' = 'keep'{end}{late}{errors}"
+                "{KAFKA}, {BROKERS}, 'topic' = '{table:?}', 'format' = 'json', 'json.nan' = 'keep'{end}{late}{errors}{key}"
             )
         }
         Table::Upserts => format!("{UPSERT_KAFKA}, {BROKERS}, 'topic' = '{table:?}', 'value.json.nan' = 'keep'"),

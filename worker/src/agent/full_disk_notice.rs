@@ -41,6 +41,7 @@ mod tests {
                 drops_oldest,
                 rate_limit: None,
                 urgent: false,
+                readers: Default::default(),
             })
         };
         let up = |connector| testing::plan(connector).operators.pop().expect("its sink");

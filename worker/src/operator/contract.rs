@@ -185,8 +185,13 @@ pub trait StreamOperator: Send {
         false
     }
 
-    /// The earliest time at which [`StreamOperator::on_settled`] has anything to do.
+    /// The earliest time at which [`StreamOperator::on_settled`] has anything to do, or a window fires.
     fn oldest_buffered_ms(&self) -> Option<i64> {
+        None
+    }
+
+    /// The end of the last window that can have no further result. In a pause, it may be after the watermark.
+    fn closed_until_ms(&self) -> Option<i64> {
         None
     }
 

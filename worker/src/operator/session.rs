@@ -245,6 +245,10 @@ impl StreamOperator for SessionWindowOperator {
         Ok(())
     }
 
+    fn oldest_buffered_ms(&self) -> Option<i64> {
+        self.state.values.find_first_timer().filter(|_| !self.processing())
+    }
+
     fn newest_result_ms(&self, _input_ms: i64) -> Option<i64> {
         self.last_end.map(|end| end - 1)
     }

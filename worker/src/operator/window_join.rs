@@ -210,6 +210,14 @@ impl StreamOperator for WindowJoinOperator {
         Ok(())
     }
 
+    fn oldest_buffered_ms(&self) -> Option<i64> {
+        self.windows.keys().next().map(|(end, _)| self.wall.instant(end - 1))
+    }
+
+    fn closed_until_ms(&self) -> Option<i64> {
+        (self.watermark > i64::MIN).then(|| self.wall.instant(self.watermark).saturating_add(1))
+    }
+
     fn may_hold_result_at(&self, _time: i64) -> bool {
         true
     }

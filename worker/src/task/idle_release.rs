@@ -2,6 +2,9 @@
 //!
 //! Windows downstream fire by the clock then, so the operator releases its rows by the same clock. If its output meets
 //! another input, it reports being idle only after that, because the other input would advance event time past the rows.
+//!
+//! A site's windows wait in the same way, because their results meet those of other sites. Meanwhile, each window that
+//! fires advances the watermark, so the other sites do not wait for the last one.
 
 use crate::time::IdleEventTime;
 
@@ -15,11 +18,13 @@ pub struct IdleRelease {
     meets_other_input: bool,
     /// Since when the input is silent, until that is reported downstream.
     unreported_since_ms: Option<i64>,
+    /// The watermark that windows have reached in pauses.
+    closed_until_ms: i64,
 }
 
 impl IdleRelease {
     pub fn new(time: IdleEventTime, meets_other_input: bool) -> IdleRelease {
-        IdleRelease { time, meets_other_input, unreported_since_ms: None }
+        IdleRelease { time, meets_other_input, unreported_since_ms: None, closed_until_ms: i64::MIN }
     }
 
     pub(super) fn begin_pause(&mut self, since_ms: i64) {
@@ -37,10 +42,29 @@ impl IdleRelease {
         self.time.reached(watermark, now_ms)
     }
 
+    /// Records that windows are closed up to this time. Returns whether that advances the watermark downstream.
+    pub(super) fn close_windows(&mut self, watermark: i64, until_ms: i64) -> bool {
+        let advances = self.unreported_since_ms.is_some() && until_ms > self.raise_watermark(watermark);
+        if advances {
+            self.closed_until_ms = until_ms;
+        }
+        advances
+    }
+
+    /// The input's watermark, or the later one of [`IdleRelease::close_windows`].
+    pub(super) fn raise_watermark(&self, watermark: i64) -> i64 {
+        watermark.max(self.closed_until_ms)
+    }
+
     /// Returns the duration of the silence once, when it is to be reported.
     pub(super) fn take_report(&mut self, watermark: i64, oldest_buffered_ms: Option<i64>, now_ms: i64) -> Option<u64> {
+        let raised = self.raise_watermark(watermark);
         let waits = self.meets_other_input
-            && oldest_buffered_ms.is_some_and(|time| time.saturating_sub(watermark) < AHEAD_MS_MAX);
-        self.unreported_since_ms.take_if(|_| !waits).map(|since_ms| now_ms.saturating_sub(since_ms).max(0) as u64)
+            && watermark > i64::MIN
+            && oldest_buffered_ms.is_some_and(|time| time.saturating_sub(raised) < AHEAD_MS_MAX);
+        let since_ms = self.unreported_since_ms.take_if(|_| !waits)?;
+
+        // Clocks downstream start from the raised watermark, which includes a part of the silence.
+        Some(now_ms.saturating_sub(since_ms).saturating_sub(raised.saturating_sub(watermark)).max(0) as u64)
     }
 }

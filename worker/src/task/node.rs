@@ -234,6 +234,7 @@ impl TaskNode {
 
     /// The watermark to send downstream, lowered because this operator's output may be older than its input.
     fn below(&self, watermark: i64) -> i64 {
+        let watermark = self.idle_release.map_or(watermark, |release| release.raise_watermark(watermark));
         match &self.body {
             OperatorOrSink::Operator(operator) if watermark != END_OF_TIME => {
                 watermark.saturating_sub_unsigned(operator.delay_ms()).min(operator.watermark_limit())
@@ -292,7 +293,12 @@ impl TaskNode {
 
         let Some(release) = &mut self.idle_release else { return Ok(()) };
         let OperatorOrSink::Operator(operator) = &self.body else { return Ok(()) };
+        let advances = operator.closed_until_ms().is_some_and(|until_ms| release.close_windows(watermark, until_ms));
         let silent_ms = release.take_report(watermark, operator.oldest_buffered_ms(), now_ms);
+
+        if advances {
+            self.outputs.watermark(self.below(watermark))?;
+        }
         silent_ms.map_or(Ok(()), |silent_ms| self.outputs.idle(Some(silent_ms)))
     }
 

@@ -71,6 +71,7 @@ const FEATURES: &[(Feature, f64)] = &[
     (TextEdit, 0.1),
     (Upgrades, 0.2),
     (History, 0.2),
+    (SiteKey, 0.35),
 ];
 
 /// Where the first feature is on, the second is more likely, because they share code.
@@ -120,6 +121,7 @@ const REQUIREMENTS: &[(Feature, Feature)] = &[
     (Backlog, IdleTimeout),
     (Region, Tiers),
     (SiteSinks, Tiers),
+    (SiteKey, Tiers),
     (ShortPauses, IdleTimeout),
     (InputEdits, Edits),
     (Expiry, Ttl),

@@ -57,7 +57,9 @@ impl SinkCheck<'_> {
     /// The furthest that the query's event time may have advanced.
     fn find_latest_event_time(&self) -> Option<i64> {
         if !self.may_have_idled() {
-            return self.list_partitions().into_iter().map(|(watermark, _)| watermark).min()?;
+            // A site's own windows do not wait for other sites.
+            let watermarks = self.list_partitions().into_iter().map(|(watermark, _)| watermark);
+            return if self.scenario.has(Feature::SiteKey) { watermarks.max()? } else { watermarks.min()? };
         }
 
         // Each operator follows the clock while its own tables are idle.

@@ -64,7 +64,9 @@ fn remove_disturbances(scenario: &Scenario) -> Scenario {
     use Feature::*;
 
     let mut plain = Scenario { parallelism: 1, partitions: 1, events: Vec::new(), ..scenario.clone() };
-    plain.features.retain(|it| matches!(it, OtherNotation | KeyOnlyChanges | KeylessFile | Spilling | Tiers | Region));
+    plain
+        .features
+        .retain(|it| matches!(it, OtherNotation | KeyOnlyChanges | KeylessFile | Spilling | Tiers | Region | SiteKey));
     plain.features.insert(Lockstep);
     plain.job.inserts.iter_mut().for_each(|insert| insert.upserts = false);
 

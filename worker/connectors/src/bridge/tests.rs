@@ -90,6 +90,7 @@ fn options(site: &str, address: &str) -> connector::BridgeSinkOptions {
         drops_oldest: false,
         rate_limit: None,
         urgent: false,
+        readers: Default::default(),
     }
 }
 

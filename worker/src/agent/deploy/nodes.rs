@@ -188,27 +188,19 @@ fn reads_arrival_order(kind: &OperatorKind) -> bool {
         || calls.any(|call| matches!(call.function, FirstValue | LastValue | ArrayAgg | Own))
 }
 
-/// See [`TaskNode::announces_newest_result`]. A site does not know which operators read its streams.
+/// See [`TaskNode::announces_newest_result`].
 fn announces_newest_result(plan: &Plan, op: &PlanOperator) -> bool {
     let sets_time = matches!(op.kind, OperatorKind::SetEventTime(_));
-    let may_fill_gaps = |next: &&PlanOperator| {
-        matches!(next.kind, OperatorKind::Figures(_) | OperatorKind::Resample(_)) || sets_time && next.kind.is_bridge()
-    };
+    let fills_gaps = |next: &&PlanOperator| next.kind.fills_gaps() || next.kind.bridge_readers().fill_gaps;
 
-    (sets_time || op.kind.has_state()) && plan.downstream(op.id).iter().any(may_fill_gaps)
+    (sets_time || op.kind.has_state()) && plan.downstream(op.id).iter().any(fills_gaps)
 }
 
 /// Returns None unless the operator buffers rows by event time, and event time downstream advances without it in a pause.
 fn plan_idle_release(plan: &Plan, op: &PlanOperator, time: IdleEventTime) -> Option<IdleRelease> {
-    let fires_by_clock = |next: &&PlanOperator| {
-        matches!(
-            next.kind,
-            OperatorKind::WindowAggregate(_)
-                | OperatorKind::WindowJoin(_)
-                | OperatorKind::Figures(_)
-                | OperatorKind::Resample(_)
-        )
-    };
+    let is_window =
+        |op: &PlanOperator| matches!(op.kind, OperatorKind::WindowAggregate(_) | OperatorKind::WindowJoin(_));
+    let fires_by_clock = |next: &&PlanOperator| is_window(next) || next.kind.fills_gaps();
     let buffers = |op: &PlanOperator| match &op.kind {
         OperatorKind::Over(_) => true,
         OperatorKind::TopN(top) => top.inserts || top.window_end.is_some(),
@@ -216,11 +208,16 @@ fn plan_idle_release(plan: &Plan, op: &PlanOperator, time: IdleEventTime) -> Opt
         OperatorKind::Join(join) => join.interval.is_some(),
         _ => false,
     };
+
+    let downstream = plan.downstream(op.id);
+    let meets_other_sites = downstream.iter().any(|next| next.kind.bridge_readers().keep_state);
+    if meets_other_sites && (buffers(op) || is_window(op) && !op.kind.is_partial_window()) {
+        return Some(IdleRelease::new(time, true));
+    }
     if !buffers(op) {
         return None;
     }
 
-    let downstream = plan.downstream(op.id);
     let mut after_merge =
         downstream.iter().skip_while(|next| plan.inputs_of(next.id).count() == 1 || next.kind.shared_input().is_some());
     let meets_other_input = after_merge.any(|next| buffers(next) || fires_by_clock(next));

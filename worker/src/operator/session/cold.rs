@@ -57,6 +57,10 @@ impl SpilledSessionTimers {
         self.due.is_empty()
     }
 
+    pub fn find_first_timer(&self) -> Option<i64> {
+        self.due.keys().next().copied()
+    }
+
     /// Stores a timer for a session that is being spilled. `key` is the store key of its sessions entry.
     pub fn set_timer(&mut self, key: &[u8], due: i64, store: &mut dyn KeyedStateStore) -> Result<()> {
         let key_group = key.first_chunk().map_or(0, |group| u16::from_be_bytes(*group));

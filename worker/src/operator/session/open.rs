@@ -223,6 +223,11 @@ impl SessionWindowValues {
         due
     }
 
+    /// The time of the earliest timer, in memory or in the store.
+    pub fn find_first_timer(&self) -> Option<i64> {
+        self.timers.keys().next().copied().into_iter().chain(self.cold.find_first_timer()).min()
+    }
+
     /// Closes a session window whose timer was already removed, and returns the index of its key.
     pub fn close(&mut self, number: u32) -> u32 {
         self.unlink(number);

@@ -232,6 +232,15 @@ impl StreamOperator for WindowAggregateOperator {
         self.panes.keys().next().is_some_and(is_due)
     }
 
+    fn oldest_buffered_ms(&self) -> Option<i64> {
+        let span = self.panes.keys().next().filter(|_| !self.processing())?;
+        Some(self.wall.instant(self.next_end(*span) - 1))
+    }
+
+    fn closed_until_ms(&self) -> Option<i64> {
+        (!self.processing() && self.progress > i64::MIN).then(|| self.wall.instant(self.progress).saturating_add(1))
+    }
+
     fn newest_result_ms(&self, _input_ms: i64) -> Option<i64> {
         self.last_end.map(|end| self.wall.instant(end - 1))
     }

@@ -17,7 +17,8 @@ use crate::replace::bridges::{PlannedBridge, PlannedBridges};
 use crate::replace::meaning::StateMeanings;
 use crate::text::error::PlannerError;
 use ef_proto::connector::{
-    BridgeGapPolicy, BridgeSinkOptions, BridgeSourceOptions, SinkConnector, SourceConnector, UplinkOptions,
+    BridgeGapPolicy, BridgeReaders, BridgeSinkOptions, BridgeSourceOptions, SinkConnector, SourceConnector,
+    UplinkOptions,
 };
 use ef_proto::ids::OperatorId;
 use ef_proto::placement::{PlacementConstraint, Tier};
@@ -283,6 +284,7 @@ impl JobPartBuilder<'_> {
             drops_oldest,
             rate_limit,
             urgent,
+            readers: self.describe_readers(port, to),
         };
         let sink = Sink {
             table: format!("{} to {to}", self.rows(port)),
@@ -318,17 +320,40 @@ impl JobPartBuilder<'_> {
     /// Computes [`BridgeSourceOptions::time_sources`] for the stream that carries `port`'s rows to tier `to`.
     fn list_shared_time_sources(&self, port: OutputPort, to: Tier) -> Vec<OperatorId> {
         let sources = self.whole.list_time_sources(port);
-        let may_idle = |node: &NodeId| match &self.whole.nodes[node.0].kind {
-            OperatorKind::Source(source) => {
-                source.watermark.as_ref().is_some_and(|time| time.idle_timeout_ms.is_some())
-            }
-            _ => false,
-        };
+        let may_idle = |node: &NodeId| self.may_idle(*node);
 
         let mut others = self.bridges.keys().filter(|(other, tier)| *other != port && *tier == to);
         let is_shared =
             others.any(|(other, _)| self.whole.list_time_sources(*other).intersection(&sources).any(may_idle));
         sources.iter().filter(|_| is_shared).map(|node| self.ids[node.0]).collect()
+    }
+
+    fn may_idle(&self, node: NodeId) -> bool {
+        let OperatorKind::Source(source) = &self.whole.nodes[node.0].kind else { return false };
+        source.watermark.as_ref().is_some_and(|time| time.idle_timeout_ms.is_some())
+    }
+
+    /// Describes the operators that `port`'s rows reach through tier `to`.
+    fn describe_readers(&self, port: OutputPort, to: Tier) -> BridgeReaders {
+        let nodes = &self.whole.nodes;
+        let has_any = |among: &BTreeSet<NodeId>, test: fn(&OperatorKind) -> bool| {
+            among.iter().any(|node| test(&nodes[node.0].kind))
+        };
+
+        let senders = self.whole.list_upstream(port.node);
+        let holds_rows = has_any(&senders, |kind| kind.has_state() && !kind.is_partial_window() && !kind.joins_copy());
+        let sets_time = has_any(&senders, |kind| matches!(kind, OperatorKind::SetEventTime(_)));
+        let may_idle = senders.iter().any(|node| self.may_idle(*node));
+
+        let receives = |node: &NodeId| {
+            self.cut.tiers[self.places[node.0].level] == to && feeds(self.whole, &nodes[node.0]).contains(&port)
+        };
+        let readers = self.whole.list_downstream((0..nodes.len()).map(NodeId).filter(receives));
+
+        BridgeReaders {
+            keep_state: holds_rows && may_idle && has_any(&readers, |kind| kind.has_state() && !kind.is_materializer()),
+            fill_gaps: (holds_rows || sets_time) && has_any(&readers, OperatorKind::fills_gaps),
+        }
     }
 
     /// A display label for the rows of an output, which names the source tables they come from.

@@ -6,7 +6,7 @@ use crate::replace::bridges::PlannedBridge;
 use crate::tests::AnyModel;
 use crate::text::error::PlannerError;
 use crate::{PlannedJob, plan_part};
-use ef_proto::connector::{BridgeSinkOptions, SinkConnector, SourceConnector, UplinkOptions};
+use ef_proto::connector::{BridgeReaders, BridgeSinkOptions, SinkConnector, SourceConnector, UplinkOptions};
 use ef_proto::placement::Tier;
 use ef_proto::plan::{Plan, PlanOperator, Sink};
 
@@ -322,6 +322,42 @@ fn late_and_undecodable_rows_cross_by_bridges_of_their_own() {
     assert_eq!(sinks(&above), ["Sink(stdout)", "Sink(late)", "Sink(bad)"]);
     let [below, above] = halves(&sql(GATEWAY, GATEWAY));
     assert!(sinks(&below).contains(&"Sink(bad)".into()) && sinks(&above) == ["Sink(stdout)", "Sink(late)"]);
+}
+
+#[test]
+fn site_knows_what_reads_its_windows() {
+    let declared = table("g", &format!("{KEYED}, 'scan.watermark.idle-timeout' = '1 s'"))
+        + "CREATE VIEW w AS SELECT k, MAX(v) AS v, window_time AS ts FROM TUMBLE(TABLE g, DESCRIPTOR(ts), INTERVAL '1' MINUTE)
+           GROUP BY k, window_start, window_end, window_time;";
+    let hourly = |call: &str, input: &str| {
+        format!(
+            "SELECT {call} FROM TUMBLE(TABLE {input}, DESCRIPTOR(ts), INTERVAL '1' HOUR) GROUP BY window_start, window_end"
+        )
+    };
+
+    for (query, keep_state, fill_gaps) in [
+        ("SELECT k, v FROM w".into(), false, false),
+        ("SELECT SUM(v) FROM w".into(), true, false),
+        (hourly("TIME_WEIGHTED_AVG(v, ts)", "w"), true, true),
+        (hourly("TIME_WEIGHTED_AVG(v, ts)", "g"), false, false),
+    ] {
+        let [site, _] = halves(&format!("{declared}{query};"));
+        let bridges = site.operators.iter().filter(|op| op.kind.is_bridge());
+        let readers: Vec<_> = bridges.map(|op| op.kind.bridge_readers()).collect();
+        assert_eq!(readers, [BridgeReaders { keep_state, fill_gaps }], "{query}");
+    }
+}
+
+#[test]
+fn outer_join_on_a_site_key_runs_in_the_tier_of_its_sink() {
+    for (sink_place, expected) in [(GATEWAY, [true, false]), ("", [false, true])] {
+        let sql = table("g", KEYED)
+            + &table("h", KEYED)
+            + &written("o", sink_place)
+            + "INSERT INTO o SELECT g.k, h.v FROM g LEFT JOIN h ON g.k = h.k;";
+        let has_join = |plan: Plan| plan.operators.iter().any(|op| matches!(op.kind, OperatorKind::Join(_)));
+        assert_eq!(halves(&sql).map(has_join), expected);
+    }
 }
 
 #[test]

@@ -166,6 +166,7 @@ impl RandomPlanGenerator {
                 drops_oldest: self.flag(),
                 rate_limit: self.option(RandomPlanGenerator::number),
                 urgent: self.flag(),
+                readers: crate::connector::BridgeReaders { keep_state: self.flag(), fill_gaps: self.flag() },
             }),
             9 => SinkConnector::Described(SinkSpec {
                 connector: self.described(),
