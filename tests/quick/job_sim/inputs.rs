@@ -139,6 +139,12 @@ impl Inputs {
         writes.zip(pause_ends).map(extrapolate).max()
     }
 
+    /// The furthest that event time can have advanced at a site, whose pause the rows of other sites do not end.
+    pub fn find_furthest_site_time(&self, tables: &[Table]) -> Option<i64> {
+        let writes = self.progress.iter().filter(|(table, ..)| tables.contains(table));
+        writes.map(|(_, written_ms, watermark)| watermark + (self.elapsed_ms - written_ms)).max()
+    }
+
     pub fn write(&mut self, write: &Write, scenario: &Scenario, job: &Job) {
         self.event_time_ms += write.gap_ms;
         self.gaps_ms.insert(write.table, self.find_longest_silence_ms(write.table, scenario.partitions));

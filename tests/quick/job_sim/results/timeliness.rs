@@ -62,6 +62,10 @@ impl SinkCheck<'_> {
             return if self.scenario.has(Feature::SiteKey) { watermarks.max()? } else { watermarks.min()? };
         }
 
+        if self.scenario.has(Feature::SiteKey) {
+            return lock(self.inputs).find_furthest_site_time(&self.insert.query.list_tables());
+        }
+
         // Each operator follows the clock while its own tables are idle.
         let subqueries = self.insert.query.list_subqueries().into_iter().filter(|query| query.0.needs_event_time());
         subqueries.map(|query| lock(self.inputs).find_furthest_idle_time(&query.list_tables())).max()?
