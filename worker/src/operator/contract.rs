@@ -312,6 +312,10 @@ pub trait StreamOperator: Send {
         None
     }
 
+    /// Called before [`StreamOperator::restore`] with the position that each grouping key had in the checkpoint, if new SQL
+    /// has reordered them. The store's keys are already migrated.
+    fn set_stored_key_order(&mut self, _order: &[usize]) {}
+
     /// Restores the lowest [`StreamOperator::snapshot_watermark`] of the checkpointed subtasks, or the highest for
     /// `SET_EVENT_TIME`.
     fn restore_watermark(&mut self, _watermark: i64) {}

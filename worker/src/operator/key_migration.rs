@@ -26,7 +26,6 @@ pub struct KeyMigration {
     order: Vec<usize>,
     old_keys: KeySlots,
     new_keys: KeySlots,
-    max_parallelism: u16,
 }
 
 impl KeyMigration {
@@ -50,7 +49,6 @@ impl KeyMigration {
             order: order.to_vec(),
             old_keys: KeySlots::new(old_types, &[], max_parallelism)?,
             new_keys: KeySlots::new(new_types, &[], max_parallelism)?,
-            max_parallelism,
         })
     }
 
@@ -80,13 +78,5 @@ impl KeyMigration {
         out.extend_from_slice(&key[KEY_GROUP_BYTES..key.len() - grouping_key.len()]);
         self.new_keys.encode(slots[0], out);
         Ok(())
-    }
-
-    /// Migrates a subtask's non-keyed state.
-    pub fn migrate_blob(&self, blob: Vec<u8>) -> Result<Vec<u8>> {
-        if self.layout == KeyLayout::Slices {
-            return window_aggregate::spread_over_key_groups(&blob, self.max_parallelism);
-        }
-        Ok(blob)
     }
 }

@@ -49,14 +49,6 @@ impl StateMigration {
         }
         Ok(())
     }
-
-    /// Migrates a subtask's non-keyed state.
-    pub fn migrate_blob(&self, blob: Vec<u8>) -> Result<Vec<u8>> {
-        match &self.keys {
-            Some(keys) => keys.migrate_blob(blob),
-            None => Ok(blob),
-        }
-    }
 }
 
 /// Adds and removes the accumulators of aggregates.

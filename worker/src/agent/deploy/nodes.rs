@@ -104,10 +104,11 @@ impl<'a> Builder<'a> {
                 .set_percentile_fractions(&|column| operator::percentiles::fractions_read(self.plan, op.id, column));
 
             // Skip empty checkpoint blobs, which come from subtasks that had already finished.
-            let mut blobs: Vec<Vec<u8>> = blobs.into_iter().filter(|blob| !blob.is_empty()).collect();
+            let blobs: Vec<Vec<u8>> = blobs.into_iter().filter(|blob| !blob.is_empty()).collect();
             if op.kind.has_state() {
                 let restored = self.restored.remove(&subtask).unwrap_or_default();
-                let restored = self.migrate_state(op, subtask, &key_groups, restored, &mut blobs).map_err(named)?;
+                let restored =
+                    self.migrate_state(op, subtask, &key_groups, restored, operator.as_mut()).map_err(named)?;
                 store = self.stores.create(subtask, key_groups, restored).map_err(named)?;
                 if let Some(stand_ins) = &self.with.stand_ins {
                     store = stand_ins.wrap_store(store)?;
@@ -139,15 +140,13 @@ impl<'a> Builder<'a> {
         subtask: SubtaskId,
         key_groups: &Range<u16>,
         restored: Vec<DownloadedState>,
-        blobs: &mut [Vec<u8>],
+        operator: &mut dyn operator::StreamOperator,
     ) -> Result<Vec<DownloadedState>> {
         let Some(origin) = self.transfer.find_origin(op.id) else { return Ok(restored) };
         let Some(mut migration) = StateMigration::new(op, origin, self.plan.max_parallelism)? else {
             return Ok(restored);
         };
-        for blob in blobs {
-            *blob = migration.migrate_blob(std::mem::take(blob))?;
-        }
+        operator.set_stored_key_order(&origin.key_order);
 
         let rewritten = |old: DownloadedState| {
             let name = format!("inherit-{}-{}-{}", subtask.operator, subtask.index, old.state.index);

@@ -48,15 +48,15 @@ pub fn write(
     blob
 }
 
-/// Records that each stored slice may have entries in any key group, because its keys were migrated.
-pub fn spread_over_key_groups(blob: &[u8], max_parallelism: u16) -> Result<Vec<u8>> {
-    let WindowAggregateBlob { progress, arrived, shown, slices } = parse(blob, &(0..max_parallelism))?;
-    let mut all_groups = KeyGroupSet::default();
-    (0..max_parallelism).for_each(|group| all_groups.insert(group));
+impl WindowAggregateBlob {
+    /// Records that each stored slice may have entries in any of these key groups, because its keys were migrated.
+    pub fn spread_over_key_groups(&mut self, key_groups: &Range<u16>) {
+        let mut all_groups = KeyGroupSet::default();
+        key_groups.clone().for_each(|group| all_groups.insert(group));
 
-    let stored = slices.iter().filter(|(_, stored)| !stored.is_empty());
-    let slices: Vec<_> = stored.map(|(span, _)| (*span, &all_groups)).collect();
-    Ok(write(progress, arrived, &shown, &slices))
+        self.slices.retain(|(_, stored)| !stored.is_empty());
+        self.slices.iter_mut().for_each(|(_, stored)| stored.clone_from(&all_groups));
+    }
 }
 
 pub fn parse(blob: &[u8], range: &Range<u16>) -> Result<WindowAggregateBlob> {

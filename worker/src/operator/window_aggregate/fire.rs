@@ -146,8 +146,7 @@ impl WindowAggregateOperator {
     ) -> Result<()> {
         let mut groups = Cow::Borrowed(groups);
         if !self.restored.is_empty() {
-            let find_key_group = |group: u32| key_group(keys.hash_of(group), self.max_parallelism);
-            groups.to_mut().retain(|group| !self.restored.has_emitted(end, find_key_group(*group)));
+            groups = Cow::Owned(self.list_unemitted(keys, &groups, end)?);
         }
 
         for groups in groups.chunks(BATCH_ROWS) {

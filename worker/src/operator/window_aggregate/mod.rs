@@ -35,7 +35,6 @@ mod rows;
 pub(super) mod slicer;
 mod spilled;
 use blob::WindowAggregateBlob;
-pub(super) use blob::spread_over_key_groups;
 use early_firing::EarlyFiredWindows;
 use merged::SliceMergeTable;
 pub(super) use pane::parse as parse_store_key;
@@ -304,19 +303,29 @@ impl StreamOperator for WindowAggregateOperator {
         Ok(blob::write(self.progress, self.arrived, &self.shown.windows, &slices))
     }
 
+    fn set_stored_key_order(&mut self, order: &[usize]) {
+        self.restored.key_order = order.to_vec();
+    }
+
     fn restore(&mut self, store: &mut dyn KeyedStateStore, blobs: &[Vec<u8>]) -> Result<()> {
         self.disk = store.kind() == StateStoreKind::Disk;
-        let blobs = blobs.iter().filter(|blob| !blob.is_empty()).map(|blob| blob::parse(blob, &self.key_groups));
-        let blobs = blobs.collect::<Result<Vec<WindowAggregateBlob>>>()?;
+        let is_reordered = !self.restored.key_order.is_empty();
+        let stored_groups = if is_reordered { 0..self.max_parallelism } else { self.key_groups.clone() };
+        let blobs = blobs.iter().filter(|blob| !blob.is_empty()).map(|blob| blob::parse(blob, &stored_groups));
+        let mut blobs = blobs.collect::<Result<Vec<WindowAggregateBlob>>>()?;
+
+        if !self.plan.phase.is_partial() {
+            self.restored.record_subtasks(&blobs);
+        }
+        if is_reordered {
+            blobs.iter_mut().for_each(|blob| blob.spread_over_key_groups(&self.key_groups));
+        }
 
         self.arrived = blobs.iter().map(|blob| blob.arrived).fold(self.arrived, u64::max);
         if let Some(progress) = blobs.iter().map(|blob| blob.progress).min() {
             self.progress = progress;
             self.watermark = if progress == i64::MIN { progress } else { self.wall.instant(progress) };
             self.shown.restore(&blobs, self.slicer.is_some());
-        }
-        if !self.plan.phase.is_partial() {
-            self.restored = RestoredProgress::new(&blobs);
         }
 
         if self.disk {
