@@ -244,6 +244,14 @@ pub fn may_refuse(scenario: &Scenario, job: &Job, edit: &Edit) -> bool {
     scenario.has(Feature::Guard) || scenario.has(Feature::Tiers) && changes_stream
 }
 
+/// edge.md rejects "adding the first or removing the last aggregate for which a site sends raw rows".
+pub fn changes_slices(old: &Plan, new: &Plan) -> bool {
+    let keeps_slices =
+        |kind: &OperatorKind| matches!(kind, OperatorKind::WindowAggregate(window) if window.phase.keeps_slices());
+    let count_slicers = |plan: &Plan| plan.operators.iter().filter(|operator| keeps_slices(&operator.kind)).count();
+    count_slicers(old) != count_slicers(new)
+}
+
 /// A bounded source holds a late row back from all queries, until its other partitions have closed the row's window too.
 pub fn may_hold_late_rows(scenario: &Scenario) -> bool {
     scenario.has(Feature::Bounded) && scenario.has(Feature::LateRows) && scenario.partitions > 1

@@ -57,9 +57,15 @@ impl Revision {
     }
 
     /// What a replacement derives from the SQL of both revisions, for a checkpoint without a description.
-    pub fn list_heirs(&self, next: &Revision, scenario: &Scenario, parallelism: u32) -> Checked<Vec<StateInheritance>> {
-        let old = self.plan_part(scenario, parallelism, Location::Cloud)?;
-        let new = next.plan_part(scenario, parallelism, Location::Cloud)?;
+    pub fn list_heirs(
+        &self,
+        next: &Revision,
+        scenario: &Scenario,
+        parallelism: u32,
+        location: Location,
+    ) -> Checked<Vec<StateInheritance>> {
+        let old = self.plan_part(scenario, parallelism, location)?;
+        let new = next.plan_part(scenario, parallelism, location)?;
         Ok(planner::heirs(&old, &new))
     }
 

@@ -37,18 +37,23 @@ impl Simulation<'_> {
         let mut has_warning = false;
         let mut has_stale_sink = false;
         let mut needs_consent = false;
+        let mut changes_slices = false;
         for cluster in &mut self.clusters {
             let mut plan = revision.plan(self.scenario, self.parallelism, cluster.outside.location)?;
             if self.scenario.has(Feature::Upgrades) && needs_no_description(&old_job, edit) {
                 cluster.manifest.iter_mut().for_each(|manifest| manifest.state_description.clear());
-                plan.heirs = self.revision.list_heirs(&revision, self.scenario, self.parallelism)?;
+                plan.heirs =
+                    self.revision.list_heirs(&revision, self.scenario, self.parallelism, cluster.outside.location)?;
             }
 
+            changes_slices |= job.omits_x != old_job.omits_x && allowances::changes_slices(&cluster.plan, &plan);
             if let Some(manifest) = &cluster.manifest {
                 if let Err(refusal) = replacement::check_state(manifest, &plan, consents_to_loss) {
                     let may_refuse =
                         !must_accept(&old_job, edit) || allowances::may_refuse(self.scenario, &old_job, edit);
-                    return require(may_refuse || interrupts_file, Violation::Edit, || refusal.message);
+                    return require(may_refuse || interrupts_file || changes_slices, Violation::Edit, || {
+                        refusal.message
+                    });
                 }
                 has_warning |=
                     !savepoint::list_notices(manifest, &plan).is_empty() || reports_missing_rows(manifest, &plan);
