@@ -15,6 +15,8 @@ pub fn may_expire(query: &Query) -> bool {
     let silences_keys = |step: Step| {
         step.needs_event_time() && step != Step::LastRow
             || matches!(step, Step::Scan(Table::File) | Step::Values(_) | Step::Distinct)
+            // Another version gives a repeated row another value.
+            || step == Step::VersionedScore
     };
     let expires_itself = matches!(
         query.0,
