@@ -171,10 +171,27 @@ fn describe_downstream(plan: &Plan, op: &PlanOperator) -> DownstreamState {
 
     DownstreamState {
         exists: plan.feeds_state(op.id) || downstream.iter().any(|next| matches!(next.kind, OperatorKind::Guard(_))),
-        expires: downstream.iter().any(expires) && !plan.inserting().contains(&op.id),
+        expires: downstream.iter().any(expires) && may_repeat_results(plan, op),
         reads_order: downstream.iter().any(|next| reads_arrival_order(&next.kind)),
         awaits_results: has_time_limit && downstream.iter().any(may_read_time),
     }
+}
+
+/// Whether the readers of an operator accept an update that changes nothing. Those of a `DISTINCT` may count on inserts only.
+fn may_repeat_results(plan: &Plan, op: &PlanOperator) -> bool {
+    !plan.inserting().contains(&op.id)
+        || matches!(op.kind, OperatorKind::GroupAggregate(_)) && feeds_only_retracting_aggregates(plan, op)
+}
+
+fn feeds_only_retracting_aggregates(plan: &Plan, op: &PlanOperator) -> bool {
+    plan.edges.iter().filter(|edge| edge.from == op.id).all(|edge| {
+        let reader = plan.operator(edge.to).filter(|_| edge.changelog);
+        reader.is_some_and(|reader| match &reader.kind {
+            OperatorKind::GroupAggregate(group) => group.retracting && !group.aggregates.is_empty(),
+            OperatorKind::Calc(_) => feeds_only_retracting_aggregates(plan, reader),
+            _ => false,
+        })
+    })
 }
 
 /// Whether an operator's results depend on the order of a key's rows. Rows that leave the site may meet such an operator.
