@@ -9,7 +9,6 @@ use crate::keys::KeyTable;
 use crate::operator::OperatorContext;
 use crate::operator::accumulate::GroupAccumulators;
 use arrow_array::{ArrayRef, Int64Array, TimestampMillisecondArray};
-use ef_proto::keys::key_group;
 use std::borrow::Cow;
 use std::sync::Arc;
 
