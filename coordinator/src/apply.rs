@@ -2,17 +2,33 @@
 //!
 //! The step follows from the specification and the replicated state alone, so the caller may be killed at any moment.
 
-use crate::meta::{
-    ClusterMetadata, JobOwnership, JobRecord, JobRevision, JobState, OwnedSubmission, ReplacementStage,
-    SavepointRecord, SavepointState, hex,
-};
+mod order;
+mod start;
+
+pub use order::ApplyOrder;
+pub use start::{describe_choices, describe_opt_out};
+
+use crate::meta::{ClusterMetadata, JobOwnership, JobRecord, JobState, OwnedSubmission, ReplacementStage, hex};
 use ef_proto::ids::JobId;
 use ef_proto::job_config::JobConfig;
 use ef_proto::plan::Plan;
 use ef_proto::wire::generated::control::JobSpec;
 
-/// A job that is being removed is cancelled if it has not stopped after this time.
+/// A job that has not stopped after this time is suspended at its last checkpoint.
 const STOP_MS: u64 = 5 * 60_000;
+/// How long a new job runs before its first checkpoint is triggered, so that a failure at its first rows shows.
+const TRIAL_MS: u64 = 1_000;
+/// A new job that has restarted this often without a checkpoint is reported as failing.
+const RESTARTS_MAX: u32 = 5;
+
+/// What the steps of one call are decided from.
+pub struct ApplyContext<'a> {
+    pub meta: &'a ClusterMetadata,
+    pub owner: &'a str,
+    /// The names of the jobs that the call prunes.
+    pub pruned: &'a [String],
+    pub now: u64,
+}
 
 /// The next step for one job.
 #[derive(Clone, Debug, PartialEq)]
@@ -22,9 +38,10 @@ pub enum ApplyStep {
     /// An earlier step has not finished.
     Wait(String),
     Refuse(String),
-    /// Starts a job, from a savepoint or checkpoint unless `from` is empty.
+    /// Starts a job: with the state of the job `resume`, or from a savepoint unless `from` is empty.
     Submit {
         from: String,
+        resume: Option<JobId>,
         parallelism: Option<u32>,
         submission: OwnedSubmission,
     },
@@ -37,11 +54,16 @@ pub enum ApplyStep {
         job: JobId,
         parallelism: u32,
     },
+    /// Stops a running job with a savepoint.
     Stop {
         job: JobId,
-        savepoint: bool,
     },
-    Cancel {
+    /// Ends a job that cannot take a savepoint, and keeps its last checkpoint and the state at its sites.
+    Suspend {
+        job: JobId,
+    },
+    /// Triggers the first checkpoint of a new job.
+    Checkpoint {
         job: JobId,
     },
     /// Records or releases the job's owner.
@@ -57,9 +79,9 @@ pub fn hash(spec: &JobSpec) -> String {
     hex::encode(&ef_tls::fingerprint(&text).0[..6])
 }
 
-fn is_same(text: &JobRevision, spec: &JobSpec) -> bool {
+fn is_same(job: &JobRecord, spec: &JobSpec) -> bool {
     let models = spec.models.iter().map(|(path, model)| (path.clone(), hex::encode(model)));
-    text.sql == spec.sql && text.vars == spec.vars && text.models == models.collect()
+    job.sql == spec.sql && job.vars == spec.vars && job.models == models.collect()
 }
 
 fn plan_of(job: &JobRecord) -> Option<Plan> {
@@ -71,7 +93,7 @@ fn is_autoscaled(job: &JobRecord) -> bool {
     config.and_then(|config| config.scheduling.autoscale).is_some_and(|autoscale| autoscale.acts)
 }
 
-fn is_state(job: &JobRecord) -> String {
+fn describe_state(job: &JobRecord) -> String {
     let reason = if job.reason.is_empty() { &job.cause } else { &job.reason };
     format!("the job is {}{}{reason}", job.state.name(), if reason.is_empty() { "" } else { ": " })
 }
@@ -85,59 +107,82 @@ fn rollback_of<'a>(job: &'a JobRecord, spec: &JobSpec) -> Option<&'a str> {
     }
 }
 
-fn last_savepoint<'a>(meta: &'a ClusterMetadata, job: &JobRecord) -> Option<&'a SavepointRecord> {
-    meta.savepoints.get(job.stopping.as_ref()?.savepoint.as_ref()?).filter(|savepoint| !savepoint.is_being_disposed)
-}
-
-pub fn next_step(meta: &ClusterMetadata, owner: &str, spec: &JobSpec, now: u64) -> ApplyStep {
-    let ownership = JobOwnership { owner: owner.into(), uid: spec.uid.clone(), attempt: None };
-    let first_run = |after: Option<JobId>| match spec.suspended {
-        true => ApplyStep::Done("suspended before its first run".into()),
-        false => {
-            let submission = OwnedSubmission { ownership: ownership.clone(), after };
-            ApplyStep::Submit { from: spec.from_savepoint.clone(), parallelism: spec.parallelism, submission }
-        }
+pub fn next_step(context: &ApplyContext<'_>, spec: &JobSpec) -> ApplyStep {
+    let ownership = JobOwnership { owner: context.owner.into(), uid: spec.uid.clone(), attempt: None };
+    let Some(job) = context.meta.specified(&spec.name) else {
+        return start::JobStart { context, spec, ownership, owned: None }.decide();
     };
-    let Some(job) = meta.specified(&spec.name) else { return first_run(None) };
+
     match job.ownership.as_deref() {
-        None => ApplyStep::Own { job: job.id.clone(), ownership: Some(ownership) },
-        Some(other) if other.owner != owner => {
+        Some(other) if other.owner != context.owner => {
             ApplyStep::Refuse(format!("job `{}` has this name, and is managed by `{}`", job.id, other.owner))
         }
-        Some(other) if other.uid != spec.uid && job.state.has_ended() => first_run(Some(job.id.clone())),
-        Some(other) if other.uid != spec.uid => removal(job, now),
-        Some(_) if job.state.has_ended() => after_end(meta, job, spec, ownership),
-        Some(_) => while_active(job, spec, ownership),
+        _ if job.state.has_ended() => start::JobStart { context, spec, ownership, owned: Some(job) }.decide(),
+        Some(other) if other.uid == spec.uid => while_active(job, spec, ownership, context.now),
+        _ => ApplyStep::Own { job: job.id.clone(), ownership: Some(ownership) },
     }
 }
 
-/// The next step for a job whose specification is gone. A running job leaves a savepoint; no other one is waited for.
+/// The next step for a job that is suspended, or whose specification is gone. It keeps its state in either case.
 pub fn removal(job: &JobRecord, now: u64) -> ApplyStep {
-    let runs_here = || plan_of(job).is_some_and(|plan| !plan.operators.is_empty());
+    let was_recently_healthy = job.newest().is_some_and(|it| now < it.completed_at_ms + STOP_MS / 10);
     match job.state {
         _ if job.state.has_ended() => ApplyStep::Own { job: job.id.clone(), ownership: None },
-        JobState::Running => ApplyStep::Stop { job: job.id.clone(), savepoint: runs_here() },
-        JobState::Stopping if now < job.since_ms + STOP_MS => ApplyStep::Wait(is_state(job)),
+        JobState::Running if plan_of(job).is_some_and(|plan| !plan.operators.is_empty()) => {
+            ApplyStep::Stop { job: job.id.clone() }
+        }
+        JobState::Stopping if now < job.since_ms + STOP_MS => ApplyStep::Wait(describe_state(job)),
         // The job is about to run, and can then leave a savepoint.
-        JobState::Deploying if now < job.since_ms + STOP_MS / 10 => ApplyStep::Wait(is_state(job)),
-        _ => ApplyStep::Cancel { job: job.id.clone() },
+        JobState::Deploying if now < job.since_ms + STOP_MS / 10 => ApplyStep::Wait(describe_state(job)),
+        JobState::Restarting | JobState::Pending if was_recently_healthy => ApplyStep::Wait(describe_state(job)),
+        _ => ApplyStep::Suspend { job: job.id.clone() },
     }
 }
 
-fn while_active(job: &JobRecord, spec: &JobSpec, ownership: JobOwnership) -> ApplyStep {
+/// The parallelism that the specification declares, if the job has another.
+fn find_new_parallelism(job: &JobRecord, spec: &JobSpec) -> Option<u32> {
+    let plan = plan_of(job)?;
+    let default: Option<u32> = plan.config.get("parallelism.default").and_then(|text| text.trim().parse().ok());
+    let is_current = is_same(job, spec);
+    // The default of new SQL is known once the job has that SQL.
+    let (wanted, current) = match is_current {
+        true => (spec.parallelism.or(default)?, job.parallelism.or(default).or(Some(1))),
+        false => (spec.parallelism?, job.parallelism),
+    };
+
+    if is_autoscaled(job) {
+        // Only a job that does not fit on the workers is taken out of its autoscaler's hands.
+        return (job.state == JobState::Pending && job.restarts > 0 && Some(wanted) < current).then_some(wanted);
+    }
+    (current != Some(wanted)).then_some(wanted)
+}
+
+fn awaits_first_checkpoint(job: &JobRecord) -> bool {
+    job.completed == 0
+        && plan_of(job).is_some_and(|plan| {
+            let config = JobConfig::parse(&plan.config);
+            !plan.operators.is_empty() && config.is_ok_and(|config| config.checkpoints.interval_ms != Some(0))
+        })
+}
+
+fn while_active(job: &JobRecord, spec: &JobSpec, ownership: JobOwnership, now: u64) -> ApplyStep {
     let id = job.id.clone();
+    let must_end = spec.suspended || spec.ignore_state_of.contains(&id.0);
+    if must_end && job.state != JobState::Running {
+        return removal(job, now);
+    }
     if let Some(pending) = job.pending.as_ref().filter(|pending| pending.rescale.is_some()) {
         return ApplyStep::Wait(format!("{}, after the next checkpoint", pending.message));
     }
-    let is_current = is_same(&job.text(), spec);
-    let parallelism = spec.parallelism.filter(|wanted| job.parallelism != Some(*wanted) && !is_autoscaled(job));
+
+    let is_current = is_same(job, spec);
+    let parallelism = find_new_parallelism(job, spec);
     match job.state {
-        JobState::Stopping => ApplyStep::Wait(is_state(job)),
-        _ if job.before.is_some() && (is_current || spec.suspended) => {
+        JobState::Stopping => ApplyStep::Wait(describe_state(job)),
+        _ if job.before.is_some() && (is_current || must_end) => {
             ApplyStep::Wait(format!("revision {} waits for its first checkpoint", job.revision))
         }
-        JobState::Running if spec.suspended => ApplyStep::Stop { job: id, savepoint: true },
-        _ if spec.suspended => ApplyStep::Wait(format!("only a running job can take its savepoint; {}", is_state(job))),
+        _ if must_end => removal(job, now),
         _ if !is_current => match rollback_of(job, spec) {
             Some(reason) => ApplyStep::Refuse(format!(
                 "the job has gone back to revision {}, and this SQL is not tried again until it changes: {reason}",
@@ -154,31 +199,14 @@ fn while_active(job: &JobRecord, spec: &JobSpec, ownership: JobOwnership) -> App
         JobState::Running | JobState::Pending if parallelism.is_some() => {
             ApplyStep::Rescale { job: id, parallelism: parallelism.unwrap_or(1) }
         }
-        JobState::Running => ApplyStep::Done(String::new()),
-        _ => ApplyStep::Wait(is_state(job)),
+        JobState::Restarting if job.restarts >= RESTARTS_MAX && awaits_first_checkpoint(job) => ApplyStep::Refuse(
+            format!("the job has restarted {} times without a checkpoint: {}", job.restarts, job.reason),
+        ),
+        JobState::Running if !awaits_first_checkpoint(job) => ApplyStep::Done(String::new()),
+        JobState::Running if now >= job.since_ms + TRIAL_MS => ApplyStep::Checkpoint { job: id },
+        JobState::Running => ApplyStep::Wait("the job has no checkpoint yet".into()),
+        _ => ApplyStep::Wait(describe_state(job)),
     }
-}
-
-fn after_end(meta: &ClusterMetadata, job: &JobRecord, spec: &JobSpec, ownership: JobOwnership) -> ApplyStep {
-    let savepoint = last_savepoint(meta, job);
-    let was_suspended = job.state == JobState::Finished && job.stopping.as_ref().is_some_and(|stop| !stop.drain);
-    let is_changed = !is_same(&job.text(), spec) && rollback_of(job, spec).is_none();
-    let from = match savepoint.map(|savepoint| (savepoint.state, &savepoint.id)) {
-        Some((SavepointState::InProgress, id)) => return ApplyStep::Wait(format!("savepoint {id} is being written")),
-        Some((SavepointState::Completed, id)) if was_suspended && spec.suspended => {
-            return ApplyStep::Done(format!("suspended with savepoint {id}"));
-        }
-        _ if spec.suspended || !(was_suspended || is_changed) => return ApplyStep::Done(is_state(job)),
-        Some((SavepointState::Completed, id)) if was_suspended => id.clone(),
-        _ if was_suspended || job.state == JobState::Failed => {
-            let last = job.newest().map(|last| job.checkpoint_path(last.epoch));
-            last.unwrap_or_else(|| spec.from_savepoint.clone())
-        }
-        // The job has read all its input or was cancelled, so its new SQL starts from scratch.
-        _ => String::new(),
-    };
-    let parallelism = if is_autoscaled(job) { job.parallelism.or(spec.parallelism) } else { spec.parallelism };
-    ApplyStep::Submit { from, parallelism, submission: OwnedSubmission { ownership, after: Some(job.id.clone()) } }
 }
 
 #[cfg(test)]
@@ -191,10 +219,14 @@ mod tests {
         JobSpec { name: "hot".into(), sql: sql.into(), uid: uid.into(), ..JobSpec::default() }
     }
 
+    fn decide(meta: &ClusterMetadata, spec: &JobSpec) -> ApplyStep {
+        next_step(&ApplyContext { meta, owner: "git", pruned: &[], now: 0 }, spec)
+    }
+
     /// The command for the next step of `spec`, which must be a submission, and where that starts from.
     fn submission(meta: &ClusterMetadata, id: &str, spec: &JobSpec) -> (MetaCommand, String) {
-        let step = next_step(meta, "git", spec, 0);
-        let ApplyStep::Submit { from, parallelism, submission } = step else { panic!("{step:?}") };
+        let step = decide(meta, spec);
+        let ApplyStep::Submit { from, resume, parallelism, submission } = step else { panic!("{step:?}") };
         let submitted = SubmittedJob {
             job: JobId(id.into()),
             at_ms: 0,
@@ -209,7 +241,7 @@ mod tests {
             part: None,
             owned: Some(Box::new(submission)),
         };
-        (MetaCommand::Submit(Box::new(submitted)), from)
+        (MetaCommand::Submit(Box::new(submitted)), resume.map_or(from, |job| job.0))
     }
 
     fn with_job(state: JobState) -> ClusterMetadata {
@@ -240,21 +272,48 @@ mod tests {
     }
 
     #[test]
-    fn ended_job_starts_again_only_for_new_sql_and_only_a_failed_one_keeps_its_state() {
-        for state in [JobState::Failed, JobState::Finished, JobState::Cancelled] {
+    fn interrupted_job_resumes_for_new_sql_or_a_new_resource_unless_its_state_is_ignored() {
+        for state in [JobState::Failed, JobState::Cancelled] {
             let meta = with_job(state);
-            assert!(matches!(next_step(&meta, "git", &spec("old", "1"), 0), ApplyStep::Done(_)));
-            let last = (state == JobState::Failed).then(|| meta.jobs[&JobId("a".into())].checkpoint_path(Epoch(7)));
-            assert_eq!(submission(&meta, "b", &spec("new", "1")).1, last.unwrap_or_default());
-            assert_eq!(submission(&meta, "b", &spec("old", "2")).1, "", "a new resource has no state");
+            match decide(&meta, &spec("old", "1")) {
+                ApplyStep::Refuse(message) => assert!(state == JobState::Failed && message.contains("efctl resume a")),
+                step => assert!(state == JobState::Cancelled && matches!(step, ApplyStep::Done(_))),
+            }
+
+            assert_eq!(submission(&meta, "b", &spec("new", "1")).1, "a");
+            assert_eq!(submission(&meta, "b", &spec("old", "2")).1, "a");
+            for (ignored, resumed) in [("a", ""), ("earlier", "a")] {
+                let spec = JobSpec { ignore_state_of: vec![ignored.into()], ..spec("old", "2") };
+                assert_eq!(submission(&meta, "b", &spec).1, resumed);
+            }
         }
+    }
+
+    #[test]
+    fn finished_job_runs_again_only_for_new_sql() {
+        let meta = with_job(JobState::Finished);
+        assert!(matches!(decide(&meta, &spec("old", "1")), ApplyStep::Done(_)));
+        assert!(matches!(decide(&meta, &spec("old", "2")), ApplyStep::Own { .. }));
+        assert_eq!(submission(&meta, "b", &spec("new", "1")).1, "");
+    }
+
+    #[test]
+    fn savepoint_that_has_stayed_in_a_file_never_rewinds_the_job() {
+        let mut meta = with_job(JobState::Cancelled);
+        let spec = JobSpec { from_savepoint: "/old/savepoint".into(), ..spec("old", "2") };
+        assert!(
+            matches!(decide(&meta, &spec), ApplyStep::Refuse(message) if message.contains("checkpoint 7 of job `a`"))
+        );
+
+        meta.jobs.values_mut().for_each(|job| job.restored_from = spec.from_savepoint.clone());
+        assert_eq!(submission(&meta, "b", &spec).1, "a");
     }
 
     #[test]
     fn removal_never_waits_for_ever() {
         let job = JobId("a".into());
         for state in [JobState::Pending, JobState::Deploying, JobState::Restarting, JobState::Stopping] {
-            assert_eq!(removal(&with_job(state).jobs[&job], STOP_MS), ApplyStep::Cancel { job: job.clone() });
+            assert_eq!(removal(&with_job(state).jobs[&job], STOP_MS), ApplyStep::Suspend { job: job.clone() });
         }
         assert!(matches!(removal(&with_job(JobState::Stopping).jobs[&job], STOP_MS - 1), ApplyStep::Wait(_)));
     }

@@ -11,6 +11,7 @@ use crate::uplink::ParentFlags;
 use anyhow::{Context, bail};
 use clap::Parser;
 use ef_logs::LogFlags;
+use ef_proto::error::ErrorCode;
 use ef_proto::placement::Tier;
 use std::hash::{BuildHasher, RandomState};
 use std::io::Write;
@@ -27,7 +28,8 @@ use tracing_subscriber::prelude::*;
     version,
     about = "EdgeFlow's coordinator: plans jobs, places them on workers, drives checkpoints",
     after_help = "Each flag can also be set in the environment: --data-dir as EDGEFLOW_DATA_DIR.\n\
-                  After the majority of the coordinators is lost for good, see `ef-coordinator recover --help`."
+                  After the majority of the coordinators is lost for good, see `ef-coordinator recover --help`.\n\
+                  To test a restore, see `ef-coordinator check-restore --help`."
 )]
 struct Args {
     /// The address that workers and efctl connect to; port 0 picks a free port
@@ -48,6 +50,9 @@ struct Args {
     /// Fill an empty data directory from the copy of the cluster's metadata in --state; FILE is a copy of `cluster.key`
     #[arg(long, value_name = "FILE", conflicts_with = "new_cluster")]
     restore: Option<PathBuf>,
+    /// Restore even if the cluster is still running; its coordinators then stop
+    #[arg(long, requires = "restore")]
+    force_restore: bool,
     /// Join the cluster of this running coordinator; several are tried in turn. With TLS, --join gives a token from
     /// `efctl token create --role coordinator`
     #[arg(long, value_name = "HOST:PORT", value_delimiter = ',', conflicts_with = "new_cluster")]
@@ -105,9 +110,25 @@ struct RecoverArgs {
     /// The cluster's state store
     #[arg(long, value_name = "DIR|URL")]
     state: PathBuf,
-    /// Recover even if the state store has newer changes than this directory
+    /// Recover even if the cluster has a running leader, or the state store has newer changes than this directory
     #[arg(long)]
     force: bool,
+    #[command(flatten)]
+    log: LogFlags,
+}
+
+#[derive(Parser)]
+#[command(
+    name = "ef-coordinator check-restore",
+    about = "Tells whether --restore would work, without changing anything"
+)]
+struct CheckRestoreArgs {
+    /// A copy of `cluster.key`
+    #[arg(value_name = "FILE")]
+    key: PathBuf,
+    /// The cluster's state store, or a replica of it
+    #[arg(long, value_name = "DIR|URL")]
+    state: String,
     #[command(flatten)]
     log: LogFlags,
 }
@@ -130,6 +151,10 @@ pub fn main() -> std::process::ExitCode {
     if std::env::args_os().nth(1).is_some_and(|first| first == "recover") {
         let args = RecoverArgs::parse_from(std::env::args_os().skip(1));
         return execute(args.log, recover(args));
+    }
+    if std::env::args_os().nth(1).is_some_and(|first| first == "check-restore") {
+        let args = CheckRestoreArgs::parse_from(std::env::args_os().skip(1));
+        return execute(args.log, check_restore(args));
     }
     let args: Args = ef_logs::parse_with_environment(None);
     execute(args.log, run(args))
@@ -164,6 +189,11 @@ async fn recover(args: RecoverArgs) -> anyhow::Result<()> {
     Ok(std::io::stdout().write_all(report.as_bytes())?)
 }
 
+async fn check_restore(args: CheckRestoreArgs) -> anyhow::Result<()> {
+    let report = group::check_restore(&args.state, &args.key, wall_ms()).await?;
+    Ok(std::io::stdout().write_all(report.as_bytes())?)
+}
+
 /// Joins the cluster at `--peer`.
 async fn join(args: &Args, membership: &MembershipOptions, state: &str) -> anyhow::Result<()> {
     if args.listen.port() == 0 && args.advertise.is_none() {
@@ -194,7 +224,8 @@ async fn run(args: Args) -> anyhow::Result<()> {
     let nonce = RandomState::new().hash_one(std::process::id());
     let labels = args.place.labels.read()?;
     let (tier, has_place) = (args.place.tier, args.place.site.is_some() || !labels.is_empty());
-    let membership = MembershipOptions { name: args.id.clone(), advertise: args.advertise.clone() };
+    let membership =
+        MembershipOptions { name: args.id.clone(), advertise: args.advertise.clone(), seeds: args.peer.clone() };
     let state = state_place(&args.state)?;
     let mut flags = args.place.given(labels, args.tls.files(), args.insecure);
     let is_founder = args.founder.is_some() && args.founder == args.id;
@@ -202,7 +233,12 @@ async fn run(args: Args) -> anyhow::Result<()> {
         bail!("--restore and --peer contradict each other: restore one coordinator, and let the others join it");
     }
     if let Some(key) = args.restore.as_ref().filter(|_| is_founder || args.founder.is_none()) {
-        group::restore(&args.data_dir, &state, key, args.id.as_deref(), wall_ms()).await?;
+        match group::restore(&args.data_dir, &state, key, args.id.as_deref(), args.force_restore, wall_ms()).await {
+            Err(error) if is_founder && error.code == ErrorCode::Conflict => {
+                tracing::warn!("--restore is ignored, because the cluster is running; joining it instead");
+            }
+            restored => restored?,
+        }
     }
     if !args.peer.is_empty() {
         if !is_founder || group::founder_must_join(&args.data_dir, &state).await? {

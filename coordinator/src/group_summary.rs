@@ -1,6 +1,6 @@
 //! What this coordinator knows about the cluster's coordinators, for the API layer. `group` keeps it current.
 
-use ef_proto::wire::generated::control::ListCoordinatorsResponse;
+use ef_proto::wire::generated::control::{CoordinatorHealth, ListCoordinatorsResponse};
 
 /// The values of a listed coordinator's `role` and `state`.
 pub const LEADER: &str = "LEADER";
@@ -9,6 +9,20 @@ pub const LEARNER: &str = "LEARNER";
 pub const READY: &str = "READY";
 pub const CATCHING_UP: &str = "CATCHING_UP";
 pub const UNREACHABLE: &str = "UNREACHABLE";
+pub const UNHEALTHY: &str = "UNHEALTHY";
+
+/// After this many failed polls in a row, a coordinator counts as cut off from the state store.
+pub const STORE_FAILURES_MAX: u32 = 2;
+/// With less free space, the replicated log cannot take its largest entry.
+const FREE_BYTES_MIN: u64 = 1 << 20;
+
+/// Why the majority cannot count on a coordinator that still answers.
+pub fn describe_fault(health: &CoordinatorHealth, now_ms: u64) -> Option<&'static str> {
+    if health.disk_size_bytes > 0 && health.disk_free_bytes < FREE_BYTES_MIN {
+        return Some("its disk is full");
+    }
+    (1..=now_ms).contains(&health.certificate_expires_at_ms).then_some("its certificate has expired")
+}
 
 /// Where requests are handled.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]

@@ -19,6 +19,7 @@ pub mod gc;
 pub mod job;
 pub mod replacement;
 mod restore;
+pub mod resume;
 pub mod savepoint;
 mod shared;
 mod state_mapping;
@@ -26,6 +27,7 @@ mod state_mapping;
 pub(crate) mod tests;
 
 pub use describe::{contents, describe};
+pub use shared::{describe_expulsion, fence_path};
 
 type Result<T> = std::result::Result<T, Error>;
 

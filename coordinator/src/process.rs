@@ -43,6 +43,8 @@ pub struct MembershipOptions {
     pub name: Option<String>,
     /// The `HOST:PORT` at which other machines reach the gRPC listener. None: see [`MembershipOptions::process`].
     pub advertise: Option<String>,
+    /// The addresses of `--peer`, at which coordinators that have moved are looked for.
+    pub seeds: Vec<String>,
 }
 
 impl MembershipOptions {
@@ -173,6 +175,7 @@ impl RunningCoordinator {
         let record = data_dir.join(audit::FILE);
         let audit = Arc::new(Mutex::new(AuditLog::open(&record)?));
         leader.record_in(audit.clone());
+        leader.set_generation(identity.generation());
         let mut listeners = api::bind(listen, http).await?;
         listeners.socket = own_socket(&data_dir);
         let ready = listeners.ready.clone();
@@ -203,6 +206,7 @@ impl RunningCoordinator {
         let uplink = parent.map(|(flags, config)| SiteUplink { flags, config, up, outage });
         let (history, cluster_key) = (Arc::default(), Some(identity.key.clone()));
         let parts = GroupParts {
+            seeds: options.membership.seeds.clone(),
             identity,
             process: options.membership.process(
                 listeners.grpc.local_addr().unwrap_or(listen),

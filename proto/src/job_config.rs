@@ -28,6 +28,9 @@ const CONCURRENT: &str = "execution.checkpointing.max-concurrent-checkpoints";
 const MODE: &str = "execution.checkpointing.mode";
 const DIR: &str = "execution.checkpointing.dir";
 const SAVEPOINT_DIR: &str = "execution.checkpointing.savepoint-dir";
+/// The option that names the savepoint of a job's first start, and its name in Flink 1.x.
+const RECOVERY_PATH: &str = "execution.state-recovery.path";
+const RECOVERY_PATH_BEFORE: &str = "execution.savepoint.path";
 const COMPRESSION: &str = "exchange.compression";
 const TIER: &str = "tier";
 const MERGE_TIER: &str = "table.optimizer.merge-tier";
@@ -47,6 +50,8 @@ pub const KEYS: &[&str] = &[
     MODE,
     DIR,
     SAVEPOINT_DIR,
+    RECOVERY_PATH,
+    RECOVERY_PATH_BEFORE,
     restart::TYPE,
     restart::FIXED_ATTEMPTS,
     restart::FIXED_DELAY,
@@ -80,7 +85,16 @@ const DURATION: &str = "a duration like '200 ms', '5 s', '10 min', '1 h'";
 pub fn is_for_the_top(key: &str) -> bool {
     let ends =
         matches!(key, TOLERABLE | restart::TYPE | restart::FIXED_ATTEMPTS | restart::FIXED_DELAY | restart::ATTEMPTS);
-    ends || matches!(key, DIR | SAVEPOINT_DIR | scheduling::ISOLATION | scheduling::AUTOSCALE)
+    ends || matches!(
+        key,
+        DIR | SAVEPOINT_DIR | RECOVERY_PATH | RECOVERY_PATH_BEFORE | scheduling::ISOLATION | scheduling::AUTOSCALE
+    )
+}
+
+/// The savepoint or checkpoint that a job's `SET` options name for its first start.
+pub fn find_recovery_path(config: &BTreeMap<String, String>) -> Option<&str> {
+    let path = config.get(RECOVERY_PATH).or_else(|| config.get(RECOVERY_PATH_BEFORE))?.trim();
+    (!path.is_empty()).then_some(path)
 }
 
 /// The error for a job's `SET` option whose value is invalid.

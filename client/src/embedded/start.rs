@@ -10,6 +10,7 @@ use ef_coordinator::meta::SubmittedJob;
 use ef_proto::checkpoint::Manifest;
 use ef_proto::error::Error;
 use ef_proto::ids::{Epoch, Incarnation};
+use ef_proto::job_config::find_recovery_path;
 use ef_proto::plan::Plan;
 use ef_proto::state_loss::{StateLoss, left, summary};
 use ef_proto::state_transfer::plan_state_transfer;
@@ -52,6 +53,12 @@ impl Start {
             Resume::From(path) => Some(manifests.load(path, &directories.state, &options).await?),
             Resume::Fresh => None,
         };
+        if let (Resume::Last, None, Some(path)) = (resume, &restore, find_recovery_path(&plan.config)) {
+            let (root, manifest) = savepoint::load(path, &options).await?;
+            manifests.import(&root, &manifest).await?;
+            restore = Some(Manifest { terminal: false, ..manifest });
+        }
+
         let completed = manifests.list().await?;
         if let (Resume::From(_), Some(restored), Some(newest)) = (resume, &restore, completed.last())
             && restored.job == id

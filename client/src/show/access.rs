@@ -62,7 +62,8 @@ pub fn members(members: &[Member], now_ms: u64, wide: bool) -> Table {
 }
 
 pub fn coordinators(coordinators: &[Coordinator], now_ms: u64, wide: bool) -> Table {
-    table(coordinators, 6, wide, |coordinator| {
+    let has_reason = coordinators.iter().any(|coordinator| !coordinator.reason.is_empty());
+    table(coordinators, 6, wide || has_reason, |coordinator| {
         vec![
             fixed("NAME", &coordinator.name),
             fixed("ROLE", &coordinator.role),
@@ -72,6 +73,7 @@ pub fn coordinators(coordinators: &[Coordinator], now_ms: u64, wide: bool) -> Ta
             moving("SEEN", since(now_ms, coordinator.seen_at_ms)),
             fixed("ADDRESS", &coordinator.address),
             fixed("FEATURE-LEVEL", coordinator.feature_level),
+            fixed("REASON", or_nothing(&coordinator.reason)),
         ]
     })
 }

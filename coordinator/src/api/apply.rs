@@ -2,9 +2,9 @@
 //! step with the same requests as a user would.
 
 use super::ask::ask;
-use super::{guard, limits, lock};
+use super::{guard, limits, lock, now_ms};
 use crate::access::ApiCaller;
-use crate::apply::{self, ApplyStep};
+use crate::apply::{self, ApplyOrder, ApplyStep};
 use crate::leader::{ApplyDecision, LeaderHandle, LeaderRequest as Ask, LeaderResponse as Answer, ManagementRequest};
 use crate::meta::{JobOwnership, OwnedSubmission};
 use ef_proto::error::{Error, ErrorCode, ErrorKind};
@@ -26,11 +26,30 @@ const CALL_TIME: Duration = Duration::from_secs(10);
 
 pub struct JobSpecsService {
     pub handle: LeaderHandle,
-    /// The names of the jobs that are being submitted.
-    pub starting: Arc<Mutex<BTreeSet<String>>>,
+    pub calls: Arc<Mutex<ApplyCalls>>,
 }
 
-fn validate(request: &ApplyRequest) -> Result<BTreeSet<&String>, Error> {
+/// What overlapping calls know of each other.
+#[derive(Default)]
+pub struct ApplyCalls {
+    order: ApplyOrder,
+    /// The owners and names of the jobs that have a step in progress.
+    busy: BTreeSet<(String, String)>,
+}
+
+/// The right to decide and take a step for one job. Another call would not see the step's effect yet.
+struct StepPermit {
+    calls: Arc<Mutex<ApplyCalls>>,
+    key: (String, String),
+}
+
+impl Drop for StepPermit {
+    fn drop(&mut self) {
+        lock(&self.calls).busy.remove(&self.key);
+    }
+}
+
+fn validate(request: &ApplyRequest) -> Result<(), Error> {
     limits::named("owner", &request.owner)?;
     let mut names = BTreeSet::new();
     for name in request.jobs.iter().map(|spec| &spec.name).chain(&request.keep) {
@@ -43,7 +62,7 @@ fn validate(request: &ApplyRequest) -> Result<BTreeSet<&String>, Error> {
         limits::name("uid", &spec.uid)?;
         limits::path("savepoint", &spec.from_savepoint)?;
     }
-    Ok(names)
+    Ok(())
 }
 
 #[tonic::async_trait]
@@ -54,19 +73,29 @@ impl job_specs_server::JobSpecs for JobSpecsService {
             idempotency_key: String::new(),
             ..guard::by(&self.handle, request.extensions()).caller().clone()
         };
-        let request = request.into_inner();
-        let named = validate(&request)?;
-        let (handle, until) = (self.handle.by(Arc::new(caller)), Instant::now() + CALL_TIME);
-        let applier =
-            Applier { handle, owner: &request.owner, dry_run: request.dry_run, until, starting: &self.starting };
-        let mut results = Vec::new();
+        let mut request = request.into_inner();
+        validate(&request)?;
+        lock(&self.calls).order.record_request(&mut request, now_ms());
+
+        let handle = self.handle.by(Arc::new(caller));
+        let mut pruned = BTreeSet::new();
         if request.prune {
+            // An earlier call may be about to create a job.
+            let busy = lock(&self.calls).busy.clone();
+            pruned.extend(busy.into_iter().filter(|(owner, _)| *owner == request.owner).map(|(_, name)| name));
             let owned = ManagementRequest::OwnedJobs { owner: request.owner.clone() };
-            for name in ask!(applier.handle, owned.into(), Answer::Names(names) => names)? {
-                if !named.contains(&name) {
-                    results.push(applier.apply(&name, None, true).await?);
-                }
+            pruned.extend(ask!(handle, owned.into(), Answer::Names(names) => names)?);
+            for name in request.jobs.iter().map(|spec| &spec.name).chain(&request.keep) {
+                pruned.remove(name);
             }
+        }
+
+        let pruned = pruned.into_iter().filter(|name| handle.caller().sees(name)).collect();
+        let applier =
+            Applier { handle, request: &request, pruned, until: Instant::now() + CALL_TIME, calls: &self.calls };
+        let mut results = Vec::new();
+        for name in applier.pruned.iter() {
+            results.push(applier.apply(name, None, true).await?);
         }
         for spec in &request.jobs {
             results.push(applier.apply(&spec.name, Some(spec), false).await?);
@@ -74,47 +103,77 @@ impl job_specs_server::JobSpecs for JobSpecsService {
         for name in &request.keep {
             results.push(applier.apply(name, None, false).await?);
         }
-        Ok(Response::new(ApplyResponse { results }))
+        Ok(Response::new(ApplyResponse { results, sequence: request.sequence }))
     }
 }
 
 struct Applier<'a> {
     handle: LeaderHandle,
-    owner: &'a str,
-    dry_run: bool,
+    request: &'a ApplyRequest,
+    pruned: Arc<[String]>,
     until: Instant,
-    starting: &'a Arc<Mutex<BTreeSet<String>>>,
+    calls: &'a Arc<Mutex<ApplyCalls>>,
 }
 
 impl Applier<'_> {
-    async fn decide(&self, name: &str, spec: Option<&JobSpec>, prune: bool) -> Result<ApplyDecision, Error> {
-        let (owner, name, spec) = (self.owner.into(), name.into(), spec.cloned().map(Box::new));
-        let request = ManagementRequest::DecideApply { owner, name, spec, prune };
+    async fn decide(&self, name: &str, spec: Option<&JobSpec>) -> Result<ApplyDecision, Error> {
+        let request = ManagementRequest::DecideApply {
+            owner: self.request.owner.clone(),
+            name: name.into(),
+            spec: spec.cloned().map(Box::new),
+            pruned: self.pruned.clone(),
+        };
         ask!(self.handle, request.into(), Answer::ApplyDecision(decision) => *decision)
+    }
+
+    /// Returns the right to change a job, or the step to report instead.
+    fn acquire_permit(&self, name: &str, spec: Option<&JobSpec>) -> Result<StepPermit, Box<ApplyStep>> {
+        let mut calls = lock(self.calls);
+        if calls.order.is_superseded(self.request, name, spec) {
+            return Err(ApplyStep::Refuse("superseded by a later apply".into()).into());
+        }
+
+        // A job that is being started under an old name may be this job's predecessor.
+        let awaits_pruning = spec.is_some() && calls.busy.iter().any(|(_, busy)| self.pruned.contains(busy));
+        let key = (self.request.owner.clone(), name.to_string());
+        if awaits_pruning || !calls.busy.insert(key.clone()) {
+            return Err(ApplyStep::Wait("an earlier step is in progress".into()).into());
+        }
+        Ok(StepPermit { calls: self.calls.clone(), key })
     }
 
     async fn apply(&self, name: &str, spec: Option<&JobSpec>, prune: bool) -> Result<ApplyResult, Error> {
         let hash = spec.map(apply::hash).unwrap_or_default();
         let mut result = ApplyResult { name: name.into(), action: "NONE".into(), hash, ..ApplyResult::default() };
-        let stepped = match self.decide(name, spec, prune).await {
-            Ok(decision) => self.step(decision, spec, &mut result).await,
-            Err(error) => Err(error),
+
+        let may_change = !self.request.dry_run && (prune || spec.is_some());
+        let permit = may_change.then(|| self.acquire_permit(name, spec)).transpose();
+        let stepped = match (self.decide(name, spec).await, permit) {
+            (Ok(decision), Ok(permit)) => self.step(decision, spec, permit, &mut result).await,
+            (Ok(decision), Err(step)) => {
+                self.step(ApplyDecision { step: *step, ..decision }, spec, None, &mut result).await
+            }
+            (Err(error), _) => Err(error),
         };
+
         let outcome = match stepped {
             Ok(outcome) => outcome,
             Err(error) if error.code == ErrorCode::NotLeader => return Err(error),
             Err(error) => {
                 result.message = match error.kind {
-                    Some(ErrorKind::StateLoss) => {
+                    Some(ErrorKind::StateLoss) if error.code == ErrorCode::Invalid => {
                         format!("{}. To accept this, set `allowStateLoss: \"{}\"`", error.message, result.hash)
                     }
                     _ => error.message,
                 };
+                for notice in result.notices.drain(..) {
+                    result.message = format!("{}; {notice}", result.message);
+                }
                 REFUSED
             }
         };
         if outcome == IN_PROGRESS && result.action != "NONE" {
-            result.job = self.decide(name, None, false).await?.job;
+            result.job = self.decide(name, None).await?.job;
         }
         Ok(ApplyResult { outcome: outcome.into(), ..result })
     }
@@ -124,9 +183,11 @@ impl Applier<'_> {
         &self,
         decision: ApplyDecision,
         spec: Option<&JobSpec>,
+        permit: Option<StepPermit>,
         result: &mut ApplyResult,
     ) -> Result<&'static str, Error> {
-        let (ApplyDecision { step, job, text }, dry_run) = (decision, self.dry_run);
+        let ApplyDecision { step, job, text } = decision;
+        let dry_run = self.request.dry_run;
         result.job = job;
         if let (Some(spec), Some(text), true) = (spec, text, dry_run) {
             result.current_sql = Some(text.sql).filter(|sql| *sql != spec.sql);
@@ -134,7 +195,7 @@ impl Applier<'_> {
             result.changed_vars =
                 names.into_iter().filter(|name| spec.vars.get(*name) != text.vars.get(*name)).cloned().collect();
         }
-        let is_suspension = spec.is_some_and(|spec| spec.suspended);
+
         let action = match &step {
             ApplyStep::Done(message) | ApplyStep::Wait(message) | ApplyStep::Refuse(message) => {
                 result.message.clone_from(message);
@@ -145,12 +206,13 @@ impl Applier<'_> {
                 });
             }
             _ if !dry_run && Instant::now() >= self.until => return Ok(IN_PROGRESS),
-            ApplyStep::Submit { from, submission, .. } if submission.after.is_some() && !from.is_empty() => "RESUME",
+            ApplyStep::Checkpoint { .. } => "NONE",
+            ApplyStep::Submit { resume: Some(_), .. } => "RESUME",
             ApplyStep::Submit { .. } => "CREATE",
             ApplyStep::Replace { .. } => "REPLACE",
             ApplyStep::Rescale { .. } => "RESCALE",
-            ApplyStep::Stop { .. } if is_suspension => "SUSPEND",
-            ApplyStep::Stop { .. } | ApplyStep::Cancel { .. } | ApplyStep::Own { ownership: None, .. } => "PRUNE",
+            ApplyStep::Stop { .. } | ApplyStep::Suspend { .. } if spec.is_some() => "SUSPEND",
+            ApplyStep::Stop { .. } | ApplyStep::Suspend { .. } | ApplyStep::Own { ownership: None, .. } => "PRUNE",
             ApplyStep::Own { .. } => "ADOPT",
         };
         result.action = action.into();
@@ -170,10 +232,19 @@ impl Applier<'_> {
             limits::submit(&request).map(|()| request)
         };
         match step {
-            ApplyStep::Submit { from, parallelism, submission } => {
-                let request = SubmitRequest { from_savepoint: from, ..submit(parallelism)? };
+            ApplyStep::Submit { from, resume, parallelism, submission } => {
+                let resumed = resume.clone().map(|job| job.0).unwrap_or_default();
+                let request = SubmitRequest { from_savepoint: from, resume: resumed, ..submit(parallelism)? };
+                // This notice stays in the result if the state does not fit.
+                result.notices.extend(
+                    resume.iter().map(|job| format!("it continues job `{job}`. {}", apply::describe_opt_out(job))),
+                );
+
+                let trial = Box::new(SubmitRequest { dry_run: true, ..request.clone() });
+                let planned = self
+                    .submit(ManagementRequest::SubmitOwned { request: trial, submission: submission.clone() }.into())
+                    .await?;
                 // The SQL may set another name, under which the next call would not find the job and submit it again.
-                let planned = self.submit(Ask::Submit(SubmitRequest { dry_run: true, ..request.clone() })).await?;
                 if planned.name != result.name {
                     return Err(Error::invalid(format!(
                         "SET 'pipeline.name' names the job `{}`, not `{}`",
@@ -181,8 +252,9 @@ impl Applier<'_> {
                     )));
                 }
                 result.notices = notices(planned);
-                if !dry_run {
-                    self.start(request, submission).await?;
+                result.notices.extend(resume.map(|job| format!("it continues job `{job}`")));
+                if let Some(permit) = permit {
+                    self.start(request, submission, permit).await?;
                 }
             }
             ApplyStep::Replace { job, parallelism, ownership } => {
@@ -203,20 +275,21 @@ impl Applier<'_> {
                     return Ok(DONE);
                 }
             }
-            ApplyStep::Stop { job, savepoint } => {
-                let request = StopJobRequest {
-                    job: job.0,
-                    savepoint: savepoint.then(String::new),
-                    dry_run,
-                    ..Default::default()
-                };
+            ApplyStep::Stop { job } => {
+                let request =
+                    StopJobRequest { job: job.0, savepoint: Some(String::new()), dry_run, ..Default::default() };
                 let savepoint = ask!(self.handle, Ask::StopJob(request), Answer::StopJob(answer) => answer.savepoint)?;
                 result.notices.extend(
                     (!dry_run && !savepoint.is_empty()).then(|| format!("its state goes to savepoint {savepoint}")),
                 );
             }
-            ApplyStep::Cancel { job } => {
-                drop(self.handle.call(Ask::CancelJob(CancelJobRequest { job: job.0, dry_run })).await?)
+            ApplyStep::Suspend { .. } | ApplyStep::Checkpoint { .. } if dry_run => {}
+            ApplyStep::Suspend { job } => drop(self.handle.call(ManagementRequest::Suspend { job }.into()).await?),
+            ApplyStep::Checkpoint { job } => {
+                result.message = "the job has no checkpoint yet".into();
+                // If the job is no longer running, the next call reports that.
+                let _ =
+                    self.handle.call(Ask::TriggerCheckpoint(TriggerCheckpointRequest { job: job.0, dry_run })).await;
             }
             ApplyStep::Own { job, ownership } => {
                 let is_released = ownership.is_none();
@@ -237,15 +310,18 @@ impl Applier<'_> {
     }
 
     /// Submits a job. Copying its savepoint may outlast this call, and later calls must not copy it again.
-    async fn start(&self, request: SubmitRequest, submission: OwnedSubmission) -> Result<(), Error> {
-        let (handle, starting, name) = (self.handle.clone(), self.starting.clone(), request.name.clone());
-        if !lock(&starting).insert(name.clone()) {
-            return Ok(());
-        }
+    async fn start(
+        &self,
+        request: SubmitRequest,
+        submission: OwnedSubmission,
+        permit: StepPermit,
+    ) -> Result<(), Error> {
+        let handle = self.handle.clone();
+        let name = request.name.clone();
         let submitted = tokio::spawn(async move {
             let answer =
                 handle.call(ManagementRequest::SubmitOwned { request: Box::new(request), submission }.into()).await;
-            lock(&starting).remove(&name);
+            drop(permit);
             answer.map(drop).inspect_err(|error| tracing::warn!(%error, "job `{name}` was not started"))
         });
         match tokio::time::timeout(CALL_TIME, submitted).await {
@@ -255,7 +331,7 @@ impl Applier<'_> {
     }
 
     async fn own(&self, job: JobId, ownership: Option<JobOwnership>) -> Result<(), Error> {
-        match self.dry_run {
+        match self.request.dry_run {
             true => Ok(()),
             false => self.handle.call(ManagementRequest::Own { job, ownership }.into()).await.map(drop),
         }

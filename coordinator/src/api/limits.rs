@@ -18,6 +18,7 @@ pub fn submit(request: &SubmitRequest) -> Result {
     sql(&request.sql)?;
     name("job name", &request.name)?;
     name("job", &request.replace)?;
+    name("job", &request.resume)?;
     path("savepoint", &request.from_savepoint)
 }
 

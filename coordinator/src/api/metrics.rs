@@ -89,6 +89,7 @@ pub fn render(metric_values: &ClusterMetrics, now_ms: u64) -> String {
 pub fn render_follower(metric_values: &ClusterMetrics) -> String {
     let mut page = MetricsWriter::default();
     coordinator(&mut page, metric_values);
+    health::write_disk(&mut page, metric_values.health.disk.as_ref());
     page.text
 }
 

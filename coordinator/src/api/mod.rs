@@ -308,7 +308,7 @@ fn grpc(
         }
         None => routes,
     };
-    let specs = JobSpecsServer::new(apply::JobSpecsService { handle: handle.clone(), starting: Arc::default() });
+    let specs = JobSpecsServer::new(apply::JobSpecsService { handle: handle.clone(), calls: Arc::default() });
     let agents = AgentsService::new(handle, closing, signs, keepalive.worker);
     Server::builder()
         .concurrency_limit_per_connection(REQUESTS_AT_ONCE)

@@ -7,6 +7,7 @@ use super::copy_store::{FORMAT, MetadataCopy, MetadataStore};
 use super::{GroupMember, lock, parent};
 use crate::audit;
 use crate::leader::{LeaderRequest, LeaderResponse};
+use crate::manifests::describe_expulsion;
 use crate::meta::ClusterMetadata;
 use crate::security::remembers_tls;
 use ef_proto::error::{Error, ErrorCode, ErrorKind};
@@ -32,24 +33,13 @@ const AUDIT_PART_BYTES: u64 = 256 << 10;
 /// The writer of the copies.
 struct CopyWriter {
     member: Arc<GroupMember>,
-    options: StoreOptions,
     /// The names of the audit log's complete parts, which are in the store.
     audit_parts: Vec<String>,
-    is_marked: bool,
 }
 
 pub async fn run(member: Arc<GroupMember>) {
-    let data_dir = member.parts.data_dir.canonicalize().unwrap_or_else(|_| member.parts.data_dir.clone());
-    if Path::new(&member.parts.settings.state).starts_with(data_dir) {
-        return; // the copy would be lost together with the original
-    }
     let mut replica = member.parts.replica.clone();
-    let mut writer = CopyWriter {
-        member: member.clone(),
-        options: StoreOptions::default(),
-        audit_parts: Vec::new(),
-        is_marked: false,
-    };
+    let mut writer = CopyWriter { member: member.clone(), audit_parts: Vec::new() };
     let (mut copied, mut retry) = (None, PAUSE);
     loop {
         let is_due = replica.wait_for(|replica| replica.leading.is_some() && Some(replica.changes) != copied);
@@ -78,14 +68,10 @@ impl CopyWriter {
     /// Opens the store and lists its copies. Fails if one is of a later generation than this coordinator.
     async fn list(&self) -> Result<(MetadataStore, Vec<super::copy_store::CopyName>), Error> {
         let (identity, state) = (&self.member.parts.identity, &self.member.parts.settings.state);
-        let store = MetadataStore::open(state, &self.options, &identity.key.cluster_id())?;
+        let store = self.member.open_store()?;
         let listed = store.list().await?;
         if listed.last().is_some_and(|newest| newest.generation > identity.file.generation) {
-            let message = format!(
-                "`{state}` shows that this cluster has been restored or recovered without this data directory; empty it and \
-                 join with --peer. To go back to this directory instead, stop all coordinators and run `ef-coordinator recover`"
-            );
-            return Err(Error::new(ErrorCode::Conflict, message).or_kind(ErrorKind::Expelled));
+            return Err(describe_expulsion(state));
         }
         Ok((store, listed))
     }
@@ -107,14 +93,12 @@ impl CopyWriter {
             let plan = jobs
                 .max_by_key(|job| (!job.state.has_ended(), job.submitted_at_ms))
                 .and_then(|job| Plan::decode(&job.plan).ok());
-            self.options = plan.and_then(|plan| StoreOptions::parse(&plan.config).ok()).unwrap_or_default();
+            *lock(&member.store_options) =
+                plan.and_then(|plan| StoreOptions::parse(&plan.config).ok()).unwrap_or_default();
         }
         let (store, listed) = self.list().await?;
         let metadata = self.metadata().await?;
-        if !self.is_marked && metadata.group.members.len() > 1 {
-            store.mark_replicated().await?;
-            self.is_marked = true;
-        }
+        store.set_replicated(metadata.group.members.len() > 1).await?;
         let audit_tail = loop {
             let part = audit_part(&parts.data_dir, self.audit_parts.len() as u64)?;
             if (part.len() as u64) < AUDIT_PART_BYTES {

@@ -4,12 +4,15 @@
 //! |---|---|
 //! | `metadata/GENERATION-NUMBER` | a [`MetadataCopy`] as gzipped JSON, sealed with the cluster key. The newest three are kept |
 //! | `audit/HASH` | a part of the audit log, sealed |
-//! | `replicated` | empty; exists if the cluster has had several coordinators |
+//! | `replicated` | empty; exists while the cluster has several coordinators |
+//! | `generations/GENERATION` | empty; fences the generation before it |
+//! | `probe` | empty; created before a restore, and deleted by a leader to show that it is running |
 //!
 //! Objects are only created. A writer lists the copies before it reads the state that it writes, so a deposed leader's
 //! outdated copy never becomes the newest.
 
 use super::parent::ParentFiles;
+use crate::manifests::fence_path;
 use crate::meta::ClusterMetadata;
 use ef_proto::error::{Error, ErrorCode};
 use ef_store::{CreateOutcome, RetryBudget, StoreLocation, StoreOptions, StoreRoot};
@@ -22,6 +25,7 @@ use std::io::Read;
 const CLUSTERS: &str = "cluster";
 const COPIES: &str = "metadata";
 const REPLICATED: &str = "replicated";
+const PROBE: &str = "probe";
 const KEPT: usize = 3;
 const COPY: &str = "copy of the cluster's metadata";
 const AUDIT: &str = "copy of the audit log";
@@ -82,7 +86,7 @@ pub async fn clusters(state: &str) -> Result<Vec<String>, Error> {
     open(state, &StoreOptions::default())?.directories(CLUSTERS).await
 }
 
-/// The ids of the clusters in a state store that have had several coordinators.
+/// The ids of the clusters in a state store that have several coordinators.
 pub async fn replicated_clusters(state: &StoreRoot) -> Result<Vec<String>, Error> {
     let mut replicated = Vec::new();
     for cluster in state.directories(CLUSTERS).await? {
@@ -151,8 +155,33 @@ impl MetadataStore {
         Ok(bytes)
     }
 
-    pub async fn mark_replicated(&self) -> Result<(), Error> {
-        self.0.create(REPLICATED, Default::default()).await.map(drop)
+    pub async fn set_replicated(&self, is_replicated: bool) -> Result<(), Error> {
+        self.set_marker(REPLICATED, is_replicated).await
+    }
+
+    pub async fn set_probe(&self, is_present: bool) -> Result<(), Error> {
+        self.set_marker(PROBE, is_present).await
+    }
+
+    pub async fn has_probe(&self) -> Result<bool, Error> {
+        self.0.exists(PROBE).await
+    }
+
+    pub async fn write_fence(&self, generation: u64) -> Result<(), Error> {
+        self.set_marker(&fence_path(generation), true).await
+    }
+
+    /// Whether a generation after this one has begun.
+    pub async fn is_fenced(&self, generation: u64) -> Result<bool, Error> {
+        self.0.exists(&fence_path(generation + 1)).await
+    }
+
+    async fn set_marker(&self, name: &str, is_present: bool) -> Result<(), Error> {
+        match (self.0.exists(name).await?, is_present) {
+            (false, true) => self.0.create(name, Default::default()).await.map(drop),
+            (true, false) => self.0.delete(name).await,
+            _ => Ok(()),
+        }
     }
 
     /// Stores a part of the audit log unless it is there already, and returns its name.

@@ -197,4 +197,8 @@ impl GroupIdentity {
     pub fn has_peers(data_dir: &Path) -> Result<bool, Error> {
         Ok(MemberFile::load(data_dir)?.is_some_and(|file| file.stage != MemberStage::Alone))
     }
+
+    pub fn generation(&self) -> u64 {
+        self.file.generation
+    }
 }

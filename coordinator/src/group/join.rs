@@ -23,6 +23,8 @@ const PATIENCE: Duration = Duration::from_secs(60);
 const ANSWER: Duration = Duration::from_secs(10);
 const PAUSE: Duration = Duration::from_millis(250);
 
+const RESTORE_HINT: &str = "If all coordinators have lost their disks, start the first one with --restore; with Helm, set coordinator.restore=true";
+
 /// The command-line flags with which a coordinator joins a cluster.
 pub struct JoinFlags<'a> {
     pub peers: &'a [String],
@@ -115,7 +117,11 @@ fn connection(data_dir: &Path, flags: &JoinFlags<'_>) -> Result<(Vec<String>, St
         (None, None) => None,
     };
     let way = match (&flags.certificates, verified) {
-        (Some(files), _) => ReloadableCredentials::new(files.read()?)?.way(MemberRole::Coordinator),
+        (Some(files), _) => {
+            let credentials = files.read()?;
+            credentials.check_client_usage()?;
+            ReloadableCredentials::new(credentials)?.way(MemberRole::Coordinator)
+        }
         (None, Some(way)) => way,
         (None, None) if token.is_some() => {
             return Err(Error::invalid(
@@ -155,10 +161,10 @@ async fn ask(urls: &[String], way: &ClientTransport, request: JoinRequest) -> Re
             _ => {}
         }
         if Instant::now() >= deadline {
-            return Err(error.with_message(format!("{url}: {error}")));
+            return Err(error.with_message(format!("{url}: {error}. {RESTORE_HINT}")));
         }
         if !std::mem::replace(&mut logged, true) {
-            tracing::warn!("cannot join the cluster yet: {url}: {error}; retrying");
+            tracing::warn!("cannot join the cluster yet: {url}: {error}; retrying. {RESTORE_HINT}");
         }
         sleep(PAUSE).await;
     }

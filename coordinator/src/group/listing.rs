@@ -1,10 +1,10 @@
 //! Lists the coordinators as one of them sees them. No I/O.
 
 use super::peers::PeerTable;
-use crate::group_summary::{CATCHING_UP, FOLLOWER, LEADER, LEARNER, READY, UNREACHABLE};
+use crate::group_summary::{CATCHING_UP, FOLLOWER, LEADER, LEARNER, READY, UNHEALTHY, UNREACHABLE, describe_fault};
 use crate::meta::group::{CoordinatorGroup, CoordinatorProcess};
 use crate::raft::RaftStatus;
-use ef_proto::wire::generated::control::{Coordinator, ListCoordinatorsResponse};
+use ef_proto::wire::generated::control::{Coordinator, CoordinatorHealth, ListCoordinatorsResponse};
 
 /// A coordinator that has not applied more committed entries than this is still catching up.
 pub const BEHIND_MAX: u64 = 1000;
@@ -17,6 +17,7 @@ pub struct GroupFacts<'a> {
     pub group: &'a CoordinatorGroup,
     pub raft: &'a RaftStatus,
     pub peers: &'a PeerTable,
+    pub health: Option<CoordinatorHealth>,
 }
 
 impl GroupFacts<'_> {
@@ -26,6 +27,8 @@ impl GroupFacts<'_> {
         let peers = peers.map(|(node, record)| (*node, record.name.as_str(), &record.process));
         let listed = |(node, name, process): (u64, &str, &CoordinatorProcess)| {
             let peer = self.peers.get(&node).cloned().unwrap_or_default();
+            let health = if node == self.node { self.health } else { peer.health() };
+            let fault = health.and_then(|health| describe_fault(&health, now_ms));
             let (is_reachable, behind, seen_at_ms, applied) = match node == self.node {
                 true => (true, self.own_behind(), now_ms, self.raft.applied),
                 false => {
@@ -34,6 +37,7 @@ impl GroupFacts<'_> {
             };
             let (state, behind) = match is_reachable {
                 false => (UNREACHABLE, self.raft.committed.saturating_sub(applied)),
+                true if fault.is_some() => (UNHEALTHY, behind),
                 true if behind > BEHIND_MAX || (applied == 0 && voters.len() != 1) => (CATCHING_UP, behind),
                 true => (READY, behind),
             };
@@ -49,6 +53,8 @@ impl GroupFacts<'_> {
                 name: name.into(),
                 role: role.into(),
                 state: state.into(),
+                reason: if is_reachable { fault.unwrap_or_default().into() } else { peer.failure },
+                health,
                 behind,
                 version,
                 seen_at_ms,
@@ -59,7 +65,10 @@ impl GroupFacts<'_> {
         let mut coordinators: Vec<Coordinator> =
             peers.chain([(self.node, self.name, self.process)]).map(listed).collect();
         coordinators.sort_by(|a, b| a.name.cmp(&b.name));
-        let running = coordinators.iter().filter(|it| it.role != LEARNER && it.state != UNREACHABLE).count();
+        let running = coordinators
+            .iter()
+            .filter(|it| it.role != LEARNER && ![UNREACHABLE, UNHEALTHY].contains(&it.state.as_str()))
+            .count();
         ListCoordinatorsResponse {
             leader: coordinators.iter().find(|it| it.role == LEADER).map(|it| it.name.clone()).unwrap_or_default(),
             tolerated_failures: running.saturating_sub(voters.len() / 2 + 1) as u32,

@@ -4,12 +4,14 @@
 //! - `transport` carries Raft messages to the peers, and `service` answers their calls;
 //! - `monitor` greets the peers, publishes the [`GroupSummary`], and executes the leader's duties in `upkeep`;
 //! - `catch_up` fetches what the replicated log does not carry;
-//! - `copy` writes the metadata to the state store;
+//! - `copy` writes the metadata to the state store, and `fencing` watches the store for a restore;
 //! - `parent` runs a site's uplink on whichever coordinator is the leader.
 
 mod catch_up;
 mod copy;
 mod copy_store;
+mod fencing;
+mod health;
 mod identity;
 mod join;
 mod listing;
@@ -17,8 +19,9 @@ mod monitor;
 mod parent;
 mod peers;
 mod restore;
-mod resume;
+mod restore_check;
 mod service;
+mod stored_jobs;
 mod transport;
 mod upkeep;
 
@@ -27,6 +30,7 @@ pub use identity::{GroupIdentity, GroupSettings};
 pub use join::{JoinFlags, founder_must_join, join};
 pub use parent::SiteUplink;
 pub use restore::{found_with_key, recover, restore};
+pub use restore_check::check_restore;
 
 use crate::audit::{AuditLog, SharedAuditLog};
 use crate::group_summary::GroupSummary;
@@ -36,11 +40,14 @@ use crate::meta::group::{CoordinatorProcess, GroupChange};
 use crate::models::ModelCoordinator;
 use crate::raft::{RaftPacket, RaftPeerPort};
 use crate::security::CoordinatorCertificates;
+use copy_store::MetadataStore;
 use ef_proto::error::Error;
 use ef_proto::wire::generated::peers::peers_server::PeersServer;
+use ef_store::StoreOptions;
 use ef_tls::member::RenewalClocks;
 use peers::PeerTable;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
+use std::sync::atomic::AtomicU32;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use tokio::sync::{mpsc, watch};
 use tokio::task::JoinSet;
@@ -65,6 +72,7 @@ pub struct GroupParts {
     pub history: Arc<Mutex<MetricHistory>>,
     pub models: ModelCoordinator,
     pub clocks: RenewalClocks,
+    pub seeds: Vec<String>,
 }
 
 /// This coordinator as a member of its cluster.
@@ -75,6 +83,10 @@ pub struct GroupMember {
     copy_failure: Mutex<Option<String>>,
     /// Why this process must end.
     failure: watch::Sender<Option<Error>>,
+    /// The store's endpoint and credentials, if they are only in the jobs' SQL.
+    store_options: Mutex<StoreOptions>,
+    /// How many polls of the state store have failed in a row.
+    store_failures: AtomicU32,
 }
 
 fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
@@ -88,15 +100,27 @@ impl GroupMember {
         packets: mpsc::Receiver<RaftPacket>,
         uplink: Option<SiteUplink>,
     ) -> (Arc<GroupMember>, JoinSet<()>) {
-        let (peers, summary, copy_failure, failure) = Default::default();
-        let member = Arc::new(GroupMember { parts, peers, summary, copy_failure, failure });
+        let member = Arc::new(GroupMember {
+            parts,
+            peers: Default::default(),
+            summary: Default::default(),
+            copy_failure: Default::default(),
+            failure: Default::default(),
+            store_options: Default::default(),
+            store_failures: Default::default(),
+        });
         member.publish();
         let mut tasks = JoinSet::new();
         tasks.spawn(transport::run(member.clone(), packets));
         tasks.spawn(monitor::run(member.clone()));
         tasks.spawn(monitor::await_welcome(member.clone()));
         tasks.spawn(catch_up::run(member.clone()));
-        tasks.spawn(copy::run(member.clone()));
+        // A store inside the data directory is lost together with it, so nothing is ever restored from there.
+        let data_dir = member.parts.data_dir.canonicalize().unwrap_or_else(|_| member.parts.data_dir.clone());
+        if !Path::new(&member.parts.settings.state).starts_with(data_dir) {
+            tasks.spawn(copy::run(member.clone()));
+            tasks.spawn(fencing::watch_store(member.clone()));
+        }
         if let Some(uplink) = uplink {
             tasks.spawn(parent::run(member.clone(), uplink));
         }
@@ -134,7 +158,7 @@ impl GroupMember {
         let (mut status, own) = (self.parts.raft.status.clone(), self.node());
         if status.borrow().leader == Some(own) && status.borrow().members.voters.len() > 1 {
             tracing::info!("handing the leadership to another coordinator");
-            self.parts.raft.transfer_leadership();
+            self.parts.raft.transfer_leadership(self.choose_successor());
             // An error means that the Raft node has ended.
             let _ = status.wait_for(|status| status.leader.is_some_and(|leader| leader != own)).await;
         }
@@ -142,6 +166,14 @@ impl GroupMember {
 
     fn node(&self) -> u64 {
         self.parts.identity.node
+    }
+
+    fn open_store(&self) -> Result<MetadataStore, Error> {
+        MetadataStore::open(
+            &self.parts.settings.state,
+            &lock(&self.store_options),
+            &self.parts.identity.key.cluster_id(),
+        )
     }
 
     fn replica(&self) -> ReplicaView {

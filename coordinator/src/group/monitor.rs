@@ -3,11 +3,13 @@
 use super::identity::{MemberFile, MemberStage};
 use super::listing::GroupFacts;
 use super::peers::CALL;
-use super::{GroupMember, lock, upkeep};
+use super::{GroupMember, GroupParts, lock, upkeep};
 use crate::group_summary::{GroupSummary, LeaderRoute};
 use crate::leader::ReplicaView;
+use crate::raft::RaftStatus;
 use ef_proto::error::Error;
 use ef_proto::wire::generated::peers::{Greeting, PeerStatus};
+use prost::Message;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::task::JoinSet;
@@ -42,7 +44,10 @@ pub async fn run(member: Arc<GroupMember>) {
             Ok(()) = raft.changed() => {}
             Some(_) = greetings.join_next() => {}
             // A single coordinator has no peers to greet.
-            _ = ticks.tick(), if has_peers => member.greet_all(&mut greetings),
+            _ = ticks.tick(), if has_peers => {
+                member.greet_all(&mut greetings);
+                member.hand_over_if_unfit();
+            }
             else => return,
         }
         let replica = member.replica();
@@ -75,6 +80,9 @@ impl GroupMember {
             hosts: process.hosts,
             committed: raft.committed,
             applied: raft.applied,
+            health: Some(self.measure_health().encode_to_vec()),
+            leading_term: self.replica().leading.unwrap_or(0),
+            address: process.address,
             lacks_audit_lines: self.audit().missing_after().is_some(),
         }
     }
@@ -87,7 +95,9 @@ impl GroupMember {
             if !std::mem::replace(&mut peers.entry(node).or_default().is_being_greeted, true) {
                 let member = self.clone();
                 greetings.spawn(async move {
-                    member.greet(node).await;
+                    if !member.greet(node).await && member.parts.raft.status.borrow().leader.is_none() {
+                        member.search_seeds(node).await;
+                    }
                     lock(&member.peers).entry(node).and_modify(|peer| peer.is_being_greeted = false);
                 });
             }
@@ -110,9 +120,14 @@ impl GroupMember {
                 }
                 (peer.behind, peer.seen_at_ms) = (committed.saturating_sub(status.applied), (self.parts.clocks.wall)());
                 peer.status = Some(status);
+                peer.failure.clear();
             }
-            Err(error) if was_reachable => tracing::warn!(%error, "coordinator `{name}` does not answer"),
-            Err(_) => {}
+            Err(error) => {
+                if peer.failure.is_empty() {
+                    tracing::warn!(%error, "coordinator `{name}` does not answer");
+                }
+                peer.failure = error.message;
+            }
         }
         peer.is_reachable
     }
@@ -133,14 +148,41 @@ impl GroupMember {
         replica.authority.iter().try_for_each(|recorded| security.install_sealed(&parts.identity.key, recorded))
     }
 
+    /// The Raft node's status with the actual leader. A node whose disk is full stands still, and learns of no election.
+    fn read_raft_status(&self) -> RaftStatus {
+        let mut raft = self.parts.raft.status.borrow().clone();
+        if raft.leader == Some(self.node()) && raft.members.voters.len() > 1 && self.replica().leading.is_none() {
+            raft.leader = None;
+        }
+
+        for (node, peer) in lock(&self.peers).iter().filter(|(_, peer)| peer.is_reachable) {
+            if let Some(status) = peer.status.as_ref().filter(|status| status.leading_term > raft.term) {
+                raft.term = status.leading_term;
+                raft.leader = Some(*node);
+            }
+        }
+        raft
+    }
+
     fn facts<T>(&self, read: impl FnOnce(&GroupFacts<'_>) -> T) -> T {
-        let (group, raft) = (self.replica().group, self.parts.raft.status.borrow().clone());
-        let (name, process, peers) = (&self.parts.identity.name, &self.parts.process, lock(&self.peers));
-        read(&GroupFacts { node: self.node(), name, process, group: &group, raft: &raft, peers: &peers })
+        let group = self.replica().group;
+        let raft = self.read_raft_status();
+        let health = (group.members.len() > 1).then(|| self.measure_health());
+        let GroupParts { identity, process, .. } = &self.parts;
+        read(&GroupFacts {
+            node: self.node(),
+            name: &identity.name,
+            process,
+            health,
+            group: &group,
+            raft: &raft,
+            peers: &lock(&self.peers),
+        })
     }
 
     pub(super) fn publish(&self) {
-        let (replica, raft) = (self.replica(), self.parts.raft.status.borrow().clone());
+        let replica = self.replica();
+        let raft = self.read_raft_status();
         let other = raft.leader.filter(|leader| *leader != self.node()).and_then(|leader| self.address_of(leader));
         let route = match other {
             Some(address) => LeaderRoute::To { address, term: raft.term },

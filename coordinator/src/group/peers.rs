@@ -2,9 +2,11 @@
 
 use super::{GroupMember, MESSAGE_BYTES_MAX, lock};
 use ef_proto::error::{Error, ErrorCode, ErrorKind};
+use ef_proto::wire::generated::control::CoordinatorHealth;
 use ef_proto::wire::generated::peers::peers_client::PeersClient;
-use ef_proto::wire::generated::peers::{Envelope, PeerStatus};
+use ef_proto::wire::generated::peers::{Envelope, Greeting, PeerStatus};
 use ef_tls::{ClientTransport, MemberRole};
+use prost::Message;
 use std::collections::BTreeMap;
 use std::time::Duration;
 use tokio::time::timeout;
@@ -31,6 +33,14 @@ pub struct PeerState {
     pub behind: u64,
     pub is_being_greeted: bool,
     channel: Option<Channel>,
+    /// Why the last greeting has failed.
+    pub failure: String,
+}
+
+impl PeerState {
+    pub fn health(&self) -> Option<CoordinatorHealth> {
+        CoordinatorHealth::decode(self.status.as_ref()?.health.as_deref()?).ok()
+    }
 }
 
 pub fn client(channel: Channel) -> PeersClient<Channel> {
@@ -93,6 +103,29 @@ impl GroupMember {
         Ok(*from)
     }
 
+    fn connect(&self, address: &str) -> Result<Channel, Error> {
+        let security = self.parts.security.as_ref().filter(|_| self.parts.settings.uses_tls);
+        let transport =
+            security.map_or(ClientTransport::Plain, |security| security.current.way(MemberRole::Coordinator));
+        Ok(transport.connect_lazy(&endpoint(address)?))
+    }
+
+    /// Looks for a peer at the addresses of `--peer`. A peer that moves tells the others itself, unless they have moved too.
+    pub(super) async fn search_seeds(&self, node: u64) {
+        for seed in &self.parts.seeds {
+            let address = seed.split_once("://").map_or(seed.as_str(), |(_, address)| address);
+            let Ok(channel) = self.connect(address) else { continue };
+
+            let greeting = Greeting { envelope: self.envelope(node), status: Some(self.status()) };
+            // A seed may be a load balancer, so the peer's address is taken from its answer.
+            if let Ok(Ok(status)) = timeout(CALL, client(channel).greet(greeting)).await
+                && !status.get_ref().address.is_empty()
+            {
+                return self.note_address(node, &status.get_ref().address);
+            }
+        }
+    }
+
     /// Calls a peer. After a failure the connection is replaced, because it may be silently broken or use old certificates.
     pub(super) async fn call<T, F>(
         &self,
@@ -109,10 +142,7 @@ impl GroupMember {
         let channel = match cached {
             Some(channel) => channel,
             None => {
-                let security = self.parts.security.as_ref().filter(|_| self.parts.settings.uses_tls);
-                let way =
-                    security.map_or(ClientTransport::Plain, |security| security.current.way(MemberRole::Coordinator));
-                let channel = way.connect_lazy(&endpoint(&address)?);
+                let channel = self.connect(&address)?;
                 lock(&self.peers).entry(node).or_default().channel.insert(channel).clone()
             }
         };

@@ -1,12 +1,12 @@
 //! Continues a cluster that has lost its majority with one coordinator: from the copy in the state store (`restore`), or
 //! from one surviving data directory (`recover`).
 //!
-//! Both start a new generation of the cluster, and record it in the state store before they change the data directory.
-//! A coordinator of an earlier generation stops as soon as it meets the new one or sees that record.
+//! Both start a new generation of the cluster (see `fencing`), and record it in the state store before they change the data
+//! directory.
 
 use super::copy_store::{self, CopyName, FORMAT, MetadataCopy, MetadataStore};
 use super::identity::{GroupIdentity, MemberFile, MemberStage, has_log, load_key, read_key, save_key};
-use super::{parent, resume};
+use super::{fencing, parent, stored_jobs};
 use crate::audit::{self, AuditLog};
 use crate::meta::{ClusterMetadata, MetaCommand};
 use crate::raft::{self, StoppedLog};
@@ -16,6 +16,32 @@ use ef_proto::error::{Error, ErrorCode};
 use ef_store::{RetryBudget, StoreLocation, StoreOptions, StoreRoot};
 use ef_tls::{ClusterKey, write_private};
 use std::path::Path;
+
+const RESTORE_REMEDY: &str = "To join that cluster, start with --peer instead of --restore. To test a restore, run \
+    `ef-coordinator check-restore`. To replace the cluster, stop its coordinators and workers, or give --restore with --force-restore";
+const RECOVER_REMEDY: &str =
+    "It has not lost its majority: start this coordinator as usual, or give --force to expel the others";
+
+pub(super) fn read_given_key(key_file: &Path) -> Result<ClusterKey, Error> {
+    let shown = key_file.display();
+    read_key(key_file)?
+        .ok_or_else(|| Error::invalid(format!("`{shown}` does not exist; give the path of a copy of `cluster.key`")))
+}
+
+/// Returns the cluster's store, the names of its copies, and the newest copy with its jobs moved to `state`.
+pub(super) async fn read_newest_copy(
+    state: &str,
+    key: &ClusterKey,
+    now_ms: u64,
+) -> Result<(MetadataStore, Vec<CopyName>, MetadataCopy), Error> {
+    let store = MetadataStore::open(state, &StoreOptions::default(), &key.cluster_id())?;
+    let listed = store.list().await?;
+    let Some(newest) = listed.last().copied() else { return Err(no_copy(state, key).await) };
+
+    let mut copy = store.read(key, newest).await?;
+    relocate(&mut copy.metadata, &copy.state, state, now_ms);
+    Ok((store, listed, copy))
+}
 
 /// Prepares an empty data directory for the cluster whose key was created beforehand, and restores that cluster if `state`
 /// has it.
@@ -34,7 +60,7 @@ pub async fn found_with_key(
     let root = StoreRoot::open(&StoreLocation::parse(state)?, &StoreOptions::default(), RetryBudget::Brief)?;
     match copy_store::replicated_clusters(&root).await?.contains(&key.cluster_id()) {
         true => Ok(()),
-        false => restore(data_dir, state, key_file, name, now_ms).await,
+        false => restore(data_dir, state, key_file, name, false, now_ms).await,
     }
 }
 
@@ -44,15 +70,10 @@ pub async fn restore(
     state: &str,
     key_file: &Path,
     name: Option<&str>,
+    force: bool,
     now_ms: u64,
 ) -> Result<(), Error> {
-    let missing = || {
-        Error::invalid(format!(
-            "--restore: `{}` does not exist; give the path of a copy of `cluster.key`",
-            key_file.display()
-        ))
-    };
-    let key = read_key(key_file)?.ok_or_else(missing)?;
+    let key = read_given_key(key_file)?;
     if has_log(data_dir) {
         if load_key(data_dir)? != Some(key) {
             let shown = data_dir.display();
@@ -63,10 +84,12 @@ pub async fn restore(
         tracing::info!("--restore is ignored, because the data directory already has this cluster's replicated log");
         return Ok(());
     }
-    let store = MetadataStore::open(state, &StoreOptions::default(), &key.cluster_id())?;
-    let listed = store.list().await?;
-    let Some(newest) = listed.last().copied() else { return Err(no_copy(state, &key).await) };
-    let mut copy = store.read(&key, newest).await?;
+
+    if !force {
+        let (store, _, copy) = read_newest_copy(state, &key, now_ms).await?;
+        fencing::check_no_leader(&store, &copy.metadata, RESTORE_REMEDY).await?;
+    }
+    let (store, listed, mut copy) = read_newest_copy(state, &key, now_ms).await?;
     let age_s = now_ms.saturating_sub(copy.written_at_ms) / 1000;
     // The audit log may have grown between the snapshot of the metadata and the upload.
     let audit = store.read_audit(&key, &copy).await?;
@@ -74,10 +97,12 @@ pub async fn restore(
         line.ends_with('\n') && audit::index_of(line).is_none_or(|index| index <= copy.metadata.audit.index)
     };
     let audit: String = String::from_utf8_lossy(&audit).split_inclusive('\n').filter(is_known).collect();
-    relocate(&mut copy.metadata, &copy.state, state, now_ms);
-    let file = MemberFile { generation: newest.generation + 1, ..MemberFile::new(name, MemberStage::Alone)? };
+
+    let generation = listed.last().map_or(0, |newest| newest.generation) + 1;
+    let file = MemberFile { generation, ..MemberFile::new(name, MemberStage::Alone)? };
+    fencing::write_fences(&store, &copy.metadata, generation).await?;
     copy.metadata.group.restart_with(file.node);
-    resume::resume_all(&mut copy.metadata, now_ms).await?;
+    stored_jobs::resume_all(&mut copy.metadata, now_ms).await?;
     warn_of_unknown_jobs(state, &copy.metadata).await?;
 
     let (authority, always_tls, parent) = (copy.authority.clone(), copy.always_tls, copy.parent.clone());
@@ -105,19 +130,22 @@ pub async fn recover(data_dir: &Path, state: &str, force: bool, now_ms: u64) -> 
     let store = MetadataStore::open(state, &StoreOptions::default(), &key.cluster_id())?;
     let listed = store.list().await?;
     let Some(newest) = listed.last().copied() else { return Err(no_copy(state, key).await) };
+    let shared = metadata.group.state.clone();
+    relocate(&mut metadata, &shared, state, now_ms);
     if !force {
+        fencing::check_no_leader(&store, &metadata, RECOVER_REMEDY).await?;
         check_not_behind(&store, &identity, newest, &metadata).await?;
     }
     let others =
         metadata.group.staying().filter(|(node, _)| *node != identity.node).map(|(_, it)| format!("`{}`", it.name));
     let others = others.collect::<Vec<_>>().join(", ");
-    let shared = metadata.group.state.clone();
-    relocate(&mut metadata, &shared, state, now_ms);
-    metadata.group.restart_with(identity.node);
-    resume::resume_all(&mut metadata, now_ms).await?;
-    warn_of_unknown_jobs(state, &metadata).await?;
 
     let generation = newest.generation.max(identity.file.generation) + 1;
+    fencing::write_fences(&store, &metadata, generation).await?;
+    metadata.group.restart_with(identity.node);
+    stored_jobs::resume_all(&mut metadata, now_ms).await?;
+    warn_of_unknown_jobs(state, &metadata).await?;
+
     let audit_path = data_dir.join(audit::FILE);
     let unreadable = |e| Error::new(ErrorCode::Unavailable, format!("cannot read {}: {e}", audit_path.display()));
     let (encoded, audit_tail) = (metadata.encode(), std::fs::read(&audit_path).map_err(unreadable)?);

@@ -144,6 +144,14 @@ impl GroupMember {
                 "the peer's certificate lacks the subject alternative name edgeflow://CLUSTER/coordinator/NAME".into(),
             );
         }
+        if let Some(security) = &self.parts.security {
+            security
+                .current
+                .get()
+                .credentials
+                .check_client_usage()
+                .map_err(|error| error.with_message(format!("at the peer, {error}")))?;
+        }
         let group = self.replica().group;
         let mut is_taken = *name == self.parts.identity.name;
         for (node, member) in group.staying().filter(|(node, _)| ![request.node, self.node()].contains(node)) {

@@ -60,7 +60,15 @@ mod tests {
         (peer.is_reachable, peer.status) = (true, Some(status));
         let (raft, peers) = (RaftStatus { members, ..RaftStatus::default() }, [(2, peer)].into());
         next_change(
-            &GroupFacts { node: 1, name: "a", process: &process, group: &group, raft: &raft, peers: &peers },
+            &GroupFacts {
+                node: 1,
+                name: "a",
+                process: &process,
+                group: &group,
+                raft: &raft,
+                peers: &peers,
+                health: None,
+            },
             true,
         )
     }

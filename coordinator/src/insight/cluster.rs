@@ -75,16 +75,14 @@ pub fn certificate(holder: FindingSubject<'_>, issued_at_ms: u64, expires_at_ms:
         0 => (FindingSeverity::Critical, format!("expired {} ago", span(now_ms - expires_at_ms))),
         _ => (FindingSeverity::Warning, format!("expires in {}, and was not renewed", span(left_ms))),
     };
-    if holder.name.is_empty() {
+    if holder.about == FindingSubject::COORDINATOR.about {
+        let text = match holder.name {
+            "" => format!("The coordinator's certificate {when}."),
+            name => format!("The certificate of coordinator `{name}` {when}."),
+        };
         let remedy =
             "Put a new certificate into the file that --tls-cert names; the coordinator reads it without a restart.";
-        return Some(holder.finds(
-            severity,
-            "certificate",
-            format!("The coordinator's certificate {when}."),
-            remedy,
-            &[],
-        ));
+        return Some(holder.finds(severity, "certificate", text, remedy, &[]));
     }
     let text = format!("The certificate of {} `{}` {when}.", holder.about, holder.name);
     let remedy = "The certificate is renewed when that machine connects: start the machine, restore its network link, and \

@@ -1,19 +1,21 @@
 //! Findings about the cluster's coordinators and the copy of its metadata.
 
+use super::cluster;
 use super::finding::{FindingSeverity::Warning, FindingSubject};
-use super::formatting::quoted;
-use crate::group_summary::{GroupSummary, LEARNER, UNREACHABLE};
-use ef_proto::wire::generated::control::Finding;
+use super::formatting::{quoted, size};
+use crate::group_summary::{GroupSummary, LEARNER, STORE_FAILURES_MAX, UNREACHABLE};
+use ef_proto::wire::generated::control::{Coordinator, Finding};
 
 /// `sees_all` is whether the caller may see paths.
-pub fn findings(group: &GroupSummary, sees_all: bool) -> Vec<Finding> {
+pub fn findings(group: &GroupSummary, sees_all: bool, now_ms: u64) -> Vec<Finding> {
     let (listed, list) = (&group.listing.coordinators, "efctl get coordinators -o wide".to_string());
     let voters = listed.iter().filter(|it| it.role != LEARNER).count();
     let is_fragile = voters > 1 && group.listing.tolerated_failures == 0;
     let mut findings = Vec::new();
     for lost in listed.iter().filter(|it| it.state == UNREACHABLE) {
         let risk = if is_fragile && lost.role != LEARNER { " One more failure loses the majority." } else { "" };
-        let text = format!("Coordinator `{}` does not answer at {}.{risk}", lost.name, lost.address);
+        let cause = if lost.reason.is_empty() { String::new() } else { format!(": {}", lost.reason) };
+        let text = format!("Coordinator `{}` does not answer at {}{cause}.{risk}", lost.name, lost.address);
         let remedy = "Start the coordinator again, or check the network and its --advertise. If its disk is lost, join a new \
              one with the same --id.";
         let commands = [list.clone(), format!("efctl delete coordinator {}", quoted(&lost.name))];
@@ -24,6 +26,10 @@ pub fn findings(group: &GroupSummary, sees_all: bool) -> Vec<Finding> {
             remedy,
             &commands,
         ));
+    }
+    // The coordinator that answers reports on itself with more detail.
+    for peer in listed.iter().filter(|it| it.name != group.listing.answered_by && it.state != UNREACHABLE) {
+        findings.extend(diagnose_peer(peer, now_ms));
     }
     let mut add = |kind, text: String, remedy, commands: &[String]| {
         findings.push(FindingSubject::COORDINATOR.finds(Warning, kind, text, remedy, commands));
@@ -45,6 +51,32 @@ pub fn findings(group: &GroupSummary, sees_all: bool) -> Vec<Finding> {
         let remedy = "Jobs are not affected, but --restore would miss recent changes. Check the store, and the credentials in the \
              coordinator's environment.";
         add("metadata_copy", text, remedy, &[]);
+    }
+    findings
+}
+
+fn diagnose_peer(peer: &Coordinator, now_ms: u64) -> Vec<Finding> {
+    let Some(health) = peer.health else { return Vec::new() };
+    let subject = FindingSubject::named("coordinator", &peer.name);
+    let mut findings = Vec::from_iter(cluster::certificate(
+        subject,
+        health.certificate_issued_at_ms,
+        health.certificate_expires_at_ms,
+        now_ms,
+    ));
+
+    if cluster::disk(None, health.disk_free_bytes, health.disk_size_bytes).is_some() {
+        let free = size(health.disk_free_bytes);
+        let text = format!(
+            "The disk of coordinator `{}` has only {free} free. With a full disk, it does not vote.",
+            peer.name
+        );
+        findings.push(subject.finds(Warning, "disk", text, cluster::DISK_REMEDY, &[]));
+    }
+    if health.store_failures >= STORE_FAILURES_MAX {
+        let text = format!("Coordinator `{}` cannot reach the state store, so it could not lead.", peer.name);
+        let remedy = "Check its network and the credentials in its environment. Its log has the error.";
+        findings.push(subject.finds(Warning, "coordinator_store", text, remedy, &[]));
     }
     findings
 }

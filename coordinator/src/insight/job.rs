@@ -87,7 +87,8 @@ fn failed(facts: &JobDiagnosisInput<'_>) -> Option<Finding> {
     })
 }
 
-const STORE_REMEDY: &str = "Make the state store reachable and writable again; the job then resumes automatically. If its bucket or \
+const STORE_REMEDY: &str = "Make the state store reachable and writable again; the job then resumes automatically. If a checkpoint is \
+     missing, cancel the job and submit it with --from-savepoint STATE/jobs/ID, which takes the newest one. If the bucket or \
  directory was deleted, restore it from a backup. Without a backup, create the bucket or directory again and \
  submit the job from scratch: its old state is gone.";
 

@@ -7,7 +7,7 @@ pub mod cluster;
 pub mod coordinators;
 pub mod failures;
 pub mod finding;
-mod formatting;
+pub(crate) mod formatting;
 pub mod history;
 pub mod job;
 mod outdated_plan;

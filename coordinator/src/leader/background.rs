@@ -240,12 +240,14 @@ pub async fn submit(
         ..SubmitResponse::default()
     });
     let mut restore = None;
-    if let (Some((root, manifest)), false) = (&restored, dry_run) {
-        let manifests = stores.job(&job, place).await?;
-        manifests.import(root, manifest).await?;
-        let mut manifest = Manifest { terminal: false, ..manifest.clone() };
+    if let Some((root, saved)) = &restored {
+        let mut manifest = Manifest { terminal: false, ..saved.clone() };
         plan_state_transfer(&manifest, &planned).drop_unused(&mut manifest);
-        manifests.put(&manifest).await?;
+        if !dry_run {
+            let manifests = stores.job(&job, place).await?;
+            manifests.import(root, saved).await?;
+            manifests.put(&manifest).await?;
+        }
         restore = Some((from.unwrap_or_default(), CheckpointRecord::restored(&manifest, now)));
     }
     let name = planned.name;

@@ -19,7 +19,7 @@ use crate::manifests::savepoint::SavepointMetadata;
 use crate::meta::MetaCommand;
 use crate::meta::fleet::FleetChange;
 use crate::planner::JobPartSpec;
-use ef_proto::error::{Error, ErrorCode};
+use ef_proto::error::{Error, ErrorCode, ErrorKind};
 use ef_proto::features::{CLUSTER, Feature};
 use ef_proto::ids::JobId;
 use ef_proto::rpc::CoordinatorMessage;
@@ -177,6 +177,10 @@ impl LeaderLoop {
                     self.replies.retain(|_, call| !(call.is_planned && call.reply.is_closed()));
                     self.confirm((self.options.clock)());
                     self.step(LeaderEvent::Tick);
+                }
+                // Aborting the checkpoint would make sinks discard rows that the restored cluster may have to commit.
+                Some(LeaderEvent::Stored { result: Err(error), .. }) if error.kind == Some(ErrorKind::Expelled) => {
+                    return Err(error);
                 }
                 Some(event) => self.step(event),
                 None => {}
@@ -364,7 +368,7 @@ impl LeaderLoop {
                 let linger = self.options.config.reuse_epoch;
                 self.beside(async move {
                     let epoch = manifest.epoch;
-                    let result = async { stores.job(&job, place?).await?.put(&manifest).await }.await;
+                    let result = async { stores.put(place?, &manifest).await }.await;
                     if linger {
                         // For the test that injects the `reuse_epoch` bug: pause between writing a checkpoint manifest
                         // and recording it in the replicated log, so that the test's crashes hit this gap often enough.

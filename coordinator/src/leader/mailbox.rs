@@ -202,12 +202,16 @@ pub enum LeaderRequest {
 /// A request for `efctl apply`, or for the management of sites.
 #[derive(Clone, Debug, PartialEq)]
 pub enum ManagementRequest {
-    /// Asks for the next step for the job with this name. Without a specification, the job is removed if `prune` is set.
+    /// Asks for the next step for the job with this name. Without a specification, the job is removed if it is in `pruned`.
     DecideApply {
         owner: String,
         name: String,
         spec: Option<Box<JobSpec>>,
-        prune: bool,
+        pruned: Arc<[String]>,
+    },
+    /// Ends a job at its last checkpoint.
+    Suspend {
+        job: JobId,
     },
     /// Asks for the names of an owner's jobs.
     OwnedJobs {

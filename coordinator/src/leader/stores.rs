@@ -5,6 +5,7 @@ use crate::manifests::ManifestStore;
 use crate::manifests::savepoint::{self, SavepointMetadata};
 use ef_proto::checkpoint::{Manifest, path};
 use ef_proto::error::{Error, ErrorCode};
+use ef_proto::features::CLUSTER;
 use ef_proto::ids::{Epoch, JobId};
 use ef_proto::plan::Plan;
 use ef_store::{RetryBudget, StoreLocation, StoreOptions, StoreRoot};
@@ -90,6 +91,8 @@ pub struct CheckpointStores {
     checked: Mutex<HashSet<String>>,
     /// Set only under `efctl run`: the checkpoint that its single job resumed from.
     own: Option<SingleJobStart>,
+    /// The cluster's generation. None for a process that cannot be restored from the store.
+    generation: Option<u64>,
 }
 
 /// Where the job of a single-job process (`efctl run`) resumed from, which limits what garbage collection may delete.
@@ -104,12 +107,30 @@ pub struct SingleJobStart {
 impl CheckpointStores {
     pub fn new(nonce: u64) -> CheckpointStores {
         let (jobs, sweeping, checked) = Default::default();
-        CheckpointStores { nonce, jobs, sweeping, checked, own: None }
+        CheckpointStores { nonce, jobs, sweeping, checked, own: None, generation: None }
     }
 
     pub fn of_own(manifests: Arc<ManifestStore>, own: SingleJobStart) -> CheckpointStores {
         let jobs = Mutex::new(HashMap::from([(manifests.job().clone(), manifests)]));
         CheckpointStores { jobs, own: Some(own), ..CheckpointStores::new(0) }
+    }
+
+    pub fn with_generation(self, generation: u64) -> CheckpointStores {
+        CheckpointStores { generation: Some(generation), ..self }
+    }
+
+    async fn check_fence(&self, manifests: &ManifestStore) -> Result<()> {
+        match self.generation {
+            Some(generation) if CLUSTER => manifests.check_fence(generation).await,
+            _ => Ok(()),
+        }
+    }
+
+    /// Writes a manifest. Its checkpoint may be completed only if this succeeds.
+    pub async fn put(&self, place: CheckpointLocation, manifest: &Manifest) -> Result<()> {
+        let manifests = self.job(&manifest.job, place).await?;
+        manifests.put(manifest).await?;
+        self.check_fence(&manifests).await
     }
 
     /// Reads the manifest of a job's completed checkpoint.
@@ -206,6 +227,7 @@ impl CheckpointStores {
             // An unreadable manifest aborts the garbage collection, which might otherwise delete that checkpoint's files.
             retained.push(self.manifest(job, place.clone(), *epoch).await?);
         }
+        self.check_fence(&manifests).await?;
         let gone = manifests.sweep(&retained, last_completed).await?;
         Ok(gone.manifests.len() + gone.files.len())
     }

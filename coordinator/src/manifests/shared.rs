@@ -9,8 +9,23 @@
 use super::gc::{self, CheckpointGarbage};
 use super::{ManifestStore, Result, job_root, unavailable};
 use ef_proto::checkpoint::{Manifest, path};
+use ef_proto::error::{Error, ErrorCode, ErrorKind};
 use ef_proto::ids::{Epoch, JobId};
 use ef_store::StoreRoot;
+
+/// The empty object that records the start of a generation of the cluster, in its own directory and in each active job's.
+pub fn fence_path(generation: u64) -> String {
+    format!("generations/{generation:010}")
+}
+
+/// The error of a coordinator that has found `evidence` of a later generation.
+pub fn describe_expulsion(evidence: &str) -> Error {
+    let message = format!(
+        "`{evidence}` shows that this cluster has been restored or recovered without this data directory; empty it and join \
+         with --peer. To go back to this directory instead, stop all coordinators and run `ef-coordinator recover`"
+    );
+    Error::new(ErrorCode::Conflict, message).or_kind(ErrorKind::Expelled)
+}
 
 impl ManifestStore {
     /// Opens `jobs/<job>` of a state directory without claiming it exclusively.
@@ -43,6 +58,20 @@ impl ManifestStore {
             self.root.delete(file).await?;
         }
         Ok(garbage)
+    }
+
+    /// Keeps the cluster's generations before this one from completing or deleting checkpoints of the job.
+    pub async fn write_fence(&self, generation: u64) -> Result<()> {
+        self.create(&fence_path(generation), Vec::new()).await
+    }
+
+    /// Fails if the cluster has been restored since this generation. A restore lists manifests only after writing its fence, so it
+    /// finds every manifest that was written before a successful check.
+    pub async fn check_fence(&self, generation: u64) -> Result<()> {
+        if !self.root.exists(&fence_path(generation + 1)).await? {
+            return Ok(());
+        }
+        Err(describe_expulsion(&self.root.show(&fence_path(generation + 1))))
     }
 }
 

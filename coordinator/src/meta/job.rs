@@ -146,7 +146,7 @@ impl CheckpointRecord {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct StopParameters {
     pub drain: bool,
-    /// The savepoint that is copied from the job's last checkpoint.
+    /// The savepoint that is copied from the job's last checkpoint. Empty: the job is suspended without such a copy.
     pub savepoint: Option<String>,
     /// Whether stopping the job waits for edge sites that go offline before they have sent all the rows that they have read.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]

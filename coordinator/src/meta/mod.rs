@@ -14,6 +14,7 @@ pub mod group;
 pub mod hex;
 mod job;
 mod ownership;
+mod saved_state;
 mod scoring;
 mod sites;
 #[cfg(test)]
@@ -28,6 +29,7 @@ pub use job::{
     StopParameters,
 };
 pub use ownership::{JobOwnership, OwnedSubmission};
+pub use saved_state::JobEndpoints;
 pub use scoring::{JobModelVersions, ModelAssignmentChange};
 pub use sites::{DescendantSite, SitePartsMode, SiteRecord, TierSplit, everywhere};
 
@@ -148,10 +150,14 @@ impl ClusterMetadata {
         retained.chain(self.copied_from(job)).collect()
     }
 
-    /// Whether another job can resume where this one ended: from its savepoint, or from the savepoint that it started from.
+    /// Whether another job can resume where this one ended: from its savepoint, from the checkpoint at which it was suspended,
+    /// or from the savepoint that it started from.
     pub fn is_saved(&self, job: &JobId) -> bool {
-        let is_unused = |job: &JobRecord| job.completed == 0 && !job.restored_from.is_empty();
-        self.has_savepoint(job) || self.jobs.get(job).is_some_and(is_unused)
+        self.has_savepoint(job)
+            || self.jobs.get(job).is_some_and(|job| {
+                let is_suspended = job.state == JobState::Finished && job.stopping.is_some() && !job.awaits_sites();
+                is_suspended || job.completed == 0 && !job.restored_from.is_empty()
+            })
     }
 
     /// Whether a job can start from a savepoint of this one, or will be able to.

@@ -20,6 +20,10 @@ pub struct JobOwnership {
 pub struct OwnedSubmission {
     pub ownership: JobOwnership,
     pub after: Option<JobId>,
+    /// The jobs whose state must not be left behind if the new job turns out to write their rows again. They are checked once
+    /// the SQL is planned, and not recorded.
+    #[serde(skip)]
+    pub protected: Vec<JobId>,
 }
 
 impl ClusterMetadata {

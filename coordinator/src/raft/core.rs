@@ -63,6 +63,7 @@ pub enum RaftEvent {
     },
     /// Hands the leadership to the voter that is furthest along.
     TransferLeadership,
+    TransferLeadershipTo(u64),
     Compact {
         index: u64,
         state: Bytes,
@@ -199,6 +200,8 @@ impl<S: RaftLogStorage> RaftCore<S> {
             }
             RaftEvent::Resign { term } => self.raft.raft.become_follower(term, raft::INVALID_ID),
             RaftEvent::TransferLeadership => self.transfer_leadership(),
+            RaftEvent::TransferLeadershipTo(node) if led.is_some() => self.raft.transfer_leader(node),
+            RaftEvent::TransferLeadershipTo(_) => {}
             RaftEvent::Compact { index, state } => {
                 let delivered = self.delivered;
                 assert!(

@@ -74,8 +74,9 @@ impl RaftPeerPort {
         report(&self.inbox, packet, arrived);
     }
 
-    pub fn transfer_leadership(&self) {
-        self.inbox.notify(RaftEvent::TransferLeadership);
+    /// Hands the leadership to `successor`, or else to the voter that is furthest along.
+    pub fn transfer_leadership(&self, successor: Option<u64>) {
+        self.inbox.notify(successor.map_or(RaftEvent::TransferLeadership, RaftEvent::TransferLeadershipTo));
     }
 }
 

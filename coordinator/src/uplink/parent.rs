@@ -126,6 +126,7 @@ impl ParentFlags {
             _ if urls[0].starts_with("http:") => SiteCredentials::Plain,
             Some(files) => {
                 let current = ReloadableCredentials::new(files.read()?)?;
+                current.get().credentials.check_client_usage()?;
                 check_name(&member::identity(&current, MemberRole::Site)?.name, &site)?;
                 SiteCredentials::Files(files, current)
             }

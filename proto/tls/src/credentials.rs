@@ -55,6 +55,38 @@ impl TlsCredentials {
         self.issued_at_ms + self.expires_at_ms.saturating_sub(self.issued_at_ms) / 2
     }
 
+    /// When the certificate was issued and when it expires, in ms since 1970. Both are 0 if unknown.
+    pub fn read_validity_ms(&self) -> (u64, u64) {
+        if self.expires_at_ms > 0 {
+            return (self.issued_at_ms, self.expires_at_ms);
+        }
+        match (self.find_defect(0), self.find_defect(u64::MAX)) {
+            (
+                Some(webpki::Error::CertNotValidYet { not_before, .. }),
+                Some(webpki::Error::CertExpired { not_after, .. }),
+            ) => (not_before.as_secs() * 1000, not_after.as_secs() * 1000),
+            _ => (0, 0),
+        }
+    }
+
+    /// Fails if servers would refuse the certificate as a client's. All that the client sees of that is a closed connection.
+    pub fn check_client_usage(&self) -> Result<(), Error> {
+        match self.find_defect(self.read_validity_ms().1) {
+            Some(webpki::Error::RequiredEkuNotFoundContext(_)) => Err(Error::invalid(
+                "the certificate of --tls-cert lacks the extended key usage clientAuth; issue it with serverAuth and clientAuth",
+            )),
+            _ => Ok(()),
+        }
+    }
+
+    /// Verifies the certificate as a client's, without roots. webpki reveals dates and usages only in its errors.
+    fn find_defect(&self, at_ms: u64) -> Option<webpki::Error> {
+        let chain = self.chain().ok()?;
+        let certificate = webpki::EndEntityCert::try_from(chain.first()?).ok()?;
+        let time = rustls::pki_types::UnixTime::since_unix_epoch(std::time::Duration::from_millis(at_ms));
+        certificate.verify_for_usage(&[], &[], &[], time, webpki::KeyUsage::client_auth(), None, None).err()
+    }
+
     pub(crate) fn chain(&self) -> Result<Vec<CertificateDer<'static>>, Error> {
         certificates(&self.certificate, "the certificate")
     }

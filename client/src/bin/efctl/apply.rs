@@ -7,7 +7,8 @@ use super::exit::Exit;
 use super::session::CliSession;
 use super::wait;
 use ef_client::show::human;
-use ef_proto::wire::generated::control::{ApplyRequest, ApplyResult, JobSpec};
+use ef_proto::wire::generated::control::{ApplyRequest, ApplyResponse, ApplyResult, JobSpec};
+use specs::SpecFiles;
 use std::collections::BTreeMap;
 use std::path::PathBuf;
 use std::time::Duration;
@@ -17,17 +18,22 @@ pub const DONE: &str = "DONE";
 pub const IN_PROGRESS: &str = "IN_PROGRESS";
 pub const REFUSED: &str = "REFUSED";
 
+const DEFAULT_OWNER: &str = "efctl";
+
 #[derive(clap::Args)]
 pub struct ApplyArgs {
     /// A StreamJob in YAML or JSON, a SQL file, or a directory of such files; may be given several times
     #[arg(short, long, value_name = "FILE|DIR", required = true)]
     file: Vec<PathBuf>,
     /// The name of this set of files. A job can be changed and pruned only by the set that has applied it
-    #[arg(long, value_name = "NAME", default_value = "efctl")]
+    #[arg(long, value_name = "NAME", default_value = DEFAULT_OWNER)]
     owner: String,
     /// Stop the set's jobs that are no longer in the files, each with a savepoint
     #[arg(long)]
     prune: bool,
+    /// Do not continue from the state of the job with this id; may be given several times
+    #[arg(long, value_name = "JOB")]
+    ignore_state_of: Vec<String>,
     /// Show the next step for each job and the difference in its SQL, without changing anything
     #[arg(long)]
     dry_run: bool,
@@ -37,14 +43,61 @@ pub struct ApplyArgs {
 }
 
 pub async fn run(args: ApplyArgs, session: &mut CliSession) -> Result<(), Exit> {
-    let jobs = specs::read(&args.file).map_err(Exit::Usage)?;
-    let mut request =
-        ApplyRequest { owner: args.owner, jobs, keep: Vec::new(), prune: args.prune, dry_run: args.dry_run };
-    let (deadline, mut refused) = (Instant::now() + args.timeout, Vec::new());
+    let SpecFiles { mut jobs, invalid, skipped } = specs::read(&args.file).map_err(Exit::Usage)?;
+    skipped.iter().for_each(|notice| session.tell(notice));
+    jobs.iter_mut().for_each(|spec| spec.ignore_state_of.extend(args.ignore_state_of.iter().cloned()));
+
+    // The name of a job may be in the SQL that cannot be planned.
+    let prune = args.prune && invalid.is_empty();
+    if args.prune && !prune {
+        session.tell("nothing is pruned, because a file has errors");
+    }
+    let request = ApplyRequest { owner: args.owner.clone(), jobs, prune, dry_run: args.dry_run, ..Default::default() };
+    if invalid.is_empty() {
+        warn_of_pruning(&request, session).await?;
+        return converge(request, &args, session).await;
+    }
+
+    if !request.jobs.is_empty()
+        && let Err(exit) = converge(request, &args, session).await
+    {
+        invalid.iter().for_each(|error| session.tell(error));
+        return Err(exit);
+    }
+    Err(Exit::Usage(invalid.join("\n")))
+}
+
+/// Warns before a pruning that is often a mistake: of all jobs, or of jobs that other repositories may have applied.
+async fn warn_of_pruning(request: &ApplyRequest, session: &mut CliSession) -> Result<(), Exit> {
+    let cause = match request {
+        ApplyRequest { prune: true, jobs, .. } if jobs.is_empty() => "the files specify no job",
+        ApplyRequest { prune: true, owner, .. } if owner == DEFAULT_OWNER => "all files without an --owner are one set",
+        _ => return Ok(()),
+    };
+
+    let keep = request.jobs.iter().map(|spec| spec.name.clone()).collect();
+    let trial = ApplyRequest { owner: request.owner.clone(), keep, prune: true, dry_run: true, ..Default::default() };
+    let results = session.client.apply(trial).await?.results;
+    let names: Vec<String> =
+        results.iter().filter(|result| result.action == "PRUNE").map(|result| human::line(&result.name)).collect();
+    if !names.is_empty() {
+        session.tell(format_args!(
+            "warning: {cause}, so --prune stops {}. Applying their files again resumes them",
+            names.join(", ")
+        ));
+    }
+    Ok(())
+}
+
+/// Repeats the request until each job is as specified or refused.
+async fn converge(mut request: ApplyRequest, args: &ApplyArgs, session: &mut CliSession) -> Result<(), Exit> {
+    let deadline = Instant::now() + args.timeout;
+    let mut refused = Vec::new();
     // The last line that was printed for each job.
     let mut printed: BTreeMap<String, String> = BTreeMap::new();
     loop {
-        let mut results = session.client.apply(request.clone()).await?.results;
+        let ApplyResponse { mut results, sequence } = session.client.apply(request.clone()).await?;
+        request.sequence = sequence;
         results.retain(|result| !refused.contains(&result.name));
         for result in &results {
             let before = printed.get(&result.name);

@@ -19,9 +19,11 @@ pub struct CancelArgs {
 }
 
 pub async fn run(args: CancelArgs, session: &mut CliSession) -> Result<(), Exit> {
-    let CancelArgs { job, dry_run, wait } = args;
-    let events = if wait.is_wanted() { Some(wait::future_events(session, &job).await?) } else { None };
-    let CancelJobResponse { job, lost } = session.client.cancel_job(CancelJobRequest { job, dry_run }).await?;
+    let CancelArgs { job: named, dry_run, wait } = args;
+    let events = if wait.is_wanted() { Some(wait::future_events(session, &named).await?) } else { None };
+    let CancelJobResponse { job, lost } =
+        session.client.cancel_job(CancelJobRequest { job: named.clone(), dry_run }).await?;
+    super::stop::warn_of_namesakes(&named, &job, session).await;
     if !lost.is_empty() {
         session.tell(format_args!("{}", human::line(&lost)));
     }

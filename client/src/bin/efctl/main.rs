@@ -39,6 +39,7 @@ mod operator;
 mod release;
 mod replace;
 mod rescale;
+mod resume;
 mod revoke;
 #[cfg(feature = "small")]
 mod run;
@@ -187,6 +188,8 @@ enum RemoteCommand {
     Rescale(rescale::RescaleArgs),
     /// Stop a job gracefully after a final checkpoint, optionally with a savepoint
     Stop(stop::StopArgs),
+    /// Start a stopped, failed or cancelled job again from its savepoint or last checkpoint
+    Resume(resume::ResumeArgs),
     /// Cancel a job immediately, without a final checkpoint
     Cancel(cancel::CancelArgs),
     /// Stop scheduling tasks on a worker; its current tasks keep running
@@ -232,6 +235,7 @@ impl RemoteCommand {
             | RemoteCommand::Checkpoint(_)
             | RemoteCommand::Rescale(_)
             | RemoteCommand::Stop(_)
+            | RemoteCommand::Resume(_)
             | RemoteCommand::Cancel(_) => true,
             RemoteCommand::Cordon(_)
             | RemoteCommand::Uncordon(_)
@@ -258,6 +262,7 @@ impl RemoteCommand {
             RemoteCommand::Model(args) => model::run(args, session).await,
             RemoteCommand::Rescale(args) => rescale::run(args, session).await,
             RemoteCommand::Stop(args) => stop::run(args, session).await,
+            RemoteCommand::Resume(args) => resume::run(args, session).await,
             RemoteCommand::Cancel(args) => cancel::run(args, session).await,
             RemoteCommand::Cordon(args) => worker::cordon(args, true, session).await,
             RemoteCommand::Uncordon(args) => worker::cordon(args, false, session).await,

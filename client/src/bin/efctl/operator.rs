@@ -47,6 +47,7 @@ struct PreparedJob {
     /// The latest result for the specification, and when to apply it again.
     result: Option<ApplyResult>,
     due: Instant,
+    prepared_at: Instant,
 }
 
 struct Operator {
@@ -88,7 +89,24 @@ fn prepare(resource: &Resource) -> PreparedJob {
     let is_suspended = parsed.as_ref().is_ok_and(StreamJobSpec::is_suspended);
     let spec = parsed.and_then(|spec| spec.prepare(&resource.metadata.name, false));
     let spec = spec.map(|spec| JobSpec { uid: resource.metadata.uid.clone(), ..spec });
-    PreparedJob { generation: resource.metadata.generation, spec, is_suspended, result: None, due: Instant::now() }
+    PreparedJob {
+        generation: resource.metadata.generation,
+        spec,
+        is_suspended,
+        result: None,
+        due: Instant::now(),
+        prepared_at: Instant::now(),
+    }
+}
+
+/// Prepares a resource again if the files that it refers to may have changed or arrived.
+fn refresh(job: PreparedJob, resource: &Resource) -> PreparedJob {
+    if job.prepared_at.elapsed() < RESYNC || job.spec.as_ref().is_ok_and(|spec| spec.models.is_empty()) {
+        return job;
+    }
+
+    let fresh = prepare(resource);
+    if fresh.spec == job.spec { PreparedJob { prepared_at: fresh.prepared_at, ..job } } else { fresh }
 }
 
 impl Operator {
@@ -100,7 +118,7 @@ impl Operator {
         let mut request = ApplyRequest { owner, prune: true, ..ApplyRequest::default() };
         for resource in &resources {
             let job = known.remove(&resource.metadata.uid).filter(|job| job.generation == resource.metadata.generation);
-            let job = job.unwrap_or_else(|| prepare(resource));
+            let job = job.map_or_else(|| prepare(resource), |job| refresh(job, resource));
             match job.spec.as_ref().ok().filter(|_| job.due <= Instant::now()) {
                 Some(spec) => request.jobs.push(spec.clone()),
                 None => request.keep.push(resource.metadata.name.clone()),

@@ -46,6 +46,9 @@ pub struct ServeArgs {
     /// Fill an empty data directory from the copy of the metadata in --state; FILE is a copy of `cluster.key`
     #[arg(long, value_name = "FILE", requires = "state", conflicts_with = "new_cluster")]
     restore: Option<PathBuf>,
+    /// Restore even if the cluster is still running; its coordinators then stop
+    #[arg(long, requires = "restore")]
+    force_restore: bool,
     /// Address that efctl connects to; port 0 picks a free port
     #[arg(long, value_name = "HOST:PORT", default_value = "127.0.0.1:7070")]
     listen: SocketAddr,
@@ -140,7 +143,7 @@ async fn serve(
     let labels = args.place.labels.read()?;
     let given = args.place.given(labels.clone(), args.tls.files(), args.insecure);
     if let Some(key) = &args.restore {
-        group::restore(&args.data_dir, &state, key, None, (service.clocks().wall)()).await?;
+        group::restore(&args.data_dir, &state, key, None, args.force_restore, (service.clocks().wall)()).await?;
     }
     if GroupIdentity::has_peers(&args.data_dir)? {
         let shown = args.data_dir.display();

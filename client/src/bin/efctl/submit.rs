@@ -65,6 +65,7 @@ pub async fn run(args: SubmitArgs, session: &mut CliSession) -> Result<(), Exit>
         // Identify the job to replace by its id, because its name may belong to another job by now.
         replace: replaced.map(|job| job.id).unwrap_or_default(),
         part: None,
+        resume: String::new(),
     };
     let replaces = !request.replace.is_empty();
     let restores_state = replaces || !request.from_savepoint.is_empty();
@@ -104,8 +105,10 @@ pub async fn run(args: SubmitArgs, session: &mut CliSession) -> Result<(), Exit>
 }
 
 /// Submits the job, and explains a long wait for the copy of its savepoint.
-async fn submit(request: SubmitRequest, session: &mut CliSession) -> Result<SubmitResponse, Exit> {
-    let (client, copies) = (session.client.clone(), !request.from_savepoint.is_empty() && !request.dry_run);
+pub async fn submit(request: SubmitRequest, session: &mut CliSession) -> Result<SubmitResponse, Exit> {
+    let client = session.client.clone();
+    let has_state = !request.from_savepoint.is_empty() || !request.resume.is_empty();
+    let copies = has_state && !request.dry_run;
     let mut submitted = std::pin::pin!(client.submit(request));
     if let Ok(response) = tokio::time::timeout(std::time::Duration::from_secs(5), &mut submitted).await {
         return Ok(response?);

@@ -94,12 +94,13 @@ async fn gather(handle: &LeaderHandle, context: &ApiContext, with_subtasks: bool
 /// The values that do not come from the leader.
 fn of_process(context: &ApiContext) -> ClusterMetrics {
     let certificate = context.api_config.security.as_ref().map(|security| {
-        let expires_at_ms = security.current.get().credentials.expires_at_ms;
+        let expires_at_ms = security.current.get().credentials.read_validity_ms().1;
         CertificateMetrics { expires_at_ms, failures: security.failures() }
     });
     let (version, started_at_ms) = (env!("CARGO_PKG_VERSION").into(), context.started_at_ms);
     let cluster = ClusterResponse { version, started_at_ms, ..ClusterResponse::default() };
-    ClusterMetrics { cluster, process: ProcessMetrics::read(), certificate, ..ClusterMetrics::default() }
+    let health = HealthMetrics { disk: context.disk(), ..HealthMetrics::default() };
+    ClusterMetrics { cluster, health, process: ProcessMetrics::read(), certificate, ..ClusterMetrics::default() }
 }
 
 async fn running(handle: &LeaderHandle, job: &Job, with_subtasks: bool) -> Result<JobMetrics, Error> {

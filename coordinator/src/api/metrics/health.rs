@@ -46,20 +46,7 @@ pub(super) fn write(page: &mut MetricsWriter, metric_values: &ClusterMetrics, no
     }
     let help = "Calls with a token or a certificate that is not valid.";
     page.one("edgeflow_coordinator_refused_calls_total", "counter", help, refused_calls);
-    if let Some(disk) = disk {
-        page.one(
-            "edgeflow_coordinator_disk_free_bytes",
-            "gauge",
-            "Free space on the disk of the data directory.",
-            disk.free,
-        );
-        page.one(
-            "edgeflow_coordinator_disk_size_bytes",
-            "gauge",
-            "Size of the disk of the data directory.",
-            disk.total,
-        );
-    }
+    write_disk(page, disk.as_ref());
     if let Some((writes, time)) = log_writes {
         page.one(
             "edgeflow_raft_synced_writes_total",
@@ -72,6 +59,23 @@ pub(super) fn write(page: &mut MetricsWriter, metric_values: &ClusterMetrics, no
             "counter",
             "Total time of the replicated log's synced writes.",
             time.as_secs_f64(),
+        );
+    }
+}
+
+pub(super) fn write_disk(page: &mut MetricsWriter, disk: Option<&ef_store::DiskSpace>) {
+    if let Some(disk) = disk {
+        page.one(
+            "edgeflow_coordinator_disk_free_bytes",
+            "gauge",
+            "Free space on the disk of the data directory.",
+            disk.free,
+        );
+        page.one(
+            "edgeflow_coordinator_disk_size_bytes",
+            "gauge",
+            "Size of the disk of the data directory.",
+            disk.total,
         );
     }
 }

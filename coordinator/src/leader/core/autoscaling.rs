@@ -5,9 +5,12 @@ use super::{LeaderCore, RequestId};
 use crate::autoscale::{LoadSample, ScalingAdvice};
 use crate::insight::bottleneck::JobLoad;
 use crate::insight::finding::{FindingSeverity, FindingSubject};
+use crate::insight::formatting::counted;
 use crate::meta::{JobRecord, JobState, MetaCommand};
 use ef_proto::counters::Counter;
 use ef_proto::ids::JobId;
+use ef_proto::job_config::JobConfig;
+use ef_proto::plan::Plan;
 use ef_proto::wire::generated::control::{Finding, RescaleJobRequest};
 
 /// The parallelism of the job's operators, except for those that have their own.
@@ -24,24 +27,51 @@ fn backlog_rows(run: &JobExecution) -> f64 {
     run.loads.values().map(|load| of_subtask(&load.counts)).sum()
 }
 
+/// Whether a job is waiting for slots, and its autoscaler will fit this new plan to those that exist.
+pub(super) fn will_shrink(job: &JobRecord, plan: &[u8]) -> bool {
+    let config = Plan::decode(plan).ok().and_then(|plan| JobConfig::parse(&plan.config).ok());
+    job.state == JobState::Pending
+        && config.and_then(|config| config.scheduling.autoscale).is_some_and(|options| options.acts)
+}
+
 impl LeaderCore {
     /// Called once a second for each job.
     pub(super) fn autoscale(&mut self, id: &JobId, now: u64) {
         let (Some(run), Some(job)) = (self.runs.get(id), self.meta.jobs.get(id)) else { return };
         let Some(options) = run.scheduling.autoscale.filter(|_| !id.is_preview()) else { return };
         let (sample, current) = (self.load_sample(job, run, now), parallelism(job, run));
+        let shrunk = self.fit_to_slots(job, run, now);
         let Some(run) = self.runs.get_mut(id) else { return };
+        if shrunk.is_some() {
+            run.sharing.shrunk_ms = now;
+        }
         let decision = run.autoscaler.step(&options, sample, now);
         if let Some(advice) = run.autoscaler.advice().filter(|advice| options.acts && advice.parallelism > current) {
             let slots = (super::pools::slots_of(&run.tasks) * advice.parallelism).div_ceil(current);
             run.sharing.want_slots(slots, now);
         }
-        let Some(ScalingAdvice { parallelism, reason }) = decision else { return };
+        let Some(ScalingAdvice { parallelism, reason }) = shrunk.or(decision) else { return };
         let request = RescaleJobRequest { job: id.0.clone(), parallelism: Some(parallelism), ..Default::default() };
         if self.rescale_job(RequestId::INTERNAL, request).is_ok() {
             let message = format!("from parallelism {current} to {parallelism}: {reason}");
             self.propose(MetaCommand::Note { job: id.clone(), at_ms: now, kind: "AUTOSCALE".into(), message });
         }
+    }
+
+    /// A lower parallelism for a job that has waited for slots throughout its metrics window.
+    fn fit_to_slots(&self, job: &JobRecord, run: &JobExecution, now: u64) -> Option<ScalingAdvice> {
+        let options = run.scheduling.autoscale.filter(|options| options.acts)?;
+        let waited_ms = now.saturating_sub(job.since_ms.max(self.sites.since_ms));
+        let is_due = waited_ms >= options.window_ms && now >= run.sharing.shrunk_ms + options.window_ms;
+        if job.state != JobState::Pending || !is_due {
+            return None;
+        }
+
+        let current = parallelism(job, run);
+        let slots = self.slots_within_reach(&job.id, &run.tasks);
+        let parallelism = (slots * current / super::pools::slots_of(&run.tasks).max(1)).min(options.max_parallelism);
+        let reason = format!("only {} can be used", counted(slots.into(), "slot"));
+        (options.min_parallelism..current).contains(&parallelism).then_some(ScalingAdvice { parallelism, reason })
     }
 
     fn load_sample(&self, job: &JobRecord, run: &JobExecution, now: u64) -> Option<LoadSample> {

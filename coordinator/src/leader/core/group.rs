@@ -59,15 +59,16 @@ impl LeaderCore {
     }
 
     /// Answers a request while this coordinator is not the leader. It still recognizes callers, so that it can report on
-    /// itself. It refuses none of them, because its state may be behind.
+    /// itself. It refuses only the tokens that it knows, because its state may be behind.
     pub(super) fn answer_as_follower(&mut self, id: RequestId, request: &LeaderRequest) {
         let known = match request {
             LeaderRequest::Authenticate { token, hash, at_ms } if CLUSTER => {
-                self.authenticate(token, hash, *at_ms).map(LeaderResponse::Caller).ok()
+                let is_known = self.token(token).is_ok_and(|known| known.hash == *hash);
+                is_known.then(|| self.authenticate(token, hash, *at_ms).map(LeaderResponse::Caller))
             }
             _ => None,
         };
-        self.reply(id, known.ok_or_else(not_leader));
+        self.reply(id, known.unwrap_or_else(|| Err(not_leader())));
     }
 
     /// Disconnects workers and sites, and forgets everything but the replicated state.

@@ -1,7 +1,7 @@
 //! The leader's part in `efctl apply` and in the management of sites. The rules are in `crate::apply` and `crate::upgrade_waves`.
 
-use super::{LeaderCore, LeaderEffect, RequestId};
-use crate::apply::{self, ApplyStep};
+use super::{LeaderCore, RequestId};
+use crate::apply::{self, ApplyContext, ApplyStep};
 use crate::leader::mailbox::{ApplyDecision, LeaderResponse, ManagementRequest};
 use crate::meta::fleet::{FleetChange, upgrade_state};
 use crate::meta::{JobRecord, MetaCommand};
@@ -21,8 +21,8 @@ impl LeaderCore {
         now: u64,
     ) -> Result<(), Error> {
         let command = match request {
-            ManagementRequest::DecideApply { owner, name, spec, prune } => {
-                let decision = self.decide_apply(&owner, &name, spec.as_deref(), prune, now)?;
+            ManagementRequest::DecideApply { owner, name, spec, pruned } => {
+                let decision = self.decide_apply(&owner, &name, spec.as_deref(), &pruned, now)?;
                 self.reply(id, Ok(LeaderResponse::ApplyDecision(Box::new(decision))));
                 return Ok(());
             }
@@ -34,10 +34,11 @@ impl LeaderCore {
             }
             ManagementRequest::SubmitOwned { request, submission } => {
                 self.check_management()?;
-                self.submit(id, *request)?;
-                if let Some(LeaderEffect::Plan { owned, .. }) = self.out.last_mut() {
-                    *owned = Some(Box::new(submission));
-                }
+                return self.submit(id, *request, Some(Box::new(submission)));
+            }
+            ManagementRequest::Suspend { job } => {
+                self.job(&job.0)?;
+                self.suspend_at_checkpoint(id, &job, LeaderResponse::Done, now);
                 return Ok(());
             }
             ManagementRequest::Fleet => {
@@ -125,7 +126,7 @@ impl LeaderCore {
         owner: &str,
         name: &str,
         spec: Option<&JobSpec>,
-        prune: bool,
+        pruned: &[String],
         now: u64,
     ) -> Result<ApplyDecision, Error> {
         if self.config.alone || !self.caller.sees(name) {
@@ -140,8 +141,8 @@ impl LeaderCore {
             .values()
             .find(|job| job.name == name && job.ownership.as_ref().is_some_and(|it| it.owner == owner));
         let step = match (spec, owned) {
-            (Some(spec), _) => apply::next_step(&self.meta, owner, spec, now),
-            (None, Some(job)) if prune => apply::removal(job, now),
+            (Some(spec), _) => apply::next_step(&ApplyContext { meta: &self.meta, owner, pruned, now }, spec),
+            (None, Some(job)) if pruned.contains(&job.name) => apply::removal(job, now),
             (None, _) => ApplyStep::Done(String::new()),
         };
         Ok(ApplyDecision { step, job: job.map(|job| self.show_job(job)), text: job.map(JobRecord::text) })

@@ -11,6 +11,7 @@
 
 mod access;
 mod autoscaling;
+mod blocklist;
 mod checkpoints;
 mod ending;
 mod graph;
@@ -30,6 +31,7 @@ mod preview;
 mod regions;
 mod replace;
 mod requests;
+mod resumption;
 mod run;
 mod savepoints;
 mod scheduling;

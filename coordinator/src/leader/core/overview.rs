@@ -109,6 +109,7 @@ impl LeaderCore {
             lost.map(|(id, worker)| cluster::lost_worker(&id.0, now.saturating_sub(worker.seen_ms))).collect();
         let missing = self.missing_workers().filter(|id| !self.meta.cordoned.contains(id));
         found.extend(missing.map(|id| cluster::lost_worker(&id.0, now.saturating_sub(self.sites.since_ms))));
+        found.extend(self.list_blocked_workers(now));
         found.extend(sites.iter().filter_map(|site| sites::finding(site, &site.jobs, now)));
         let ready = self.workers.known.iter().filter(|(_, worker)| worker.session.is_some());
         let ready = ready.map(|(id, worker)| (FindingSubject::named("worker", &id.0), worker.hello.version.as_str()));

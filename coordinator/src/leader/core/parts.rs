@@ -45,7 +45,7 @@ impl LeaderCore {
             request.replace = job.0;
             return self.replace_job(id, request);
         }
-        self.plan_submission(id, request, job)
+        self.plan_submission(id, request, job, None)
     }
 
     /// Decides how to split a job's SQL across tiers, such as gateway and cloud. None if there are no edge sites and

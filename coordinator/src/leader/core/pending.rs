@@ -3,7 +3,7 @@
 
 use super::LeaderCore;
 use super::run::{ChangePhase, RegionExecution, RegionPhase, sinks, subtasks};
-use crate::meta::MetaCommand;
+use crate::meta::{JobState, MetaCommand};
 use ef_proto::features::CLUSTER;
 use ef_proto::ids::{Epoch, JobId, SubtaskId};
 use ef_proto::machine::checkpoint::Event as Step;
@@ -37,6 +37,7 @@ impl LeaderCore {
         };
         let comes_now = match pending.text() {
             Some(_) => run.tasks.regions == 0 || (0..run.tasks.regions).any(|number| waits(&number)),
+            None if pending.rescale.is_some() && meta.state == JobState::Pending => pending.regions.iter().any(waits),
             None => pending.regions.iter().all(waits),
         };
         let at_rest = run.deploying.is_none() && run.change == ChangePhase::None && run.machine.in_flight().is_none();

@@ -27,7 +27,7 @@ impl LeaderCore {
         let SubmitRequest { sql, name, vars, models, .. } = request;
         let request = SubmitRequest { sql, name, vars, models, parallelism: Some(1), ..SubmitRequest::default() };
         let job = JobId(format!("{}{}{}", JobId::PREVIEW, self.new_id(), self.new_id()));
-        self.plan_submission(id, request, job)
+        self.plan_submission(id, request, job, None)
     }
 
     /// Ends a preview job (a trial run of SQL) when each of its sinks has enough rows to show, or its time limit is reached.

@@ -250,6 +250,9 @@ impl LeaderCore {
         }
         // Tasks that could not move before their worker's shutdown restart even if the restart strategy allows no failure.
         let is_planned = CLUSTER && !blamed && self.move_by_ms(job).is_some();
+        if CLUSTER && !is_planned {
+            self.record_worker_failure(job, &cause.detail, now);
+        }
         let why = if is_planned { RestartReason::After(0) } else { RestartReason::Failure { blamed } };
         self.restart(job, numbers, cause, why, now);
     }

@@ -86,9 +86,11 @@ impl LeaderCore {
         let (old, revision) = (meta.revision, meta.next_revision().max(self.revision_at_sites(meta) + 1));
         let (before, tasks) = (Plan::decode(&meta.plan)?.tasks(), Plan::decode(&change.plan)?.tasks());
         let regions: Vec<u32> = (0..before.regions.max(tasks.regions)).collect();
-        self.could_place(job, &tasks, &regions).map_err(|reason| {
-            Error::new(ErrorCode::Conflict, format!("the new revision would not fit on the workers: {reason}"))
-        })?;
+        if !(CLUSTER && super::autoscaling::will_shrink(meta, &change.plan)) {
+            self.check_fits(job, &tasks, &regions).map_err(|reason| {
+                Error::new(ErrorCode::Conflict, format!("the new revision would not fit on the workers: {reason}"))
+            })?;
+        }
         response.revision = revision;
         response.at_sites.iter_mut().for_each(|lost| lost.away = self.is_offline(&lost.site));
         response.notices.extend(self.idle_workers(change.text.as_ref().and_then(|text| text.part.as_ref())));

@@ -5,8 +5,8 @@ use super::{DescribeTarget, LeaderCore, LeaderEffect, RequestId};
 use crate::access::PARENT;
 use crate::leader::mailbox::{LeaderRequest, LeaderResponse};
 use crate::meta::{
-    JobRecord, JobState, MetaCommand, PendingJobChange, PlanBasis, PlanChange, SavepointRecord, SitePartsMode,
-    StopParameters, SubmittedJob,
+    JobRecord, JobState, MetaCommand, OwnedSubmission, PendingJobChange, PlanBasis, PlanChange, SavepointRecord,
+    SitePartsMode, StopParameters, SubmittedJob,
 };
 use ef_proto::compact::CompactSort;
 use ef_proto::error::{Error, ErrorCode};
@@ -61,7 +61,7 @@ impl LeaderCore {
             }
             LeaderRequest::Submit(request) if request.part.is_some() => return self.submit_part(id, request),
             LeaderRequest::Submit(request) if !request.replace.is_empty() => return self.replace_job(id, request),
-            LeaderRequest::Submit(request) => return self.submit(id, request),
+            LeaderRequest::Submit(request) => return self.submit(id, request, None),
             LeaderRequest::Preview(request) if CLUSTER => return self.preview(id, request),
             LeaderRequest::Look(look) if CLUSTER => LeaderResponse::Seen(Box::new(self.look(look, now)?)),
             LeaderRequest::Preview(_) | LeaderRequest::Look(_) => return Err(Error::not_built("the web UI")),
@@ -241,26 +241,45 @@ impl LeaderCore {
         format!("{:08x}", self.chance.random::<u32>())
     }
 
-    pub(super) fn submit(&mut self, id: RequestId, request: SubmitRequest) -> Result<()> {
+    pub(super) fn submit(
+        &mut self,
+        id: RequestId,
+        mut request: SubmitRequest,
+        owned: Option<Box<OwnedSubmission>>,
+    ) -> Result<()> {
+        if CLUSTER && !request.resume.is_empty() {
+            self.complete_resumption(&mut request)?;
+        }
+
         let kept: String =
             request.name.chars().filter(|c| c.is_ascii_alphanumeric() || matches!(c, '-' | '_')).take(40).collect();
         let mut job = JobId(format!("{}-{}", if kept.is_empty() { "job" } else { &kept }, self.new_id()));
         while self.meta.jobs.contains_key(&job) {
             job = JobId(format!("{}{}", job.0, self.new_id()));
         }
-        self.plan_submission(id, request, job)
+        self.plan_submission(id, request, job, owned)
     }
 
-    pub(super) fn plan_submission(&mut self, id: RequestId, request: SubmitRequest, job: JobId) -> Result<()> {
+    pub(super) fn plan_submission(
+        &mut self,
+        id: RequestId,
+        request: SubmitRequest,
+        job: JobId,
+        owned: Option<Box<OwnedSubmission>>,
+    ) -> Result<()> {
         let from = match request.from_savepoint.as_str() {
             "" => None,
             named => Some(self.savepoint_path(named)?),
         };
-        let before = from.as_ref().and_then(|from| self.job_before(&request.from_savepoint, from));
+        let before = match &from {
+            Some(from) => self.job_before(&request.from_savepoint, from),
+            // A job without a checkpoint may still have state at its sites.
+            None => self.meta.jobs.get(&JobId(request.resume.clone())).filter(|job| job.parts == SitePartsMode::Held),
+        };
         let state_of = from.as_ref().and_then(|from| self.job_of(&request.from_savepoint, from));
         let cut = self.cut(before.map_or(&job, |before| &before.id), state_of, request.part.as_ref())?;
         let state = self.config.state.clone();
-        self.out.push(LeaderEffect::Plan { id, request, job, from, state, cut, owned: None });
+        self.out.push(LeaderEffect::Plan { id, request, job, from, state, cut, owned });
         Ok(())
     }
 
@@ -271,11 +290,21 @@ impl LeaderCore {
         submitted: SubmittedJob,
         mut response: LeaderResponse,
     ) {
+        if CLUSTER && let Some(request) = self.follow_recovery_path(&submitted, dry_run) {
+            if let Err(error) = self.plan_submission(id, request, submitted.job, submitted.owned) {
+                self.reply(id, Err(error));
+            }
+            return;
+        }
+
         let mut mapping = Vec::new();
         if let LeaderResponse::Submit(response) = &mut response {
-            match self.namesake(&submitted) {
-                Ok(notice) => response.notices.extend(notice),
-                Err(error) => return self.reply(id, Err(error)),
+            let unused_state = if CLUSTER { self.check_unused_state(&submitted) } else { Ok(None) };
+            for checked in [self.namesake(&submitted), unused_state] {
+                match checked {
+                    Ok(notice) => response.notices.extend(notice),
+                    Err(error) => return self.reply(id, Err(error)),
+                }
             }
             response.at_sites.iter_mut().for_each(|lost| lost.away = self.is_offline(&lost.site));
             response.notices.extend(self.idle_workers(submitted.part.as_ref()));
@@ -326,6 +355,23 @@ impl LeaderCore {
                 && job.told().is_some_and(|told| told.drain || told.stop) =>
             {
                 job
+            }
+            job if CLUSTER
+                && request.force
+                && !request.drain
+                && request.savepoint.is_none()
+                && job.above().is_none()
+                && matches!(job.state, JobState::Pending | JobState::Restarting) =>
+            {
+                let job = job.id.clone();
+                let response =
+                    LeaderResponse::StopJob(StopJobResponse { job: job.0.clone(), savepoint: String::new() });
+                if request.dry_run {
+                    self.reply(id, Ok(response));
+                } else {
+                    self.suspend_at_checkpoint(id, &job, response, now);
+                }
+                return Ok(());
             }
             _ => self.in_state(&request.job, &[JobState::Running], "stop")?,
         };
@@ -489,7 +535,7 @@ impl LeaderCore {
         };
         if regions.is_empty() || dry_run {
             if !regions.is_empty() {
-                self.could_place(job_id, &tasks, &regions).map_err(|reason| Error::new(ErrorCode::Conflict, reason))?;
+                self.check_fits(job_id, &tasks, &regions).map_err(|reason| Error::new(ErrorCode::Conflict, reason))?;
             }
             self.reply(id, Ok(LeaderResponse::RescaleJob(response)));
             return Ok(());
@@ -497,7 +543,7 @@ impl LeaderCore {
         if let Some(run) = self.runs.get_mut(job_id).filter(|_| CLUSTER) {
             run.sharing.want_slots(super::pools::slots_of(&tasks), now);
         }
-        self.could_place(job_id, &tasks, &regions).map_err(|reason| {
+        self.check_fits(job_id, &tasks, &regions).map_err(|reason| {
             Error::new(ErrorCode::Conflict, format!("the rescaled job would not fit on the workers: {reason}"))
         })?;
         let widest = |plan: &Plan| plan.operators.iter().map(|op| op.parallelism).max().unwrap_or(0);

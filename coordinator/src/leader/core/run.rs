@@ -117,6 +117,11 @@ pub struct SharingState {
     crashes_ms: [Option<u64>; 2],
     /// The slots that a rescale needs, and until when it is expected.
     wanted: (u32, u64),
+    pub blocklist: super::blocklist::WorkerBlocklist,
+    /// The worker that has last declined a checkpoint.
+    pub declined_by: Option<WorkerId>,
+    /// When the autoscaler has last tried to fit the waiting job to the free slots.
+    pub shrunk_ms: u64,
 }
 
 impl SharingState {

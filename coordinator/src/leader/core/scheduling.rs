@@ -47,6 +47,10 @@ impl LeaderCore {
                 Err(PlacementError(reason)) => {
                     let reason = if CLUSTER { self.lacks_slots(&job, reason, now) } else { reason };
                     self.pend(&job, reason, now);
+                    // The job needs the slots that are free now together with those that it preempts.
+                    if CLUSTER && self.is_preempting(&job, now) {
+                        return;
+                    }
                 }
             }
         }

@@ -8,6 +8,7 @@ use super::run::{JobExecution, RegionPhase};
 use super::scheduling::place_region;
 use crate::meta::{JobRecord, JobState, MetaCommand};
 use crate::scheduler::WorkerView;
+use ef_proto::features::CLUSTER;
 use ef_proto::ids::{JobId, WorkerId};
 use ef_proto::job_config::JobPriority;
 use ef_proto::plan::TaskGraph;
@@ -69,7 +70,7 @@ impl LeaderCore {
 
     /// The workers for the waiting regions of a job, if isolation restricts them. Jobs that may have crashed workers are
     /// kept apart as well, if there are enough workers.
-    pub(super) fn restricted_views(&self, job: &JobId, views: &[WorkerView], now: u64) -> Option<Vec<WorkerView>> {
+    fn isolated_views(&self, job: &JobId, views: &[WorkerView], now: u64) -> Option<Vec<WorkerView>> {
         let is_apart =
             |run: &JobExecution| !run.is_over() && (run.scheduling.is_isolated || run.sharing.is_suspect(now));
         let run = self.runs.get(job).filter(|_| self.runs.values().any(is_apart))?;
@@ -82,8 +83,46 @@ impl LeaderCore {
         Some(isolated)
     }
 
+    /// The workers for the waiting regions of a job, if not all may be used. The job avoids those on which it keeps failing, as
+    /// far as it fits on the others.
+    pub(super) fn restricted_views(&self, job: &JobId, views: &[WorkerView], now: u64) -> Option<Vec<WorkerView>> {
+        let run = self.runs.get(job)?;
+        let mut restricted = self.isolated_views(job, views, now);
+
+        let mut avoided = Vec::new();
+        for worker in run.sharing.blocklist.list_blocked(now) {
+            let mut others = views.to_vec();
+            others.iter_mut().for_each(|view| view.cordoned |= view.id == *worker || avoided.contains(&&view.id));
+            let others = self.isolated_views(job, &others, now).unwrap_or(others);
+            if fits(&run.tasks, &run.waiting_regions(), others.clone()) {
+                avoided.push(worker);
+                restricted = Some(others);
+            }
+        }
+        restricted
+    }
+
+    /// Checks that a job will get slots for these regions of a new plan, by preempting other jobs if it may.
+    pub(super) fn check_fits(&self, job: &JobId, tasks: &TaskGraph, regions: &[u32]) -> Result<(), String> {
+        self.could_place(job, tasks, regions).or_else(|reason| {
+            let is_high = CLUSTER && self.runs.get(job).is_some_and(|run| run.scheduling.priority == JobPriority::High);
+            if is_high && self.fits_without(job, (tasks, regions), &self.list_preemptible()) {
+                Ok(())
+            } else {
+                Err(reason)
+            }
+        })
+    }
+
+    fn list_preemptible(&self) -> Vec<&JobRecord> {
+        let running = self.meta.jobs.values().filter(|job| job.state == JobState::Running && job.pending.is_none());
+        running
+            .filter(|job| self.runs.get(&job.id).is_some_and(|run| run.scheduling.priority == JobPriority::Low))
+            .collect()
+    }
+
     /// Whether jobs that were preempted for `job` still have tasks.
-    fn is_preempting(&self, job: &JobId, now: u64) -> bool {
+    pub(super) fn is_preempting(&self, job: &JobId, now: u64) -> bool {
         self.runs.iter().any(|(id, run)| {
             let is_moving = |at_ms: u64| {
                 let victim = self.meta.jobs.get(id).filter(|victim| !victim.regions.is_empty());
@@ -118,18 +157,16 @@ impl LeaderCore {
 
     /// Suspends the fewest and newest low-priority jobs that let `job` fit. Suspends none if it would not fit anyway.
     fn preempt_for(&mut self, job: &JobId, now: u64) {
-        let is_low = |other: &&JobRecord| {
-            let is_low = self.runs.get(&other.id).is_some_and(|run| run.scheduling.priority == JobPriority::Low);
-            is_low && other.state == JobState::Running && other.pending.is_none()
-        };
-        let mut victims: Vec<&JobRecord> = self.meta.jobs.values().filter(is_low).collect();
+        let Some(run) = self.runs.get(job) else { return };
+        let waiting = run.waiting_regions();
+        let mut victims = self.list_preemptible();
         victims.sort_by_key(|victim| victim.submitted_at_ms);
-        if victims.is_empty() || !self.fits_without(job, &victims) {
+        if victims.is_empty() || !self.fits_without(job, (&run.tasks, &waiting), &victims) {
             return;
         }
         for spared in victims.clone() {
             let rest: Vec<&JobRecord> = victims.iter().copied().filter(|victim| victim.id != spared.id).collect();
-            if self.fits_without(job, &rest) {
+            if self.fits_without(job, (&run.tasks, &waiting), &rest) {
                 victims = rest;
             }
         }
@@ -142,18 +179,18 @@ impl LeaderCore {
         }
     }
 
-    fn fits_without(&self, job: &JobId, victims: &[&JobRecord]) -> bool {
+    fn fits_without(&self, job: &JobId, (tasks, regions): (&TaskGraph, &[u32]), victims: &[&JobRecord]) -> bool {
         let Some(run) = self.runs.get(job) else { return false };
         let stays = |id: &JobId| id != job && victims.iter().all(|victim| victim.id != *id);
         let excludes = |other: &JobExecution| run.scheduling.is_isolated || other.scheduling.is_isolated;
         let others = self.runs.iter().filter(|(id, other)| stays(id) && !other.is_over() && excludes(other));
         let excluded: BTreeSet<&WorkerId> = others.flat_map(|(id, other)| self.workers_of(id, other)).collect();
-        let mut views = self.worker_views(None);
+        let mut views = self.worker_views(Some((job, regions)));
         for view in &mut views {
             let regions = victims.iter().flat_map(|victim| victim.regions.values());
             view.taken = view.taken.saturating_sub(regions.filter_map(|region| region.slots.get(&view.id)).sum());
             view.cordoned |= excluded.contains(&view.id);
         }
-        fits(&run.tasks, &run.waiting_regions(), views)
+        fits(tasks, regions, views)
     }
 }

@@ -350,6 +350,9 @@ impl LeaderCore {
             }
             DeploymentReport::Acked { epoch, subtask, state } => Step::Acked { epoch, subtask, state },
             DeploymentReport::Declined { epoch, subtask, reason, kind } => {
+                if CLUSTER && let Some(run) = self.runs.get_mut(job) {
+                    run.sharing.declined_by = Some(worker.clone());
+                }
                 self.note_checkpoint_error(job, kind);
                 Step::Declined { epoch, subtask, reason }
             }

@@ -7,6 +7,7 @@
 use super::{LeaderLoop, MAILBOX, RESULTS, answers};
 use crate::leader::core::{LeaderEffect, LeaderEvent, not_leader};
 use crate::leader::mailbox::LeaderRequest;
+use crate::leader::stores::CheckpointStores;
 use crate::log::LogMembers;
 use crate::meta::MetaCommand;
 use crate::meta::access::SealedAuthority;
@@ -48,6 +49,11 @@ impl Confirmations {
 impl LeaderLoop {
     pub fn view(&mut self) -> watch::Receiver<ReplicaView> {
         self.view.get_or_insert_default().subscribe()
+    }
+
+    /// Makes the leader stop once the state store shows a later generation of the cluster.
+    pub fn set_generation(&mut self, generation: u64) {
+        self.stores = Arc::new(CheckpointStores::new(self.options.nonce).with_generation(generation));
     }
 
     /// Publishes the replicated state, and makes the Raft group follow its coordinators.

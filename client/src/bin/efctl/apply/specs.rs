@@ -30,6 +30,32 @@ struct Metadata {
     name: String,
 }
 
+/// The type of any Kubernetes document.
+#[derive(Default, Deserialize)]
+#[serde(rename_all = "camelCase", default)]
+struct DocumentType {
+    api_version: String,
+    kind: String,
+}
+
+impl DocumentType {
+    /// Whether the document is for another tool. A StreamJob with one mistake in its type is not.
+    fn is_foreign(&self) -> bool {
+        let is_ours = self.api_version.contains("edgeflow") || self.kind.eq_ignore_ascii_case("StreamJob");
+        !is_ours && !self.api_version.is_empty() && !self.kind.is_empty()
+    }
+}
+
+/// The contents of the files that `efctl apply` was given.
+#[derive(Default)]
+pub struct SpecFiles {
+    pub jobs: Vec<JobSpec>,
+    /// The errors of the jobs that cannot be planned.
+    pub invalid: Vec<String>,
+    /// A notice for each document that is meant for another tool.
+    pub skipped: Vec<String>,
+}
+
 /// The `spec` of a `StreamJob`. The CRD in deploy/helm has the same fields, except for `sqlFile`.
 #[derive(Clone, Debug, Default, Deserialize)]
 #[serde(rename_all = "camelCase", deny_unknown_fields, default)]
@@ -41,6 +67,7 @@ pub struct StreamJobSpec {
     state: DesiredState,
     allow_state_loss: String,
     from_savepoint: String,
+    ignore_state_of: Option<String>,
 }
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Deserialize)]
@@ -78,6 +105,7 @@ impl StreamJobSpec {
             allow_state_loss,
             from_savepoint,
             uid: String::new(),
+            ignore_state_of: self.ignore_state_of.into_iter().collect(),
         })
     }
 }
@@ -125,8 +153,35 @@ fn collect(path: &Path, depth: usize, files: &mut Vec<PathBuf>) -> Result<(), St
     entries.iter().try_for_each(|entry| collect(entry, depth + 1, files))
 }
 
-/// Reads all specifications, or fails for the first wrong one. A SQL file that no `StreamJob` refers to is a job of its own.
-pub fn read(paths: &[PathBuf]) -> Result<Vec<JobSpec>, String> {
+/// Parses the StreamJobs of a file, and adds its other Kubernetes documents to `skipped`.
+fn parse_documents(path: &Path, text: &str, skipped: &mut Vec<String>) -> Result<Vec<StreamJobDocument>, String> {
+    // This file may omit its type.
+    if path.file_stem().is_some_and(|stem| stem == "kustomization") {
+        return Ok(Vec::new());
+    }
+
+    let types: Vec<DocumentType> = serde_saphyr::from_multiple(text).unwrap_or_default();
+    if !types.iter().any(DocumentType::is_foreign) {
+        let documents = serde_saphyr::from_multiple(text).map_err(|error| describe(&error, text))?;
+        return if documents.is_empty() { Err("the file has no StreamJob".into()) } else { Ok(documents) };
+    }
+
+    let values: Vec<serde_json::Value> = serde_saphyr::from_multiple(text).map_err(|error| describe(&error, text))?;
+    let mut documents = Vec::new();
+    for (number, (document_type, value)) in (1..).zip(types.iter().zip(values)) {
+        if document_type.is_foreign() {
+            skipped.push(format!("{}: skipping a document of kind {:?}", path.display(), document_type.kind));
+        } else {
+            documents.push(serde_json::from_value(value).map_err(|error| format!("document {number}: {error}"))?);
+        }
+    }
+    Ok(documents)
+}
+
+/// Reads all specifications. A SQL file that no `StreamJob` refers to is a job of its own, so a `StreamJob` that cannot be
+/// parsed fails the whole call.
+pub fn read(paths: &[PathBuf]) -> Result<SpecFiles, String> {
+    let mut contents = SpecFiles::default();
     let mut files = Vec::new();
     paths.iter().try_for_each(|path| collect(path, 0, &mut files))?;
     let (sql_files, manifests): (Vec<PathBuf>, Vec<PathBuf>) =
@@ -135,11 +190,7 @@ pub fn read(paths: &[PathBuf]) -> Result<Vec<JobSpec>, String> {
     for path in &manifests {
         let wrong = |error: String| format!("{}: {error}", path.display());
         let text = text_of(path)?;
-        let documents: Vec<StreamJobDocument> =
-            serde_saphyr::from_multiple(&text).map_err(|error| wrong(describe(&error, &text)))?;
-        if documents.is_empty() {
-            return Err(wrong("the file has no StreamJob".into()));
-        }
+        let documents = parse_documents(path, &text, &mut contents.skipped).map_err(wrong)?;
         for StreamJobDocument { api_version, kind, metadata: Metadata { name }, mut spec, .. } in documents {
             if (api_version.as_str(), kind.as_str()) != (API_VERSION, "StreamJob") {
                 return Err(wrong(format!(
@@ -155,13 +206,18 @@ pub fn read(paths: &[PathBuf]) -> Result<Vec<JobSpec>, String> {
                 }
                 referenced.push(file.canonicalize().ok());
             }
-            specs.push((path, spec.prepare(&name, false).map_err(|error| wrong(format!("job `{name}`: {error}")))?));
+            match spec.prepare(&name, false) {
+                Ok(spec) => specs.push((path, spec)),
+                Err(error) => contents.invalid.push(wrong(format!("job `{name}`: {error}"))),
+            }
         }
     }
     for path in sql_files.iter().filter(|path| !referenced.contains(&path.canonicalize().ok())) {
         let spec = StreamJobSpec { sql: Some(text_of(path)?), ..StreamJobSpec::default() };
-        let prepared = spec.prepare(&path.file_stem().unwrap_or_default().to_string_lossy(), true);
-        specs.push((path, prepared.map_err(|error| format!("{}: {error}", path.display()))?));
+        match spec.prepare(&path.file_stem().unwrap_or_default().to_string_lossy(), true) {
+            Ok(spec) => specs.push((path, spec)),
+            Err(error) => contents.invalid.push(format!("{}: {error}", path.display())),
+        }
     }
     let mut names = BTreeMap::new();
     for (path, spec) in &specs {
@@ -169,5 +225,5 @@ pub fn read(paths: &[PathBuf]) -> Result<Vec<JobSpec>, String> {
             return Err(format!("{} and {} both specify the job `{}`", first.display(), path.display(), spec.name));
         }
     }
-    Ok(specs.into_iter().map(|(_, spec)| spec).collect())
+    Ok(SpecFiles { jobs: specs.into_iter().map(|(_, spec)| spec).collect(), ..contents })
 }

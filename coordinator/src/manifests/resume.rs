@@ -3,11 +3,10 @@
 //! The lost coordinators may have done more than the metadata shows: completed checkpoints whose rows the sinks have
 //! committed, deleted older checkpoints, and used more epochs and incarnations.
 
-use crate::leader::texts::CheckpointLocation;
-use crate::manifests::{ManifestStore, replacement};
-use crate::meta::{CheckpointRecord, ClusterMetadata, JobRecord, JobState, MetaCommand};
+use crate::manifests::replacement;
+use crate::meta::{CheckpointRecord, ClusterMetadata, JobState, MetaCommand};
 use ef_proto::checkpoint::Manifest;
-use ef_proto::error::{Error, ErrorKind};
+use ef_proto::error::ErrorKind;
 use ef_proto::failure::JobFailure;
 use ef_proto::ids::{Epoch, Incarnation, JobId};
 use ef_proto::plan::Plan;
@@ -16,6 +15,7 @@ use ef_proto::plan::Plan;
 const JUMP: u64 = 100_000;
 
 /// What the state store has of one job.
+#[derive(Default)]
 pub struct StoredCheckpoints {
     pub epochs: Vec<Epoch>,
     /// The highest epoch of any object, including those of failed checkpoints.
@@ -24,27 +24,12 @@ pub struct StoredCheckpoints {
     pub newer: Option<Manifest>,
 }
 
-pub async fn resume_all(meta: &mut ClusterMetadata, now_ms: u64) -> Result<(), Error> {
+/// `stored` has the checkpoints of each job that has not ended.
+pub fn resume_all(meta: &mut ClusterMetadata, stored: Vec<(JobId, StoredCheckpoints)>, now_ms: u64) {
     meta.apply(MetaCommand::TermsAbove(meta.terms_above + JUMP));
-    let active: Vec<JobRecord> = meta.jobs.values().filter(|job| !job.state.has_ended()).cloned().collect();
-    for job in active {
-        let stored = look(&job)
-            .await
-            .map_err(|e| e.with_message(format!("cannot read the checkpoints of job `{}`: {e}", job.id)))?;
-        resume(meta, &job.id, stored, now_ms);
+    for (job, checkpoints) in stored {
+        resume(meta, &job, checkpoints, now_ms);
     }
-    Ok(())
-}
-
-async fn look(job: &JobRecord) -> Result<StoredCheckpoints, Error> {
-    let store =
-        ManifestStore::open_shared(&CheckpointLocation::of(&job.state_root, &job.plan)?.state()?, job.id.clone())?;
-    let (epochs, highest) = (store.list().await?, store.highest_epoch().await?.unwrap_or_default());
-    let newer = match epochs.last().filter(|epoch| job.newest().is_none_or(|known| known.epoch < **epoch)) {
-        Some(epoch) => Some(store.get(*epoch).await?),
-        None => None,
-    };
-    Ok(StoredCheckpoints { epochs, highest, newer })
 }
 
 fn resume(meta: &mut ClusterMetadata, id: &JobId, stored: StoredCheckpoints, now_ms: u64) {
@@ -98,6 +83,7 @@ fn resume(meta: &mut ClusterMetadata, id: &JobId, stored: StoredCheckpoints, now
 mod tests {
     use super::*;
     use crate::manifests::tests::{job, manifest};
+    use crate::meta::JobRecord;
     use crate::meta::SubmittedJob;
 
     /// Resumes a job that the metadata knows in incarnation 2 with checkpoint 5, while the store has `newer`.

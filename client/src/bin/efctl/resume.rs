@@ -1,0 +1,37 @@
+//! `efctl resume JOB`: starts an ended job again from its savepoint or last checkpoint, with its SQL, variables and parallelism.
+
+use super::exit::Exit;
+use super::session::CliSession;
+use super::submit;
+use ef_client::show::human;
+use ef_proto::wire::generated::control::SubmitRequest;
+
+#[derive(clap::Args)]
+pub struct ResumeArgs {
+    /// Job id or name
+    job: String,
+    /// The new parallelism (default: the job's last one)
+    #[arg(short, long, value_name = "N", value_parser = clap::value_parser!(u32).range(1..=1024))]
+    parallelism: Option<u32>,
+    /// Check whether the job can be resumed without resuming it
+    #[arg(long)]
+    dry_run: bool,
+}
+
+pub async fn run(args: ResumeArgs, session: &mut CliSession) -> Result<(), Exit> {
+    let ResumeArgs { job, parallelism, dry_run } = args;
+    if job.is_empty() {
+        return Err(Exit::Usage("the job's id or name is empty".into()));
+    }
+
+    let response =
+        submit::submit(SubmitRequest { resume: job, parallelism, dry_run, ..SubmitRequest::default() }, session)
+            .await?;
+    response.notices.iter().for_each(|notice| session.tell(notice));
+
+    let name = human::line(&response.name);
+    if dry_run {
+        return session.line(format_args!("job {name} not resumed (dry run)"));
+    }
+    session.line(format_args!("job {} ({name}) resumed", response.job))
+}
