@@ -58,8 +58,8 @@ worker:
   memory: 50%
   # Labels for 'site.selector'. Each worker also has the label pool=NAME.
   labels: {}
-  # With the operator: replaces `replicas` by the number of pods that the jobs want.
-  autoscaling: {enabled: false, minReplicas: 1, maxReplicas: 8, scaleDownDelaySeconds: 120}
+  # `enabled`: the operator replaces `replicas` by the number of pods that the jobs want. `external`: KEDA or an HPA does.
+  autoscaling: {enabled: false, external: false, minReplicas: 1, maxReplicas: 8, scaleDownDelaySeconds: 120}
   shutdownTimeoutSeconds: 100
   storage: {size: 20Gi, storageClass: ""}
   resources:

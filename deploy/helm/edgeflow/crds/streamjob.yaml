@@ -53,6 +53,10 @@ spec:
                 allowStateLoss:
                   description: Allows one change that drops state. The refusal of that change names the value.
                   type: string
+                ignoreStateOf:
+                  description: The id of a job whose state is not continued. Without it, a job resumes the last one of its name.
+                  type: string
+                  maxLength: 256
                 fromSavepoint:
                   description: The id or path of the savepoint that the job's first run starts from.
                   type: string

@@ -81,14 +81,13 @@ spec:
             {{- range concat (list $name $service (printf "%s.svc" $service)) $values.hosts }}
             - {{ printf "--name=%s" . | quote }}
             {{- end }}
-            {{- if $values.restore }}
-            - --restore=/etc/edgeflow/access/cluster.key
-            {{- end }}
             {{- range $values.extraArgs }}
             - {{ quote . }}
             {{- end }}
           env:
             - {name: POD_NAME, valueFrom: {fieldRef: {fieldPath: metadata.name}}}
+            - name: EDGEFLOW_RESTORE
+              valueFrom: {configMapKeyRef: {name: {{ $name }}-restore, key: key, optional: true}}
             # For `kubectl exec … -- efctl`.
             - {name: EFCTL_COORDINATOR, value: /var/lib/edgeflow}
             {{- range .Values.env }}
@@ -117,6 +116,17 @@ spec:
           secret: {secretName: {{ include "edgeflow.secret" . }}}
         {{- include "edgeflow.volumes" . | nindent 8 }}
   volumeClaimTemplates: {{- include "edgeflow.claim" $values.storage | nindent 4 }}
+{{- if $values.restore }}
+---
+# Each start of a container reads this. A rolling update would never reach the first pod, because no pod is ready.
+apiVersion: v1
+kind: ConfigMap
+metadata:
+  name: {{ $name }}-restore
+  labels: {{- include "edgeflow.labels" $component | nindent 4 }}
+data:
+  key: /etc/edgeflow/access/cluster.key
+{{- end }}
 {{- if gt (int $values.replicas) 1 }}
 ---
 apiVersion: policy/v1

@@ -27,6 +27,9 @@ spec:
 {{- if and $scaling.enabled (not $.Values.operator.enabled) }}
 {{- fail (printf "the pool %s has autoscaling.enabled, which needs operator.enabled" $pool) }}
 {{- end }}
+{{- if and $scaling.enabled $scaling.external }}
+{{- fail (printf "the pool %s has both autoscaling.enabled and autoscaling.external" $pool) }}
+{{- end }}
 {{- if gt (int $scaling.minReplicas) (int $scaling.maxReplicas) }}
 {{- fail (printf "the pool %s has more autoscaling.minReplicas than maxReplicas" $pool) }}
 {{- end }}
@@ -46,7 +49,12 @@ metadata:
   {{- end }}
 spec:
   serviceName: {{ $name }}-worker
-  {{- if not $scaling.enabled }}
+  {{- if or $scaling.enabled $scaling.external }}
+  {{- /* Kubernetes resets the field to 1 when it is removed. */}}
+  {{- with lookup "apps/v1" "StatefulSet" $.Release.Namespace (printf "%s-worker-%s" $name $pool) }}
+  replicas: {{ .spec.replicas }}
+  {{- end }}
+  {{- else }}
   replicas: {{ $values.replicas }}
   {{- end }}
   # Surplus pods stop together, so that tasks move only once.
