@@ -188,6 +188,18 @@ impl EfctlClient {
         let savepoints = self.savepoints(job).expect("the coordinator answers");
         newest_savepoint(&savepoints).unwrap_or_else(|| panic!("no completed savepoint of {job}: {savepoints:?}"))
     }
+
+    /// Waits until `efctl why` prints this text, and returns its output as one line.
+    #[track_caller]
+    pub fn await_finding(&self, expected: &str) -> String {
+        let mut printed = String::new();
+        let is_found = crate::wait::until(crate::wait::PATIENCE, || {
+            printed = self.efctl(&["why"]).stdout.split_whitespace().collect::<Vec<_>>().join(" ");
+            printed.contains(expected)
+        });
+        assert!(is_found, "`efctl why` does not say {expected:?}: {printed}");
+        printed
+    }
 }
 
 /// Extracts the job id from the output of `efctl submit`: `job ID (NAME) submitted`.

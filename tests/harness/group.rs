@@ -24,6 +24,8 @@ pub struct TestCoordinator {
     pub process: Option<TestProcess>,
     /// `efctl` as the owner of the data directory.
     pub owner: EfctlClient,
+    /// Environment variables for the next start, which override those of the store.
+    pub environment: Vec<(String, String)>,
 }
 
 /// How a test cluster with several coordinators is started.
@@ -84,7 +86,16 @@ impl TestGroup {
             let (name, ports) = (format!("c{number}"), ports::free(2));
             let owner = EfctlClient::owner(directory, &directory.join(&name));
             let (grpc, http) = (SocketAddr::from((host.ip, ports[0])), format!("127.0.0.1:{}", ports[1]));
-            TestCoordinator { name, host: host.clone(), grpc, http, flags: Vec::new(), process: None, owner }
+            TestCoordinator {
+                name,
+                host: host.clone(),
+                grpc,
+                http,
+                flags: Vec::new(),
+                environment: Vec::new(),
+                process: None,
+                owner,
+            }
         };
         let members: Vec<TestCoordinator> = (1..).zip(&options.hosts).map(member).collect();
         let ctl = EfctlClient::new(directory, options.others.clone(), &members[0].grpc.to_string());
@@ -120,6 +131,15 @@ impl TestGroup {
 
     pub fn url(&self, member: usize) -> String {
         format!("{}://{}", if self.options.tls { "https" } else { "http" }, self.members[member].grpc)
+    }
+
+    /// A client that knows only this coordinator.
+    pub fn connect_with_token(&self, member: usize, token: &str) -> EfctlClient {
+        let mut ctl = EfctlClient::new(&self.directory, self.options.others.clone(), "");
+        ctl.coordinator = self.url(member);
+        ctl.environment = self.ctl.environment.clone();
+        ctl.environment.push(("EFCTL_TOKEN".into(), token.into()));
+        ctl
     }
 
     pub fn data_dir(&self, member: usize) -> PathBuf {
@@ -162,6 +182,9 @@ impl TestGroup {
 
     fn spawn(&self, name: &str, mut command: Command) -> TestProcess {
         command.envs(self.options.state.environment().iter().cloned());
+        command.envs(
+            self.members.iter().filter(|member| member.name == name).flat_map(|member| member.environment.clone()),
+        );
         TestProcess::start(name, command, &self.directory.join("logs")).unwrap_or_else(|e| panic!("{e:#}"))
     }
 

@@ -173,6 +173,11 @@ impl KubernetesNode {
         )
     }
 
+    #[track_caller]
+    pub fn uninstall(&self) {
+        must(output(self.tool("helm").args(["uninstall", "ef", "--wait"])));
+    }
+
     /// Runs `efctl` in the pod of a coordinator that answers.
     pub fn efctl(&self, arguments: &[&str]) -> Result<String, String> {
         let in_pod = |number: u32| {

@@ -106,6 +106,22 @@ impl NumberFeeder {
         );
         assert!(written > KEYS, "{written} rows do not show the state");
     }
+
+    /// Waits until rows that are written from now on have been published.
+    #[track_caller]
+    pub fn await_progress(&self) {
+        let written = self.written();
+        assert!(crate::wait::until(crate::wait::PATIENCE, || self.published() > written), "no more rows are published");
+    }
+
+    /// Stops writing once keys have repeated, waits for all rows, and checks them.
+    #[track_caller]
+    pub fn finish(mut self) {
+        assert!(crate::wait::until(crate::wait::PATIENCE, || self.written() > KEYS), "too few rows are written");
+        self.stop();
+        assert!(crate::wait::until(crate::wait::PATIENCE, || self.published() >= self.written()), "rows are missing");
+        self.check();
+    }
 }
 
 impl Drop for NumberFeeder {

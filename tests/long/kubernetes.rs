@@ -1,6 +1,7 @@
 //! The Helm chart and the operator, with real pods. `faults` has the scenarios that take minutes.
 
 mod faults;
+mod recovery;
 
 use ef_tests::kubernetes::KubernetesNode;
 use ef_tests::numbered::{self, NumberFeeder};

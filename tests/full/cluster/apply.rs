@@ -1,5 +1,7 @@
 //! `efctl apply`: files decide which jobs run, a mistake leaves them running, and no job starts twice.
 
+mod saved_state;
+
 use ef_tests::FinishedRun;
 use ef_tests::fleet::ServeProcess;
 use ef_tests::numbered::{self, NumberFeeder};
@@ -53,6 +55,14 @@ impl Jobs {
             self.serve.ctl.jobs().expect("jobs").iter().map(|job| job["state"].to_string()).collect();
         states.sort();
         states.iter().map(|state| state.replace('"', "")).collect()
+    }
+
+    fn remove(&self, name: &str) {
+        fs::remove_file(self.work.path().join("jobs").join(name)).expect("it was written");
+    }
+
+    fn feed(&self) -> NumberFeeder {
+        NumberFeeder::start(&[self.work.path().into()], self.work.path(), 4, 100)
     }
 }
 
@@ -130,10 +140,67 @@ fn ended_jobs_stay_ended_and_only_the_owner_prunes() {
     jobs.write("twin.sql", &format!("SET 'pipeline.name' = 'once';\n{endless}"));
     jobs.is_refused(2, "both specify the job `once`");
     for file in ["twin.sql", "adopted.sql", "once.sql"] {
-        fs::remove_file(jobs.work.path().join("jobs").join(file)).expect("written above");
+        jobs.remove(file);
     }
     assert_eq!(jobs.apply(&[]).success().stdout, "");
     jobs.applies("job adopted: pruned");
     assert_eq!(jobs.states(), ["FINISHED", "FINISHED", "RUNNING"]);
     assert_eq!(jobs.serve.ctl.savepoints("adopted").expect("a list").len(), 1);
+}
+
+const TICKS: &str = "CREATE TABLE t (n INT) WITH ('connector' = 'datagen', 'rows-per-second' = '5');\nSELECT n FROM t;";
+
+#[test]
+fn later_of_two_overlapping_applies_wins() {
+    let jobs = Jobs::start();
+    // This job never gets its slots, so the first call keeps repeating its request.
+    jobs.write("ticks.sql", &format!("SET 'parallelism.default' = '100'; {TICKS}"));
+    let earlier = jobs.serve.ctl.efctl_started(&["apply", "-f", "jobs", "--prune"]);
+    jobs.serve.ctl.wait_state("ticks", "PENDING", PATIENCE);
+
+    jobs.write("ticks.sql", TICKS);
+    jobs.write("added.sql", TICKS);
+    jobs.applies("job ticks: done");
+
+    let earlier = earlier.wait().expect("it ends");
+    assert!(earlier.code == Some(1) && earlier.stdout.contains("superseded"), "{earlier:?}");
+    assert_eq!(jobs.states(), ["RUNNING", "RUNNING"]);
+    assert_eq!(jobs.serve.ctl.job("ticks").expect("a job")["revision"], 2);
+}
+
+#[test]
+fn wrong_and_foreign_files_do_not_hold_back_the_others() {
+    let jobs = Jobs::start();
+    jobs.write("kustomization.yaml", "resources: [settings.yaml]\n");
+    jobs.write("settings.yaml", "apiVersion: v1\nkind: ConfigMap\nmetadata: {name: settings}\n");
+    jobs.write("first.sql", &format!("SET 'pipeline.name' = 'named'; {TICKS}"));
+    jobs.applies("job named: done");
+
+    jobs.write("first.sql", &format!("SET 'pipeline.name' = 'named'; {}", TICKS.replace("SELECT n", "SELECT wrong")));
+    jobs.write("second.sql", TICKS);
+    assert!(jobs.is_refused(2, "wrong").contains("job second: done"));
+    assert_eq!(jobs.states(), ["RUNNING", "RUNNING"]);
+}
+
+#[test]
+fn default_parallelism_of_a_file_wins_over_a_rescale() {
+    let jobs = Jobs::start();
+    jobs.write("ticks.sql", TICKS);
+    jobs.applies("done");
+    jobs.serve.ctl.efctl(&["rescale", "ticks", "-p", "3", "--wait"]).success();
+
+    jobs.write("ticks.sql", &format!("SET 'parallelism.default' = '2'; {TICKS}"));
+    jobs.applies("done");
+    assert_eq!(jobs.serve.ctl.job("ticks").expect("a job")["parallelism"], 2);
+}
+
+#[test]
+fn job_that_fails_at_its_first_row_is_not_applied() {
+    let jobs = Jobs::start();
+    let failing = TICKS.replace("SELECT n", "SELECT CAST(CONCAT('x', CAST(n AS STRING)) AS INT)");
+    jobs.write("fails.sql", &format!("SET 'restart-strategy.type' = 'none'; {failing}"));
+    jobs.write("loops.sql", &format!("SET 'restart-strategy.exponential-delay.initial-backoff' = '200 ms'; {failing}"));
+
+    let printed = jobs.is_refused(1, "job fails: refused: the job is FAILED");
+    assert!(printed.contains("times without a checkpoint"), "{printed}");
 }

@@ -1,6 +1,8 @@
 //! A cluster with several coordinators keeps its jobs, and everything that it has acknowledged, when coordinators fail.
 
 pub mod failover;
+mod fencing;
+mod health;
 mod joining;
 pub mod recovery;
 

@@ -1,7 +1,9 @@
 //! Jobs that share workers: priorities, isolation, and neighbours that take all memory or CPU time.
 
 use ef_tests::cluster::{ClusterProcessId, TestCluster, TestClusterOptions};
+use ef_tests::disk::TmpfsDisk;
 use ef_tests::numbered::{self, NumberFeeder};
+use ef_tests::prerequisite::Prerequisite;
 use ef_tests::servers::mosquitto::{MosquittoServer, TestMqttLogin};
 use ef_tests::wait::{self, PATIENCE};
 use std::collections::BTreeSet;
@@ -113,4 +115,58 @@ fn job_that_has_lost_two_workers_runs_alone() {
     let own = workers_of(&cluster, &suspect);
     assert!(own.is_disjoint(&workers_of(&cluster, &cluster.submit("other", IDLE, &["-p", "4"]))));
     assert_eq!(workers_of(&cluster, &cluster.submit("third", IDLE, &[])), own, "sharing is better than waiting");
+}
+
+#[test]
+fn rescale_of_a_high_job_preempts_low_ones() {
+    let work = tempfile::tempdir().expect("a temporary directory");
+    let cluster = cluster(&work, 1, 3);
+    let high = cluster.submit("high", &format!("SET 'priority' = 'high'; {IDLE}"), &[]);
+    let low = cluster.submit("low", &format!("SET 'priority' = 'low'; {IDLE}"), &["-p", "2"]);
+    cluster.wait_state(&low, "RUNNING", PATIENCE);
+    let waiting = cluster.submit("waiting", IDLE, &[]);
+
+    cluster.efctl(&["rescale", &high, "-p", "3", "--wait"]).success();
+    for job in [low, waiting] {
+        cluster.wait_state(&job, "PENDING", PATIENCE);
+    }
+}
+
+#[test]
+fn autoscaled_job_restarts_with_the_slots_that_are_left() {
+    let work = tempfile::tempdir().expect("a temporary directory");
+    let mut cluster = TestCluster::start(work.path(), TestClusterOptions::workers(2));
+    let feeder = NumberFeeder::start(&[work.path().into()], work.path(), 4, 50);
+    let sql = numbered::sql(&work.path().display().to_string(), "");
+    let job = cluster.submit(
+        "counts",
+        &format!("SET 'autoscale' = 'on'; SET 'autoscale.metrics-window' = '3 s'; {sql}"),
+        &["-p", "4"],
+    );
+    feeder.await_progress();
+
+    cluster.kill(ClusterProcessId::Worker(0));
+    cluster.wait_job(&job, "two subtasks", PATIENCE, |job| job["parallelism"] == 2);
+    feeder.finish();
+}
+
+#[test]
+fn job_leaves_the_worker_whose_disk_is_full() {
+    let work = tempfile::tempdir().expect("a temporary directory");
+    let disk = TmpfsDisk::new(&work.path().join("data-w1"), 256).required();
+    let cluster = cluster(&work, 2, 2);
+    assert_eq!(cluster.worker_data_dir(0), disk.directory());
+    let feeder = NumberFeeder::start(&[work.path().into()], work.path(), 4, 50);
+    let sql = numbered::sql(&work.path().display().to_string(), "");
+    let job = cluster.submit("counts", &format!("SET 'state.backend' = 'rocksdb'; {sql}"), &[]);
+    feeder.await_progress();
+
+    // Each failure frees the job's own files.
+    assert!(wait::until(PATIENCE, || {
+        disk.fill();
+        workers_of(&cluster, &job).contains("w2")
+    }));
+    cluster.await_finding("Job `counts` has left worker `w1`");
+    assert_eq!(workers_of(&cluster, &job), ["w2".to_string()].into());
+    feeder.finish();
 }

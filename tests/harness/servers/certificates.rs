@@ -43,6 +43,15 @@ impl TestCertificates {
         Ok((self.file(&format!("{host}.crt")), self.file(&format!("{host}.key"))))
     }
 
+    /// Issues a coordinator's certificate with these extended key usages, and returns the flags for it.
+    pub fn issue_for_coordinator(&self, name: &str, usages: &str) -> Result<Vec<String>> {
+        let names = format!("subjectAltName=IP:127.0.0.1,URI:edgeflow://tests/coordinator/{name}");
+        self.certificate(name, &[&names, &format!("extendedKeyUsage={usages}")], true)?;
+
+        let files = [("cert", format!("{name}.crt")), ("key", format!("{name}.key")), ("ca", "ca.crt".into())];
+        Ok(files.map(|(flag, file)| format!("--tls-{flag}={}", self.file(&file).display())).into())
+    }
+
     pub fn authority(&self) -> PathBuf {
         self.file("ca.crt")
     }

@@ -11,7 +11,7 @@ use std::time::{Duration, Instant};
 const SETS: [&str; 2] = ["statefulset/ef-coordinator", "statefulset/ef-worker-default"];
 
 #[track_caller]
-fn all_ready(node: &KubernetesNode) {
+pub fn all_ready(node: &KubernetesNode) {
     node.until("all pods", || {
         SETS.map(|set| node.get(set)).iter().all(|set| {
             let (status, replicas) = (&set["status"], &set["spec"]["replicas"]);
@@ -23,7 +23,7 @@ fn all_ready(node: &KubernetesNode) {
 }
 
 /// Deletes a pod, and lets its StatefulSet create it again with an empty volume.
-fn lose_volume(node: &KubernetesNode, pod: &str) {
+pub fn lose_volume(node: &KubernetesNode, pod: &str) {
     let claim = format!("data-{pod}");
     let lost = node.volume(&claim);
     node.kubectl(&["delete", "pvc", &claim, "--wait=false"]);
@@ -102,12 +102,12 @@ fn operator_killed_at_each_step_never_runs_a_job_twice() {
     assert!(resumed["state"] == "RUNNING" && jobs(&node).len() == 2, "{resumed}");
     finish(&node, feeder);
 
-    // A resource that is created again while no operator runs is another job, without the state of the first.
+    // A resource that is created again while no operator runs is another job only if it says so.
     values["operator"] = json!({ "enabled": false });
     node.helm(&values).expect("an upgrade");
     node.until("no operator", || !node.kubectl(&["get", "pods"]).contains("operator"));
     node.kubectl(&["delete", "streamjob/counts", "--timeout=30s"]);
-    let other = json!({ "sql": sql.replace("/state/out", "/state/again") });
+    let other = json!({ "sql": sql.replace("/state/out", "/state/again"), "ignoreStateOf": resumed["jobId"] });
     (values["operator"], values["jobs"]) = (json!({}), json!({ "counts": other }));
     node.helm(&values).expect("an upgrade");
     let again = settled(&node, "Applied");

@@ -3,13 +3,16 @@
 use super::jobs::{PARTS, SPLITS, SimRow, decode, expected, plan};
 use super::store::{SimStoreObject, root};
 use super::users::{SimJobOutcome, lineage_of};
-use super::world::SimCluster;
+use super::world::{SimCluster, SimUserKind};
 use ef_coordinator::manifests::gc;
-use ef_coordinator::meta::MetaCommand;
+use ef_coordinator::meta::{JobState, MetaCommand};
 use ef_proto::checkpoint::{Manifest, path};
 use ef_proto::ids::{DeploymentId, Epoch, JobId, WorkerId};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
+
+/// How long a job may be down before `efctl why` must report it.
+const UNREPORTED_MS_MAX: u64 = 3_500;
 
 impl SimCluster {
     /// Checks the invariants after an entry of the coordinator's metadata log has become durable.
@@ -19,6 +22,9 @@ impl SimCluster {
         }
         match command {
             MetaCommand::Submit(submitted) => {
+                if self.options.users == SimUserKind::Declarative {
+                    self.check_state_is_kept(submitted);
+                }
                 if let Some((_, record)) = &submitted.restore {
                     self.check_restorable(&submitted.job, record.epoch);
                 }
@@ -35,6 +41,23 @@ impl SimCluster {
             MetaCommand::Deploy { .. } => self.check_slots(),
             MetaCommand::Restart { back: true, .. } => self.stats.backs += 1,
             _ => {}
+        }
+    }
+
+    /// Checks that `efctl why` names a remedy for each job that has been down for some time.
+    pub fn check_findings(&mut self) {
+        let (Some(meta), Some(since_ms), false) =
+            (self.coordinator.knows(), self.coordinator.leading_since_ms, self.coordinator.frozen)
+        else {
+            return;
+        };
+        let mut down = meta.jobs.values().filter(|job| matches!(job.state, JobState::Pending | JobState::Restarting));
+        let Some(job) = down.find(|job| self.now > job.since_ms.max(since_ms) + UNREPORTED_MS_MAX) else { return };
+
+        let id = job.id.0.clone();
+        let findings = self.coordinator.list_findings(self.now).unwrap_or_default();
+        if !findings.iter().any(|finding| finding.id == id && !finding.mend.is_empty()) {
+            self.fail(format!("`efctl why` does not report {}: {findings:?}", self.describe_jobs()));
         }
     }
 

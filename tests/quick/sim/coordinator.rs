@@ -7,10 +7,11 @@ use super::store::SimStoreResult;
 use super::world::{HEARTBEAT_MS, SimCluster, SimEvent, TIMEOUT_MS};
 use crate::note;
 use ef_coordinator::leader::rules::{self, LeaderConfig, LeaderCore, LeaderEffect, ProposalId, RequestId};
-use ef_coordinator::leader::{LeaderRequest, SessionId};
-use ef_coordinator::meta::{ClusterMetadata, MetaCommand};
+use ef_coordinator::leader::{InsightQuery, InsightResponse, LeaderRequest, LeaderResponse, SessionId};
+use ef_coordinator::meta::{ClusterMetadata, MetaCommand, OwnedSubmission};
 use ef_proto::ids::{Epoch, JobId};
 use ef_proto::rpc::{self, CoordinatorMessage, CoordinatorMessageBody, WorkerMessage};
+use ef_proto::wire::generated::control::Finding;
 use rand::SeedableRng;
 use rand::rngs::SmallRng;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
@@ -66,6 +67,12 @@ pub struct SimCoordinator {
     pub sweeping: BTreeSet<JobId>,
     /// For each job: the highest checkpoint epoch triggered so far, and which start of the coordinator process triggered it.
     triggered: BTreeMap<JobId, (Epoch, u64)>,
+    /// The log does not begin with empty metadata, so a start needs the snapshot.
+    is_restored: bool,
+    /// Since when the process has been running and leading.
+    pub leading_since_ms: Option<u64>,
+    /// The owners of the submissions that are being planned.
+    pub owners: BTreeMap<RequestId, Box<OwnedSubmission>>,
 }
 
 impl SimCoordinator {
@@ -76,6 +83,22 @@ impl SimCoordinator {
     /// The running coordinator's in-memory metadata, which may lag behind the durable log.
     pub fn knows(&self) -> Option<&ClusterMetadata> {
         self.core.as_ref().map(LeaderCore::meta)
+    }
+
+    pub fn replace_log(&mut self, meta: ClusterMetadata) {
+        self.log.clear();
+        self.snapshot = Some((0, meta.encode()));
+        self.truth = meta;
+        self.is_restored = true;
+    }
+
+    /// The findings of `efctl why`.
+    pub fn list_findings(&mut self, now: u64) -> Option<Vec<Finding>> {
+        let request = LeaderRequest::Look(InsightQuery::Overview);
+        let effect = self.core.as_mut()?.step(rules::LeaderEvent::Request { id: RequestId(0), request }, now).pop()?;
+        let LeaderEffect::Reply { result: Ok(LeaderResponse::Seen(seen)), .. } = effect else { return None };
+        let InsightResponse::Overview(overview) = *seen else { return None };
+        Some(overview.findings?.findings)
     }
 }
 
@@ -89,7 +112,7 @@ impl SimCluster {
             ..LeaderConfig::new("state")
         };
         let (now, seed) = (self.now, self.seed());
-        let from_snapshot = self.chance(0.5);
+        let from_snapshot = self.chance(0.5) || self.coordinator.is_restored;
         let coordinator = &mut self.coordinator;
         coordinator.life += 1;
         coordinator.term += 1;
@@ -139,6 +162,7 @@ impl SimCluster {
         coordinator.life += 1;
         (coordinator.up, coordinator.frozen, coordinator.writing) = (false, false, false);
         coordinator.core = None;
+        coordinator.leading_since_ms = None;
         coordinator.proposed.clear();
         coordinator.stash.clear();
         coordinator.works.clear();
@@ -154,6 +178,7 @@ impl SimCluster {
             return;
         }
         note!(self, "the coordinator goes on");
+        self.coordinator.leading_since_ms = self.coordinator.leading_since_ms.and(Some(self.now));
         for event in std::mem::take(&mut self.coordinator.stash) {
             self.handle(event);
         }
@@ -184,6 +209,7 @@ impl SimCluster {
                 self.step_core(rules::LeaderEvent::Applied { id, command: *command });
             }
             SimCoordinatorEvent::Lead => {
+                self.coordinator.leading_since_ms = Some(self.now);
                 let term = self.coordinator.term;
                 self.step_core(rules::LeaderEvent::Leader { term });
             }

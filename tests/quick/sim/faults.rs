@@ -39,6 +39,7 @@ pub enum SimFault {
     WorkerSlow(usize),
     Partition(usize, usize),
     Outage,
+    SecondCluster,
 }
 
 const KINDS: u64 = 10;
@@ -165,6 +166,7 @@ impl SimCluster {
             SimFault::Partition(a, b) => {
                 self.partitions.remove(&(a, b));
             }
+            SimFault::SecondCluster => self.finish_restore(),
             SimFault::Outage => self.store.outage_until_ms = self.now,
         }
     }
@@ -178,6 +180,7 @@ impl SimCluster {
         weather.pace_ms = weather.pace_ms.min(80);
         self.heal(SimFault::Outage);
         self.partitions.clear();
+        self.heal(SimFault::SecondCluster);
         self.heal(SimFault::CoordinatorKilled);
         self.heal(SimFault::CoordinatorFrozen);
         for worker in 0..self.workers.len() {

@@ -138,13 +138,13 @@ pub fn expected(shape: SimPipelineKind, filters: bool, upto: &[u32]) -> Vec<SimR
 
 const COPIES: &str = "
 CREATE TABLE a (k BIGINT, v BIGINT) WITH ('connector' = 'datagen');
-CREATE TABLE copies (k BIGINT, v BIGINT) WITH ('connector' = 'blackhole');
+CREATE TABLE copies (k BIGINT, v BIGINT) WITH ('connector' = 'filesystem', 'path' = 'copies', 'format' = 'csv');
 INSERT INTO copies SELECT k, v FROM a;
 ";
 
 const SCORES: &str = "
 CREATE TABLE a (k BIGINT, v BIGINT) WITH ('connector' = 'datagen');
-CREATE TABLE copies (k BIGINT, v BIGINT) WITH ('connector' = 'blackhole');
+CREATE TABLE copies (k BIGINT, v BIGINT) WITH ('connector' = 'filesystem', 'path' = 'copies', 'format' = 'csv');
 CREATE MODEL m INPUT (v BIGINT) OUTPUT (y BIGINT) WITH ('provider' = 'registry');
 INSERT INTO copies SELECT k, y FROM ML_PREDICT(TABLE a, MODEL m, DESCRIPTOR(v));
 ";
@@ -162,7 +162,8 @@ INSERT INTO counts SELECT k, COUNT(*) FROM b WHERE v > 3 GROUP BY k;
 
 const WINDOWS: &str = "
 CREATE TABLE c (k BIGINT, ts TIMESTAMP(3), WATERMARK FOR ts AS ts) WITH ('connector' = 'datagen');
-CREATE TABLE windows (k BIGINT, at TIMESTAMP(3), n BIGINT) WITH ('connector' = 'blackhole');
+CREATE TABLE windows (k BIGINT, at TIMESTAMP(3), n BIGINT)
+        WITH ('connector' = 'filesystem', 'path' = 'windows', 'format' = 'csv');
 INSERT INTO windows SELECT k, window_start, COUNT(*) FROM TABLE(TUMBLE(TABLE c, DESCRIPTOR(ts), INTERVAL '1' SECOND))
 GROUP BY k, window_start, window_end;
 ";

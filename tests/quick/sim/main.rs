@@ -13,6 +13,8 @@ mod jobs;
 mod models;
 mod net;
 mod nodes;
+mod repository;
+mod second_cluster;
 mod sink;
 mod state;
 mod store;
@@ -25,7 +27,7 @@ mod year;
 
 use ef_tests::seed::read_number;
 use std::panic::{AssertUnwindSafe, catch_unwind};
-use world::{SimCluster, SimInjectedBugs, SimOptions, SimStats, trace};
+use world::{SimCluster, SimInjectedBugs, SimOptions, SimStats, SimUserKind, trace};
 
 /// Default number of seeds: about half a minute on one core. `make test-long` runs more.
 const SEEDS: u64 = 300;
@@ -95,6 +97,36 @@ fn versions_of_models_change_at_checkpoints_only() {
     is_found("switch at once", bugs, true, &["another version"]);
 }
 
+/// Runs the seeds with these users.
+fn run_seeds(users: SimUserKind) -> SimStats {
+    let from = read_number("EDGEFLOW_SIM_FROM").unwrap_or(1);
+    let mut total = SimStats::default();
+    for seed in from..from + read_number("EDGEFLOW_SIM_SEEDS").unwrap_or(SEEDS / 5) {
+        let options = SimOptions { seed, users, ..SimOptions::default() };
+        total.add(run(options).unwrap_or_else(|message| panic!("seed {seed}: {message}\n{}", explained(options))));
+    }
+    println!("{total:?}");
+    total
+}
+
+#[test]
+fn apply_never_leaves_saved_state_behind() {
+    let total = run_seeds(SimUserKind::Declarative);
+    assert!(total.resumed > 0 && total.refusals > 0, "too little happens: {total:?}");
+}
+
+#[test]
+fn restore_beside_a_running_cluster_keeps_rows_exact() {
+    let total = run_seeds(SimUserKind::Restoring);
+    assert!(total.restores > 0, "too little happens: {total:?}");
+}
+
+#[test]
+fn restore_without_a_fence_is_found() {
+    let bugs = SimInjectedBugs { restore_without_fence: true, ..SimInjectedBugs::default() };
+    is_found("restore without a fence", bugs, true, &[GONE, WRONG_ROWS].concat());
+}
+
 #[test]
 fn same_seed_gives_the_same_history() {
     for seed in [3, 17] {
@@ -107,7 +139,9 @@ fn same_seed_gives_the_same_history() {
 /// The first seed that exposes the deliberate `bugs`, and its failure message.
 fn found(bugs: SimInjectedBugs, outside_only: bool) -> Option<(u64, String)> {
     (1..=SEEDS_TO_FIND).find_map(|seed| {
-        let options = SimOptions { seed, bugs, outside_only, models: bugs.switch_at_once, ..SimOptions::default() };
+        let users = if bugs.restore_without_fence { SimUserKind::Restoring } else { SimUserKind::Imperative };
+        let options =
+            SimOptions { seed, bugs, users, outside_only, models: bugs.switch_at_once, ..SimOptions::default() };
         run(options).err().map(|message| (seed, message))
     })
 }

@@ -4,7 +4,7 @@
 
 use super::coordinator::SimCoordinatorEvent;
 use super::jobs::{BAD, PARTS, PIPELINES, SETTINGS, scored, sql};
-use super::world::{SimCluster, SimEvent};
+use super::world::{SimCluster, SimEvent, SimUserKind};
 use crate::note;
 use ef_coordinator::leader::rules::RequestId;
 use ef_coordinator::leader::{LeaderRequest, LeaderResponse};
@@ -35,7 +35,7 @@ pub struct SimUsers {
 
 /// A simulated job together with the later jobs that resume from its savepoints.
 pub struct SimJobLineage {
-    sql: String,
+    pub sql: String,
     /// Source-to-sink pipelines that earlier SQL revisions removed from the job. They are not added again, because they
     /// would start from scratch.
     gone: Vec<&'static str>,
@@ -93,7 +93,7 @@ impl SimUsers {
 }
 
 impl SimCluster {
-    fn ask(&mut self, request: LeaderRequest) -> RequestId {
+    pub fn ask(&mut self, request: LeaderRequest) -> RequestId {
         self.users.requests += 1;
         let id = RequestId(self.users.requests);
         let after = self.between(1, 20);
@@ -103,6 +103,11 @@ impl SimCluster {
 
     /// The users check the state of their jobs, and occasionally act.
     pub fn look(&mut self) {
+        if self.restored.is_some() {
+            return self.later(100, SimEvent::Look);
+        }
+        self.check_findings();
+
         for lineage in 0..self.users.lineages.len() {
             self.attend(lineage);
         }
@@ -110,8 +115,11 @@ impl SimCluster {
             self.desire_models();
         }
         let busy = self.users.busy;
-        if self.calm_at_ms.is_none() && self.chance(busy) {
+        if self.calm_at_ms.is_none() && self.options.users != SimUserKind::Declarative && self.chance(busy) {
             self.act();
+        }
+        if self.calm_at_ms.is_none() && self.options.users == SimUserKind::Restoring && self.chance(0.05) {
+            self.start_restore();
         }
         if self.calm_at_ms.is_some() {
             let cordoned = self.coordinator.truth().cordoned.iter().next().cloned();
@@ -138,6 +146,9 @@ impl SimCluster {
     fn attend(&mut self, number: usize) {
         if self.users.lineages[number].end.is_some() {
             return;
+        }
+        if self.options.users == SimUserKind::Declarative {
+            return self.attend_repository();
         }
         let Some(job) = self.job_of(number) else { return self.submit(number) };
         let (id, state, reason, stopping) = (job.id.clone(), job.state, job.reason.clone(), job.stopping.clone());
@@ -280,6 +291,7 @@ impl SimCluster {
     }
 
     pub fn replied(&mut self, id: RequestId, result: Result<LeaderResponse, Error>) {
+        self.finish_apply_step(id, result.as_ref().err());
         match &result {
             Err(error) => {
                 note!(self, "request {}: {error}", id.0);

@@ -86,7 +86,10 @@ impl SimCluster {
                 manifest: None,
                 files: VecDeque::new(),
             })),
-            LeaderEffect::Plan { id, request, job, from, .. } => return self.plan(id, request, job, from),
+            LeaderEffect::Plan { id, request, job, from, owned, .. } => {
+                self.coordinator.owners.extend(owned.map(|owned| (id, owned)));
+                return self.plan(id, request, job, from);
+            }
             LeaderEffect::Replan { id, job, request, .. } => return self.replan(id, job, request),
             LeaderEffect::Replace { id, job, request, manifest, .. } => {
                 return self.replace(id, job, request, manifest);
@@ -155,6 +158,11 @@ impl SimCluster {
             }
         };
         match work.what {
+            SimWorkKind::Put { .. } | SimWorkKind::Sweep { garbage: None, .. }
+                if answered.is_ok() && self.is_fenced() =>
+            {
+                self.kill_coordinator()
+            }
             SimWorkKind::Put { job, manifest } => {
                 let result = answered.map(drop).map_err(|store_error| error(&store_error));
                 self.step_core(rules::LeaderEvent::Stored { job, epoch: manifest.epoch, result });
@@ -297,7 +305,7 @@ impl SimCluster {
         };
         // A restore path is either `…/chk/<epoch>` of a job, or a savepoint's directory.
         let (from, epoch) = match place.split_once("chk/") {
-            Some((from, epoch)) => (from.to_string(), epoch.parse().ok().map(Epoch)),
+            Some((from, epoch)) => (from.to_string(), epoch.trim_end_matches("/manifest").parse().ok().map(Epoch)),
             None => (format!("{place}/"), None),
         };
         let to = root("state", &job);
@@ -327,7 +335,7 @@ impl SimCluster {
             state: "state".into(),
             restore,
             part: None,
-            owned: None,
+            owned: self.coordinator.owners.remove(&id),
         };
         let (submitted, response) = (Box::new(submitted), LeaderResponse::Submit(response));
         rules::LeaderEvent::Planned { id, dry_run: false, submitted, response }

@@ -11,6 +11,7 @@ use super::sink::SimExternalSystem;
 use super::store::{SimObjectStore, SimStoreRequest, SimStoreRequester, SimStoreResult};
 use super::users::SimUsers;
 use super::worker::{SimWorker, SimWorkerEvent};
+use ef_coordinator::meta::ClusterMetadata;
 use rand::rngs::SmallRng;
 use rand::{Rng, SeedableRng};
 use std::cell::RefCell;
@@ -53,6 +54,20 @@ pub struct SimInjectedBugs {
     pub stopped_channels_close: bool,
     /// A deliberate bug: operators switch to a model version as soon as it is loaded, without waiting for a barrier.
     pub switch_at_once: bool,
+    /// A deliberate bug: a restore does not fence the cluster that is still running.
+    pub restore_without_fence: bool,
+}
+
+/// What the simulated people do.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub enum SimUserKind {
+    /// They submit, change and stop jobs with commands.
+    #[default]
+    Imperative,
+    /// They keep a job in a file.
+    Declarative,
+    /// They use commands, and also restore the cluster while it is running.
+    Restoring,
 }
 
 /// The configuration of one run of the cluster simulation.
@@ -67,6 +82,7 @@ pub struct SimOptions {
     pub outside_only: bool,
     /// Whether the simulated pipeline that copies rows also scores them with a model.
     pub models: bool,
+    pub users: SimUserKind,
 }
 
 /// Counts of what happened in runs of the cluster simulation.
@@ -87,6 +103,9 @@ pub struct SimStats {
     pub switches: u64,
     pub deleted: u64,
     pub virtual_ms: u64,
+    /// Number of times that `apply` refused to leave state behind.
+    pub refusals: u64,
+    pub restores: u64,
 }
 
 impl SimStats {
@@ -101,6 +120,8 @@ impl SimStats {
         self.backs += other.backs;
         self.savepoints += other.savepoints;
         self.resumed += other.resumed;
+        self.refusals += other.refusals;
+        self.restores += other.restores;
         self.switches += other.switches;
         self.deleted += other.deleted;
         self.virtual_ms += other.virtual_ms;
@@ -189,6 +210,9 @@ pub struct SimCluster {
     pub store: SimObjectStore,
     pub outside: SimExternalSystem,
     pub users: SimUsers,
+    pub repository: super::repository::SimRepository,
+    /// The metadata of a restored cluster that the workers have not found yet.
+    pub restored: Option<ClusterMetadata>,
     pub models: super::models::SimModelRegistry,
     pub stats: SimStats,
     pub calm_at_ms: Option<u64>,
@@ -215,7 +239,10 @@ impl SimCluster {
         TRACE.with_borrow_mut(VecDeque::clear);
         let mut chance = SmallRng::seed_from_u64(options.seed);
         let weather = SimFaultProfile::draw(&mut chance);
-        let users = SimUsers::draw(&mut chance);
+        let mut users = SimUsers::draw(&mut chance);
+        if options.users == SimUserKind::Declarative {
+            users.lineages.truncate(1);
+        }
         let workers = chance.random_range(3..=5);
         let mut world = SimCluster {
             now: START_MS,
@@ -230,6 +257,8 @@ impl SimCluster {
             outside: SimExternalSystem::default(),
             users,
             models: Default::default(),
+            repository: Default::default(),
+            restored: None,
             stats: SimStats::default(),
             calm_at_ms: None,
             numbers: 0,
