@@ -107,7 +107,7 @@ fn stopped_job_continues_by_resume_or_by_the_recovery_path() {
     ctl.stop_with_savepoint("counts");
     let path = ctl.savepoints("counts").expect("a list")[0]["path"].as_str().expect("a path").to_owned();
     let sql = format!("SET 'execution.savepoint.path' = '{path}';\n{sql}");
-    let _run = EfctlRun::sql(jobs.work.path(), &sql).args(&["--state", "own"]).start();
+    let _run = EfctlRun::sql(jobs.work.path(), &sql).args(&["--state-dir", "own"]).start();
     feeder.await_progress();
     feeder.finish();
 }
