@@ -245,7 +245,7 @@ async fn run_async(
         identity: WorkerHello { labels, ..identity(&plan, nonce, memory_bytes) },
         coordinator: here(handle.clone()),
         clock: clock.clone(),
-        task_clock: Arc::new(move || time.now_ms()),
+        task_clock: Arc::new(move || time.wall_ms()),
         logs: LogBufferLayer::new(clock.clone()),
         exchange: None,
         bridges: BridgeRegistry::default(),

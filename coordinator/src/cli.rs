@@ -7,6 +7,7 @@ use crate::meta::group::FEATURE_LEVEL;
 use crate::process::{CoordinatorOptions, MembershipOptions, RunningCoordinator, state_place};
 use crate::security::remembers_tls;
 use crate::shared_secrets::SharedSecrets;
+use crate::system_clock::read_system_ms;
 use crate::uplink::ParentFlags;
 use anyhow::{Context, bail};
 use clap::Parser;
@@ -185,12 +186,12 @@ fn execute(log: LogFlags, command: impl Future<Output = anyhow::Result<()>>) -> 
 }
 
 async fn recover(args: RecoverArgs) -> anyhow::Result<()> {
-    let report = group::recover(&args.data_dir, &state_place(&args.state)?, args.force, wall_ms()).await?;
+    let report = group::recover(&args.data_dir, &state_place(&args.state)?, args.force, read_system_ms()).await?;
     Ok(std::io::stdout().write_all(report.as_bytes())?)
 }
 
 async fn check_restore(args: CheckRestoreArgs) -> anyhow::Result<()> {
-    let report = group::check_restore(&args.state, &args.key, wall_ms()).await?;
+    let report = group::check_restore(&args.state, &args.key, read_system_ms()).await?;
     Ok(std::io::stdout().write_all(report.as_bytes())?)
 }
 
@@ -233,7 +234,9 @@ async fn run(args: Args) -> anyhow::Result<()> {
         bail!("--restore and --peer contradict each other: restore one coordinator, and let the others join it");
     }
     if let Some(key) = args.restore.as_ref().filter(|_| is_founder || args.founder.is_none()) {
-        match group::restore(&args.data_dir, &state, key, args.id.as_deref(), args.force_restore, wall_ms()).await {
+        match group::restore(&args.data_dir, &state, key, args.id.as_deref(), args.force_restore, read_system_ms())
+            .await
+        {
             Err(error) if is_founder && error.code == ErrorCode::Conflict => {
                 tracing::warn!("--restore is ignored, because the cluster is running; joining it instead");
             }
@@ -248,7 +251,7 @@ async fn run(args: Args) -> anyhow::Result<()> {
     }
     let given_key = args.tls.access_secrets.as_ref().map(|secrets| secrets.join("cluster.key"));
     if let Some(key) = given_key.filter(|key| key.exists() && !args.new_cluster) {
-        group::found_with_key(&args.data_dir, &state, &key, args.id.as_deref(), wall_ms()).await?;
+        group::found_with_key(&args.data_dir, &state, &key, args.id.as_deref(), read_system_ms()).await?;
     }
     // A coordinator with peers does not enrol at its parent here: the leader's uplink does that, once for all of them.
     let join = flags.join.clone().filter(|_| GroupIdentity::has_peers(&args.data_dir) != Ok(true));
@@ -284,7 +287,7 @@ async fn run(args: Args) -> anyhow::Result<()> {
         membership,
         config,
         clock: Arc::new(clock()),
-        wall: Arc::new(wall_ms),
+        wall: Arc::new(read_system_ms),
         nonce,
         parent: parent.map(|parent| (flags, parent)),
         local: None,
@@ -301,12 +304,6 @@ async fn run(args: Args) -> anyhow::Result<()> {
     };
     coordinator.stop().await;
     ended
-}
-
-fn wall_ms() -> u64 {
-    #[expect(clippy::disallowed_methods, reason = "the time of day, handed to everything below as an argument")]
-    let now = SystemTime::now();
-    now.duration_since(UNIX_EPOCH).unwrap_or_default().as_millis() as u64
 }
 
 /// A monotonic clock: the wall time at startup plus the elapsed time, so that a wall clock jump triggers no timeout.

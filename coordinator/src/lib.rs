@@ -34,6 +34,7 @@ pub mod scheduler;
 pub mod security;
 #[cfg(feature = "cluster")]
 pub mod shared_secrets;
+pub mod system_clock;
 pub mod upgrade_waves;
 pub mod uplink;
 pub mod workers;

@@ -11,7 +11,8 @@ use crate::meta::group::CoordinatorProcess;
 use crate::models::{ModelCoordinator, ModelServiceSettings};
 use crate::security::{CertificateLifetimes, CoordinatorCertificates, guards_loopback, had_login, machine_names};
 use crate::shared_secrets::SharedSecrets;
-use crate::uplink::{BridgeRelay, ParentFlags, UplinkConfig};
+use crate::system_clock::CertificateClock;
+use crate::uplink::{BridgeRelay, ParentConnection, ParentFlags, UplinkConfig};
 use crate::{api, first_start, raft};
 use ef_proto::connector::BRIDGE_MESSAGE_BYTES_MAX;
 use ef_proto::error::{Error, ErrorCode};
@@ -149,6 +150,7 @@ impl RunningCoordinator {
             uses_tls: !insecure && (always || !listen.ip().is_loopback()),
             has_certificate_files: certificates.is_some(),
         };
+        let certificate_clock = Arc::new(CertificateClock::open(&data_dir, wall.clone(), clock.clone()));
         let security = match certificates {
             Some(_) if insecure => {
                 return Err(Error::invalid("--insecure and --tls-cert contradict each other: use only one of them"));
@@ -161,7 +163,8 @@ impl RunningCoordinator {
                 let own =
                     ["localhost".to_string(), "127.0.0.1".into()].into_iter().chain(listened.map(|ip| ip.to_string()));
                 let hosts = names.iter().cloned().chain(own).collect();
-                Some(CoordinatorCertificates::own(&data_dir, hosts, lives, wall)?)
+                let clock = certificate_clock.clone();
+                Some(CoordinatorCertificates::own(&data_dir, hosts, lives, Arc::new(move || clock.now_ms()))?)
             }
         };
         config.shared_tokens = options.shared_secrets.tokens();
@@ -189,6 +192,9 @@ impl RunningCoordinator {
         let (up, connected) = watch::channel(None);
         let (fleet, mut _fleet) = (FleetHub::open(handle.clone(), &data_dir, registry.clone()), JoinSet::new());
         _fleet.spawn(fleet.clone().follow(leader.view()));
+        if let Some(security) = security.clone().filter(|security| security.root().is_some()) {
+            _fleet.spawn(follow_parent_clock(connected.clone(), certificate_clock, security));
+        }
         if let Some((_, parent)) = &parent {
             let (site, wall) = (parent.site.clone(), clocks.wall.clone());
             _fleet.spawn(fleet::run_agent(fleet.clone(), site, connected.clone(), options.upgrades, wall));
@@ -279,6 +285,20 @@ impl RunningCoordinator {
             finished(self.serving).await;
         })
         .await;
+    }
+}
+
+/// Renews the coordinator's certificate if the parent's clock shows that it was issued for a wrong time.
+async fn follow_parent_clock(
+    mut parent: watch::Receiver<Option<ParentConnection>>,
+    clock: Arc<CertificateClock>,
+    security: Arc<CoordinatorCertificates>,
+) {
+    while parent.changed().await.is_ok() {
+        clock.record_time(parent.borrow_and_update().as_ref().map_or(0, |parent| parent.clock_ms));
+        if let Err(error) = security.renew_if_due() {
+            tracing::error!(%error, "the coordinator's certificate cannot be renewed");
+        }
     }
 }
 

@@ -335,7 +335,7 @@ impl CoordinatorCertificates {
         }
     }
 
-    fn renew_if_due(&self) -> Result<(), Error> {
+    pub fn renew_if_due(&self) -> Result<(), Error> {
         let authority = self.authority()?;
         let now_ms = authority.time_ms((self.clock)());
         if !is_due(&self.current.get().credentials, now_ms) {

@@ -57,13 +57,13 @@ pub fn advance<'a>(upgrade: &SiteUpgrade, observe: impl Fn(&str) -> SiteObservat
         let site = observe(name);
         let report = site.release.filter(|release| release.upgrade == upgrade.id);
         match (known.as_str(), report.map(|release| release.stage.as_str())) {
-            (stage::DONE, _) => done += 1,
+            (stage::DONE, reported) if !is_running || reported != Some(stage::FAILED) => done += 1,
             (stage::PENDING, _) if site.is_connected && site.release.is_some() => candidates.push(name),
             (stage::ADMITTED, Some(stage::DONE)) => {
                 next.sites.insert(name.clone(), stage::DONE.into());
                 done += 1;
             }
-            (stage::ADMITTED, Some(stage::FAILED)) => {
+            (stage::ADMITTED | stage::DONE, Some(stage::FAILED)) => {
                 next.sites.insert(name.clone(), stage::FAILED.into());
                 if is_running {
                     let cause = report.map_or("", |release| &release.reason);

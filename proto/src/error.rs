@@ -45,7 +45,7 @@ pub enum ErrorKind {
     OutcomeUnknown,
     /// The coordinator's data directory no longer belongs to the cluster.
     Expelled,
-    /// Event time waits for a site that is offline.
+    /// Event time waits for a site that is offline, or cannot send its rows.
     SiteOffline,
     /// Event time waits for a site that sends rows with old times.
     SiteBehind,

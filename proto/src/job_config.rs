@@ -18,6 +18,7 @@ use crate::placement::Tier;
 use std::collections::BTreeMap;
 
 pub const INTERVAL: &str = "execution.checkpointing.interval";
+const IDLE_INTERVAL: &str = "execution.checkpointing.idle-interval";
 const TIMEOUT: &str = "execution.checkpointing.timeout";
 const MIN_PAUSE: &str = "execution.checkpointing.min-pause";
 pub const TOLERABLE: &str = "execution.checkpointing.tolerable-failed-checkpoints";
@@ -41,6 +42,7 @@ const DEBLOAT_TARGET_MS_DEFAULT: u64 = 1_000;
 /// The keys of all `SET` options that this module parses.
 pub const KEYS: &[&str] = &[
     INTERVAL,
+    IDLE_INTERVAL,
     TIMEOUT,
     MIN_PAUSE,
     TOLERABLE,
@@ -150,6 +152,8 @@ impl JobConfig {
 pub struct CheckpointOptions {
     /// The checkpoint interval. 0: no periodic checkpoints.
     pub interval_ms: Option<u64>,
+    /// The interval while no rows flow. 0: the same as `interval_ms`.
+    pub idle_interval_ms: Option<u64>,
     pub timeout_ms: Option<u64>,
     pub min_pause_ms: Option<u64>,
     pub tolerable_failures: Option<u32>,
@@ -182,6 +186,7 @@ impl CheckpointOptions {
         let location = |key| options.read(key, "a directory or a URL", |text| Some(text.to_string()));
         Ok(CheckpointOptions {
             interval_ms: options.read(INTERVAL, DURATION, parse_duration_ms)?,
+            idle_interval_ms: options.read(IDLE_INTERVAL, DURATION, parse_duration_ms)?,
             timeout_ms: options.read(TIMEOUT, "a duration greater than 0, like '10 min'", |text| {
                 parse_duration_ms(text).filter(|ms| *ms > 0)
             })?,

@@ -6,6 +6,7 @@
 
 pub mod backlog;
 pub mod checkpoint;
+pub mod clock;
 pub mod compact;
 pub mod connector;
 pub mod counters;

@@ -136,7 +136,7 @@ pub fn notices(plan: &Plan, loads: &[&SubtaskLoad], rows_min: u64) -> Vec<LossNo
 
 /// The warning about a site that has lost state, if it has.
 fn rewound(SiteAbsence { site, since_ms, rewind, .. }: &SiteAbsence, table: &str) -> Option<LossNotice> {
-    let SiteRewind { is_new_disk, arrived_ms } = (*rewind)?;
+    let SiteRewind { is_new_disk, arrived_ms, has_positions } = (*rewind)?;
     let (what, lost) = match is_new_disk {
         true => {
             ("has started from scratch", "Its open windows and unsent rows are lost, unless it reads their input again")
@@ -149,6 +149,9 @@ fn rewound(SiteAbsence { site, since_ms, rewind, .. }: &SiteAbsence, table: &str
     };
     let repeats = match arrived_ms {
         Some(ms) => format!("Its rows up to event time {} had arrived, and are dropped if they come again", shown(ms)),
+        None if has_positions => {
+            "Rows from file and Kafka offsets that had arrived are dropped if they come again".into()
+        }
         None => "Its rows have no usable event time, so those that come again count twice".into(),
     };
     let key = format!("table {table}: site `{site}` {what}, as noticed at {}", shown(*since_ms));

@@ -127,6 +127,9 @@ pub struct SubtaskLoad {
     /// For an operator with a model: the library and device that run it.
     #[serde(default)]
     pub runtime: String,
+    /// How far the subtask's processing time is ahead of a clock that was set back. A restart of its tasks corrects it.
+    #[serde(default)]
+    pub clock_lead_ms: Option<u64>,
 }
 
 /// The size and the age of a site's copy of a broadcast table.
@@ -175,6 +178,7 @@ impl SubtaskLoad {
             sample: None,
             copy: None,
             runtime: String::new(),
+            clock_lead_ms: None,
         }
     }
 
@@ -252,6 +256,9 @@ pub struct SiteRewind {
     pub is_new_disk: bool,
     /// The event time up to which its rows had arrived, and are dropped if they come again. `None`: they are not recognised.
     pub arrived_ms: Option<i64>,
+    /// Repeated rows are recognised by their position in the source.
+    #[serde(default)]
+    pub has_positions: bool,
 }
 
 /// The size and age of the backlog of rows that a sink has buffered on disk and not yet delivered to the parent site.

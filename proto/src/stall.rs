@@ -259,12 +259,10 @@ pub fn event_time(
         let why = match waits_for {
             Some(LaggingSite { site, away_since_ms: Some(offline_ms), .. }) => {
                 (now_ms.abs_diff(*offline_ms) >= LASTS_MS).then_some(())?;
+                cause = ErrorKind::SiteOffline;
                 match sites.get(site) {
                     Some(why) => format!("site `{site}`: {why}"),
-                    None => {
-                        cause = ErrorKind::SiteOffline;
-                        format!("site `{site}` is offline since {}", since(*offline_ms))
-                    }
+                    None => format!("site `{site}` is offline since {}", since(*offline_ms)),
                 }
             }
             Some(LaggingSite { site, .. }) if lag_ms >= SITE_BEHIND_MS && reported(site).is_none() => {
@@ -272,7 +270,10 @@ pub fn event_time(
                 format!("the event time of site `{site}` is {} behind", roughly(lag_ms))
             }
             _ if !is_silent => return None,
-            Some(LaggingSite { site, .. }) if let Some((name, why)) = reported(site) => format!("site `{name}`: {why}"),
+            Some(LaggingSite { site, .. }) if let Some((name, why)) = reported(site) => {
+                cause = ErrorKind::SiteOffline;
+                format!("site `{name}`: {why}")
+            }
             _ if !is_behind => return None,
             Some(LaggingSite { site, .. }) => silent(&format!("site `{site}` has sent no newer rows")),
             None if at == i64::MIN && hand.rows > 0 => {

@@ -1,40 +1,43 @@
-//! The process-wide clock. It follows the wall clock but never goes backwards. After a backward jump (for example when
-//! NTP corrects a gateway's clock) it runs at half speed until the wall clock has caught up, so that no checkpoint,
-//! scan or flush has to wait for the repeated period.
+//! The clocks of a process and of its tasks, which apply the rules of [`ef_proto::clock`] to the system clock.
 
 use crate::connector::sync::lock;
+use crate::task::ProcessingTimeClock;
+use ef_proto::clock::{ClockStepFilter, MonotonicTime};
 use std::sync::Mutex;
 use std::time::{Instant, SystemTime, UNIX_EPOCH};
 
 /// A clock that follows the wall clock but never goes backwards.
 pub struct ForwardOnlyClock {
     started: Instant,
-    started_ns: i64,
-    forward: Mutex<ForwardOnlyState>,
+    started_ms: i64,
+    started_uptime_ms: i64,
+    filter: Mutex<ClockStepFilter>,
+    forward: Mutex<MonotonicTime>,
 }
 
 impl ForwardOnlyClock {
     pub fn new() -> ForwardOnlyClock {
-        let started_ns = wall_ns();
+        let started_ms = read_system_ms();
         #[expect(clippy::disallowed_methods, reason = "the driver's clock, handed to everything below as an argument")]
         let started = Instant::now();
-        ForwardOnlyClock {
-            started,
-            started_ns,
-            forward: Mutex::new(ForwardOnlyState { elapsed_ns: 0, now_ns: started_ns }),
-        }
+        let filter = Mutex::new(ClockStepFilter::new(started_ms));
+        ForwardOnlyClock { started, started_ms, started_uptime_ms: read_uptime_ms(), filter, forward: Mutex::default() }
     }
 
     /// Milliseconds since the Unix epoch.
     pub fn now_ms(&self) -> i64 {
-        let mut forward = lock(&self.forward);
-        forward.step(self.started.elapsed().as_nanos() as i64, wall_ns()) / 1_000_000
+        lock(&self.forward).step(self.wall_ms())
+    }
+
+    /// Like [`ForwardOnlyClock::now_ms`], but it goes back when the system clock is corrected.
+    pub fn wall_ms(&self) -> i64 {
+        lock(&self.filter).step(read_uptime_ms() - self.started_uptime_ms, read_system_ms())
     }
 
     /// The Unix time at startup plus the monotonic time since, in milliseconds. For intervals and timeouts, which a
     /// wall clock jump must not affect.
     pub fn steady_ms(&self) -> u64 {
-        (self.started_ns + self.started.elapsed().as_nanos() as i64).max(0) as u64 / 1_000_000
+        self.started_ms as u64 + self.started.elapsed().as_millis() as u64
     }
 }
 
@@ -44,57 +47,49 @@ impl Default for ForwardOnlyClock {
     }
 }
 
-fn wall_ns() -> i64 {
+/// The processing time of one deployment. It never goes back, so that no scan, flush or timer waits for a repeated period.
+pub(crate) struct DeploymentClock {
+    wall: ProcessingTimeClock,
+    time: Mutex<MonotonicTime>,
+}
+
+impl DeploymentClock {
+    pub fn new(wall: ProcessingTimeClock) -> DeploymentClock {
+        DeploymentClock { wall, time: Mutex::default() }
+    }
+
+    pub fn now_ms(&self) -> i64 {
+        lock(&self.time).step((self.wall)())
+    }
+
+    /// See [`MonotonicTime::find_large_lead_ms`]. It does not wait for a task that is reading the clock.
+    pub fn find_large_lead_ms(&self) -> Option<u64> {
+        self.time.try_lock().ok()?.find_large_lead_ms()
+    }
+}
+
+fn read_system_ms() -> i64 {
     #[expect(clippy::disallowed_methods, reason = "the driver's clock, handed to everything below as an argument")]
     let now = SystemTime::now();
-    now.duration_since(UNIX_EPOCH).map_or(0, |d| d.as_nanos() as i64)
+    now.duration_since(UNIX_EPOCH).map_or(0, |since| since.as_millis() as i64)
 }
 
-/// The state and arithmetic that keep the clock from going backwards, without access to a real clock.
-struct ForwardOnlyState {
-    elapsed_ns: i64,
-    now_ns: i64,
-}
+/// A monotonic time that, unlike [`Instant`], continues while the machine is suspended.
+fn read_uptime_ms() -> i64 {
+    #[cfg(target_os = "linux")]
+    let clock = libc::CLOCK_BOOTTIME;
+    #[cfg(not(target_os = "linux"))]
+    let clock = libc::CLOCK_MONOTONIC;
 
-impl ForwardOnlyState {
-    /// Advances the time and returns it. `elapsed_ns` is monotonic; `wall_ns` may jump back.
-    fn step(&mut self, elapsed_ns: i64, wall_ns: i64) -> i64 {
-        let passed = elapsed_ns - self.elapsed_ns;
-        self.elapsed_ns = elapsed_ns;
-        // If the wall clock lags, run at half speed until it catches up.
-        self.now_ns = if wall_ns >= self.now_ns { wall_ns } else { self.now_ns + passed / 2 };
-        self.now_ns
-    }
+    // SAFETY: all zeros are a valid `timespec`, and the call only writes to it.
+    let time = unsafe {
+        let mut time: libc::timespec = std::mem::zeroed();
+        libc::clock_gettime(clock, &mut time);
+        time
+    };
+    std::time::Duration::new(time.tv_sec as u64, time.tv_nsec as u32).as_millis() as i64
 }
 
 // Released names that applications reach through `ef_client`.
 #[deprecated(note = "renamed to `ForwardOnlyClock`")]
 pub type Clock = ForwardOnlyClock;
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    const S: i64 = 1_000_000_000;
-
-    #[test]
-    fn step_back_slows_the_clock_until_the_wall_clock_has_caught_up() {
-        let mut clock = ForwardOnlyState { elapsed_ns: 0, now_ns: 1000 * S };
-        assert_eq!(clock.step(S, 1001 * S), 1001 * S);
-        // Simulate a wall clock that jumps back ten seconds.
-        let mut last = 1001 * S;
-        for second in 1..=30 {
-            let now = clock.step((1 + second) * S, (991 + second) * S);
-            assert!(now > last || now == (991 + second) * S, "{second}: {now} after {last}");
-            assert!(now - last <= S, "{second}: {now} after {last}");
-            last = now;
-        }
-        assert_eq!(last, 1021 * S, "it shows the wall clock's time again");
-    }
-
-    #[test]
-    fn step_forward_is_followed_at_once() {
-        let mut clock = ForwardOnlyState { elapsed_ns: 0, now_ns: 0 };
-        assert_eq!(clock.step(S, 1_700_000_000 * S), 1_700_000_000 * S);
-    }
-}

@@ -198,7 +198,7 @@ fn run(args: Args, clock: Arc<ForwardOnlyClock>, logs: LogBufferLayer) -> Result
         let bugs = args.faults.bugs();
         let secrets = SecretResolver::given(args.secrets_dir);
         let time = clock.clone();
-        let task_clock = Arc::new(move || time.now_ms());
+        let task_clock = Arc::new(move || time.wall_ms());
         let bridges = match &coordinator {
             CoordinatorEndpoint::At(urls) => exchange.bridges().through(None, urls.clone()),
             CoordinatorEndpoint::Known(urls, member) => {

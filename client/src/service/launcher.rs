@@ -1,7 +1,8 @@
 //! The launcher of a site that accepts upgrades. It runs the site as a child process, from the installed binary or from a
 //! release, and rolls a new release back if that does not prove itself. It needs neither the network nor the release's help.
 //!
-//! Outside a trial, the launcher ends when its child does, and leaves restarts to the service manager.
+//! Outside a trial, the launcher ends when its child does, and leaves restarts to the service manager. It counts
+//! the failures of a confirmed release at startup, and falls back to the release before.
 
 use crate::local_cluster::process::die_with;
 use ef_coordinator::fleet::launcher_state::{LauncherState, RESTART, STATE_VARIABLE, TrialProgress, UpgradeFiles};
@@ -21,6 +22,8 @@ const POLL: Duration = Duration::from_millis(200);
 const STOP: Duration = Duration::from_secs(12);
 /// A release is confirmed no earlier than after this part of the trial's time limit.
 const SOAK_PART: u32 = 10;
+/// A failure within this time after a start counts against a confirmed release.
+const STARTUP: Duration = Duration::from_secs(60);
 /// Maximum length of the last line of output that the cause of a rollback quotes.
 const LINE_BYTES_MAX: u64 = 300;
 
@@ -80,23 +83,31 @@ impl Launcher {
                     tracing::error!(%error, "cannot start release `{}`", release.version);
                     self.change(|state| match state.trial {
                         Some(_) => state.roll_back(format!("it cannot be started: {error}")),
-                        None => state.current = None,
+                        None => state.fall_back(format!("it cannot be started: {error}")),
                     });
                     continue;
                 }
             };
+            let started = Instant::now();
             let Some((status, is_stopped)) = self.supervise(&mut child).await? else { continue };
+
             let is_trial = self.state.trial.is_some();
-            if is_stopped || !(is_trial || status.code() == Some(RESTART.into())) {
-                let code = status.code().or(status.signal().map(|signal| 128 + signal)).unwrap_or(1) as u8;
-                return Ok(if code == RESTART { 0 } else { code });
-            }
-            if is_trial {
+            let wants_restart = status.code() == Some(RESTART.into());
+            if self.state.release().is_some() {
                 // Let the last output arrive.
                 sleep(POLL).await;
                 let line = last_line.lock().unwrap_or_else(PoisonError::into_inner);
                 last_exit = if line.is_empty() { status.to_string() } else { format!("{status}: {line}") };
             }
+            if !is_stopped && (is_trial || wants_restart) {
+                continue;
+            }
+
+            if !is_stopped && started.elapsed() < STARTUP {
+                self.change(|state| state.record_early_failure(&last_exit));
+            }
+            let code = status.code().or(status.signal().map(|signal| 128 + signal)).unwrap_or(1) as u8;
+            return Ok(if wants_restart { 0 } else { code });
         }
     }
 
@@ -134,7 +145,8 @@ impl Launcher {
 
     /// Deletes all files but the launcher's own and the confirmed releases of these states.
     fn delete_unused(&self, states: &[&LauncherState]) {
-        let binaries = states.iter().filter_map(|state| Some(state.current.as_ref()?.file.as_str()));
+        let releases = states.iter().flat_map(|state| state.current.iter().chain(&state.previous));
+        let binaries = releases.map(|release| release.file.as_str());
         let used: Vec<&str> = binaries.chain([UpgradeFiles::STATE, "lock"]).collect();
         for file in std::fs::read_dir(&self.files.0).into_iter().flatten().flatten() {
             if used.iter().all(|name| file.file_name() != **name) {
@@ -144,13 +156,15 @@ impl Launcher {
         }
     }
 
-    /// Starts the site. For a trial, also returns the last line that it has written to standard error.
+    /// Starts the site. For a release, also returns the last line that it has written to standard error.
     fn start(&self) -> io::Result<(Child, Arc<Mutex<String>>)> {
         let mut command = same_command(self.state.release().map(|release| self.files.0.join(&release.file)));
         command.env(STATE_VARIABLE, serde_json::to_string(&self.state)?);
         if self.state.trial.is_some() {
             // An earlier start must not vouch for this one. There is no file at the first.
             let _ = std::fs::remove_file(self.files.0.join(UpgradeFiles::TRIAL));
+        }
+        if self.state.release().is_some() {
             command.stderr(Stdio::piped());
         }
         let launcher = std::process::id();
@@ -166,6 +180,7 @@ impl Launcher {
     /// Waits for the child's end, and returns it with whether a signal has asked for it. None: its release was rolled back.
     async fn supervise(&mut self, child: &mut Child) -> io::Result<Option<(ExitStatus, bool)>> {
         let (soaked, mut is_stopped) = (Instant::now() + self.trial_limit / SOAK_PART, false);
+        let startup_end = Instant::now() + STARTUP;
         loop {
             if let Some(status) = child.try_wait()? {
                 return Ok(Some((status, is_stopped)));
@@ -174,11 +189,14 @@ impl Launcher {
                 let progress =
                     self.files.read::<TrialProgress>(UpgradeFiles::TRIAL).filter(|it| it.upgrade == trial.upgrade);
                 let deadline = *self.deadline.get_or_insert(Instant::now() + self.trial_limit);
+                let lacks_only_link = progress.as_ref().is_some_and(|progress| progress.lacks_only_link);
                 match progress.map_or(Some("it has not started".into()), |progress| progress.lacks) {
                     None if Instant::now() >= soaked => self.change(LauncherState::confirm),
                     Some(lacks) if Instant::now() >= deadline => {
                         let reason = format!("after {} s, {lacks}", self.trial_limit.as_secs());
-                        self.change(|state| state.roll_back(reason));
+                        self.change(|state| {
+                            if lacks_only_link { state.roll_back_without_link(reason) } else { state.roll_back(reason) }
+                        });
                     }
                     _ => {}
                 }
@@ -192,6 +210,14 @@ impl Launcher {
                 _ = interrupt.recv() => libc::SIGINT,
                 _ = ended.recv() => continue,
                 () = sleep(POLL), if self.state.trial.is_some() => continue,
+                () = tokio::time::sleep_until(startup_end), if self.state.early_failures > 0 => {
+                    // Not through `change`, which would delete a release that is being staged.
+                    self.state.early_failures = 0;
+                    if let Err(error) = self.files.write(UpgradeFiles::STATE, &self.state) {
+                        tracing::error!(%error, "cannot store the launcher's state");
+                    }
+                    continue;
+                }
             };
             send(child, received);
             is_stopped = true;

@@ -131,7 +131,7 @@ impl Service {
         let (time, wall) = (self.clock.clone(), self.clock.clone());
         RenewalClocks {
             steady: Arc::new(move || time.steady_ms()),
-            wall: Arc::new(move || wall.now_ms().max(0) as u64),
+            wall: Arc::new(move || wall.wall_ms().max(0) as u64),
         }
     }
 
@@ -167,7 +167,7 @@ impl Service {
             identity,
             coordinator: here(handle),
             clock,
-            task_clock: Arc::new(move || time.now_ms()),
+            task_clock: Arc::new(move || time.wall_ms()),
             logs,
             exchange: None,
             bridges,

@@ -158,7 +158,9 @@ pub fn job(description: &JobDescription, now_ms: u64) -> String {
 /// Formats the job's counters of this kind, including those of its sites.
 fn format_counters(job: &Job, kind: CounterKind) -> String {
     let counts = job.losses.as_ref().map(Losses::counts).unwrap_or_default();
-    or_nothing(&shown(&counts, |counter| counter.kind() == kind))
+    let counters = shown(&counts, |counter| counter.kind() == kind);
+    let has_events = kind == CounterKind::Loss && job.losses.as_ref().is_some_and(|losses| !losses.said.is_empty());
+    if counters.is_empty() && has_events { "see the LOSS events".into() } else { or_nothing(&counters) }
 }
 
 fn slowest_task(task: &SlowestTask) -> String {

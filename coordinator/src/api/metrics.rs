@@ -115,6 +115,12 @@ fn coordinator(page: &mut MetricsWriter, metric_values: &ClusterMetrics) {
             "CPU time that the coordinator used.",
             process.cpu_seconds.map(|value| value.to_string()),
         ),
+        (
+            "disk_written_bytes_total",
+            "counter",
+            "Bytes that this process has written to disks, in whole pages.",
+            process.written_bytes.map(|value| value.to_string()),
+        ),
         ("threads", "gauge", "Threads of the coordinator.", process.threads.map(|value| value.to_string())),
         (
             "open_files",

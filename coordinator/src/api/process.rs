@@ -7,6 +7,7 @@ pub struct ProcessMetrics {
     pub cpu_seconds: Option<f64>,
     pub threads: Option<u64>,
     pub open_files: Option<u64>,
+    pub written_bytes: Option<u64>,
 }
 
 /// The time unit of `/proc` (USER_HZ). It is 100 on all machines, regardless of the kernel's tick rate.
@@ -17,11 +18,13 @@ impl ProcessMetrics {
     pub fn read() -> ProcessMetrics {
         let status = std::fs::read_to_string("/proc/self/status").unwrap_or_default();
         let stat = std::fs::read_to_string("/proc/self/stat").unwrap_or_default();
+        let io = std::fs::read_to_string("/proc/self/io").unwrap_or_default();
         let open_files = std::fs::read_dir("/proc/self/fd").ok().map(|files| files.count() as u64);
         ProcessMetrics {
             resident_bytes: field(&status, "VmRSS:").map(|kib| kib * 1024),
             cpu_seconds: cpu_seconds(&stat),
             threads: field(&status, "Threads:"),
+            written_bytes: field(&io, "write_bytes:"),
             open_files,
         }
     }

@@ -10,8 +10,10 @@ use crate::leader::{
     LeaderHandle, LeaderRequest as Ask, LeaderResponse as Answer, SITE_HEARTBEAT_MS, SiteChannel, SiteJobListUpdate,
     plan_here,
 };
+use crate::system_clock::{measure_offset_ms, read_system_ms};
 use crate::workers::closed;
 use ef_proto::error::{Error, ErrorCode};
+use ef_proto::wire::generated::control::SiteState;
 use ef_proto::wire::generated::control::site_order::Body as Order;
 use ef_proto::wire::generated::control::site_report::Body as Report;
 use ef_proto::wire::generated::control::sites_server::SitesServer;
@@ -174,9 +176,13 @@ impl Session {
             report_interval_ms: REPORT_INTERVAL_MS,
             streams: super::SITE_STREAMS,
             heartbeat_interval_ms: SITE_HEARTBEAT_MS,
+            clock_ms: read_system_ms(),
         };
         self.send(Order::Welcome(welcome)).await?;
-        let publish_state = |state| self.handle.call(Ask::SiteState { site: site.into(), link: link.clone(), state });
+        let publish_state = |mut state: SiteState| {
+            state.clock_offset_ms = state.clock_ms.map_or(0, |site_ms| measure_offset_ms(site_ms, read_system_ms()));
+            self.handle.call(Ask::SiteState { site: site.into(), link: link.clone(), state })
+        };
         let Some(Report::State(first)) = next(&mut reports).await? else {
             return Err(Error::invalid("a site must answer the Welcome message with a report of its state"));
         };

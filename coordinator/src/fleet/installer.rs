@@ -28,6 +28,8 @@ const POLL: Duration = Duration::from_millis(500);
 /// The backoff between attempts after a site has deferred an upgrade.
 const RETRY_MIN: Duration = Duration::from_secs(2);
 const RETRY_MAX: Duration = Duration::from_secs(300);
+/// A site whose link works connects within this time after its start.
+const FIRST_CONNECT: Duration = Duration::from_secs(10);
 /// A new binary has this many polls to print its version.
 const VERSION_POLLS: u32 = 600;
 
@@ -63,27 +65,22 @@ struct Installer<'a> {
     files: UpgradeFiles,
 }
 
-fn status_of(state: &LauncherState) -> SiteRelease {
-    let version = state.current.as_ref().map(|release| release.version.clone()).unwrap_or_default();
-    let (upgrade, target, stage, reason) = match (state.trial.clone(), state.outcome.clone()) {
-        (Some(trial), _) => (trial.upgrade, trial.release.version, stage::TRIAL, None),
-        (None, Some(last)) => {
-            (last.upgrade, last.version, if last.failure.is_some() { stage::FAILED } else { stage::DONE }, last.failure)
-        }
-        (None, None) => return SiteRelease::default(),
-    };
-    let reason = reason.map(|reason| format!("rolled back: {reason}")).unwrap_or_default();
-    SiteRelease { version, upgrade, target, stage: stage.into(), reason }
-}
-
 pub(super) async fn run(hub: &Arc<FleetHub>, site: &str, up: Uplink, process: Option<&SiteProcess>) {
     let installer = Installer { hub, site, up, process, files: UpgradeFiles::of(&hub.data_dir) };
     let mut state = installer.launched().map(|launched| launched.state.clone()).unwrap_or_default();
-    installer.publish(status_of(&state));
+    installer.publish(state.describe_release());
     if let Some(trial) = &state.trial {
         state = installer.prove(trial).await;
     }
-    let (mut settled, mut sources) = (status_of(&state), hub.sources.subscribe());
+    let (mut settled, mut sources) = (state.describe_release(), hub.sources.subscribe());
+
+    // If this release has no link either, the one that was rolled back gets another trial.
+    let mut link = installer.up.clone();
+    let may_repeat = state.outcome.as_ref().is_some_and(|outcome| outcome.next_repeat.is_some());
+    if may_repeat && timeout(FIRST_CONNECT, link.wait_for(Option::is_some)).await.is_err() {
+        settled = SiteRelease { version: settled.version, ..SiteRelease::default() };
+    }
+
     loop {
         installer.publish(settled.clone());
         let is_admitted =
@@ -179,7 +176,9 @@ impl Installer<'_> {
             job.state == JobState::Running.name() && job.workers > 0 && !is_stuck
         };
         let jobs = self.jobs().await?.into_iter().filter(can_checkpoint).map(|job| job.id).collect();
-        let trial = ReleaseTrial { upgrade: order.upgrade.clone(), release: unpacked, jobs, starts: 0 };
+        let earlier = launched.state.outcome.as_ref().filter(|outcome| outcome.upgrade == order.upgrade);
+        let repeats = earlier.and_then(|outcome| outcome.next_repeat).unwrap_or(0);
+        let trial = ReleaseTrial { upgrade: order.upgrade.clone(), release: unpacked, jobs, starts: 0, repeats };
         self.files.write(UpgradeFiles::STAGED, &trial)?;
         tracing::info!("restarting with release `{}`", release.version);
         Ok(())
@@ -201,8 +200,9 @@ impl Installer<'_> {
                 Ok(jobs) => self.unproven(trial, &jobs, &mut first_checkpoints).await,
                 Err(error) => Some(error.message),
             };
+            let lacks_only_link = lacks.is_none() && !has_connected;
             let lacks = lacks.or((!has_connected).then(|| "the site has not reached its parent".into()));
-            let progress = TrialProgress { upgrade: trial.upgrade.clone(), lacks };
+            let progress = TrialProgress { upgrade: trial.upgrade.clone(), lacks, lacks_only_link };
             if written.as_ref() != Some(&progress) && self.files.write(UpgradeFiles::TRIAL, &progress).is_ok() {
                 written = Some(progress);
             }

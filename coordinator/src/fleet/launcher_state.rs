@@ -5,7 +5,9 @@
 //! - `staged.json` is written by the process, which then exits with [`RESTART`], to have a release tried.
 //! - `trial.json` is written by a release on trial, and shows what it still has to prove.
 
+use crate::upgrade_waves::stage;
 use ef_proto::error::Error;
+use ef_proto::wire::generated::control::SiteRelease;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use std::path::{Path, PathBuf};
@@ -15,8 +17,11 @@ pub const STATE_VARIABLE: &str = "EDGEFLOW_LAUNCHER_STATE";
 /// The exit status with which the process asks to be started again.
 pub const RESTART: u8 = 75;
 
-/// A release on trial is rolled back once it has ended this often.
+/// A release is rolled back once it has ended this often during its trial, or has failed this often in a row soon after a start.
 const STARTS_MAX: u32 = 3;
+
+/// A trial that could not reach the parent is repeated at most this often.
+const REPEATS_MAX: u32 = 3;
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
@@ -25,6 +30,10 @@ pub struct LauncherState {
     pub installed: String,
     /// The confirmed release. None: the installed binary runs.
     pub current: Option<UnpackedRelease>,
+    /// The release before it. None: the installed binary.
+    pub previous: Option<UnpackedRelease>,
+    /// How often in a row the confirmed release has failed soon after its start.
+    pub early_failures: u32,
     pub trial: Option<ReleaseTrial>,
     pub outcome: Option<TrialOutcome>,
 }
@@ -44,6 +53,8 @@ pub struct ReleaseTrial {
     /// The jobs that have to complete a checkpoint.
     pub jobs: Vec<String>,
     pub starts: u32,
+    /// The number of earlier trials in this upgrade.
+    pub repeats: u32,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -52,6 +63,9 @@ pub struct TrialOutcome {
     pub version: String,
     /// Why the release was rolled back. None: it was confirmed.
     pub failure: Option<String>,
+    /// Set if the release lacked only the link to the parent: the `repeats` of a further trial.
+    #[serde(default)]
+    pub next_repeat: Option<u32>,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -59,6 +73,9 @@ pub struct TrialProgress {
     pub upgrade: String,
     /// What has not happened yet. None: the release works.
     pub lacks: Option<String>,
+    /// Only the link to the parent is missing.
+    #[serde(default)]
+    pub lacks_only_link: bool,
 }
 
 impl LauncherState {
@@ -68,7 +85,11 @@ impl LauncherState {
             *self = LauncherState { installed: installed.into(), ..LauncherState::default() };
         }
         // A crash may have left the file of a release that has had its trial.
-        let is_new = |staged: &ReleaseTrial| self.outcome.as_ref().is_none_or(|last| last.upgrade != staged.upgrade);
+        let is_new = |staged: &ReleaseTrial| {
+            self.outcome
+                .as_ref()
+                .is_none_or(|last| last.upgrade != staged.upgrade || last.next_repeat == Some(staged.repeats))
+        };
         self.trial = self.trial.take().or(staged.filter(is_new));
         match &mut self.trial {
             Some(trial) if trial.starts < STARTS_MAX => trial.starts += 1,
@@ -82,15 +103,61 @@ impl LauncherState {
         self.trial.as_ref().map(|trial| &trial.release).or(self.current.as_ref())
     }
 
+    /// The site's report to its parent.
+    pub fn describe_release(&self) -> SiteRelease {
+        let version = self.current.as_ref().map(|release| release.version.clone()).unwrap_or_default();
+        let (upgrade, target, stage, reason) = match (self.trial.clone(), self.outcome.clone()) {
+            (Some(trial), _) => (trial.upgrade, trial.release.version, stage::TRIAL, None),
+            (None, Some(last)) => (
+                last.upgrade,
+                last.version,
+                if last.failure.is_some() { stage::FAILED } else { stage::DONE },
+                last.failure,
+            ),
+            (None, None) => return SiteRelease::default(),
+        };
+        let reason = reason.map(|reason| format!("rolled back: {reason}")).unwrap_or_default();
+        SiteRelease { version, upgrade, target, stage: stage.into(), reason }
+    }
+
     pub fn confirm(&mut self) {
         let Some(ReleaseTrial { upgrade, release, .. }) = self.trial.take() else { return };
-        self.outcome = Some(TrialOutcome { upgrade, version: release.version.clone(), failure: None });
-        self.current = Some(release);
+        self.outcome =
+            Some(TrialOutcome { upgrade, version: release.version.clone(), failure: None, next_repeat: None });
+        self.previous = self.current.replace(release);
+        self.early_failures = 0;
     }
 
     pub fn roll_back(&mut self, reason: String) {
         let Some(ReleaseTrial { upgrade, release, .. }) = self.trial.take() else { return };
-        self.outcome = Some(TrialOutcome { upgrade, version: release.version, failure: Some(reason) });
+        self.outcome =
+            Some(TrialOutcome { upgrade, version: release.version, failure: Some(reason), next_repeat: None });
+    }
+
+    /// Rolls back a release that works but has not reached the parent. The link may have been down.
+    pub fn roll_back_without_link(&mut self, reason: String) {
+        let next_repeat = self.trial.as_ref().map(|trial| trial.repeats + 1).filter(|repeats| *repeats <= REPEATS_MAX);
+        self.roll_back(reason);
+        self.outcome.iter_mut().for_each(|outcome| outcome.next_repeat = next_repeat);
+    }
+
+    /// Records that the confirmed release has failed soon after its start. `exit` describes how.
+    pub fn record_early_failure(&mut self, exit: &str) {
+        self.early_failures += u32::from(self.current.is_some());
+        if self.early_failures >= STARTS_MAX {
+            self.fall_back(format!(
+                "after its confirmation, it has failed {STARTS_MAX} times at startup, last with {exit}"
+            ));
+        }
+    }
+
+    /// Replaces the confirmed release by the one before it.
+    pub fn fall_back(&mut self, reason: String) {
+        let Some(release) = std::mem::replace(&mut self.current, self.previous.take()) else { return };
+        let upgrade = self.outcome.take().map(|outcome| outcome.upgrade).unwrap_or_default();
+        self.outcome =
+            Some(TrialOutcome { upgrade, version: release.version, failure: Some(reason), next_repeat: None });
+        self.early_failures = 0;
     }
 }
 

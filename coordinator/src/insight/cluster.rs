@@ -3,6 +3,7 @@
 
 use super::finding::{FindingSeverity, FindingSubject};
 use super::formatting::{counted, quoted, size, span};
+use crate::meta::access::GRACE_MS;
 use ef_proto::wire::generated::control::Finding;
 use std::path::Path;
 
@@ -85,6 +86,18 @@ pub fn certificate(holder: FindingSubject<'_>, issued_at_ms: u64, expires_at_ms:
         return Some(holder.finds(severity, "certificate", text, remedy, &[]));
     }
     let text = format!("The certificate of {} `{}` {when}.", holder.about, holder.name);
+    if now_ms >= expires_at_ms + GRACE_MS {
+        let mut remedy = format!("It is renewed automatically only within {} days. ", GRACE_MS / 86_400_000);
+        let mut command = format!("efctl token create --role {}", holder.about);
+        if holder.about == "site" {
+            remedy +=
+                "Create a token for exactly this site: while that is valid, the site is readmitted with its own key.";
+            command += &format!(" --site {}", quoted(holder.name));
+        } else {
+            remedy += "Create a token, and start the machine with --join TOKEN.";
+        }
+        return Some(holder.finds(severity, "certificate", text, &remedy, &[command]));
+    }
     let remedy = "The certificate is renewed when that machine connects: start the machine, restore its network link, and \
      check its clock. If it is gone for good, revoke it.";
     let commands = ["efctl get members".into(), format!("efctl revoke {} {}", holder.about, quoted(holder.name))];

@@ -29,6 +29,8 @@ pub struct JobDiagnosisInput<'a> {
     pub losses: Vec<(Counter, u64, Option<&'a str>)>,
     /// The sites whose clocks are far in the past, each with its event time when that was detected.
     pub slow_clocks: Vec<(&'a str, i64)>,
+    /// The sites that have recently gone back to an older state.
+    pub restored_sites: Vec<&'a str>,
     /// The problems diagnosed at the edge sites that run parts of this job.
     pub sites: Vec<Finding>,
     pub autoscale: Option<Finding>,
@@ -48,6 +50,7 @@ pub fn findings(mut facts: JobDiagnosisInput<'_>) -> Vec<Finding> {
     found.extend(facts.waits.filter(|_| !is_explained).map(|kind| waits(&facts, kind)));
     found.extend(facts.slow_clocks.iter().map(|(site, time_ms)| slow_clock(facts.job, site, *time_ms)));
     found.extend(facts.losses.iter().map(|(counter, sum, first)| loss(facts.job, *counter, *sum, *first)));
+    found.extend(facts.restored_sites.iter().map(|site| describe_restored_site(facts.job, site)));
     found.extend(facts.autoscale.take());
     found.extend(facts.plan.into_iter().flat_map(|plan| super::outdated_plan::list_findings(facts.job, plan)));
     if facts.is_changing && found.iter().any(|found| matches!(found.kind.as_str(), "bottleneck" | "skew")) {
@@ -166,7 +169,7 @@ fn waits(facts: &JobDiagnosisInput<'_>, kind: StallKind) -> Finding {
         StallKind::Checkpoint => ("completes no checkpoint", store_remedy(cause), &["efctl get checkpoints JOB"]),
         StallKind::EventTime if cause == ErrorKind::SiteOffline => (
             "holds results back",
-            "Bring the site back, or delete it if it will not return. To limit the wait, give the table an \
+            "Bring the site back or fix what it reports, or delete it if it will not return. To limit the wait, give the table an \
              'offline.max-hold'; the site's rows are then late.",
             &["efctl get sites -o wide"],
         ),
@@ -175,6 +178,11 @@ fn waits(facts: &JobDiagnosisInput<'_>, kind: StallKind) -> Finding {
             "If the site is sending history or a backlog, wait. Otherwise set the clock of the site or its devices; \
              'watermark.max-behind' limits how far behind a clock may be.",
             &["efctl describe job JOB"],
+        ),
+        StallKind::EventTime if facts.losses.iter().any(|(counter, ..)| *counter == Counter::LateRows) => (
+            "holds results back",
+            "Rows arrive, but their times are old. Set the clock of the devices that send them.",
+            &["efctl events JOB"],
         ),
         StallKind::EventTime => (
             "holds results back",
@@ -209,6 +217,14 @@ fn slow_clock(job: FindingSubject<'_>, site: &str, time_ms: i64) -> Finding {
     let mend = "Set the clock of the site or its devices. If the old times are correct, give the table \
          'watermark.max-behind' = 'off'.";
     job.finds(FindingSeverity::Warning, "site_clock", text, mend, &[format!("efctl events {}", job.id)])
+}
+
+fn describe_restored_site(job: FindingSubject<'_>, site: &str) -> Finding {
+    let text = format!(
+        "Site `{site}` has gone back to an older state, or has a new disk. Some of its rows may be missing or repeated."
+    );
+    let remedy = "The job's events tell which rows are affected. Check the results of that period.";
+    job.finds(FindingSeverity::Warning, "site_restored", text, remedy, &[format!("efctl events {}", job.id)])
 }
 
 fn loss(job: FindingSubject<'_>, counter: Counter, sum: u64, first: Option<&str>) -> Finding {

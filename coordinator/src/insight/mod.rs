@@ -17,3 +17,4 @@ pub mod subtask_rates;
 #[cfg(test)]
 mod tests;
 pub mod traces;
+pub mod upgrades;

@@ -92,6 +92,23 @@ pub fn finding(site: &Site, jobs: &[SiteJob], now_ms: u64) -> Option<Finding> {
         let commands: Vec<String> = [describe()].into_iter().chain(delete).collect();
         return Some(subject.finds(FindingSeverity::Warning, "site_away", offline_for() + ".", remedy, &commands));
     }
+    let fails = |job: &&SiteJob| job.wanted > 0 && (job.state == "FAILED" || job.waits == StallKind::Failure.name());
+    if let Some(job) = jobs.iter().find(fails) {
+        let text = format!("Job `{}` fails at site `{name}`: {}", job.name, job.reason);
+        let remedy = "Correct the rule, the site's labels or the job's SQL; the site then resumes automatically. With \
+                      'error.expressions', rows whose expressions fail go to the error table instead.";
+        return Some(subject.finds(FindingSeverity::Critical, "site_job", text, remedy, &[describe()]));
+    }
+    if site.clock_offset_ms != 0 {
+        let direction = if site.clock_offset_ms > 0 { "ahead of" } else { "behind" };
+        let text = format!(
+            "The clock of site `{name}` is {} {direction} its parent's.",
+            span(site.clock_offset_ms.unsigned_abs())
+        );
+        let remedy =
+            "Set the clock of the site, or of its parent if that is the wrong one. Jobs follow it within seconds.";
+        return Some(subject.finds(FindingSeverity::Warning, "site_clock", text, remedy, &[describe()]));
+    }
     let logs = jobs.iter().filter_map(|job| job.backlog).filter(|log| log.limit_bytes > 0);
     let filled = logs.map(|log| log.bytes as f64 / log.limit_bytes as f64).fold(0.0, f64::max);
     if filled >= FILLED {

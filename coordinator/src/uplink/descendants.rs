@@ -44,6 +44,7 @@ fn status(site: Site) -> Site {
         version: site.version,
         free_bytes: site.free_bytes,
         parent: site.parent,
+        clock_offset_ms: site.clock_offset_ms,
         ..Site::default()
     }
 }

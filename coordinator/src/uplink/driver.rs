@@ -11,6 +11,8 @@ use super::relay::ParentConnection;
 use crate::access::{ApiCaller, PARENT};
 use crate::insight::cluster::ParentOutage;
 use crate::leader::{LeaderHandle, LeaderRequest, LeaderResponse, not_leader};
+use crate::system_clock::read_system_ms;
+use ef_proto::clock::SMALL_STEP_MS;
 use ef_proto::error::{Error, ErrorCode};
 use ef_proto::ids::JobId;
 use ef_proto::wire::generated::control::{CancelJobRequest, StopJobRequest};
@@ -53,6 +55,7 @@ pub fn start(
         let mut tick = interval(TICK);
         tick.set_missed_tick_behavior(MissedTickBehavior::Delay);
         let mut asked = None;
+        let mut clock_offset_ms = read_system_ms() as i64 - steady() as i64;
         loop {
             let event = tokio::select! {
                 Some(event) = heard.recv() => event,
@@ -62,6 +65,13 @@ pub fn start(
                 }
                 _ = tick.tick() => SiteReconcilerEvent::Tick,
             };
+
+            // The parent learns of a step of the clock from a repeated report.
+            let previous_ms = std::mem::replace(&mut clock_offset_ms, read_system_ms() as i64 - steady() as i64);
+            if (clock_offset_ms - previous_ms).abs() > SMALL_STEP_MS {
+                reports.send_modify(|_| {});
+            }
+
             for action in reconciler.step(event, steady()) {
                 match action {
                     SiteReconcilerAction::Report(state) => drop(reports.send_replace(Some(state))),

@@ -8,6 +8,7 @@ use super::parent::UplinkConfig;
 use super::reconciler::SiteReconcilerEvent;
 use super::relay::ParentConnection;
 use crate::insight::cluster::ParentOutage;
+use crate::system_clock::read_system_ms;
 use ef_proto::error::{Error, ErrorCode, causes};
 use ef_proto::placement::Tier;
 use ef_proto::wire::generated::access::WhoAmIRequest;
@@ -171,6 +172,7 @@ impl ParentLink {
             way,
             url: url.to_string(),
             channel: channel.clone(),
+            clock_ms: welcome.clock_ms,
             stream_permits,
         }));
         // Discard any report that was meant for an earlier connection.
@@ -217,6 +219,7 @@ impl ParentLink {
                     } else {
                         below.clone_from(&state.below);
                     }
+                    state.clock_ms = Some(read_system_ms());
                     reports.send(report(Body::State(state))).await.map_err(gone)?;
                     if beats && !std::mem::replace(&mut has_reported, true) {
                         // From the first heartbeat on, the parent expects more.

@@ -102,7 +102,8 @@ impl ParentFlags {
         if !known.site.is_empty() && known.site != site && has_jobs(&directory) {
             return Err(Error::invalid(format!(
                 "--site {site}: this data directory belongs to site `{}`, and holds that site's jobs and \
-                 rows; use that site name, or start the new site with another --data-dir",
+                 rows; use that site name, or start the new site with another --data-dir. To rename the site, first \
+                 let it send its rows and leave its jobs, as the manual describes under \"Moving a site\"",
                 known.site
             )));
         }

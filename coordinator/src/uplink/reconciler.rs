@@ -443,7 +443,7 @@ impl SiteReconciler {
             deleted,
             below,
             statuses,
-            is_heartbeat: false,
+            ..SiteState::default()
         }
     }
 

@@ -39,6 +39,8 @@ pub struct ParentConnection {
     pub way: ClientTransport,
     pub url: String,
     pub channel: Channel,
+    /// The parent's system clock when the connection was made. 0: it is not known.
+    pub clock_ms: u64,
     /// One permit for each row stream that the shared connection to the parent may carry in addition to the control stream.
     pub stream_permits: Arc<Semaphore>,
 }

@@ -151,7 +151,12 @@ async fn site_runs_the_jobs_of_its_parent_and_continues_without_it() {
     let Some(Report::Hello(hello)) = hello else { panic!("{hello:?}") };
     assert_eq!((hello.site.as_str(), hello.tier.as_str(), hello.boot), ("plant-a/line-3", "gateway", 7));
     orders
-        .send(order(Order::Welcome(SiteWelcome { heartbeat_interval_ms: 0, report_interval_ms: 1_000, streams: 2 })))
+        .send(order(Order::Welcome(SiteWelcome {
+            heartbeat_interval_ms: 0,
+            report_interval_ms: 1_000,
+            streams: 2,
+            clock_ms: 0,
+        })))
         .await
         .expect("it listens");
     until(&mut connected, Option::is_some).await;
@@ -315,6 +320,7 @@ async fn connected(address: SocketAddr, streams: usize) -> relay::ParentConnecti
         way: ClientTransport::Plain,
         url,
         channel,
+        clock_ms: 0,
         stream_permits: Arc::new(Semaphore::new(streams)),
     }
 }

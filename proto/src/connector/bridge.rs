@@ -141,6 +141,9 @@ pub struct BridgeSourceOptions {
     /// `None`: the rows have no known event time, so those that a restored site sends again are not recognised.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub row_time: Option<BridgeRowTime>,
+    /// The sites' watermarks are readings of their clocks, so one that is ahead of the parent's clock is wrong.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub follows_clock: bool,
     /// The sources at the sites whose watermarks the stream carries. Only set if one of them can become idle and also feeds
     /// another stream: such streams resume together.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
@@ -231,6 +234,7 @@ impl BridgeSourceOptions {
             on_gap,
             max_hold_ms: None,
             max_behind_ms: None,
+            follows_clock: false,
             time_sources: Vec::new(),
             row_time: None,
             sites: Vec::new(),

@@ -13,6 +13,11 @@ pub(super) const ERROR_TABLE: OptionSpec = OptionSpec::new(
     "Table that receives rows that cannot be decoded, or that a sink's server rejects; it may have any of \
      the columns table_name, file, line, raw and error.",
 );
+const ERROR_EXPRESSIONS: OptionSpec = OptionSpec::new(
+"error.expressions",
+OptionSpec::FLAG,
+"The error.table also receives the rows for which a filter, a selected column or the condition of a broadcast join fails.",
+).or("false");
 const IDLE_TIMEOUT: OptionSpec = OptionSpec::new(
     "scan.watermark.idle-timeout",
     OptionSpec::DURATION,
@@ -95,6 +100,7 @@ const MAX_HOLD: OptionSpec = OptionSpec::new(
 pub const OPTIONS: &[&OptionSpec] = &[
     &LATE_TABLE,
     &ERROR_TABLE,
+    &ERROR_EXPRESSIONS,
     &IDLE_TIMEOUT,
     &MAX_AHEAD,
     &MAX_BEHIND,
@@ -123,6 +129,8 @@ pub struct CommonTableOptions {
     /// `'error.table'`: the table that receives undecodable rows in full. The format then skips such rows, even if it
     /// would otherwise set bad fields to NULL. For a sink, it receives the rejected rows.
     pub error_table: Option<String>,
+    /// `'error.expressions'`: the error table also receives the rows for which an expression fails.
+    pub diverts_failed_rows: bool,
     /// `'scan.watermark.idle-timeout'`: how long a split may be without rows before it becomes idle. `None`: never.
     pub idle_timeout_ms: Option<u64>,
     /// `'watermark.max-ahead'`: a timestamp further in the future than this does not advance the watermark. The default
@@ -208,6 +216,13 @@ impl CommonTableOptions {
             SELECTOR.read(options, |text| SiteSelector::parse(text).ok().filter(|selector| !selector.is_empty()))?;
         let late_table = LATE_TABLE.take(options);
         let error_table = ERROR_TABLE.take(options);
+        let diverts_failed_rows = ERROR_EXPRESSIONS.flag(options)?;
+        if diverts_failed_rows && error_table.is_none() {
+            return Err(
+                ERROR_EXPRESSIONS.error(options, "option 'error.expressions' needs an 'error.table' for the rows")
+            );
+        }
+
         let idle_timeout_ms = IDLE_TIMEOUT.read(options, units::parse_duration_ms)?.filter(|ms| *ms > 0);
         let limit = |text: &str| {
             if text.trim().eq_ignore_ascii_case("off") { Some(0) } else { units::parse_duration_ms(text) }
@@ -227,6 +242,7 @@ impl CommonTableOptions {
         Ok(CommonTableOptions {
             late_table,
             error_table,
+            diverts_failed_rows,
             idle_timeout_ms,
             max_ahead_ms,
             max_behind_ms,

@@ -14,7 +14,7 @@ mod topic;
 use format::{FORMAT, ON_ERROR, on_error};
 pub(super) use format::{sink_format, source_format};
 
-/// the global phase's input is {}, not the local phase's ({})
+/// The least `'ingest.log.max-size'`.
 const LOG_BYTES_MIN: u64 = 4 << 20;
 /// The assumed size of an MQTT message. With deduplication, it determines the minimum size of the source's on-disk
 /// message log, which must retain twice as many old messages as the broker may redeliver.
@@ -96,6 +96,12 @@ const LOG_ON_GAP: OptionSpec = OptionSpec::new(
     "What the job does when it restores a checkpoint that needs messages missing from the ingest log.",
 )
 .or("fail");
+const SYNC_INTERVAL: OptionSpec = OptionSpec::new(
+"ingest.log.sync-interval",
+"a duration from '0 s' to '1 min'",
+"The longest time for which messages are collected for one write to the ingest log. The job reads them at once; they are \
+     acknowledged after the write.",
+).or("0 s");
 const LINGER: OptionSpec = OptionSpec::new(
     "ingest.linger",
     "a duration from '0 ms' to '100 ms'",
@@ -165,6 +171,7 @@ pub const OPTIONS: &[&OptionSpec] = &[
     &ACK,
     &LOG_SIZE,
     &LOG_ON_GAP,
+    &SYNC_INTERVAL,
     &LINGER,
     &DEDUP_KEY,
     &DEDUP_WINDOW,
@@ -275,6 +282,9 @@ pub struct MqttSourceOptions {
     /// `'ingest.linger'`. `None`: [`MqttSourceOptions::LINGER_MS`].
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub linger_ms: Option<u64>,
+    /// `'ingest.log.sync-interval'`. `None`: each message is durable before the job reads it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub sync_interval_ms: Option<u64>,
 }
 
 /// When an MQTT source acknowledges a message to the broker.
@@ -444,6 +454,7 @@ impl MqttCommonOptions {
             log_bytes,
             on_gap,
             linger_ms: linger(options)?,
+            sync_interval_ms: parse_sync_interval(options)?,
         })
     }
 
@@ -490,6 +501,7 @@ impl MqttCommonOptions {
             }
         }
         ingest(options, None)?;
+        parse_sync_interval(options)?;
         linger(options)?;
         on_error(options)?;
         Ok(MqttSinkOptions {
@@ -569,6 +581,11 @@ fn ingest(options: &mut TableOptions, physical: Option<&Schema>) -> Result<Inges
 
 fn linger(options: &mut TableOptions) -> Result<Option<u64>, OptionError> {
     LINGER.given(options, |text| units::parse_duration_ms(text).filter(|ms| *ms <= 100))
+}
+
+fn parse_sync_interval(options: &mut TableOptions) -> Result<Option<u64>, OptionError> {
+    let interval_ms = SYNC_INTERVAL.given(options, |text| units::parse_duration_ms(text).filter(|ms| *ms <= 60_000))?;
+    Ok(interval_ms.filter(|ms| *ms > 0))
 }
 
 fn dedup_key(options: &TableOptions, key: &str, physical: &Schema) -> Result<MqttDedupKey, OptionError> {

@@ -401,6 +401,11 @@ impl CheckpointMachine {
         (now >= self.next_periodic_ms()?).then_some(CheckpointCause::Periodic)
     }
 
+    /// Starts the interval until the next periodic checkpoint again.
+    pub fn postpone(&mut self, now: u64) {
+        self.interval_from_ms = Some(now);
+    }
+
     /// The earliest time of the next periodic checkpoint. None if the job has none.
     pub fn next_periodic_ms(&self) -> Option<u64> {
         let after = |then: Option<u64>, ms: u64| then.filter(|_| ms > 0).map_or(0, |then| then.saturating_add(ms));

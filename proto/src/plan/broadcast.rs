@@ -50,6 +50,16 @@ impl Plan {
         found
     }
 
+    /// The sources whose rows reach an operator.
+    pub fn list_sources_of(&self, id: OperatorId) -> impl Iterator<Item = (OperatorId, &Source)> {
+        self.operators.iter().filter_map(move |op| match &op.kind {
+            OperatorKind::Source(source) if self.downstream(op.id).iter().any(|next| next.id == id) => {
+                Some((op.id, source))
+            }
+            _ => None,
+        })
+    }
+
     /// Whether an operator's rows reach a broadcast table.
     pub fn feeds_broadcast(&self, id: OperatorId) -> bool {
         Feature::Site.is_built() && self.downstream(id).iter().any(|op| op.kind.published_stream().is_some())

@@ -106,7 +106,9 @@ pub fn edge_text(plan: &Plan, edge: &PlanEdge) -> String {
     match edge.output {
         EdgeOutput::Main => {}
         EdgeOutput::Late => text.push_str(", late rows"),
-        EdgeOutput::Errors if plan.operator(edge.from).is_some_and(|op| matches!(op.kind, OperatorKind::Sink(_))) => {
+        EdgeOutput::Errors
+            if plan.operator(edge.from).is_some_and(|op| !matches!(op.kind, OperatorKind::Source(_))) =>
+        {
             text.push_str(", rejected rows");
         }
         EdgeOutput::Errors => text.push_str(", undecodable rows"),

@@ -5,6 +5,7 @@ use super::explain::{duration, field_names, in_names, projection};
 use super::validate::{carries_op, columns, expression, nesting};
 use super::*;
 use crate::connector::{KafkaBoundedMode, KafkaTopics, SourceConnector, TableFormat};
+use crate::expr::{BinaryOp, ExprKind};
 use crate::schema::OP_COLUMN;
 use std::fmt::Write;
 
@@ -30,6 +31,21 @@ impl Source {
     /// Whether the table is a changelog, whose rows carry a row kind.
     pub fn is_changelog(&self) -> bool {
         self.connector.reads_changelog(self.format.as_ref())
+    }
+
+    /// Whether the table's event time is the time at which the worker has received or read each row.
+    pub fn follows_clock(&self) -> bool {
+        let Some(watermark) = &self.watermark else { return false };
+        let mut time = &watermark.expr;
+        if let ExprKind::Binary { op: BinaryOp::Sub, left, .. } = &time.kind {
+            time = left;
+        }
+
+        match &time.kind {
+            ExprKind::Column(column) => self.metadata.iter().any(|(at, key)| at == column && key == "received-time"),
+            ExprKind::Call { args, .. } => args.is_empty() && matches!(time.ty, DataType::TimestampLtz(_)),
+            _ => false,
+        }
     }
 
     /// Returns the columns that the format decodes, and the METADATA columns in schema order as (position, field, key).

@@ -156,7 +156,10 @@ impl Plan {
             (EdgeOutput::Late, OperatorKind::WindowAggregate(window)) if window.late_output => {
                 self.input_schema(from.id, 0).map(|(schema, _)| schema)
             }
-            (EdgeOutput::Errors, OperatorKind::Source(_) | OperatorKind::Sink(_)) => Ok(error_schema()),
+            (EdgeOutput::Errors, OperatorKind::Source(_) | OperatorKind::Sink(_) | OperatorKind::Calc(_)) => {
+                Ok(error_schema())
+            }
+            (EdgeOutput::Errors, OperatorKind::TemporalJoin(join)) if join.shared.is_some() => Ok(error_schema()),
             (output, kind) => Err(format!("{} has no output {output:?}", kind.name())),
         }
     }

@@ -38,6 +38,7 @@ fn sites() -> SourceConnector {
         on_gap: BridgeGapPolicy::Continue,
         max_hold_ms: None,
         max_behind_ms: None,
+        follows_clock: false,
         time_sources: Vec::new(),
         row_time: None,
         sites: vec![],

@@ -152,6 +152,7 @@ impl From<&SubtaskLoad> for wire::SubtaskLoad {
             sample: load.sample.as_ref().map(Into::into),
             copy: load.copy.as_ref().map(Into::into),
             runtime: load.runtime.clone(),
+            clock_lead_ms: load.clock_lead_ms,
             ..wire::SubtaskLoad::default()
         };
         let mut others = load.counts;
@@ -188,6 +189,7 @@ impl TryFrom<wire::SubtaskLoad> for SubtaskLoad {
             sample: message.sample.map(TryInto::try_into).transpose()?,
             copy: message.copy.map(TryInto::try_into).transpose()?,
             runtime: message.runtime,
+            clock_lead_ms: message.clock_lead_ms,
         })
     }
 }
@@ -197,7 +199,7 @@ message!(RowSample as Sample { rows, skipped });
 message!(SubtaskStall as Obstacle { kind: known, what, since_ms, is_state_store });
 message!(LaggingSite as WaitsFor { site, away_since_ms, behind_ms, age_ms });
 message!(SiteAbsence as Absence { site, since_ms, let_go, joined, late_rows, slow_clock, rewind: optional(nested) });
-message!(SiteRewind as Rewind { is_new_disk, arrived_ms });
+message!(SiteRewind as Rewind { is_new_disk, arrived_ms, has_positions });
 message!(SinkBacklog as Backlog { rows, bytes, since_ms, limit_bytes, free_bytes, dropped_rows, rows_per_hour, bytes_per_hour });
 
 /// Converts a sink's backlog to the control API's protobuf message.

@@ -9,6 +9,7 @@ use crate::{CreateOutcome, create_directory};
 use std::fs::File;
 use std::io::{self, ErrorKind, Write};
 use std::path::{Path, PathBuf};
+use std::sync::Mutex;
 
 /// The file system operations whose order and success determine what survives a power loss.
 pub trait DurabilityOps {
@@ -19,12 +20,37 @@ pub trait DurabilityOps {
     fn link(&self, from: &Path, to: &Path) -> io::Result<()>;
     /// Renames a file, replacing `to` if it exists.
     fn rename(&self, from: &Path, to: &Path) -> io::Result<()>;
+
+    /// Whether the names of this directory and its ancestors are known to be durable.
+    fn is_durable(&self, _directory: &Path) -> bool {
+        false
+    }
+
+    fn record_durable(&self, _directory: &Path) {}
 }
+
+/// The directories whose ancestors this process has synced. [`create_directory`] syncs again if one has been deleted since.
+static DURABLE_DIRECTORIES: Mutex<Vec<PathBuf>> = Mutex::new(Vec::new());
+const DURABLE_DIRECTORIES_MAX: usize = 256;
 
 /// The file system operations for real use, which fsync so that files survive a power loss.
 pub struct SyncedDisk;
 
 impl DurabilityOps for SyncedDisk {
+    fn is_durable(&self, directory: &Path) -> bool {
+        DURABLE_DIRECTORIES
+            .lock()
+            .is_ok_and(|known| known.iter().any(|other| other.as_os_str() == directory.as_os_str()))
+    }
+
+    fn record_durable(&self, directory: &Path) {
+        let Ok(mut known) = DURABLE_DIRECTORIES.lock() else { return };
+        if known.len() == DURABLE_DIRECTORIES_MAX {
+            known.clear();
+        }
+        known.push(directory.into());
+    }
+
     fn sync(&self, file: &File, _: &Path) -> io::Result<()> {
         crate::sync(file)
     }
@@ -85,7 +111,14 @@ pub struct PartialFile {
 
 impl PartialFile {
     pub fn create(target: &Path) -> io::Result<PartialFile> {
-        create_directory(target.parent().unwrap_or(Path::new(".")))?;
+        // Publishing the file syncs the name of a directory that is not known to be durable.
+        let directory = target.parent().unwrap_or(Path::new("."));
+        let is_new_leaf =
+            !SyncedDisk.is_durable(directory) && directory.parent().is_some_and(|it| SyncedDisk.is_durable(it));
+        if !(is_new_leaf && std::fs::create_dir(directory).is_ok()) {
+            create_directory(directory)?;
+        }
+
         for number in 1.. {
             let mut path = target.as_os_str().to_owned();
             path.push(format!("#{number}"));
@@ -116,11 +149,20 @@ impl Drop for PartialFile {
     }
 }
 
-/// Syncs a file's ancestor directories up to `top`, deepest first. Existing ones are included, because their creator
+/// Syncs a file's ancestor directories up to `top`, deepest first. Existing ones are included once, because their creator
 /// may have been killed before it synced their parents.
 pub fn sync_directories(disk: &impl DurabilityOps, file: &Path, top: &Path) -> io::Result<()> {
-    let directories = file.ancestors().skip(1).take_while(|directory| directory.starts_with(top));
-    directories.into_iter().try_for_each(|directory| disk.sync(&File::open(directory)?, directory))
+    let mut synced = Vec::new();
+    for directory in file.ancestors().skip(1).take_while(|directory| directory.starts_with(top)) {
+        disk.sync(&File::open(directory)?, directory)?;
+        if disk.is_durable(directory) {
+            break;
+        }
+        synced.push(directory);
+    }
+
+    synced.into_iter().filter(|directory| *directory != top).for_each(|directory| disk.record_durable(directory));
+    Ok(())
 }
 
 #[cfg(test)]

@@ -78,7 +78,7 @@ pub use open_source::source;
 pub use parse::{all, metadata_keys, names, parse_lookup, parse_sink, parse_source, rejects_rows, time_zone_option};
 pub use rejected::RejectedRows;
 pub use sink_trait::{CommitPermit, PublishProgress, Sink, SinkRestore};
-pub use source_trait::{EventTimeExtractor, PartitionTimes, PollResult, Source, SourceBatch};
+pub use source_trait::{EventTimeExtractor, PartitionTimes, PollResult, Source, SourceBatch, SourceSpan};
 pub use subtask_context::SubtaskContext;
 
 pub use ef_columns::expr::pattern as time_pattern;

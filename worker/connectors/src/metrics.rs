@@ -49,6 +49,8 @@ pub struct OperatorMetrics {
     pub watermark_ms: AtomicI64,
     /// The operator is idle: downstream operators do not wait for its event time until its next watermark.
     pub is_idle: AtomicBool,
+    /// For the source of a broadcast table: whether it would receive a change of the table now.
+    pub is_connected: AtomicBool,
     pub time: TaskClock,
     pub work: WorkClock,
     pub tap: SampleTap,
@@ -184,6 +186,7 @@ impl LabelledMetrics {
             sample: None,
             copy: *lock(&self.metrics.copy),
             runtime: lock(&self.metrics.runtime).clone(),
+            clock_lead_ms: None,
         }
     }
 }

@@ -123,6 +123,10 @@ impl Sink for NotNullSink {
         self.sink.wants_checkpoint()
     }
 
+    fn begin_span(&mut self, span: Option<crate::SourceSpan>) -> Result<()> {
+        self.sink.begin_span(span)
+    }
+
     fn lacks_space(&mut self) -> Result<bool> {
         self.sink.lacks_space()
     }

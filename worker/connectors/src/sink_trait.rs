@@ -125,6 +125,11 @@ pub trait Sink: Send {
         Ok(false)
     }
 
+    /// Announces the position in the source that the next rows come from.
+    fn begin_span(&mut self, _span: Option<crate::SourceSpan>) -> Result<()> {
+        Ok(())
+    }
+
     /// A function that makes blocked calls of `write` and `prepare` fail when the task is cancelled. None: this sink
     /// never blocks for long.
     fn interrupt(&self) -> Option<Box<dyn FnOnce() + Send>> {

@@ -49,6 +49,17 @@ pub struct SourceBatch {
     pub bytes: u64,
 }
 
+/// The part of a file or of a Kafka partition from which a batch was read.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct SourceSpan {
+    /// Identifies the partition on any machine.
+    pub partition: u64,
+    pub start: u64,
+    pub end: u64,
+    /// The end of the partition at that time.
+    pub available: u64,
+}
+
 /// Computes the event times of a source's rows.
 pub trait EventTimeExtractor {
     /// The time of each row in milliseconds; None where it is NULL.
@@ -111,6 +122,29 @@ pub trait Source: Send {
 
     /// Passes the metrics of the job's other sources in this process. Called once, before the first `poll`.
     fn set_other_sources(&mut self, _others: Vec<Arc<OperatorMetrics>>) {}
+
+    /// Called before a new revision of the job starts. An error keeps the previous revision running.
+    fn check_ready(&mut self) -> Result<()> {
+        Ok(())
+    }
+
+    /// Whether the source would receive new rows now. It also counts as disconnected while it reports a stall.
+    fn is_connected(&self) -> bool {
+        true
+    }
+
+    /// Whether the position is large and rarely changes, so that checkpoints should share it as a file.
+    fn has_large_position(&self) -> bool {
+        false
+    }
+
+    /// Announces that [`Source::last_span`] will be called, so a batch must not mix partitions.
+    fn track_spans(&mut self) {}
+
+    /// Where the last batch was read. None: the input cannot be read again.
+    fn last_span(&self) -> Option<SourceSpan> {
+        None
+    }
 
     /// Passes a waker that ends the wait after [`PollResult::Wait`] early. Called once, before the first `poll`. Returns
     /// true if the source uses it for all new rows, so that the task may wait longer than it is asked to.

@@ -152,10 +152,10 @@ fn to_download(command: &DeployRequest, plan: &Plan, wiring: &TaskWiring) -> Vec
     for state in command.restore.iter().flat_map(|manifest| &manifest.operators) {
         let Some(op) = plan.operator(state.id) else { continue };
         let subtasks = (0..op.parallelism).map(|index| SubtaskId { operator: op.id, index });
-        let is_sink = matches!(op.kind, OperatorKind::Sink(_));
+        let is_connector = matches!(op.kind, OperatorKind::Sink(_) | OperatorKind::Source(_));
         for subtask in subtasks.filter(|subtask| wiring.is_here(*subtask)) {
             let range = range_of(subtask.index, op.parallelism, plan.max_parallelism);
-            let old = state.subtasks.iter().filter(|old| match is_sink {
+            let old = state.subtasks.iter().filter(|old| match is_connector {
                 // A sink's state files hold rows that it has not published. They go to the subtask that wrote them or,
                 // after rescaling, to the subtask that replaces it.
                 true => !old.keyed.is_empty() && old.index % op.parallelism == subtask.index,
@@ -266,6 +266,7 @@ impl<'a> Builder<'a> {
         }
 
         let mut built = Vec::new();
+        self.link_published_tables();
         for (root, control, task, subtasks) in tasks {
             let task: Box<dyn SteppedTask> = match task {
                 Task::Source(mut task) => {

@@ -15,7 +15,7 @@ use super::logs::LogBufferLayer;
 use super::run::{AgentContext, DeploymentAgent};
 use super::scratch::job_name;
 use super::session::{self, Action, CoordinatorSession};
-use crate::clock::ForwardOnlyClock;
+use crate::clock::{DeploymentClock, ForwardOnlyClock};
 use crate::config::{PlantedWorkerBugs, WorkerConfig};
 use crate::connector::BridgeRegistry;
 use crate::connector::sync::lock;
@@ -175,6 +175,7 @@ struct RunningAgent {
     number: u64,
     commands: mpsc::Sender<AgentCommand>,
     metered: Arc<Mutex<Vec<LabelledMetrics>>>,
+    clock: Arc<DeploymentClock>,
 }
 
 /// An event that the controller (agent) of a job's tasks sends to the worker's main loop. The first two fields identify
@@ -441,7 +442,9 @@ impl<'a> HostLoop<'a> {
         let sample_bytes = SAMPLE_BYTES_MAX / self.agents.values().map(open).sum::<usize>().max(SAMPLES_USUAL);
         let subtasks = self.agents.iter().flat_map(|(id, agent)| {
             let sample = |of: &LabelledMetrics| if CLUSTER { of.metrics.tap.take(sample_bytes) } else { None };
-            lock(&agent.metered).iter().map(|of| SubtaskLoad { sample: sample(of), ..of.load(id) }).collect::<Vec<_>>()
+            let clock_lead_ms = agent.clock.find_large_lead_ms().filter(|_| self.agent_context.config.resumable);
+            let describe = |of: &LabelledMetrics| SubtaskLoad { sample: sample(of), clock_lead_ms, ..of.load(id) };
+            lock(&agent.metered).iter().map(describe).collect::<Vec<_>>()
         });
         WorkerLoad {
             // Convert CPU seconds to millicores: multiply by a million and divide by the elapsed milliseconds.
@@ -457,7 +460,11 @@ impl<'a> HostLoop<'a> {
         let (region, incarnation) = (id.region, id.incarnation);
         tracing::info!(job = %id.job, region, %incarnation, slots = deploy.slots, "a deployment starts");
         let copies = self.recovery.take_over(&id.job, self.clock.steady_ms());
-        let mut agent = DeploymentAgent::start(id.clone(), AgentContext { copies, ..self.agent_context.clone() });
+        let clock = Arc::new(DeploymentClock::new(self.agent_context.clock.clone()));
+        let task_clock = clock.clone();
+        let context =
+            AgentContext { copies, clock: Arc::new(move || task_clock.now_ms()), ..self.agent_context.clone() };
+        let mut agent = DeploymentAgent::start(id.clone(), context);
         let (events, of) = (self.events.clone(), id.clone());
         tokio::spawn(async move {
             while let Some(event) = agent.events.recv().await {
@@ -473,7 +480,7 @@ impl<'a> HostLoop<'a> {
             let mut seen = lock(seen);
             seen.insert((id.job.clone(), region), metered.clone());
         }
-        self.agents.insert(id.clone(), RunningAgent { number, commands, metered });
+        self.agents.insert(id.clone(), RunningAgent { number, commands, metered, clock });
         self.command(id, AgentCommand::Deploy(deploy))
     }
 

@@ -92,7 +92,7 @@ impl<S: Subscriber + for<'a> LookupSpan<'a>> Layer<S> for LogBufferLayer {
         if level > Level::WARN && job.is_none() {
             return;
         }
-        let line = LogLine { at_ms: self.clock.now_ms(), level: level.to_string(), job, message: text.finish() };
+        let line = LogLine { at_ms: self.clock.wall_ms(), level: level.to_string(), job, message: text.finish() };
         lock(&self.buffer).push(line);
     }
 }

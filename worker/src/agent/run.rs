@@ -337,15 +337,18 @@ impl DeploymentAgent {
             let sequence = staged.sequence;
             let upload = upload_boxed(root.clone(), staged, origin, copies);
             let event = match reporting_stalls(upload, || root.last_error(), &server).await {
-                Ok(mut state) => {
+                Ok(state) => {
                     // Send the uploaded files' names to the task before acknowledging the checkpoint: its state store
                     // must know them when the checkpoint completes.
                     if let Some((control, metrics)) = task {
                         metrics.time.checkpoint_passed(epoch.0, Counter::Upload);
                         control.control(TaskControlMessage::Uploaded { subtask, sequence, files: state.keyed.clone() });
                     }
-                    (state.blob, state.contents) = (blob, contents);
-                    DeploymentReport::Acked { epoch, subtask, state }
+                    DeploymentReport::Acked {
+                        epoch,
+                        subtask,
+                        state: SubtaskState { blob, contents, watermark, ..state },
+                    }
                 }
                 Err(error) => DeploymentReport::Declined { epoch, subtask, reason: error.message, kind: error.kind },
             };

@@ -98,7 +98,7 @@ impl WorkerStartFlags {
         let home = WorkerDataDir::open(&directory)?;
         let (wall, steady) = (clock.clone(), clock.clone());
         let clocks = RenewalClocks {
-            wall: Arc::new(move || wall.now_ms().max(0) as u64),
+            wall: Arc::new(move || wall.wall_ms().max(0) as u64),
             steady: Arc::new(move || steady.steady_ms()),
         };
         let member = match self.files.clone() {

@@ -14,9 +14,10 @@ use super::inline_bytes::InlineBytes;
 use super::keyed::{put_bytes, take_bytes, take_u32};
 use super::row_format::RowFormat;
 use super::unavailable_values::fill_unavailable;
-use super::{OperatorContext, StreamOperator};
+use super::{FailedRows, OperatorContext, StreamOperator};
 use crate::error::{Error, ErrorContext, Result};
 use crate::expr::{CompiledExpr, EvalContext};
+use crate::metrics::OperatorMetrics;
 use crate::state::KeyedStateStore;
 use arrow_array::cast::AsArray;
 use arrow_array::types::Int8Type;
@@ -66,6 +67,7 @@ pub struct BroadcastJoinOperator {
     /// The broadcast table's schema, without the changelog column `_op`.
     right: Schema,
     filter: Option<CompiledExpr>,
+    failed: Option<FailedRows>,
     #[cfg(feature = "geo")]
     spatial: Option<spatial::SpatialCondition>,
     /// The broadcast table's rows by primary key. Keys and rows are in Arrow's row format.
@@ -114,6 +116,7 @@ impl BroadcastJoinOperator {
             equal: converter(&mut plan.keys.iter().map(|(_, right)| *right))?,
             primary: key.to_vec(),
             next_number: 0,
+            failed: None,
             plan: plan.clone(),
             right,
             rows: BTreeMap::new(),
@@ -255,7 +258,7 @@ impl BroadcastJoinOperator {
                     bytes = 0;
                     emit(
                         &self.output,
-                        &mut self.filter,
+                        (&mut self.filter, &mut self.failed),
                         batch,
                         table,
                         std::mem::take(&mut pairs),
@@ -265,7 +268,7 @@ impl BroadcastJoinOperator {
                 }
             }
         }
-        emit(&self.output, &mut self.filter, batch, table, pairs, &mut has_partner, scope)?;
+        emit(&self.output, (&mut self.filter, &mut self.failed), batch, table, pairs, &mut has_partner, scope)?;
         if !self.plan.outer || !has_partner.contains(&false) {
             return Ok(());
         }
@@ -280,7 +283,7 @@ impl BroadcastJoinOperator {
 /// Emits the pairs of a batch row and a table row that satisfy the filter.
 fn emit(
     output: &SchemaRef,
-    filter: &mut Option<CompiledExpr>,
+    (filter, failed): (&mut Option<CompiledExpr>, &mut Option<FailedRows>),
     batch: &RecordBatch,
     table: &[ArrayRef],
     (left, right): (Vec<u32>, Vec<u32>),
@@ -295,9 +298,20 @@ fn emit(
     columns.extend(pick(table, &right, "cannot select the rows of a join")?);
     let mut fits: Vec<u32> = (0..left.len() as u32).collect();
     if let Some(filter) = filter {
-        let passes = filter.evaluate_columns(&columns, left.len(), &EvalContext::at(scope.now_ms))?;
-        let passes = passes.as_boolean();
-        fits.retain(|at| passes.is_valid(*at as usize) && passes.value(*at as usize));
+        let context = EvalContext::at(scope.now_ms);
+        fits.clear();
+        let mut select = |rows: std::ops::Range<usize>| {
+            let part: Vec<ArrayRef> = columns.iter().map(|column| column.slice(rows.start, rows.len())).collect();
+            let passes = filter.evaluate_columns(&part, rows.len(), &context)?;
+            fits.extend(
+                rows.zip(passes.as_boolean()).filter(|(_, passes)| *passes == Some(true)).map(|(at, _)| at as u32),
+            );
+            Ok(())
+        };
+        match failed {
+            Some(failed) => failed.evaluate(&columns, 0..left.len(), &mut select).and_then(|()| failed.emit(scope))?,
+            None => select(0..left.len())?,
+        }
     }
     fits.iter().for_each(|at| has_partner[left.value(*at as usize) as usize] = true);
     if fits.len() < left.len() {
@@ -319,6 +333,14 @@ impl StreamOperator for BroadcastJoinOperator {
             Some(since_ms) if scope.now_ms - since_ms >= WAIT_MS => self.apply(),
             _ => Ok(()),
         }
+    }
+
+    fn divert_failed_rows(&mut self, rows: FailedRows) {
+        self.failed = Some(rows);
+    }
+
+    fn count(&self, metrics: &OperatorMetrics) {
+        self.failed.iter().for_each(|failed| failed.count(metrics));
     }
 
     fn clocked(&self) -> bool {

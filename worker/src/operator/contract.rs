@@ -320,6 +320,13 @@ pub trait StreamOperator: Send {
     /// `SET_EVENT_TIME`.
     fn restore_watermark(&mut self, _watermark: i64) {}
 
+    /// Called after a restore if the operator's time is read from the worker's clock. If that was ahead at the checkpoint, the
+    /// operator goes back to the present, so that new rows are not late.
+    fn rewind_to_clock(&mut self, _now_ms: i64) {}
+
+    /// Makes the operator send the rows for which an expression fails to its error output.
+    fn divert_failed_rows(&mut self, _rows: super::FailedRows) {}
+
     /// A description of the state for the user, called after [`StreamOperator::snapshot`]. None: the operator has no state.
     fn contents(&self) -> Option<StateSummary> {
         self.keyed().map(|state| state.contents())

@@ -22,6 +22,7 @@ mod counted_tree;
 #[cfg(feature = "vision")]
 mod crossings;
 pub mod deduplicate;
+mod failed_rows;
 pub mod group_aggregate;
 mod group_set;
 pub mod guard;
@@ -72,6 +73,7 @@ pub use contract::{
     BatchBudget, CheckpointPublisher, DownstreamState, OperatorContext, OutputCollector, StreamOperator,
     UntimelyRowCounts,
 };
+pub use failed_rows::FailedRows;
 pub use state_migration::StateMigration;
 
 use broadcast_join::BroadcastJoinOperator;

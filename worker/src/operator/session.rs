@@ -325,6 +325,12 @@ impl StreamOperator for SessionWindowOperator {
         self.state.memory_bytes()
     }
 
+    fn rewind_to_clock(&mut self, now_ms: i64) {
+        if ef_proto::clock::is_ahead(self.watermark, now_ms) {
+            self.watermark = i64::MIN;
+        }
+    }
+
     fn untimely(&self) -> UntimelyRowCounts {
         self.untimely
     }

@@ -315,6 +315,13 @@ impl StreamOperator for WindowJoinOperator {
         Some(self.event_time)
     }
 
+    fn rewind_to_clock(&mut self, now_ms: i64) {
+        if ef_proto::clock::is_ahead(self.event_time, now_ms) {
+            self.watermark = i64::MIN;
+            self.event_time = i64::MIN;
+        }
+    }
+
     fn restore_watermark(&mut self, watermark: i64) {
         self.event_time = watermark;
     }

@@ -1,14 +1,15 @@
 //! The memory state backend: the operator keeps the state in its own tables, and this store only writes snapshots and
 //! provides restored entries.
 //!
-//! Every snapshot is full, not incremental. Restored entries are held in sorted order until the operator has loaded them.
+//! Every snapshot is full, but an unchanged file is not uploaded again.
+//! Restored entries are held in sorted order until the operator has loaded them.
 
 use super::{
     DiskSyncStatus, DownloadedState, KeyedStateStore, StagedContent, StagedFile, StagedSnapshot, StateStoreKind,
-    StoreVisitor, restore, snapshot::SnapshotFileWriter,
+    StoreVisitor, UnchangedFiles, restore, snapshot::SnapshotFileWriter,
 };
 use crate::error::Result;
-use ef_proto::checkpoint::KeyedStateLayout;
+use ef_proto::checkpoint::{KeyedStateLayout, StateFile};
 use std::ops::Range;
 
 /// The memory backend's state store, which only writes snapshots and provides restored entries.
@@ -19,11 +20,19 @@ pub struct MemoryStore {
     restored: Vec<(Box<[u8]>, Box<[u8]>)>,
     writer: Option<SnapshotFileWriter>,
     snapshots: u64,
+    unchanged: UnchangedFiles,
 }
 
 impl MemoryStore {
     pub fn new(db_uid: String, key_groups: Range<u16>) -> MemoryStore {
-        MemoryStore { db_uid, key_groups, restored: Vec::new(), writer: None, snapshots: 0 }
+        MemoryStore {
+            db_uid,
+            key_groups,
+            restored: Vec::new(),
+            writer: None,
+            snapshots: 0,
+            unchanged: UnchangedFiles::default(),
+        }
     }
 
     /// Creates a store with the entries of `parents` (the checkpointed subtasks' state) that belong to `key_groups`.
@@ -93,20 +102,27 @@ impl KeyedStateStore for MemoryStore {
     fn snapshot(&mut self) -> Result<StagedSnapshot> {
         let files = self.writer.take().map_or(Ok(Vec::new()), SnapshotFileWriter::finish)?;
         self.snapshots += 1;
-        let files = files.into_iter().enumerate();
+        let stage = |(i, bytes)| StagedFile { name: format!("{i:06}.entries"), content: StagedContent::Bytes(bytes) };
+        let mut files: Vec<StagedFile> = files.into_iter().enumerate().map(stage).collect();
+        self.unchanged.reuse(self.snapshots, &mut files);
+
         Ok(StagedSnapshot {
             sequence: self.snapshots,
             db_uid: self.db_uid.clone(),
             layout: KeyedStateLayout::Entries,
             key_groups: self.key_groups.clone(),
-            files: files
-                .map(|(i, bytes)| StagedFile { name: format!("{i:06}.entries"), content: StagedContent::Bytes(bytes) })
-                .collect(),
+            files,
             directory: None,
             // Each snapshot is written from scratch, so it does not matter whether earlier files were synced to disk.
             synced: DiskSyncStatus::default(),
         })
     }
 
-    fn confirm(&mut self, _sequence: u64) {}
+    fn uploaded(&mut self, sequence: u64, files: Vec<StateFile>) {
+        self.unchanged.record_upload(sequence, files);
+    }
+
+    fn confirm(&mut self, sequence: u64) {
+        self.unchanged.confirm(sequence);
+    }
 }

@@ -13,6 +13,7 @@ mod rewrite;
 pub mod rocks;
 pub mod snapshot;
 mod stores;
+mod unchanged;
 pub mod upload;
 
 pub use download::{download, prefetch};
@@ -22,6 +23,7 @@ pub use local_copies::{JobStateCopies, LocalStateCopies};
 pub use memory::MemoryStore;
 pub use rewrite::rewrite;
 pub use stores::StateStoreFactory;
+pub use unchanged::UnchangedFiles;
 pub use upload::{UploadOrigin, upload};
 
 use crate::error::Result;

@@ -14,6 +14,7 @@ mod in_flight;
 mod linger;
 mod node;
 mod outputs;
+pub mod position_file;
 mod source;
 mod tick_pace;
 

@@ -7,10 +7,11 @@ use super::linger::{
 };
 use super::node::{failed, named};
 use super::outputs::OperatorOutputs;
+use super::position_file::stage_position;
 use super::tick_pace::TickPace;
 use super::{
-    ProcessingTimeClock, SourceEventTime, SubtaskSnapshot, TableLoad, TaskControlMessage, TaskEventSender, TaskExit,
-    TaskResult, TaskToAgentEvent,
+    OperatorOrSink, ProcessingTimeClock, SourceEventTime, SubtaskSnapshot, TableLoad, TaskControlMessage,
+    TaskEventSender, TaskExit, TaskResult, TaskToAgentEvent,
 };
 use crate::config::ReachedPositions;
 use crate::connector::sync::lock;
@@ -21,11 +22,13 @@ use crate::exchange::{GateInput, InputGate};
 use crate::expr::{CompiledCalc, EvalContext};
 use crate::frame::CheckpointBarrier;
 use crate::metrics::{self, OperatorMetrics, checkpoint_passed};
+use crate::state::UnchangedFiles;
 use arrow_array::cast::AsArray;
 use arrow_array::types::Int64Type;
 use arrow_array::{Array, RecordBatch};
 use ef_proto::counters::Counter;
-use ef_proto::ids::{Epoch, JobId, SubtaskId};
+use ef_proto::features::Feature;
+use ef_proto::ids::{Epoch, JobId, OperatorId, SubtaskId};
 use ef_proto::plan::EdgeOutput;
 use std::fmt::Write;
 use std::sync::Arc;
@@ -59,6 +62,8 @@ pub struct SourceTask {
     pub defers_checkpoints: bool,
     /// Set while the source reads the existing rows of an unbounded broadcast table. A checkpoint or a stop waits for that too.
     pub table_load: Option<TableLoad>,
+    /// The fused sinks that send the source's rows to the parent site together with their positions.
+    pub position_readers: Vec<OperatorId>,
     pub state: SourceTaskState,
 }
 
@@ -84,6 +89,7 @@ pub struct SourceTaskState {
     /// The last trigger and stop request, while checkpoints are deferred.
     deferred_trigger: Option<TaskControlMessage>,
     deferred_stop: Option<TaskControlMessage>,
+    position_file: UnchangedFiles,
 }
 
 /// How often a paused source checks whether its sinks have buffer space again.
@@ -296,6 +302,9 @@ impl SourceTask {
     fn rows(&mut self, batch: &mut SourceBatch, now_ms: i64) -> TaskResult<Option<RecordBatch>> {
         self.table_load.iter_mut().for_each(TableLoad::record_rows);
         self.debloater.record(batch.batch.num_rows(), now_ms);
+        if Feature::Site.is_built() && !self.position_readers.is_empty() {
+            self.announce_span()?;
+        }
         #[cfg(all(feature = "failpoints", feature = "program"))]
         crate::faults::delay_rows(batch.batch.num_rows());
         let metrics = &self.outputs.metrics;
@@ -314,6 +323,17 @@ impl SourceTask {
         self.project.run(&batch.batch, &EvalContext::at(now_ms)).map_err(|e| self.fail(e))
     }
 
+    /// Tells the sinks that send positions where the next rows were read.
+    fn announce_span(&mut self) -> TaskResult {
+        let span = self.source.last_span();
+        self.outputs.visit(&mut |node| match &mut node.body {
+            OperatorOrSink::Sink(sink) if self.position_readers.contains(&node.subtask.operator) => {
+                sink.begin_span(span).map_err(|error| node.sink_failed(error))
+            }
+            _ => Ok(()),
+        })
+    }
+
     fn control(&mut self, message: TaskControlMessage) -> TaskResult {
         if let TaskControlMessage::Trigger(epoch, generation) = message {
             self.state.checkpoints.triggered = (epoch, generation);
@@ -322,6 +342,9 @@ impl SourceTask {
             let snapshot =
                 snapshot(self.subtask, self.source.as_mut(), &self.event_time, epoch, self.state.is_exhausted);
             let mut nodes = vec![snapshot.map_err(|e| self.fail(e))?];
+            if Feature::Site.is_built() && self.source.has_large_position() {
+                stage_position(&mut nodes[0], epoch, &mut self.state.position_file);
+            }
             self.outputs.barrier(
                 CheckpointBarrier { epoch, completed: self.state.checkpoints.completed, generation },
                 &mut nodes,
@@ -331,7 +354,13 @@ impl SourceTask {
         }
         if let TaskControlMessage::Complete(epoch) = message {
             self.state.checkpoints.completed = epoch;
+            self.state.position_file.confirm(epoch.0);
             self.source.completed(epoch).map_err(|e| self.fail(e))?;
+        }
+        if let TaskControlMessage::Uploaded { subtask, sequence, files } = &message
+            && *subtask == self.subtask
+        {
+            self.state.position_file.record_upload(*sequence, files.clone());
         }
         self.count();
         below(&mut self.outputs, &message, &self.events)
@@ -342,6 +371,10 @@ impl SourceTask {
         let metrics = &self.outputs.metrics;
         self.source.count(metrics);
         metrics.set_absent(self.source.absent());
+        if self.outlasts_input {
+            let is_blocked = metrics.stall_reasons.worst().is_some_and(|stall| !stall.is_state_store);
+            metrics.is_connected.store(self.source.is_connected() && !is_blocked, Ordering::Relaxed);
+        }
         metrics.set_waits_for(self.source.waits_for());
     }
 

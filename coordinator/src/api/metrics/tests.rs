@@ -152,6 +152,7 @@ fn metric_values() -> ClusterMetrics {
         ],
         workers: vec![worker("w1", "cloud", "READY"), worker("w2", "cloud", "READY"), worker("w3", "gateway", "LOST")],
         process: ProcessMetrics {
+            written_bytes: Some(4096),
             resident_bytes: Some(1 << 20),
             cpu_seconds: Some(0.5),
             threads: None,

@@ -159,16 +159,18 @@ impl LeaderCore {
             let unknown =
                 || Error::new(ErrorCode::Denied, format!("there is no member `{name}`; it needs a token to join"));
             let known = known.ok_or_else(unknown)?;
+            if known.expires_at_ms + GRACE_MS <= now && !self.is_readmitted(known, now) {
+                let message = format!(
+                    "the certificate of `{name}` expired too long ago; the machine needs a token to join again. The limit is {} days; \
+                     `efctl why` at its coordinator shows the remedy",
+                    GRACE_MS / 86_400_000
+                );
+                return Err(Error::new(ErrorCode::Denied, message));
+            }
             if !proven && !known.has_key(&member.key) {
                 let message = format!(
                     "the cluster member `{name}` is registered with a different key; it needs a token to \
                      join again"
-                );
-                return Err(Error::new(ErrorCode::Denied, message));
-            }
-            if known.expires_at_ms + GRACE_MS <= now {
-                let message = format!(
-                    "the certificate of `{name}` expired too long ago; the machine needs a token to join again"
                 );
                 return Err(Error::new(ErrorCode::Denied, message));
             }
@@ -198,6 +200,15 @@ impl LeaderCore {
         let response = LeaderResponse::Enrolled(Box::new(member.clone()));
         self.propose_and_reply(MetaCommand::Access(Box::new(AccessChange::Enrol(member))), id, response);
         Ok(())
+    }
+
+    /// Whether an admin has invited this very site again. Its key is on record, so the token need not be brought to it.
+    fn is_readmitted(&self, member: &MemberRecord, now: u64) -> bool {
+        member.role == MemberRole::Site && self.meta.access.tokens.values().any(|token| {
+            let names_site =
+                matches!(&token.grants, TokenGrant::Join { role: MemberRole::Site, site, .. } if *site == member.name);
+            names_site && token.created_at_ms > member.expires_at_ms && token.check(&token.hash, now).is_ok()
+        })
     }
 
     /// Refuses to give the name of a connected member to another machine.

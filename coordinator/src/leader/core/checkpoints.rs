@@ -3,7 +3,7 @@
 use super::run::{ChangePhase, CheckpointPhase, CheckpointView, PendingCheckpoint, SuspendPhase, sinks};
 use super::{LeaderCore, LeaderEffect};
 use crate::insight::traces::TraceStep as Traced;
-use crate::meta::{CheckpointRecord, MetaCommand};
+use crate::meta::{CheckpointRecord, JobRecord, JobState, MetaCommand};
 use ef_proto::checkpoint::{Manifest, OperatorState, StateFile};
 use ef_proto::error::{Error, ErrorCode, ErrorKind};
 use ef_proto::failure::JobFailure;
@@ -24,6 +24,14 @@ impl LeaderCore {
         if run.is_over() {
             return;
         }
+
+        let is_due = run.machine.next_periodic_ms().is_some_and(|due_ms| due_ms <= now)
+            && run.in_flight.is_none()
+            && self.meta.jobs.get(job).is_some_and(|job| job.state == JobState::Running && !run.switches(job));
+        if run.idle.step(is_due, run.config.retained, now) {
+            run.machine.postpone(now);
+        }
+
         let actions = run.machine.step(event, now);
         for action in actions {
             match action {
@@ -110,6 +118,12 @@ impl LeaderCore {
         self.broadcast(job, &trigger);
     }
 
+    /// When the job's newest checkpoint has completed, or was last found to be current.
+    pub(super) fn find_checkpointed_ms(&self, job: &JobRecord) -> u64 {
+        let skipped_ms = self.runs.get(&job.id).map_or(0, |run| run.idle.skipped_ms);
+        job.newest().map_or(0, |record| record.completed_at_ms.max(skipped_ms))
+    }
+
     pub(super) fn request_checkpoint(&mut self, job: &JobId, now: u64) {
         self.step_machine(job, Step::Request, now);
     }
@@ -183,6 +197,7 @@ impl LeaderCore {
         let Some(run) = self.runs.get_mut(job).filter(|run| !run.is_over()) else { return };
         let Some(in_flight) = run.in_flight.take_if(|in_flight| in_flight.epoch == epoch) else { return };
         run.manifest = in_flight.phase.manifest();
+        run.idle.record_completion(in_flight.triggered_at_ms, now);
         run.trace(|traces| traces.checkpoint_passed(epoch, Traced::Record, now));
         let record = self.meta.jobs.get(job).and_then(|job| job.newest());
         if let Some(record) = record.filter(|record| record.epoch == epoch) {

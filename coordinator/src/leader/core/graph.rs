@@ -13,7 +13,7 @@ use ef_proto::error::Error;
 use ef_proto::ids::SubtaskId;
 use ef_proto::plan::{self, ExchangeStrategy, Plan, PlanOperator, PlanTask};
 use ef_proto::wire::generated::control::*;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 /// `efctl why` warns that a job loses rows until this long after its count of lost rows last grew.
 const LOSS_MS: u64 = 300_000;
@@ -21,6 +21,9 @@ const LOSS_MS: u64 = 300_000;
 /// Maximum number of edge site problems listed in a job's diagnosis. Also limits the list of workers that cannot run a
 /// pending job.
 const SITE_FINDINGS_MAX: usize = 5;
+
+/// A site that was restored is reported for this long.
+const RESTORED_MS: u64 = 24 * 3_600_000;
 const REFUSALS_MAX: usize = 100;
 
 /// Maps the sentinel watermarks for "no watermark yet" and "end of input" to None.
@@ -53,6 +56,14 @@ impl LeaderCore {
                 losses.push((*counter, self.losses_of(job, Some(run)).0.counts()[*counter], first.filter(|_| is_bad)));
             }
         }
+        let notices = run
+            .iter()
+            .filter(|_| !job.state.has_ended())
+            .flat_map(|run| run.loads.values())
+            .flat_map(|load| &load.absent);
+        let recent = notices.filter(|it| it.rewind.is_some() && now.abs_diff(it.since_ms.unsigned_abs()) < RESTORED_MS);
+        let restored_sites: BTreeSet<&str> = recent.map(|notice| notice.site.as_str()).collect();
+
         let last = job.newest().filter(|_| job.state == JobState::Failed);
         job::findings(job::JobDiagnosisInput {
             job: FindingSubject { about: "job", id: &job.id.0, name: &job.name },
@@ -65,6 +76,7 @@ impl LeaderCore {
             loads,
             losses,
             slow_clocks,
+            restored_sites: restored_sites.into_iter().take(SITE_FINDINGS_MAX).collect(),
             sites,
             autoscale: self.autoscale_finding(job),
             plan: run.filter(|_| !job.state.has_ended()).map(|run| &*run.plan),

@@ -9,7 +9,7 @@
 use super::LeaderCore;
 use super::run::JobExecution;
 use crate::manifests::savepoint;
-use crate::meta::{JobRecord, MetaCommand};
+use crate::meta::{JobRecord, JobState, MetaCommand};
 use ef_proto::counters::{Counter, CounterKind, CounterValues};
 use ef_proto::ids::{Epoch, JobId, SubtaskId};
 use ef_proto::losses::{self, LossNotice};
@@ -38,6 +38,7 @@ impl JobExecution {
         if self.loads.get(&load.subtask).is_some_and(|known| known.deployment != load.deployment) {
             self.let_go(&load.subtask);
         }
+        self.idle.record_load(self.loads.get(&load.subtask), load);
         self.hear_task(load);
         self.loads.insert(load.subtask, load.clone());
     }
@@ -82,6 +83,28 @@ impl LeaderCore {
         for command in commands {
             self.propose(command);
         }
+    }
+
+    /// Redeploys a job whose processing time is ahead of a clock that was set back, and reports the rows that have wrong times.
+    pub(super) fn follow_corrected_clock(&mut self, id: &JobId, now: u64) {
+        let Some(run) = self.runs.get(id).filter(|run| run.config.interval_ms.is_some() && run.all_running()) else {
+            return;
+        };
+        let Some(lead_ms) = run.loads.values().filter(|load| run.counts(load)).find_map(|load| load.clock_lead_ms)
+        else {
+            return;
+        };
+        let is_steady =
+            |job: &JobRecord| job.state == JobState::Running && job.pending.is_none() && job.before.is_none();
+        if run.rescaling || !self.meta.jobs.get(id).is_some_and(is_steady) {
+            return;
+        }
+
+        let regions = (0..run.tasks.regions).collect();
+        let reason = format!("a worker's clock was set back by {} s", lead_ms / 1_000);
+        let message = format!("{reason}; rows and windows that took their time from it before have wrong times");
+        self.propose(MetaCommand::Note { job: id.clone(), at_ms: now, kind: LOSS.into(), message });
+        self.propose(MetaCommand::Move { job: id.clone(), at_ms: now, regions, reason });
     }
 
     /// Records an edge site's new messages about lost rows as events of the affected jobs. `said` pairs each message

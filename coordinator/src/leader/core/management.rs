@@ -103,6 +103,12 @@ impl LeaderCore {
         };
         let is_over =
             upgrade.state != upgrade_state::RUNNING && [stage::PENDING, stage::ADMITTED].contains(&stage.as_str());
+        // A site that was restored from an old image runs the release of that time.
+        let is_outdated =
+            stage == stage::DONE && self.sites.releases.get(name).is_some_and(|it| it.version != upgrade.version);
+        if is_outdated {
+            return self.sites.releases.get(name).cloned();
+        }
         if is_over || reported.is_some_and(|release| release.upgrade == upgrade.id) {
             return reported.cloned();
         }

@@ -42,6 +42,7 @@ impl LeaderCore {
         self.note_losses(job, now);
         self.note_absences(job, now);
         self.note_stall(job, now);
+        self.follow_corrected_clock(job, now);
         if CLUSTER {
             self.autoscale(job, now);
         }

@@ -16,6 +16,7 @@ mod checkpoints;
 mod ending;
 mod graph;
 mod group;
+mod idle_checkpoints;
 mod insight_queries;
 mod losses;
 mod management;

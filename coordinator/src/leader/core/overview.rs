@@ -6,7 +6,7 @@ use crate::insight::bottleneck::JobLoad;
 use crate::insight::finding::{FindingSubject, needs_attention};
 use crate::insight::history::{self, ChartValues, values};
 use crate::insight::subtask_rates::rounded;
-use crate::insight::{cluster, sites};
+use crate::insight::{cluster, sites, upgrades};
 use crate::meta::{JobRecord, JobState};
 use ef_proto::backlog::by_now;
 use ef_proto::counters::Counter;
@@ -82,7 +82,7 @@ impl LeaderCore {
             submitted_at_ms: job.submitted_at_ms,
             since_ms: job.since_ms,
             restarts: job.restarts,
-            last_checkpoint_at_ms: job.newest().map_or(0, |record| record.completed_at_ms),
+            last_checkpoint_at_ms: self.find_checkpointed_ms(job),
             rows_in_per_second: rows_in.map(rounded),
             rows_out_per_second: rows_out.map(rounded),
             busy_ms: loads.as_ref().and_then(JobLoad::busiest).map(|busy| (busy * 100.0).round() as u32 * 10),
@@ -111,6 +111,9 @@ impl LeaderCore {
         found.extend(missing.map(|id| cluster::lost_worker(&id.0, now.saturating_sub(self.sites.since_ms))));
         found.extend(self.list_blocked_workers(now));
         found.extend(sites.iter().filter_map(|site| sites::finding(site, &site.jobs, now)));
+        if let Some(upgrade) = self.meta.fleet.as_ref().and_then(|fleet| fleet.upgrade.as_ref()) {
+            found.extend(upgrades::list_findings(upgrade, sites));
+        }
         let ready = self.workers.known.iter().filter(|(_, worker)| worker.session.is_some());
         let ready = ready.map(|(id, worker)| (FindingSubject::named("worker", &id.0), worker.hello.version.as_str()));
         let connected = sites.iter().filter(|site| site.is_connected());

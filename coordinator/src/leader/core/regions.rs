@@ -1,6 +1,7 @@
 //! A job's failover regions: taking them over from an earlier leader, comparing them with the tasks that workers
 //! report, and restarting them when a task or a worker is lost.
 
+use super::idle_checkpoints::{IDLE_INTERVAL_DEFAULT_MS, IdleCheckpoints};
 use super::models::ModelSwitch;
 use super::run::{
     ChangePhase, CheckpointPhase, GcSchedule, JobEndPhase, JobExecution, JobRowRates, RegionExecution, RegionPhase,
@@ -15,6 +16,7 @@ use ef_proto::features::{CLUSTER, Feature};
 use ef_proto::ids::{DeploymentId, Epoch, JobId, SubtaskId, WorkerId};
 use ef_proto::job_config::{JobConfig, RestartTracker};
 use ef_proto::machine::checkpoint::{CheckpointMachine, Event as Step};
+use ef_proto::placement::Tier;
 use ef_proto::plan::Plan;
 use ef_proto::rpc::{self, CoordinatorMessageBody, DeploymentPhase, HeldDeployment};
 use ef_proto::stall::SourceWatermarks;
@@ -46,9 +48,11 @@ impl LeaderCore {
             if plan.operators.iter().any(|op| op.kind.is_bridge()) {
                 checkpoints.interval_ms.get_or_insert(CHECKPOINT_INTERVAL_DEFAULT_MS);
             }
-            Ok((plan, checkpoints, RestartTracker::new(config.restart), config.scheduling))
+            let default_ms = if self.config.tier <= Tier::Gateway { IDLE_INTERVAL_DEFAULT_MS } else { 0 };
+            let idle = IdleCheckpoints::new(&plan, config.checkpoints.idle_interval_ms.unwrap_or(default_ms));
+            Ok((plan, checkpoints, RestartTracker::new(config.restart), config.scheduling, idle))
         });
-        let (plan, config, restarts, scheduling) = match parsed {
+        let (plan, config, restarts, scheduling, idle) = match parsed {
             Ok(parsed) => parsed,
             // The stored plan cannot be read. It was valid at submission, so a newer version of EdgeFlow must have written it.
             Err(error) => {
@@ -129,6 +133,7 @@ impl LeaderCore {
             scheduling,
             sharing: Default::default(),
             autoscaler: Default::default(),
+            idle,
         };
         let run = match old {
             None => run,
@@ -283,7 +288,9 @@ impl LeaderCore {
         let delay = match why {
             _ if back => Some(0),
             RestartReason::After(delay_ms) => Some(delay_ms),
-            RestartReason::Failure { .. } => run.restarts.next(now, chance),
+            RestartReason::Failure { .. } => {
+                run.restarts.next(now, chance).map(|ms| ms.min(find_restart_delay_limit_ms(run)))
+            }
         };
         let from_ms = delay.map_or(u64::MAX, |delay_ms| now + delay_ms);
         let mut leaving = Vec::new();
@@ -320,4 +327,10 @@ impl LeaderCore {
             None => self.fail(job, cause, now),
         }
     }
+}
+
+/// A job that joins a copied table may fail because of one of its rows. It restarts often enough to apply a correction promptly.
+fn find_restart_delay_limit_ms(run: &JobExecution) -> u64 {
+    let has_copy = run.plan.operators.iter().any(|op| op.kind.joins_copy());
+    run.config.interval_ms.filter(|_| has_copy).map_or(u64::MAX, |interval_ms| interval_ms.max(1_000))
 }

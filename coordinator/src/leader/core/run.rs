@@ -99,6 +99,7 @@ pub struct JobExecution {
     pub scheduling: SchedulingOptions,
     pub sharing: SharingState,
     pub autoscaler: Autoscaler,
+    pub idle: super::idle_checkpoints::IdleCheckpoints,
 }
 
 /// A job that loses two workers within this time may be the cause, for example by exhausting their memory.

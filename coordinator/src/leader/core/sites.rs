@@ -159,6 +159,7 @@ impl LeaderCore {
                 below: site.sites.iter().map(show_below).collect(),
                 parent: String::new(),
                 release: None,
+                clock_offset_ms: known.and_then(|known| known.state.as_ref()).map_or(0, |state| state.clock_offset_ms),
             }
         };
         let deleted = self.meta.all_deleted_sites().into_iter().cloned().collect();
@@ -167,6 +168,7 @@ impl LeaderCore {
             std::iter::once(site).chain(descendants)
         };
         let mut sites: Vec<Site> = self.meta.sites.iter().map(show).flat_map(with_descendants).collect();
+        descendants::remove_former_entries(&mut sites);
         if ef_proto::features::CLUSTER {
             sites.iter_mut().for_each(|site| site.release = self.site_release(&site.name));
         }

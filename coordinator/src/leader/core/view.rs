@@ -162,7 +162,7 @@ impl LeaderCore {
             ended_at_ms: if job.state.has_ended() { job.since_ms } else { 0 },
             restarts: job.restarts,
             last_checkpoint: newest.map_or(0, |record| record.epoch.0),
-            last_checkpoint_at_ms: newest.map_or(0, |record| record.completed_at_ms),
+            last_checkpoint_at_ms: self.find_checkpointed_ms(job),
             rows_in,
             rows_out,
             rows_in_per_second: if running { rates.in_per_second } else { 0 },

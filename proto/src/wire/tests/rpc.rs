@@ -175,6 +175,7 @@ fn subtask_load(g: &mut RandomPlanGenerator) -> SubtaskLoad {
             slow_clock: g.flag(),
             rewind: g.option(|g| crate::rpc::SiteRewind {
                 is_new_disk: g.flag(),
+                has_positions: g.flag(),
                 arrived_ms: g.option(RandomPlanGenerator::signed),
             }),
             late_rows: g.number(),
@@ -194,6 +195,7 @@ fn subtask_load(g: &mut RandomPlanGenerator) -> SubtaskLoad {
         }),
         copy: None,
         runtime: g.text(),
+        clock_lead_ms: g.option(|g| g.number()),
     }
 }
 

@@ -2,11 +2,12 @@
 //! gRPC service receives the rows for all bridge sources; bridge sinks send through the worker's own coordinator to the
 //! parent site.
 
-use super::broadcast::{self, CommittedTable};
+use super::broadcast::{self, ReceivedCopies, TableInputs, TablePublication};
 use super::bucket::FairRateLimiter;
 use super::listener::{ReceiverHub, SharedReceiverHub, attend};
 use super::{KEEPALIVE, KEEPALIVE_SENDER, KEEPALIVE_TIMEOUT};
 use crate::error::causes;
+use crate::metrics::OperatorMetrics;
 use crate::sync::lock;
 use ef_proto::connector::BRIDGE_MESSAGE_BYTES_MAX;
 use ef_proto::wire::generated::bridge::bridge_server::{self, BridgeServer};
@@ -15,7 +16,7 @@ use ef_proto::wire::generated::bridge::{Down, Up};
 use ef_tls::member::CoordinatorList;
 use ef_tls::{ClientTransport, MemberRole, ReloadableCredentials};
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::{Arc, Mutex};
+use std::sync::{Arc, Mutex, OnceLock};
 use std::time::Duration;
 use tokio::time::Instant;
 use tonic::codegen::BoxStream;
@@ -35,6 +36,7 @@ pub struct BridgeRegistry {
     up: Option<ParentEndpoint>,
     sources: BridgeSourceService,
     sending: Arc<SharedRateLimit>,
+    pub(super) copies: ReceivedCopies,
 }
 
 /// The limit on the bytes per second that all sinks of this process together send to the parent site.
@@ -174,13 +176,25 @@ impl BridgeRegistry {
     }
 
     /// Lets sites subscribe to a broadcast table, in place of any that was published under this name before.
-    pub(super) fn publish(&self, stream: &str, table: CommittedTable) {
+    pub(super) fn publish(&self, stream: &str, table: TablePublication) {
         lock(&self.sources.0).tables.insert(stream.to_owned(), table);
     }
 
+    /// Passes the sources that feed a broadcast table to the sink that publishes it, if that is in this process.
+    pub fn set_table_inputs(
+        &self,
+        stream: &str,
+        sources: Vec<Arc<OperatorMetrics>>,
+        checkpoint_interval_ms: Option<u64>,
+    ) {
+        if let Some(table) = lock(&self.sources.0).tables.get(stream) {
+            table.inputs.get_or_init(|| TableInputs { sources, checkpoint_interval_ms });
+        }
+    }
+
     /// Withdraws a broadcast table, unless another run of the job has replaced it.
-    pub(super) fn withdraw(&self, stream: &str, table: &CommittedTable) {
-        lock(&self.sources.0).tables.retain(|name, other| name != stream || !other.same_channel(table));
+    pub(super) fn withdraw(&self, stream: &str, inputs: &Arc<OnceLock<TableInputs>>) {
+        lock(&self.sources.0).tables.retain(|name, other| name != stream || !Arc::ptr_eq(&other.inputs, inputs));
     }
 
     /// Routes the child sites' gRPC calls for this stream of rows to the source whose state is `hub`, replacing any
@@ -207,7 +221,7 @@ struct RegisteredSources {
     /// The state that each source shares with the gRPC calls of child sites, by the name of the stream that it reads.
     hubs: BTreeMap<String, Arc<Mutex<ReceiverHub>>>,
     /// The broadcast tables that this process publishes, by the name of their stream.
-    tables: BTreeMap<String, CommittedTable>,
+    tables: BTreeMap<String, TablePublication>,
     deleted: Arc<BTreeSet<String>>,
     /// At least one child site is connected.
     connected: bool,
@@ -232,7 +246,7 @@ impl bridge_server::Bridge for BridgeSourceService {
         if let Some(Up { body: Some(Body::Subscribe(subscribe)) }) = first {
             let table = lock(&self.0).tables.get(&subscribe.stream).cloned();
             let missing = || Status::unavailable(format!("no job publishes table '{}' here now", subscribe.stream));
-            return Ok(Response::new(broadcast::updates(table.ok_or_else(missing)?, subscribe, messages)));
+            return Ok(Response::new(broadcast::updates(table.ok_or_else(missing)?.offer, subscribe, messages)));
         }
         let Some(Up { body: Some(Body::Hello(hello)) }) = &first else {
             return Err(Status::invalid_argument("the first message of a bridge call must be Hello"));

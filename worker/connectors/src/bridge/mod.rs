@@ -11,7 +11,8 @@
 //! [`BridgeRegistry`] connects ends that have no address of their own, and [`bucket`] decides which of its sinks sends next.
 //! [`shortage`] decides what a log does without free space, and [`dropped`] counts the rows that were deleted to free
 //! some. [`slow_clock`] recognises a site whose clock is far in the past, and [`replay`] and
-//! `replay_rows` the rows that a restored site sends again. [`broadcast`] carries tables the other way, over the same service.
+//! `replay_rows` the rows that a restored site sends again; [`source_positions`] does so without event time.
+//! [`broadcast`] carries tables the other way, over the same service.
 
 mod absence;
 mod bridges;
@@ -37,6 +38,7 @@ mod sink;
 mod site_watermarks;
 mod slow_clock;
 mod source;
+mod source_positions;
 #[cfg(test)]
 mod tests;
 mod uplink;
@@ -49,9 +51,10 @@ pub mod rules {
         pub use super::super::receiver::{Action, BridgeReceiver, Event, LogRewrite, ReceivedChunk, SiteCursor};
         pub use super::super::replay::ReplayFilter;
         pub use super::super::site_watermarks::{SiteLinkStatus, SiteTimeSnapshot, SiteWatermarks};
+        pub use super::super::slow_clock::limit_clock_watermark;
     }
     pub mod tables {
-        pub use super::super::broadcast::{PublishedTable, SiteTableCopy};
+        pub use super::super::broadcast::{CopyVersions, PublishedTable, SiteTableCopy};
     }
     pub mod below {
         pub use super::super::history::begin;

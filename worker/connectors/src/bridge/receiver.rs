@@ -3,7 +3,7 @@
 //!
 //! For each site a [`SiteCursor`] records what the job has read. It is part of every checkpoint, so a restored job requests
 //! the rows again. Rows are acknowledged to a site when all retained checkpoints cover them, never merely because they
-//! were received. Of two logs that both send for a site, the one with the lower generation (a fencing token that the
+//! were received. Of two connected logs of a site, the one with the lower generation (a fencing token that the
 //! receiver assigns) is fenced. A generation is
 //! sent to a site only when a completed checkpoint holds it, so that no restart loses it.
 
@@ -300,7 +300,7 @@ impl BridgeReceiver {
         // A lower generation (fencing token) means that an outdated copy of the site's log has connected. Only one copy may send.
         let is_old = generation > 0 && generation < known.generation && !is_ours;
         let other = site.session.as_ref().is_some_and(|other| other.id != session);
-        if is_old && (other || !is_related(&hello.starts, &known.read.starts)) {
+        if is_old && other {
             return vec![say(Answer::Fenced(known.generation))];
         }
         if let Some(old) = site.session.take().filter(|old| old.id != session) {

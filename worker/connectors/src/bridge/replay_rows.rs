@@ -1,6 +1,7 @@
 //! Applies a site's [`ReplayFilter`] to its batches: reads the rows' times, hashes them, and drops the repeated ones.
 
 use super::replay::{AHEAD_MS, ReplayFilter};
+use super::source_positions::{ArrivedPositions, SourceRun};
 use crate::error::{ErrorContext, Result};
 use crate::time::WindowTimeZone;
 use arrow_array::{Array, BooleanArray, RecordBatch};
@@ -13,6 +14,34 @@ use ef_proto::connector::BridgeRowTime;
 /// with about 30 bytes each.
 const HASHES: usize = 4096;
 const SITE_HASHES_MIN: usize = 8;
+
+/// Number of source partitions whose positions the sites of a source share, and the least that each gets. Every checkpoint stores
+/// them, with about 50 bytes each.
+const PARTITIONS: usize = 8192;
+const SITE_PARTITIONS_MIN: usize = 32;
+
+/// Returns the rows whose source positions have not arrived before. `sites`: how many the source has.
+pub fn drop_repeated_runs(
+    arrived: &mut ArrivedPositions,
+    runs: &[SourceRun],
+    batch: RecordBatch,
+    sites: usize,
+) -> Result<RecordBatch> {
+    if runs.iter().map(|run| run.rows).fold(0, u64::saturating_add) != batch.num_rows() as u64 {
+        return Ok(batch);
+    }
+
+    let capacity = (PARTITIONS / sites.max(1)).max(SITE_PARTITIONS_MIN);
+    let mut is_new = Vec::with_capacity(batch.num_rows());
+    for run in runs {
+        let repeated = arrived.record_run(run, capacity);
+        is_new.extend((0..run.rows).map(|row| row >= repeated));
+    }
+    if !is_new.contains(&false) {
+        return Ok(batch);
+    }
+    filter_record_batch(&batch, &BooleanArray::from(is_new)).internal(|| "cannot drop a site's repeated rows".into())
+}
 
 /// Drops the rows that a child site sends a second time, after it was restored or has lost its disk.
 pub struct RepeatedRowDropper {

@@ -3,6 +3,7 @@
 //! it is known.
 
 use super::columns;
+use super::source_positions::SourceRun;
 use crate::codec::{BatchCompression, EncodedBatch, IpcBatchEncoder, decode};
 use crate::error::{Error, ErrorContext, Result};
 use crate::expr::{CompiledExpr, EvalContext};
@@ -108,6 +109,36 @@ impl ChunkEncoder {
     }
 }
 
+/// Begins a frame that Zstandard skips. The source positions of a chunk are in one before its compressed schema, where parents of
+/// earlier releases ignore them.
+const SKIPPABLE_FRAME: [u8; 4] = 0x184D_2A50_u32.to_le_bytes();
+
+/// Adds the source positions of its rows to a chunk in the encoding [`ChunkEncoding::Columns`].
+pub fn attach_runs(chunk: Vec<u8>, runs: &[SourceRun]) -> Result<Vec<u8>> {
+    let mut rest = Bytes::from(chunk);
+    let mut schema = SKIPPABLE_FRAME.to_vec();
+    push_part(&runs.iter().flat_map(Message::encode_length_delimited_to_vec).collect::<Vec<u8>>(), &mut schema);
+    schema.extend_from_slice(&part(&mut rest)?);
+
+    let mut chunk = Vec::new();
+    push_part(&schema, &mut chunk);
+    chunk.extend_from_slice(&rest);
+    Ok(chunk)
+}
+
+/// Removes the source positions from the front of a chunk's schema.
+fn take_runs(schema: &mut Bytes) -> Result<Vec<SourceRun>> {
+    let mut runs = Vec::new();
+    if schema.starts_with(&SKIPPABLE_FRAME) {
+        *schema = schema.slice(SKIPPABLE_FRAME.len()..);
+        let mut encoded = part(schema)?;
+        while !encoded.is_empty() {
+            runs.push(SourceRun::decode_length_delimited(&mut encoded).map_err(|_| damaged())?);
+        }
+    }
+    Ok(runs)
+}
+
 /// Whether this chunk of the log holds no rows, only a watermark or the end of the input.
 pub fn is_silent(count: u32, body: &[u8]) -> bool {
     let rows = || {
@@ -142,6 +173,8 @@ pub struct ChunkDecoder {
     /// Cached from the last chunk: its encoded schema, that schema in Arrow form, and where each of this table's
     /// columns comes from.
     known: Option<(Bytes, SchemaRef, Vec<ChunkColumnOrigin>)>,
+    /// The source positions of the last chunk's rows, if it had any.
+    pub runs: Vec<SourceRun>,
 }
 
 impl ChunkDecoder {
@@ -151,12 +184,14 @@ impl ChunkDecoder {
         // In a job that is split across sites, treat all columns as nullable: expressions may have produced NULLs, and
         // NOT NULL is checked at the sinks.
         columns.fields.iter_mut().for_each(|field| field.nullable |= is_part);
-        ChunkDecoder { schema: columns.to_arrow(), source: source.clone(), is_part, known: None }
+        ChunkDecoder { schema: columns.to_arrow(), source: source.clone(), is_part, known: None, runs: Vec::new() }
     }
 
     /// Decodes a chunk from a child site into its rows, without the first `skip`, and the site's watermark after them.
     pub fn unpack(&mut self, site: &str, mut bytes: Bytes, skip: usize) -> Result<(RecordBatch, SiteEventTime)> {
-        let (schema, metadata) = (part(&mut bytes)?, part(&mut bytes)?);
+        let mut schema = part(&mut bytes)?;
+        self.runs = take_runs(&mut schema)?;
+        let metadata = part(&mut bytes)?;
         let body = match metadata.is_empty() {
             true => part(&mut bytes)?,
             false => {
@@ -282,6 +317,7 @@ mod tests {
                 on_gap: BridgeGapPolicy::Fail,
                 max_hold_ms: None,
                 max_behind_ms: None,
+                follows_clock: false,
                 time_sources: Vec::new(),
                 row_time: None,
                 sites: Vec::new(),

@@ -47,7 +47,7 @@ pub enum Action {
     Release(u64),
     /// The parent site needs this log record, which was already deleted. Connect again later.
     Gap(u64),
-    /// The parent site now accepts rows under this site's name from another log, and has fenced this one. Do not connect again.
+    /// The parent site now accepts rows under this site's name from another log, and has fenced this one. Connect again later.
     Fenced(u64),
 }
 
@@ -57,7 +57,6 @@ enum Phase {
     Offline,
     Greeting,
     Sending { next: u64, sent_bytes: u64, taken_bytes: u64, busy: bool },
-    Fenced,
 }
 
 /// The state machine that sends a site's log of rows to the parent site: decides which records are sent, and which may
@@ -88,7 +87,7 @@ impl BridgeSender {
         let mut actions = Vec::new();
         match (event, &mut self.phase) {
             (Event::Committed(end), _) => self.end = end,
-            (_, Phase::Fenced) => {}
+
             (Event::Connected { first }, _) => {
                 self.first = first;
                 actions.push(self.hello());
@@ -137,7 +136,7 @@ impl BridgeSender {
             }
             (Answer::Gap(next), Phase::Greeting) => actions.push(Action::Gap(next)),
             (Answer::Fenced(generation), phase @ Phase::Greeting) if generation > self.generation => {
-                *phase = Phase::Fenced;
+                *phase = Phase::Offline;
                 actions.push(Action::Fenced(generation));
             }
             (Answer::TakenBytes(bytes), Phase::Sending { taken_bytes, .. }) => *taken_bytes = bytes.max(*taken_bytes),

@@ -8,9 +8,10 @@ use super::history::begin;
 use super::identity::StreamIdentity;
 use super::open_log::{go_back, random_id};
 use super::rate::HourlyWriteRate;
-use super::rows::{ChunkEncoder, ChunkEncoding, SiteEventTime};
+use super::rows::{ChunkEncoder, ChunkEncoding, SiteEventTime, attach_runs};
 use super::sender::BridgeSender;
 use super::shortage::{ExhaustedSpace, LogShortage, ShortageRemedy};
+use super::source_positions::SourceRunRecorder;
 use super::uplink::{BridgeUplink, SharedProgress};
 use super::waiting::BacklogTracker;
 use super::{CHUNK_BYTES, CHUNK_BYTES_MAX};
@@ -20,7 +21,7 @@ use crate::frame::END_OF_TIME;
 use crate::journal::{DurableLog, JournalDirectory, JournalLimits, JournalReader, JournalWriteResult, seal};
 use crate::log_takeover::{self, LogTakeover};
 use crate::metrics::StallReporter;
-use crate::{CommitPermit, PublishProgress, Sink, SinkRestore, SubtaskContext};
+use crate::{CommitPermit, PublishProgress, Sink, SinkRestore, SourceSpan, SubtaskContext};
 use arrow_array::{Array, RecordBatch};
 use arrow_select::concat::concat_batches;
 use ef_proto::connector::BridgeSinkOptions as Options;
@@ -57,6 +58,8 @@ struct Position {
     released: u64,
     #[serde(default)]
     since_ms: u64,
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    sent_rows: Vec<(u64, u64)>,
 }
 
 /// How the input of a sink that forwards rows to the parent site has ended.
@@ -86,6 +89,7 @@ pub struct BridgeSink {
     /// Buffered rows that are not written to the on-disk log yet.
     waiting: Vec<RecordBatch>,
     waiting_bytes: usize,
+    positions: SourceRunRecorder,
     /// For each unfinished checkpoint: its epoch, and the end of the log at its barrier.
     prepared: VecDeque<(Epoch, u64)>,
     ended: BridgeInputEnd,
@@ -170,6 +174,7 @@ impl BridgeSink {
         let (known, end) = position.as_ref().map_or((None, 0), |position| (Some(position.log), position.end));
         let (released, since_ms) = position.as_ref().map_or((0, 0), |position| (position.released, position.since_ms));
         let released = released.min(end);
+        let sent_rows = position.as_ref().map(|position| position.sent_rows.clone()).unwrap_or_default();
         // Whether the job has meanwhile run on another machine and continued its log of outgoing rows there, which
         // makes the local log outdated.
         let continued_elsewhere = |own: &StreamIdentity, position: &Position| {
@@ -221,6 +226,7 @@ impl BridgeSink {
             packer: ChunkEncoder::new(schema, form)?,
             waiting: Vec::new(),
             waiting_bytes: 0,
+            positions: SourceRunRecorder { sent_rows, ..SourceRunRecorder::default() },
             prepared: VecDeque::new(),
             ended: BridgeInputEnd::No,
             time: SiteEventTime::default(),
@@ -246,19 +252,28 @@ impl BridgeSink {
         })
     }
 
+    /// The size at which buffered rows are cut into chunks. A span that is cut loses its position, so it gets more space.
+    fn chunk_bytes(&self) -> usize {
+        if self.positions.span.is_some() { 4 * CHUNK_BYTES } else { CHUNK_BYTES }
+    }
+
     /// Writes buffered rows to the log, in chunks that are large compared with their headers.
     fn flush(&mut self) -> Result<()> {
         let Some(first) = self.waiting.first() else { return Ok(()) };
         let rows = concat_batches(first.schema_ref(), &self.waiting)
             .internal(|| "cannot concatenate the rows for the parent site".into())?;
-        let pieces = self.waiting_bytes.div_ceil(CHUNK_BYTES).clamp(1, rows.num_rows());
+        let runs = std::mem::take(&mut self.positions.runs);
+        let pieces = self.waiting_bytes.div_ceil(self.chunk_bytes()).clamp(1, rows.num_rows());
         let pieces = pieces.max(rows.num_rows().div_ceil(ROWS_MAX));
         (self.waiting, self.waiting_bytes) = (Vec::new(), 0);
         let most = rows.num_rows().div_ceil(pieces);
         for from in (0..rows.num_rows()).step_by(most) {
             let piece = rows.slice(from, most.min(rows.num_rows() - from));
             let is_last = from + piece.num_rows() == rows.num_rows();
-            let body = self.packer.pack(&piece, if is_last { self.time } else { SiteEventTime::default() })?;
+            let mut body = self.packer.pack(&piece, if is_last { self.time } else { SiteEventTime::default() })?;
+            if pieces == 1 && !runs.is_empty() {
+                body = attach_runs(body, &runs)?;
+            }
             self.append(piece.num_rows() as u32, piece.num_rows() as u64, &body)?;
         }
         self.sealed = self.time;
@@ -448,7 +463,19 @@ impl Sink for BridgeSink {
         let bytes = batch.columns().iter().filter_map(|column| column.to_data().get_slice_memory_size().ok());
         self.waiting_bytes += bytes.sum::<usize>();
         self.waiting.push(batch.clone());
-        if self.waiting_bytes >= CHUNK_BYTES { self.flush() } else { Ok(()) }
+        self.positions.record_rows(batch.num_rows() as u64);
+        if self.waiting_bytes >= self.chunk_bytes() { self.flush() } else { Ok(()) }
+    }
+
+    fn begin_span(&mut self, span: Option<SourceSpan>) -> Result<()> {
+        let span = span.filter(|_| self.is_part);
+        let waiting_rows: u64 = self.positions.runs.iter().map(|run| run.rows).sum();
+        let is_full = self.waiting_bytes >= CHUNK_BYTES / 2 || waiting_rows >= ROWS_MAX as u64 / 2;
+        if span.is_some() != self.positions.span.is_some() || span.is_some() && is_full {
+            self.flush()?;
+        }
+        self.positions.span = span;
+        Ok(())
     }
 
     fn on_watermark(&mut self, watermark: i64) {
@@ -472,7 +499,8 @@ impl Sink for BridgeSink {
         (self.fresh_bytes, self.asked) = (0, false);
         let (log, identity, released) = (self.journal.id(), self.progress.identity(), self.progress.released());
         let (_, _, since_ms) = self.unacknowledged.since(released, end);
-        let position = Position { version: VERSION, log, end, identity, released, since_ms };
+        let sent_rows = self.positions.sent_rows.clone();
+        let position = Position { version: VERSION, log, end, identity, released, since_ms, sent_rows };
         serde_json::to_vec(&position)
             .internal(|| "cannot encode the checkpointed state of the sink that sends rows to the parent site".into())
     }

@@ -4,6 +4,8 @@
 //! Old times alone prove nothing. But a replay gains on the present or pauses, whereas the times of a wrong clock advance
 //! at the pace of real time, and so never catch up.
 
+use ef_proto::clock::{SMALL_STEP_MS, is_ahead};
+
 /// The default of `'watermark.max-behind'`: a year.
 const LIMIT_MS: u64 = 365 * 86_400_000;
 
@@ -35,6 +37,12 @@ impl PastTimeLimit {
     pub fn is_left_behind(self, watermark: i64, lead_ms: i64, now_ms: i64) -> bool {
         !self.is_exceeded(lead_ms, now_ms) && self.is_exceeded(watermark, lead_ms.min(now_ms))
     }
+}
+
+/// Limits a watermark that is a reading of a site's clock, so that a clock that is ahead does not close the parent's windows.
+/// The parent's clock says nothing about the rows of a backlog.
+pub fn limit_clock_watermark(watermark: i64, has_backlog: bool, now_ms: i64) -> Option<i64> {
+    if is_ahead(watermark, now_ms) { (!has_backlog).then_some(now_ms - SMALL_STEP_MS) } else { Some(watermark) }
 }
 
 /// Measures whether a site's event time advances at the pace of real time.

@@ -7,9 +7,11 @@ use super::listener::{BridgeListener, ReceiverHub, SharedReceiverHub};
 use super::read_order;
 use super::receiver::{BridgeReceiver, Event, LogRewrite, ReceivedChunk, SiteCursor};
 use super::replay::ReplayFilter;
-use super::replay_rows::RepeatedRowDropper;
+use super::replay_rows::{RepeatedRowDropper, drop_repeated_runs};
 use super::rows::ChunkDecoder;
 use super::site_watermarks::{SiteLinkStatus, SiteTimeSnapshot, SiteWatermarks};
+use super::slow_clock::limit_clock_watermark;
+use super::source_positions::ArrivedPositions;
 use crate::error::{Error, ErrorContext, Result};
 use crate::frame::END_OF_TIME;
 use crate::journal::CHUNK_HEAD;
@@ -55,6 +57,8 @@ struct SitePosition {
     lane: SiteTimeSnapshot,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     replay: Option<ReplayFilter>,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    arrived: Option<ArrivedPositions>,
 }
 
 /// A replayable source that receives rows from child sites, with one partition for each site.
@@ -63,9 +67,13 @@ pub struct BridgeSource {
     stream: String,
     rows: ChunkDecoder,
     partitions: SiteWatermarks,
-    /// None: the rows have no known event time, so repeated ones are not recognised.
+    /// None: the rows have no known event time.
     repeats: Option<RepeatedRowDropper>,
     replays: BTreeMap<String, ReplayFilter>,
+    /// For rows without event time: how far each site's source partitions have arrived, and how many rows were repeated.
+    positions: BTreeMap<String, ArrivedPositions>,
+    repeated_rows: u64,
+    follows_clock: bool,
     /// The most recent notices about sites that have lost state.
     rewinds: Vec<SiteAbsence>,
     /// The site that was read last. Sites with the same watermark are read round-robin after it.
@@ -91,6 +99,7 @@ impl BridgeSource {
     ) -> Result<BridgeSource> {
         let (mut cursors, mut kept, mut settled_ms) = (BTreeMap::new(), None, None);
         let mut replays = BTreeMap::new();
+        let mut positions = BTreeMap::new();
         for blob in restored.iter().filter(|_| place.index == 0) {
             let position: Position = serde_json::from_slice(blob).corrupt(|| {
                 "cannot encode or decode the checkpointed state of the source that receives rows from child sites"
@@ -118,7 +127,8 @@ impl BridgeSource {
             let unmet = || options.sites.iter().map(|site| (site.clone(), SiteTimeSnapshot::default())).collect();
             let partitions = kept.get_or_insert_with(BTreeMap::new);
             partitions.extend(position.unmet.unwrap_or_else(unmet));
-            for (site, SitePosition { cursor, lane, replay }) in position.sites {
+            for (site, SitePosition { cursor, lane, replay, arrived }) in position.sites {
+                positions.extend(arrived.map(|arrived| (site.clone(), arrived)));
                 replays.extend(replay.filter(|_| options.row_time.is_some()).map(|replay| (site.clone(), replay)));
                 partitions.insert(site.clone(), lane);
                 cursors.insert(site, cursor);
@@ -145,6 +155,9 @@ impl BridgeSource {
             partitions,
             repeats: options.row_time.as_ref().map(RepeatedRowDropper::new).transpose()?,
             replays,
+            positions,
+            repeated_rows: 0,
+            follows_clock: options.follows_clock,
             rewinds: Vec::new(),
             last: String::new(),
             notes: Vec::new(),
@@ -169,7 +182,8 @@ impl BridgeSource {
     fn note_rewrites(&mut self, receiver: &mut BridgeReceiver, now_ms: i64) {
         for (site, rewrite) in receiver.take_rewrites() {
             let arrived_ms = self.replays.get_mut(site).and_then(ReplayFilter::rewind);
-            let rewind = Some(SiteRewind { is_new_disk: rewrite == LogRewrite::New, arrived_ms });
+            let has_positions = self.positions.get_mut(site).map(ArrivedPositions::rewind).is_some();
+            let rewind = Some(SiteRewind { is_new_disk: rewrite == LogRewrite::New, arrived_ms, has_positions });
             self.rewinds.drain(..self.rewinds.len().saturating_sub(REWINDS_MAX - 1));
             self.rewinds.push(SiteAbsence { site: site.clone(), since_ms: now_ms, rewind, ..SiteAbsence::default() });
         }
@@ -180,7 +194,10 @@ impl BridgeSource {
             self.partitions.kept().map(|(site, lane)| (site.clone(), lane)).collect();
         let site = |(site, cursor): (&String, &SiteCursor)| {
             let (lane, replay) = (partitions.remove(site).unwrap_or_default(), self.replays.get(site).cloned());
-            (site.clone(), SitePosition { cursor: cursor.clone(), lane, replay })
+            (
+                site.clone(),
+                SitePosition { cursor: cursor.clone(), lane, replay, arrived: self.positions.get(site).cloned() },
+            )
         };
         let sites = receiver.cursors().map(site).collect();
         let settled_ms = self.partitions.settles_ms((self.clock)());
@@ -267,19 +284,30 @@ impl Source for BridgeSource {
             return Ok(self.partitions.next_event().unwrap_or(PollResult::Wait(WAIT_MS)));
         }
         let skip = from.saturating_sub(chunk.first) as usize;
-        let (batch, time) = match self.rows.unpack(&site, body, skip) {
+        let (batch, mut time) = match self.rows.unpack(&site, body, skip) {
             Ok(read) => read,
             Err(error) => {
                 self.refuse(&site, &chunk, from, &error);
                 return Ok(PollResult::Wait(WAIT_MS));
             }
         };
+        if self.follows_clock {
+            time.watermark = time.watermark.and_then(|watermark| limit_clock_watermark(watermark, has_backlog, now_ms));
+        }
         let batch = match &mut self.repeats {
             Some(repeats) => {
                 let (sites, filter) = (self.replays.len(), self.replays.entry(site.clone()).or_default());
                 repeats.apply(filter, batch, time.watermark, sites, now_ms)?
             }
-            None => batch,
+            None if self.rows.runs.is_empty() => batch,
+            None => {
+                let sites = self.positions.len();
+                let rows = batch.num_rows();
+                let batch =
+                    drop_repeated_runs(self.positions.entry(site.clone()).or_default(), &self.rows.runs, batch, sites)?;
+                self.repeated_rows += (rows - batch.num_rows()) as u64;
+                batch
+            }
         };
         self.partitions.read(&site, batch.num_rows() as u64);
         self.partitions.hear(&site, time, has_backlog, now_ms, self.others_ms());
@@ -308,6 +336,7 @@ impl Source for BridgeSource {
         self.meet(&hub.receiver);
         // A site that connects under a deleted name counts as new, so none of its rows are repeats.
         self.replays.retain(|site, _| !hub.is_gone(site));
+        self.positions.retain(|site, _| !hub.is_gone(site));
         let position = self.position_at(&hub.receiver)?;
         hub.step(Event::Snapshot(epoch));
         Ok(position)
@@ -339,6 +368,6 @@ impl Source for BridgeSource {
 
     fn count(&self, to: &OperatorMetrics) {
         to.set(Counter::LostRows, lock(&self.hub).receiver.lost());
-        to.set(Counter::Duplicates, self.repeats.as_ref().map_or(0, |repeats| repeats.dropped));
+        to.set(Counter::Duplicates, self.repeats.as_ref().map_or(self.repeated_rows, |repeats| repeats.dropped));
     }
 }

@@ -147,6 +147,7 @@ impl Above {
             on_gap,
             max_hold_ms,
             max_behind_ms: None,
+            follows_clock: false,
             time_sources: Vec::new(),
             row_time: None,
             sites: vec![],

@@ -282,6 +282,7 @@ impl BridgeUplink {
                         }
                     }
                     Action::Keep { generation, starts } => {
+                        self.server.clear();
                         let identity = StreamIdentity { generation, starts, ..self.progress.identity() };
                         match identity.write(&self.directory) {
                             // Saving can wait if the disk is full: the fencing token is unchanged, and only old job
@@ -311,14 +312,9 @@ impl BridgeUplink {
                         );
                         return Err(DisconnectReason::ForNow(what));
                     }
-                    Action::Fenced(generation) => {
-                        let what = format!(
-                            "{}: another job now sends rows under this site name (log generation \
-                             {generation}). Each sending job needs a 'site' of its own; the rows that remain \
-                             in this job's log are not sent",
-                            self.name
-                        );
-                        return Err(DisconnectReason::Forever(Error::new(ErrorCode::Conflict, what)));
+                    Action::Fenced(_) => {
+                        let what = "another job now sends rows under this site name; they are accepted again when that one is stopped";
+                        return Err(DisconnectReason::Refused(what.into()));
                     }
                 }
             }

@@ -178,6 +178,16 @@ impl InputFile {
         if self.file.codec == FileCodec::Plain { self.chunks.iter().map(left).sum() } else { self.unread() }
     }
 
+    /// The offset of the next row in the decompressed content.
+    pub fn next_offset(&self) -> u64 {
+        self.chunks.front().map_or(self.end_offset(), |chunk| chunk.at.unwrap_or(chunk.start))
+    }
+
+    /// The length of the decompressed content, or an upper bound of it.
+    pub fn end_offset(&self) -> u64 {
+        if self.file.codec == FileCodec::Plain { self.file.size } else { u64::MAX }
+    }
+
     /// Compares the content of `found` with what was read of this file.
     pub fn compare(&self, found: &ScannedFile) -> ContentMatch {
         let file = &found.file;

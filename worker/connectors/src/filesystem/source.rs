@@ -15,6 +15,7 @@ use super::prescan::FilePrescanner;
 use super::reader;
 use super::splits;
 use super::survey::FileScanCache;
+use crate::SourceSpan;
 use crate::error::{Error, ErrorContext, Result};
 use crate::format::decode::HEAD_BYTES;
 use crate::format::{ErrorRows, FileHead, RowDecoder, decoder};
@@ -24,6 +25,7 @@ use arrow_schema::SchemaRef;
 use ef_proto::compact::CompactSort;
 use ef_proto::connector::{FilesystemSourceOptions as Options, TableFormat};
 use ef_proto::counters::Counter;
+use ef_proto::keys::hash_bytes;
 use ef_proto::plan;
 use ef_proto::schema::{Field, Schema};
 use open_files::QueuedFile;
@@ -88,6 +90,8 @@ pub struct FilesystemSource {
     /// The read size in bytes. Set only in the copy of the source that scans files in advance for their event-time
     /// order, and ignores undecodable rows.
     pub(super) prescan_read_bytes: Option<usize>,
+    /// The file of the last batch, and the offset at which that began.
+    last_read: (usize, u64),
 }
 
 impl FilesystemSource {
@@ -178,6 +182,7 @@ impl FilesystemSource {
             clock,
             prescanner: None,
             prescan_read_bytes: None,
+            last_read: (0, 0),
         })
     }
 
@@ -326,6 +331,7 @@ impl Source for FilesystemSource {
                 return Ok(PollResult::Wait(wait as u64));
             };
             let mut bytes = 0;
+            self.last_read = (index, self.inputs[index].next_offset());
             let result = self.read(index, &mut bytes);
             let partition = self.inputs[index].partition.as_mut().expect("only open partitions are read");
             let number = partition.number;
@@ -357,6 +363,15 @@ impl Source for FilesystemSource {
         let following = self.monitor.is_some();
         let files = self.inputs.iter().filter(|input| !input.chunks.is_empty()).map(|input| input.position(following));
         position::write(following, files.collect())
+    }
+
+    fn last_span(&self) -> Option<SourceSpan> {
+        let (index, start) = self.last_read;
+        let input = self.inputs.get(index).filter(|input| input.file.regular)?;
+        let content = if self.monitor.is_some() { input.row? } else { input.head.1 };
+        let partition = hash_bytes(input.file.path.as_bytes()) ^ u64::from(content);
+        let end = input.next_offset();
+        Some(SourceSpan { partition, start, end, available: input.end_offset().max(end) })
     }
 
     fn bounded(&self) -> bool {

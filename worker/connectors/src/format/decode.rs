@@ -98,7 +98,7 @@ pub struct DecodeError {
 }
 
 impl DecodeError {
-    pub(crate) fn new(offset: usize, line: u64, column: Option<String>, reason: String, row: &[u8]) -> DecodeError {
+    pub fn new(offset: usize, line: u64, column: Option<String>, reason: String, row: &[u8]) -> DecodeError {
         let row = row.strip_suffix(b"\n").unwrap_or(row);
         let row = row.strip_suffix(b"\r").unwrap_or(row);
         let raw = String::from_utf8_lossy(&row[..row.len().min(RAW_BYTES)]).into_owned();

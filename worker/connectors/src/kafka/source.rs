@@ -14,12 +14,14 @@ use super::partition_discovery::{DiscoveryResult, PartitionDiscovery, TopicSubsc
 use super::position::{self, DiscoveryProgress, KafkaTopicPartition, PartitionOffsets, RestoredKafkaState};
 use super::queue::{KafkaConsumerClient, PartitionQueue};
 use super::record::KafkaRecordDecoder;
+use crate::SourceSpan;
 use crate::error::{Error, ErrorCode, ErrorContext as _, Result};
 use crate::metrics::OperatorMetrics;
 use ef_proto::connector::kafka::KafkaClientKind;
 use ef_proto::connector::{KafkaBoundedMode, KafkaSourceOptions};
 use ef_proto::counters::Counter;
 use ef_proto::ids::Epoch;
+use ef_proto::keys::hash_bytes;
 use ef_proto::plan;
 use rdkafka::TopicPartitionList;
 use rdkafka::consumer::{CommitMode, Consumer};
@@ -98,6 +100,8 @@ struct KafkaSourceReader {
     snapshots: VecDeque<(Epoch, Vec<(KafkaTopicPartition, i64)>)>,
     served_at: i64,
     turns: u64,
+    /// The partition of the last batch, and the offset at which that began.
+    last_read: (usize, i64),
     clock: ProcessingClock,
 }
 
@@ -158,6 +162,7 @@ impl KafkaSourceReader {
             snapshots: VecDeque::new(),
             served_at: now_ms,
             turns: 0,
+            last_read: (0, 0),
             clock,
         })
     }
@@ -416,6 +421,27 @@ impl Source for KafkaSourceReader {
         position::write(subtask, self.found, &self.origin, read.chain(waiting))
     }
 
+    fn is_connected(&self) -> bool {
+        self.found && self.assigned.iter().all(|split| split.is_confirmed)
+    }
+
+    fn track_spans(&mut self) {
+        self.mixes = false;
+    }
+
+    fn last_span(&self) -> Option<SourceSpan> {
+        let (index, start) = self.last_read;
+        let AssignedPartition { of, progress, queue, .. } = self.assigned.get(index)?;
+        let identity = serde_json::to_vec(&(&of.topic, of.number, progress.topic)).ok()?;
+        let available = queue.as_ref().and_then(PartitionQueue::end).unwrap_or(0).max(progress.next);
+        Some(SourceSpan {
+            partition: hash_bytes(&identity),
+            start: start.try_into().ok()?,
+            end: progress.next.try_into().ok()?,
+            available: available.try_into().ok()?,
+        })
+    }
+
     fn bounded(&self) -> bool {
         self.options.bounded != KafkaBoundedMode::Unbounded
     }
@@ -502,6 +528,7 @@ impl KafkaSourceReader {
                 PartitionChoice::Wait(ms) => return Ok(PollResult::Wait(ms as u64)),
                 PartitionChoice::Read(index) => index,
             };
+            self.last_read = (index, self.assigned[index].progress.next);
             self.read(index, now_ms);
             while self.mixes && self.failed.is_none() && !self.rows.is_full() {
                 let PartitionChoice::Read(other) = self.choose(watermarks, now_ms) else { break };

@@ -5,6 +5,7 @@
 //! has made safe. It stops reading when chunk and writer are full, so TCP applies back-pressure to the broker. It
 //! reconnects indefinitely. While messages arrive fast, it pauses after each chunk ([`read_pause`]).
 
+mod grouping;
 mod handshake;
 mod read_pause;
 mod receive;
@@ -15,15 +16,16 @@ use super::log::IngestLog;
 use super::log::record::{IngestChunk, UnreleasedPacketIds};
 use super::packet;
 use super::shared::{BufferedChunk, SharedSlotState};
+use super::sync_group::SyncGroup;
 use super::writer::{self, LogWriterReport, LogWriterRequest};
 use crate::ProcessingClock;
 use crate::disk_budget::DiskBudget;
 use crate::error::{Error, ErrorCode, ErrorContext, Result};
-use crate::journal::JournalDirectory;
+use crate::journal::{CHUNK_HEAD, JournalDirectory};
 use crate::metrics::{StallReasons, StallReporter};
 use crate::net::backoff;
 use crate::sync::lock;
-use ef_proto::connector::MqttSourceOptions;
+use ef_proto::connector::{MqttSourceOptions, MqttVersion};
 use ef_proto::rpc::SubtaskStallKind;
 use rand::rngs::SmallRng;
 use rand::{Rng, SeedableRng};
@@ -40,6 +42,8 @@ use tokio::time::Instant;
 /// A chunk is closed when it reaches this size. A single message may be longer.
 const CHUNK_BYTES: usize = 128 << 10;
 
+/// MQTT 3.1.1 has no way to agree on the number of unacknowledged messages. This is Mosquitto's default.
+const V311_WINDOW: u16 = 20;
 /// A connection that lasted this long counts as successful.
 const GOOD_MS: i64 = 10_000;
 
@@ -71,6 +75,8 @@ pub struct MqttSubscription {
     pub qos: u8,
     /// The longest pause between two reads of the connection.
     pub pause_max: Duration,
+    /// `'ingest.log.sync-interval'`.
+    pub sync_interval_ms: Option<u64>,
     /// The table's options, if several of its filters can match the same topic.
     pub overlapping: Option<Arc<MqttSourceOptions>>,
 }
@@ -122,6 +128,9 @@ impl MqttIngest {
         }
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
         let runtime = runtime.internal(|| "mqtt runtime".into())?;
+        let inflight = dialler.connection.inflight;
+        let window = if dialler.connection.version == MqttVersion::V311 { inflight.min(V311_WINDOW) } else { inflight };
+        let interval_ms = subscription.sync_interval_ms.filter(|_| ingest.work.is_some());
         let connection = Connection {
             name: name.to_owned(),
             dialler,
@@ -135,6 +144,8 @@ impl MqttIngest {
             durable: next,
             inbox: AckTracker::new(next, outstanding),
             chunk: IngestChunk::new(next, 0),
+            group: interval_ms.map(|interval_ms| SyncGroup::new(interval_ms, window.into())),
+            published: (next, CHUNK_HEAD),
             capacity: 0,
             qos0: 0,
             writing_qos0: 0,
@@ -194,6 +205,10 @@ struct Connection {
     durable: u64,
     inbox: AckTracker,
     chunk: IngestChunk,
+    /// Set if several messages share a write.
+    group: Option<SyncGroup>,
+    /// The number and the offset of the chunk's first record that the task does not have.
+    published: (u64, usize),
     /// Bytes to allocate for the next chunk of messages, based on the size of the last.
     capacity: usize,
     /// Number of received QoS 0 messages that are not yet handed to the log writer.
@@ -236,6 +251,7 @@ impl Connection {
                     let since = self.now_ms();
                     let end = self.serve(link).await;
                     self.inbox.step(Event::Disconnected);
+                    self.shared.subscribed.set(false);
                     if self.now_ms() - since >= GOOD_MS {
                         failures = 0;
                     }
@@ -297,6 +313,7 @@ impl Connection {
             while self.is_open() && !rest.is_on() && link.read_ready().await.map_err(|why| self.lost(&why))? {
                 self.parse(&mut link.input)?;
             }
+            self.shared.subscribed.set(self.welcome);
             let (owed, bytes) = (self.inbox.owed(), self.chunk.len());
             if self.hand_over() {
                 rest.after_round(owed, bytes);
@@ -326,11 +343,14 @@ impl Connection {
             }
             let open = self.is_open() && !rest.is_on();
             let wake = self.shared.clone();
+            let is_collecting = self.group.is_some() && !self.chunk.is_empty() && !self.writing;
+            let write_by = is_collecting.then(|| Instant::now() + self.find_group_wait().unwrap_or_default());
             tokio::select! {
                 // Poll in order, so that the last branch's timer is not even set when the acknowledgements can be sent at once.
                 biased;
                 () = wake.wake.notified() => {}
                 () = at(leave_by) => {}
+                () = at(write_by) => {}
                 Some(report) = self.reports.recv() => {
                     rest.after_sync();
                     self.on_report(report)?;
@@ -381,6 +401,10 @@ impl Connection {
         if self.shared.paused.get() && self.is_written() {
             self.shared.settled.set(true);
         }
+        if self.find_group_wait().is_some() {
+            self.publish_unwritten();
+            return false;
+        }
         if self.chunk.is_empty() || self.writing {
             return false;
         }
@@ -396,6 +420,10 @@ impl Connection {
             Some(work) => match work.try_send(LogWriterRequest::Chunk(sealed, self.inbox.outstanding().clone())) {
                 Ok(()) => {
                     self.writing = true;
+                    self.published = (end, CHUNK_HEAD);
+                    if let Some(group) = &mut self.group {
+                        group.close(self.inbox.owed(), lock(&self.clock)());
+                    }
                     self.writing_qos0 = std::mem::take(&mut self.qos0);
                 }
                 // Keep the messages and retry later: the log writer's queue can only be full of deletion requests,
@@ -414,6 +442,9 @@ impl Connection {
         for action in self.inbox.step(Event::Durable(end)) {
             if let Action::Send(ack, pkid) = action {
                 packet::ack(ack, pkid, out);
+                if let Some(group) = &mut self.group {
+                    group.record_acknowledgement(pkid, lock(&self.clock)());
+                }
             }
         }
     }
@@ -438,6 +469,16 @@ impl Connection {
                 }
                 self.shared.lost.fetch_add(lost, Ordering::Relaxed);
                 self.chunk = IngestChunk::new(next, 0);
+                self.published = (next, CHUNK_HEAD);
+                self.group.iter_mut().for_each(SyncGroup::forget_deliveries);
+                if self.shared.end() > next {
+                    // The task has rows that the log has lost, and their numbers would be used again.
+                    self.shared.fail(Error::new(
+                        ErrorCode::Unavailable,
+                        format!("{}: the ingest log cannot be written", self.name),
+                    ));
+                    self.shared.stop(false);
+                }
                 self.inbox.step(Event::Rewound { next, outstanding });
                 Err(MqttConnectionError::Passing("the ingest log cannot be written".into()))
             }

@@ -30,6 +30,7 @@ mod shared;
 mod sink;
 mod slot;
 mod source;
+mod sync_group;
 #[cfg(test)]
 mod tests;
 mod undecodable;

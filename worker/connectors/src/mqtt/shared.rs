@@ -6,9 +6,10 @@
 
 use crate::error::Error;
 use crate::sync::lock;
+use ef_proto::error::{ErrorCode, ErrorKind};
 use std::collections::VecDeque;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::sync::{Arc, Condvar, Mutex, OnceLock};
+use std::sync::{Arc, Condvar, Mutex, OnceLock, PoisonError};
 use std::task::Waker;
 use std::thread::Thread;
 use std::time::Duration;
@@ -32,7 +33,9 @@ pub struct BufferedChunk {
 /// How far an MQTT source's log is durable, and the log's newest chunks in memory.
 #[derive(Debug, Default)]
 struct State {
-    durable: u64,
+    /// The task may read the records below this number. It is above `synced` while messages wait for a shared write.
+    readable: u64,
+    synced: u64,
     ring: VecDeque<BufferedChunk>,
     ring_bytes: usize,
     failed: Option<Error>,
@@ -44,6 +47,14 @@ pub struct SharedSlotState {
     state: Mutex<State>,
     /// Signalled when more of the log's records may be deleted, or the session is stopped.
     space_freed: Condvar,
+    /// Signalled when more records are durable.
+    synced: Condvar,
+    /// A checkpoint waits until the records below this number are durable.
+    wanted_sync: AtomicU64,
+    /// The log has so much free space that messages can be read before they are written.
+    pub has_headroom: AtomicFlag,
+    /// The broker is connected, and has accepted the topic filters.
+    pub subscribed: AtomicFlag,
     /// Wakes the connection's thread.
     pub wake: Notify,
     /// The connection's thread, which is parked while messages accumulate.
@@ -100,23 +111,53 @@ pub enum NextChunk {
 impl SharedSlotState {
     pub fn new(durable: u64) -> Arc<SharedSlotState> {
         let shared = SharedSlotState::default();
-        lock(&shared.state).durable = durable;
+        lock(&shared.state).readable = durable;
+        lock(&shared.state).synced = durable;
         Arc::new(shared)
     }
 
-    /// Makes a durable chunk of messages available to the task. `drops`: older chunks may be evicted from memory,
-    /// because they are on disk.
-    pub fn publish(&self, chunk: BufferedChunk, drops: bool) {
+    /// Makes a chunk of messages available to the task. Only chunks that are on disk may be evicted from memory.
+    pub fn publish(&self, chunk: BufferedChunk, is_on_disk: bool) {
         let mut state = lock(&self.state);
-        state.durable = chunk.end;
-        state.ring_bytes += chunk.bytes.capacity();
-        state.ring.push_back(chunk);
-        while drops && state.ring_bytes > COPIES_BYTES {
+        if is_on_disk && std::mem::replace(&mut state.synced, chunk.end) < self.wanted_sync() {
+            self.synced.notify_all();
+        }
+        if chunk.end > state.readable {
+            state.readable = chunk.end;
+            state.ring_bytes += chunk.bytes.capacity();
+            state.ring.push_back(chunk);
+        }
+        while state.ring_bytes > COPIES_BYTES && state.ring.front().is_some_and(|oldest| oldest.end <= state.synced) {
             let Some(gone) = state.ring.pop_front() else { break };
             state.ring_bytes -= gone.bytes.capacity();
         }
         drop(state);
         self.task.get().into_iter().for_each(Waker::wake_by_ref);
+    }
+
+    pub fn wanted_sync(&self) -> u64 {
+        self.wanted_sync.load(Ordering::Acquire)
+    }
+
+    /// Blocks until the log has the records before `end`.
+    pub fn await_sync(&self, end: u64) -> Result<(), Error> {
+        let mut state = lock(&self.state);
+        while state.synced < end.min(state.readable) {
+            if let Some(error) = &state.failed {
+                return Err(error.clone());
+            }
+            // Waiting could not end, because only a checkpoint frees space.
+            if self.short.get() {
+                let message = "the ingest log has no space for messages that were read; the broker sends them again";
+                return Err(Error::new(ErrorCode::Unavailable, message).or_kind(ErrorKind::DiskFull));
+            }
+
+            self.wanted_sync.store(end, Ordering::Release);
+            self.wake.notify_one();
+            state =
+                self.synced.wait_timeout(state, Duration::from_millis(200)).unwrap_or_else(PoisonError::into_inner).0;
+        }
+        Ok(())
     }
 
     /// Unparks the connection's thread, because the log writer has finished a write.
@@ -134,7 +175,7 @@ impl SharedSlotState {
     pub fn take(&self, next: u64) -> Result<NextChunk, Error> {
         self.read.store(next, Ordering::Release);
         let mut state = lock(&self.state);
-        if next >= state.durable {
+        if next >= state.readable {
             return match &state.failed {
                 Some(error) => Err(error.clone()),
                 None => Ok(NextChunk::Nothing),
@@ -189,9 +230,9 @@ impl SharedSlotState {
         self.wake.notify_one();
     }
 
-    /// The first record that is not durable.
+    /// The first record that the task cannot read yet.
     pub fn end(&self) -> u64 {
-        lock(&self.state).durable
+        lock(&self.state).readable
     }
 
     pub fn pause(&self) {

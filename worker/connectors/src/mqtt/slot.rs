@@ -156,8 +156,9 @@ impl MqttSessionSlot {
 
     /// Notes that a checkpoint which has read the messages before `position` has completed.
     pub fn cover(&self, position: u64) {
+        let has_moved = self.ingest.shared.covered() != position;
         self.ingest.shared.cover(position);
-        if let (Some(directory), Some(log)) = (&self.directory, self.log) {
+        if let (Some(directory), Some(log), true) = (&self.directory, self.log, has_moved) {
             covered::write(directory, log, position);
         }
     }

@@ -27,6 +27,7 @@ use arrow_array::cast::AsArray;
 use arrow_array::types::{Int8Type, Int16Type, Int32Type, Int64Type};
 use arrow_array::{Array, BooleanArray, RecordBatch, RecordBatchOptions};
 use arrow_schema::{DataType as Arrow, SchemaRef};
+use ef_proto::clock::is_ahead;
 use ef_proto::connector::{MqttAckMode, MqttDedupKey, MqttSourceOptions as Options};
 use ef_proto::counters::Counter;
 use ef_proto::ids::Epoch;
@@ -160,6 +161,7 @@ impl MqttSourceReader {
                 qos: options.qos,
                 overlapping,
                 pause_max,
+                sync_interval_ms: options.sync_interval_ms,
             };
             slots.push(MqttSessionSlot::open(number, slots.len(), options, place, &restored, subscription, &clock)?);
         }
@@ -208,7 +210,12 @@ impl MqttSourceReader {
         while !is_full(self.rows.len(), *bytes, self.odd.rows.len(), self.decoder.as_ref()) {
             let Some((chunk, mut from)) = slot.take_chunk()? else { break };
             any = true;
-            while let Some((record, behind)) = record::record(&chunk, from) {
+            let now_ms = lock(&self.clock)();
+            while let Some((mut record, behind)) = record::record(&chunk, from) {
+                // The clock has been corrected since the message arrived.
+                if is_ahead(record.received_ms, now_ms) {
+                    record.received_ms = now_ms;
+                }
                 if is_full(self.rows.len(), *bytes, self.odd.rows.len(), self.decoder.as_ref()) {
                     break;
                 }
@@ -438,9 +445,16 @@ impl Source for MqttSourceReader {
     fn snapshot(&mut self, epoch: Epoch) -> Result<Vec<u8>> {
         for slot in &mut self.slots {
             let (position, floor) = (slot.position(), slot.floor());
+            if slot.log.is_some() {
+                slot.ingest.shared.await_sync(position)?;
+            }
             slot.snapshots.push_back((epoch, position, floor));
         }
         self.position()
+    }
+
+    fn is_connected(&self) -> bool {
+        self.slots.iter().all(|slot| slot.ingest.shared.subscribed.get())
     }
 
     fn stop(&mut self) {

@@ -15,6 +15,9 @@ use std::sync::Arc;
 use std::sync::mpsc::Receiver;
 use tokio::sync::mpsc::Sender;
 
+/// The free space that several chunks of messages need.
+const HEADROOM_BYTES: u64 = 1 << 20;
+
 /// A request from the MQTT connection's thread to the thread that writes received messages to the on-disk log.
 pub enum LogWriterRequest {
     /// Write this chunk of messages. Also carries the QoS 2 packet ids that await their PUBREL after it.
@@ -50,46 +53,47 @@ pub fn run<D: JournalStorage>(
         let LogWriterRequest::Chunk(chunk, outstanding) = work else { continue };
         loop {
             let floor = shared.floor();
-            let (kind, lack) =
-                if room.intake(log.journal.bytes(), unread(&log.journal, shared.read())) < chunk.len() as u64 {
-                    (SubtaskStallKind::Disk, room.shortage())
-                } else {
-                    match log.append(&chunk, &outstanding) {
-                        IngestAppendResult::Durable(end) => {
-                            if std::mem::take(&mut broken) {
-                                tracing::warn!("{name}: the ingest log can be written again");
-                            }
-                            room.changed(&mut held, log.journal.bytes());
-                            shared.short.set(false);
-                            disk.clear();
-                            let first = ChunkHeader::read(&chunk).map_or(end, |head| head.first);
-                            shared.publish(BufferedChunk { first, end, bytes: Arc::new(chunk) }, true);
-                            if reports.blocking_send(LogWriterReport::Durable(end)).is_err() {
-                                return;
-                            }
-                            shared.reported();
-                            break;
+            let free_bytes = room.intake(log.journal.bytes(), unread(&log.journal, shared.read()));
+            shared.has_headroom.set(free_bytes.min(log.free_bytes()) >= chunk.len() as u64 + HEADROOM_BYTES);
+            let (kind, lack) = if free_bytes < chunk.len() as u64 {
+                (SubtaskStallKind::Disk, room.shortage())
+            } else {
+                match log.append(&chunk, &outstanding) {
+                    IngestAppendResult::Durable(end) => {
+                        if std::mem::take(&mut broken) {
+                            tracing::warn!("{name}: the ingest log can be written again");
                         }
-                        IngestAppendResult::Full => {
-                            (SubtaskStallKind::Room, "the ingest log is full ('ingest.log.max-size')".into())
+                        room.changed(&mut held, log.journal.bytes());
+                        shared.short.set(false);
+                        disk.clear();
+                        let first = ChunkHeader::read(&chunk).map_or(end, |head| head.first);
+                        shared.publish(BufferedChunk { first, end, bytes: Arc::new(chunk) }, true);
+                        if reports.blocking_send(LogWriterReport::Durable(end)).is_err() {
+                            return;
                         }
-                        // The failed write has left the log unchanged.
-                        IngestAppendResult::Failed(_, error) if error.kind() == ErrorKind::StorageFull => {
-                            (SubtaskStallKind::Disk, room.shortage())
-                        }
-                        IngestAppendResult::Failed(next, error) => {
-                            tracing::error!("{name}: cannot write the ingest log: {error}; nothing is acknowledged");
-                            broken = true;
-                            disk.meets(SubtaskStallKind::Disk, format!("the ingest log cannot be written: {error}"));
-                            let outstanding = log.outstanding().clone();
-                            if reports.blocking_send(LogWriterReport::Lost { next, outstanding }).is_err() {
-                                return;
-                            }
-                            shared.reported();
-                            break;
-                        }
+                        shared.reported();
+                        break;
                     }
-                };
+                    IngestAppendResult::Full => {
+                        (SubtaskStallKind::Room, "the ingest log is full ('ingest.log.max-size')".into())
+                    }
+                    // The failed write has left the log unchanged.
+                    IngestAppendResult::Failed(_, error) if error.kind() == ErrorKind::StorageFull => {
+                        (SubtaskStallKind::Disk, room.shortage())
+                    }
+                    IngestAppendResult::Failed(next, error) => {
+                        tracing::error!("{name}: cannot write the ingest log: {error}; nothing is acknowledged");
+                        broken = true;
+                        disk.meets(SubtaskStallKind::Disk, format!("the ingest log cannot be written: {error}"));
+                        let outstanding = log.outstanding().clone();
+                        if reports.blocking_send(LogWriterReport::Lost { next, outstanding }).is_err() {
+                            return;
+                        }
+                        shared.reported();
+                        break;
+                    }
+                }
+            };
             disk.meets(kind, lack.as_str());
             if !shared.short.get() {
                 shared.short.set(true);

@@ -4,17 +4,18 @@ use super::Builder;
 use crate::agent::wiring::input_schemas;
 use crate::connector::{self, CommitPermit, SinkRestore};
 use crate::error::{Error, ErrorCode, Result};
-use crate::operator::DownstreamState;
 use crate::operator::top_n::{TopNOperator, ranks_only_rise};
 use crate::operator::{self, StateMigration, lookup_join::LookupJoinOperator};
+use crate::operator::{DownstreamState, FailedRows};
 use crate::state::{DownloadedState, KeyedStateStore, rewrite};
 use crate::task::IdleRelease;
 use crate::task::{OperatorOrSink, TaskNode};
 use crate::time::IdleEventTime;
+use ef_proto::clock::is_ahead;
 use ef_proto::features::Feature;
 use ef_proto::ids::SubtaskId;
 use ef_proto::keys::range_of;
-use ef_proto::plan::{AggregateFunction, OperatorKind, Plan, PlanOperator};
+use ef_proto::plan::{AggregateFunction, EdgeOutput, OperatorKind, Plan, PlanOperator, TimeDomain};
 use std::ops::Range;
 
 impl<'a> Builder<'a> {
@@ -119,8 +120,23 @@ impl<'a> Builder<'a> {
             let checkpointed = self.restored_state(op.id).into_iter().flat_map(|state| &state.subtasks);
             let times = checkpointed.map(|subtask| subtask.watermark);
             let restored = if matches!(op.kind, OperatorKind::SetEventTime(_)) { times.max() } else { times.min() };
-            if let Some(watermark) = restored.flatten() {
+            let clock_ms = (op.kind.has_state() && follows_clock(self.plan, op)).then(|| (self.with.clock)());
+            if let Some(watermark) = restored.flatten().filter(|time| !clock_ms.is_some_and(|now| is_ahead(*time, now)))
+            {
                 operator.restore_watermark(watermark);
+            }
+            if let Some(now_ms) = clock_ms {
+                operator.rewind_to_clock(now_ms);
+            }
+
+            if self.plan.outputs_of(op.id).any(|edge| edge.output == EdgeOutput::Errors) {
+                let mut sources = self.plan.list_sources_of(op.id);
+                let diverting =
+                    sources.find(|(id, _)| self.plan.outputs_of(*id).any(|edge| edge.output == EdgeOutput::Errors));
+                operator.divert_failed_rows(FailedRows::new(
+                    diverting.map_or(&op.name, |(_, source)| &source.table),
+                    &inputs,
+                ));
             }
             OperatorOrSink::Operator(operator)
         };
@@ -157,6 +173,14 @@ impl<'a> Builder<'a> {
         };
         restored.into_iter().map(rewritten).collect()
     }
+}
+
+/// Whether an operator's time is read from the worker's clock.
+fn follows_clock(plan: &Plan, op: &PlanOperator) -> bool {
+    let mut timed = plan.list_sources_of(op.id).filter(|(_, source)| source.watermark.is_some()).peekable();
+    let sets_time = plan.operators.iter().any(|other| matches!(other.kind, OperatorKind::SetEventTime(_)));
+    op.kind.about().facts().time == Some(TimeDomain::Processing)
+        || !sets_time && timed.peek().is_some() && timed.all(|(_, source)| source.follows_clock())
 }
 
 fn describe_downstream(plan: &Plan, op: &PlanOperator) -> DownstreamState {

@@ -8,12 +8,15 @@ use crate::debloat::BufferDebloater;
 use crate::error::{Error, Result};
 use crate::expr::CompiledCalc;
 use crate::metrics::{LabelledMetrics, OperatorRole};
+use crate::task::position_file::read_position;
 use crate::task::{ParkedLateRows, SourceEventTime, SourceTask, TableLoad};
+use ef_proto::clock::is_ahead;
 use ef_proto::connector::SourceConnector;
+use ef_proto::features::Feature;
 use ef_proto::ids::{OperatorId, SubtaskId};
 use ef_proto::job_config::JobConfig;
-use ef_proto::plan::Plan;
 use ef_proto::plan::{Calc, PlanEdge, PlanOperator, Source, TimeDomain};
+use ef_proto::plan::{EdgeOutput, ON_TRIAL, OperatorKind, Plan};
 
 impl<'a> Builder<'a> {
     /// Gives a source the metrics of the job's other sources in this process.
@@ -30,6 +33,19 @@ impl<'a> Builder<'a> {
             task.awaited_copies.push(here.ok_or_else(|| Error::invalid(apart))?.metrics.clone());
         }
         Ok(())
+    }
+
+    /// Tells each sink that publishes a table which sources in this process feed it.
+    pub(super) fn link_published_tables(&self) {
+        for op in &self.plan.operators {
+            let Some(stream) = op.kind.published_stream() else { continue };
+            let feeds =
+                |of: &&LabelledMetrics| self.plan.list_sources_of(op.id).any(|(id, _)| id == of.subtask.operator);
+            let sources = self.metered.iter().filter(feeds).map(|of| of.metrics.clone()).collect();
+            let interval_ms =
+                JobConfig::parse(&self.plan.config).ok().and_then(|config| config.checkpoints.interval_ms);
+            self.with.bridges.set_table_inputs(stream, sources, interval_ms);
+        }
     }
 
     /// The positions from which the subtasks of a source resume.
@@ -102,6 +118,9 @@ impl<'a> Builder<'a> {
         let clock = self.with.clock.clone();
         let clock: connector::ProcessingClock = Box::new(move || clock());
         let mut positions = self.positions(op.id);
+        if let Some(files) = self.restored.remove(&subtask).filter(|_| Feature::Site.is_built()) {
+            positions = files.iter().map(read_position).collect::<Result<_>>()?;
+        }
         let mut parked = ParkedLateRows::default();
         let mut others = ParkedLateRows::default();
         for blob in &mut positions {
@@ -117,10 +136,19 @@ impl<'a> Builder<'a> {
             Some(stand_ins) => stand_ins.open_source(source, &place, &positions)?,
             None => connector::source(source, &place, &positions, clock)?,
         };
+        if self.plan.config.contains_key(ON_TRIAL) {
+            reader.check_ready()?;
+        }
+        let position_readers = list_position_readers(self.plan, op, source);
+        if !position_readers.is_empty() {
+            reader.track_spans();
+        }
+
         let calc = Calc { filter: None, project: source.project.clone() };
         let mut event_time = SourceEventTime::new((self.plan, op.id), source, reader.as_mut(), parked)?;
 
-        let watermark = self.find_restored_watermark(op, subtask.index);
+        let is_from_wrong_clock = |time: &i64| source.follows_clock() && is_ahead(*time, place.now_ms);
+        let watermark = self.find_restored_watermark(op, subtask.index).filter(|time| !is_from_wrong_clock(time));
         if watermark.is_some() {
             event_time.record_restart();
         }
@@ -148,9 +176,33 @@ impl<'a> Builder<'a> {
             outlasts_input: self.plan.feeds_broadcast(op.id),
             defers_checkpoints: self.must_finish_first(op.id, source),
             table_load: self.begin_table_load(op, source),
+            position_readers,
             state: Default::default(),
         })
     }
+}
+
+/// The sinks that send a source's rows to the parent site in the order of reading, and without their event time.
+fn list_position_readers(plan: &Plan, op: &PlanOperator, source: &Source) -> Vec<OperatorId> {
+    let mut readers = Vec::new();
+    // A bounded source with event time reorders its rows.
+    if !Feature::Site.is_built() || source.watermark.is_some() && source.connector.is_bounded() {
+        return readers;
+    }
+
+    let mut senders = vec![op.id];
+    while let Some(sender) = senders.pop() {
+        let edges = plan.outputs_of(sender).filter(|edge| edge.output == EdgeOutput::Main && plan.is_fused(edge));
+        for next in edges.filter_map(|edge| plan.operator(edge.to)) {
+            let has_time = source.watermark.is_some() && next.schema.fields.iter().any(|field| field.ty.is_timestamp());
+            match &next.kind {
+                OperatorKind::Calc(_) | OperatorKind::Unnest(_) => senders.push(next.id),
+                kind if kind.is_bridge() && !has_time => readers.push(next.id),
+                _ => {}
+            }
+        }
+    }
+    readers
 }
 
 /// Whether a source contributes to the table of a broadcast join.

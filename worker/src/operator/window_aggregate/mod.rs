@@ -80,6 +80,8 @@ pub struct WindowAggregateOperator {
     /// Windows that end at or before this time have fired.
     progress: i64,
     restored: RestoredProgress,
+    /// The restored windows belong to a clock that was ahead.
+    must_rewind: bool,
     watermark: i64,
     pause: IdleEventTime,
     /// Whether the input has just become idle.
@@ -149,6 +151,7 @@ impl WindowAggregateOperator {
             fractions: PercentileFractions::default(),
             progress: i64::MIN,
             restored: RestoredProgress::default(),
+            must_rewind: false,
             watermark: i64::MIN,
             pause: IdleEventTime::default(),
             rests: false,
@@ -181,7 +184,8 @@ impl WindowAggregateOperator {
 
 impl StreamOperator for WindowAggregateOperator {
     fn on_start(&mut self, scope: &mut OperatorContext<'_>) -> Result<()> {
-        self.catch_up(scope)
+        self.catch_up(scope)?;
+        if std::mem::take(&mut self.must_rewind) { self.rewind(scope) } else { Ok(()) }
     }
 
     fn on_batch(&mut self, _input: usize, batch: RecordBatch, scope: &mut OperatorContext<'_>) -> Result<()> {
@@ -361,6 +365,13 @@ impl StreamOperator for WindowAggregateOperator {
 
     fn restore_watermark(&mut self, watermark: i64) {
         self.watermark = watermark;
+    }
+
+    /// After a step of less than a window, the present may be in an open window, which must not fire early.
+    fn rewind_to_clock(&mut self, now_ms: i64) {
+        let size_ms = self.plan.window.grid().map_or(0, |grid| grid.size_ms);
+        self.must_rewind = !matches!(self.progress, i64::MIN | END_OF_TIME)
+            && ef_proto::clock::is_ahead(self.wall.instant(self.progress).saturating_sub(size_ms), now_ms);
     }
 
     fn spill(&mut self, store: &mut dyn KeyedStateStore) -> Result<()> {

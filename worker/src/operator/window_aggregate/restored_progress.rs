@@ -71,6 +71,22 @@ impl WindowAggregateOperator {
         Ok(hashes)
     }
 
+    /// Emits the open windows, whose rows have times from a wrong clock, and starts again without a time.
+    pub(super) fn rewind(&mut self, scope: &mut OperatorContext<'_>) -> Result<()> {
+        if self.plan.phase.is_partial() {
+            self.flush(END_OF_TIME, scope)?;
+        } else {
+            self.fire_ended(END_OF_TIME, scope)?;
+        }
+
+        self.merged = super::SliceMergeTable::new(&self.key_types, &self.plan.aggregates)?;
+        self.shown = Default::default();
+        self.progress = i64::MIN;
+        self.watermark = i64::MIN;
+        self.last_end = None;
+        Ok(())
+    }
+
     /// Fires the windows that only some of the checkpointed subtasks had fired.
     pub(super) fn catch_up(&mut self, scope: &mut OperatorContext<'_>) -> Result<()> {
         let Some(mut latest) = self.restored.subtasks.iter().map(|(progress, _)| *progress).max() else {

@@ -228,6 +228,7 @@ fn task(
         outlasts_input: false,
         defers_checkpoints: false,
         table_load: None,
+        position_readers: Vec::new(),
         state: Default::default(),
     }
 }

@@ -254,6 +254,7 @@ impl JobPartBuilder<'_> {
                 row_time: row_time::columns(self.whole, port).into_iter().next(),
                 max_hold_ms: self.max_hold_ms(port),
                 max_behind_ms: self.max_behind_ms(port),
+                follows_clock: self.follows_clock(port),
                 time_sources: self.list_shared_time_sources(port, self.cut.tiers[place.level]),
                 sites: Vec::new(),
                 excluded: Vec::new(),
@@ -328,6 +329,14 @@ impl JobPartBuilder<'_> {
         sources.iter().filter(|_| is_shared).map(|node| self.ids[node.0]).collect()
     }
 
+    /// Computes [`BridgeSourceOptions::follows_clock`].
+    fn follows_clock(&self, port: OutputPort) -> bool {
+        self.whole.list_upstream(port.node).iter().all(|node| match &self.whole.nodes[node.0].kind {
+            OperatorKind::Source(source) => source.follows_clock(),
+            kind => !matches!(kind, OperatorKind::SetEventTime(_)),
+        })
+    }
+
     fn may_idle(&self, node: NodeId) -> bool {
         let OperatorKind::Source(source) = &self.whole.nodes[node.0].kind else { return false };
         source.watermark.as_ref().is_some_and(|time| time.idle_timeout_ms.is_some())
@@ -364,7 +373,7 @@ impl JobPartBuilder<'_> {
             what = match port.output {
                 EdgeOutput::Main => what,
                 EdgeOutput::Late => "late rows of ",
-                EdgeOutput::Errors if matches!(node.kind, OperatorKind::Sink(_)) => "rejected rows of ",
+                EdgeOutput::Errors if !matches!(node.kind, OperatorKind::Source(_)) => "rejected rows of ",
                 EdgeOutput::Errors => "undecodable rows of ",
             };
             match &node.kind {

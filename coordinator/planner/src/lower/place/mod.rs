@@ -173,6 +173,9 @@ impl<'a> PlacementSolver<'a> {
             (OperatorKind::TopN(first), _) if first.inserts && self.is_needed_at_sites(index, node) => {
                 first.keys.iter().any(|key| self.input_columns(node, 0).contains(key))
             }
+            (OperatorKind::GroupAggregate(group), _) if self.feeds_lowest_tier(index, node) => {
+                group.keys.iter().any(|key| self.input_columns(node, 0).contains(key))
+            }
             (OperatorKind::GroupAggregate(_) | OperatorKind::TopN(_), _) => false,
             (OperatorKind::Learn(learn), _) if learn.at_sites().is_some() => true,
             (kind, _) if kind.joins_copy() => true,
@@ -195,14 +198,18 @@ impl<'a> PlacementSolver<'a> {
     /// Whether a deduplication reads images or tracks, or feeds a table in the tier of its input. Any other one stays in the
     /// top tier, where jobs of earlier releases have its state.
     fn is_needed_at_sites(&self, index: usize, node: &GraphNode) -> bool {
+        self.graph.follows_images_or_tracks(NodeId(index)) || self.feeds_lowest_tier(index, node)
+    }
+
+    /// Whether an operator's input, and a table that it feeds, are in the lowest tier.
+    fn feeds_lowest_tier(&self, index: usize, node: &GraphNode) -> bool {
         let level = self.meeting(node).level;
         let is_local_sink = |NodeId(at): &NodeId| {
             matches!(self.graph.nodes[*at].kind, OperatorKind::Sink(_))
                 && self.table(*at).is_some_and(|it| self.declared(Some(it)).level == level)
         };
 
-        self.graph.follows_images_or_tracks(NodeId(index))
-            || level == 0 && self.graph.list_downstream([NodeId(index)]).iter().any(is_local_sink)
+        level == 0 && self.graph.list_downstream([NodeId(index)]).iter().any(is_local_sink)
     }
 
     /// Whether an operator's updates would have to leave the tier of its input, which they cannot.
@@ -301,7 +308,7 @@ impl<'a> PlacementSolver<'a> {
             OperatorKind::LookupJoin(join) => (format!("table `{}` is looked up", join.table), copy),
             OperatorKind::TemporalJoin(join) if join.shared.is_none() => ("the join over all sites runs".into(), copy),
             OperatorKind::Source(source) => (format!("table `{}` is", source.table), ""),
-            OperatorKind::GroupAggregate(_) => ("a GROUP BY without a window runs".into(), ""),
+            OperatorKind::GroupAggregate(_) => ("a GROUP BY without a window runs".into(), key),
             OperatorKind::TopN(_) => ("a ROW_NUMBER over all sites runs".into(), ""),
             kind if kind.has_state() => {
                 let name = kind.about().facts().sql.split_once(' ').map_or("query", |(_, name)| name);

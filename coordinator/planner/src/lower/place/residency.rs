@@ -127,8 +127,9 @@ impl ResidencyChecker<'_> {
             // row's values must.
             EdgeOutput::Errors => {
                 let (restricted, row) = match node.kind {
-                    OperatorKind::Sink(_) => {
-                        let lowest = self.input(node, 0).into_iter().fold(None, |a, b| self.both(a, b));
+                    OperatorKind::Sink(_) | OperatorKind::Calc(_) | OperatorKind::TemporalJoin(_) => {
+                        let values = (0..node.inputs.len()).flat_map(|input| self.input(node, input));
+                        let lowest = values.fold(None, |a, b| self.both(a, b));
                         (lowest.map(|value| (value.source, value.column)), "a rejected row")
                     }
                     _ => {

@@ -7,8 +7,9 @@ use super::source::SourceLowering;
 use crate::logical::catalog::SqlCatalog;
 use crate::lower::graph::{NodeId, OperatorGraph, OutputPort};
 use crate::text::error::PlannerError;
-use ef_proto::plan::EdgeOutput;
+use ef_proto::plan::{EdgeOutput, OperatorKind};
 use ef_proto::schema::Schema;
+use std::collections::BTreeSet;
 
 /// The late-row outputs of window aggregates, collected during lowering.
 #[derive(Default)]
@@ -42,6 +43,7 @@ impl SideOutputs {
         graph: &mut OperatorGraph,
         sinks: &mut SinkLowering,
     ) -> Result<(), PlannerError> {
+        let mut diverting = BTreeSet::new();
         for source in sources.made() {
             if let Some(name) = source.late_table {
                 let target = &catalog.tables[name];
@@ -70,8 +72,31 @@ impl SideOutputs {
                 let target = &catalog.tables[name];
                 let ports = side_table::errors(source.port.node, source.table, target, "undecodable rows", graph)?;
                 sinks.add_side(target, ports, source.table.span);
+
+                for node in list_row_operators(graph, source.port).into_iter().filter(|_| source.diverts_failed_rows) {
+                    if diverting.insert(node) {
+                        let ports = side_table::errors(node, source.table, target, "failed rows", graph)?;
+                        sinks.add_side(target, ports, source.table.span);
+                    }
+                }
             }
         }
         Ok(())
     }
+}
+
+/// The filters, projections and broadcast joins that a source's rows pass before they are aggregated or joined otherwise.
+fn list_row_operators(graph: &OperatorGraph, source: OutputPort) -> Vec<NodeId> {
+    let mut reached = vec![source];
+    for (index, node) in graph.nodes.iter().enumerate().filter(|(_, node)| !node.changelog) {
+        let handles_rows = match &node.kind {
+            OperatorKind::Calc(_) => true,
+            OperatorKind::TemporalJoin(join) => join.shared.is_some(),
+            _ => false,
+        };
+        if handles_rows && node.inputs[0].iter().any(|port| reached.contains(port)) {
+            reached.push(OutputPort::main(index));
+        }
+    }
+    reached[1..].iter().map(|port| port.node).collect()
 }

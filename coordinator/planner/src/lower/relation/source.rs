@@ -82,6 +82,7 @@ pub struct SourceSideTables<'a> {
     pub port: OutputPort,
     pub late_table: Option<&'a str>,
     pub error_table: Option<&'a str>,
+    pub diverts_failed_rows: bool,
 }
 
 impl SourceLowering {
@@ -339,6 +340,7 @@ impl SourceLowering {
                 port: used.port?,
                 late_table: used.common.late_table.as_deref(),
                 error_table: used.common.error_table.as_deref(),
+                diverts_failed_rows: used.common.diverts_failed_rows,
             })
         })
     }

@@ -82,3 +82,17 @@ impl LeaderCore {
         }
     }
 }
+
+/// A site that has moved between this coordinator and one of its children is known to both. Keeps the more recent entry.
+pub(super) fn remove_former_entries(sites: &mut Vec<Site>) {
+    let is_nested_child = |site: &&Site| site.parent.is_empty() && site.name.contains('/');
+    if sites.iter().all(|site| site.parent.is_empty()) {
+        return;
+    }
+
+    for name in sites.iter().filter(is_nested_child).map(|site| site.name.clone()).collect::<Vec<_>>() {
+        let entries = sites.iter().filter(|site| site.name == name);
+        let latest = entries.max_by_key(|site| (site.is_connected(), site.seen_at_ms)).map(|site| site.parent.clone());
+        sites.retain(|site| site.name != name || Some(&site.parent) == latest.as_ref());
+    }
+}

@@ -60,6 +60,7 @@ impl RandomPlanGenerator {
                 listen: self.text(),
                 on_gap: self.any(),
                 max_behind_ms: None,
+                follows_clock: false,
                 time_sources: Vec::new(),
                 row_time: None,
                 max_hold_ms: self.option(RandomPlanGenerator::number),
@@ -268,6 +269,7 @@ impl RandomPlanGenerator {
             log_bytes: self.number(),
             on_gap: self.any(),
             linger_ms: None,
+            sync_interval_ms: None,
         }
     }
 

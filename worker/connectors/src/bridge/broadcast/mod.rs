@@ -1,7 +1,8 @@
 //! Broadcast tables: a table that a higher tier reads or computes, with a copy at each site that joins it.
 //!
 //! The order is: the publisher's checkpoint completes → sites receive that version → a checkpoint of the site stores it,
-//! and the join uses it from that barrier on. So a site only ever uses a whole version that the publisher has committed.
+//! and the join uses it from that barrier on. So a site only ever uses a whole version. If the publisher's
+//! checkpoints are overdue, as when another sink's server is down, it offers a version that has been unchanged for a moment.
 //!
 //! Every update carries the checksum of the rows that it must result in. If a copy does not match, as after the publisher
 //! was restored from an old savepoint, the site asks for the whole table. No other history is needed.
@@ -18,9 +19,12 @@ mod subscriber;
 mod table;
 #[cfg(test)]
 mod tests;
+mod versions;
 
 pub use copy::SiteTableCopy;
-pub use serve::{CommittedTable, updates};
+pub use serve::{TableInputs, TablePublication, updates};
 pub use sink::BroadcastSink;
 pub use source::TableCopySource;
+pub use subscriber::ReceivedCopies;
 pub use table::PublishedTable;
+pub use versions::CopyVersions;

@@ -2,21 +2,44 @@
 //! versions, and nothing is queued for it.
 
 use super::PublishedTable;
+use crate::metrics::OperatorMetrics;
 use ef_proto::wire::generated::bridge::down::Answer;
 use ef_proto::wire::generated::bridge::{Down, Subscribe, TableUpdate, Up};
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 use tokio::sync::watch;
 use tonic::codegen::BoxStream;
 use tonic::{Status, Streaming};
 
-/// The newest version of a broadcast table that a checkpoint covers. `None`: the table has not been read yet.
-pub type CommittedTable = watch::Receiver<Option<Arc<PublishedTable>>>;
+/// The version of a broadcast table that sites get.
+#[derive(Clone, Debug)]
+pub struct TableOffer {
+    /// `None`: the table has not been read yet.
+    pub table: Option<Arc<PublishedTable>>,
+    /// The table may have changes that the publisher has not read.
+    pub is_stale: bool,
+}
+
+/// What the sink that publishes a table knows about the rest of its job.
+#[derive(Debug)]
+pub struct TableInputs {
+    /// The sources in this process that feed the table.
+    pub sources: Vec<Arc<OperatorMetrics>>,
+    pub checkpoint_interval_ms: Option<u64>,
+}
+
+/// The entry of a published table in the process's registry.
+#[derive(Clone, Debug)]
+pub struct TablePublication {
+    pub offer: watch::Receiver<TableOffer>,
+    pub inputs: Arc<OnceLock<TableInputs>>,
+}
 
 struct Subscription {
-    table: CommittedTable,
+    table: watch::Receiver<TableOffer>,
     /// The copy that the site has once it has received all updates so far.
     copy: Subscribe,
-    is_answered: bool,
+    /// Whether the last update was stale. None before the first.
+    was_stale: Option<bool>,
     /// Dropping the site's half of the call would end it.
     _requests: Streaming<Up>,
 }
@@ -24,13 +47,21 @@ struct Subscription {
 impl Subscription {
     async fn next(&mut self) -> Result<TableUpdate, Status> {
         loop {
-            let table = self.table.borrow_and_update().clone();
+            let TableOffer { table, is_stale } = self.table.borrow_and_update().clone();
             if let Some(table) = table {
-                let update = table.update_for(&self.copy).map_err(Status::failed_precondition)?;
-                let is_due = update.checksum != self.copy.checksum || !self.is_answered;
-                (self.copy.version, self.copy.checksum, self.is_answered) = (update.version, update.checksum, true);
+                // A restarted publisher must not take a site back to the version of its checkpoint.
+                let update = if is_stale && table.version() < self.copy.version {
+                    TableUpdate { version: self.copy.version, checksum: self.copy.checksum, ..TableUpdate::default() }
+                } else {
+                    table.update_for(&self.copy).map_err(Status::failed_precondition)?
+                };
+
+                let is_due =
+                    self.was_stale.replace(is_stale) != Some(is_stale) || update.checksum != self.copy.checksum;
+                self.copy.version = update.version;
+                self.copy.checksum = update.checksum;
                 if is_due {
-                    return Ok(update);
+                    return Ok(TableUpdate { is_stale, ..update });
                 }
             }
             let stopped = |_| Status::unavailable("the job that publishes the table has stopped");
@@ -40,8 +71,8 @@ impl Subscription {
 }
 
 /// The updates for a site whose copy `copy` describes. They end with an error.
-pub fn updates(table: CommittedTable, copy: Subscribe, requests: Streaming<Up>) -> BoxStream<Down> {
-    let subscription = Subscription { table, copy, is_answered: false, _requests: requests };
+pub fn updates(table: watch::Receiver<TableOffer>, copy: Subscribe, requests: Streaming<Up>) -> BoxStream<Down> {
+    let subscription = Subscription { table, copy, was_stale: None, _requests: requests };
     Box::pin(futures::stream::try_unfold(subscription, |mut subscription| async move {
         let update = subscription.next().await?;
         Ok(Some((Down { answer: Some(Answer::Table(update)) }, subscription)))

@@ -2,6 +2,7 @@
 //! offers each completed checkpoint's version to the sites.
 
 use super::PublishedTable;
+use super::serve::{TableInputs, TableOffer, TablePublication};
 use super::stored::{self, TABLE_BYTES_MAX};
 use crate::bridge::BridgeRegistry;
 use crate::error::{Error, ErrorContext, Result};
@@ -20,7 +21,8 @@ use ef_proto::plan;
 use ef_proto::schema::{Field, RowKind, Schema};
 use ef_proto::state_transfer::RowProjection;
 use std::collections::VecDeque;
-use std::sync::Arc;
+use std::sync::atomic::Ordering;
+use std::sync::{Arc, OnceLock};
 use tokio::sync::watch;
 
 /// The sink's checkpointed state is this format version and whether the table is complete. The rows are in [`FILE`].
@@ -30,6 +32,10 @@ const FILE: &str = "table";
 /// A table without an end counts as complete when it has sent rows and then none for this long, or none at all for longer.
 const SILENT_MS: i64 = 500;
 const EMPTY_MS: i64 = 5_000;
+
+/// A checkpoint is overdue when a change has waited this much longer than the checkpoint interval.
+const OVERDUE_MS: i64 = 5_000;
+const CHECKPOINT_INTERVAL_DEFAULT_MS: u64 = 10_000;
 
 /// Number of versions that may wait for their checkpoint. An older one is skipped.
 const PREPARED_MAX: usize = 2;
@@ -52,7 +58,12 @@ pub struct BroadcastSink {
     /// The table's version at the last barrier at which it was complete.
     prepared_version: Option<u64>,
     prepared: VecDeque<(Epoch, Arc<PublishedTable>)>,
-    committed: watch::Sender<Option<Arc<PublishedTable>>>,
+    offer: watch::Sender<TableOffer>,
+    inputs: Arc<OnceLock<TableInputs>>,
+    /// When a source was last seen disconnected.
+    disconnected_ms: i64,
+    /// When sites were last offered a new version, or the offered version was the newest.
+    offered_ms: i64,
     upload: TableUpload,
 }
 
@@ -92,8 +103,10 @@ impl BroadcastSink {
         }
 
         let is_committed = is_complete && !restore.blobs.is_empty();
-        let (committed, offered) = watch::channel(is_committed.then(|| Arc::new(table.clone())));
-        place.bridges.publish(&spec.identity, offered);
+        let offer =
+            watch::Sender::new(TableOffer { table: is_committed.then(|| Arc::new(table.clone())), is_stale: true });
+        let inputs = Arc::new(OnceLock::new());
+        place.bridges.publish(&spec.identity, TablePublication { offer: offer.subscribe(), inputs: inputs.clone() });
         Ok(BroadcastSink {
             name: sink.table.clone(),
             stream: spec.identity.clone(),
@@ -108,9 +121,38 @@ impl BroadcastSink {
             now_ms: place.now_ms,
             silent_at_ms: place.now_ms + EMPTY_MS,
             prepared: VecDeque::new(),
-            committed,
+            offer,
+            inputs,
+            disconnected_ms: place.now_ms,
+            offered_ms: place.now_ms,
             upload: TableUpload::default(),
         })
+    }
+
+    fn offered_version(&self) -> Option<u64> {
+        self.offer.borrow().table.as_ref().map(|table| table.version())
+    }
+
+    fn offer_table(&mut self, table: Arc<PublishedTable>) {
+        if Some(table.version()) > self.offered_version() {
+            self.offer.send_modify(|offer| offer.table = Some(table));
+            self.offered_ms = self.now_ms;
+        }
+    }
+
+    /// Offers changes whose checkpoint is overdue, and tells the sites whether their copies are stale.
+    fn refresh_offer(&mut self) {
+        let interval_ms = self.inputs.get().and_then(|inputs| inputs.checkpoint_interval_ms).filter(|ms| *ms > 0);
+        let patience_ms = OVERDUE_MS.saturating_add_unsigned(interval_ms.unwrap_or(CHECKPOINT_INTERVAL_DEFAULT_MS));
+        if !self.is_complete || self.offered_version() == Some(self.table.version()) {
+            self.offered_ms = self.now_ms;
+        } else if self.now_ms - self.offered_ms > patience_ms && self.now_ms >= self.silent_at_ms {
+            self.offer_table(Arc::new(self.table.clone()));
+        }
+
+        let is_stale =
+            self.offered_ms < self.disconnected_ms + SILENT_MS || self.now_ms - self.offered_ms > patience_ms;
+        self.offer.send_if_modified(|offer| std::mem::replace(&mut offer.is_stale, is_stale) != is_stale);
     }
 }
 
@@ -167,7 +209,16 @@ impl Sink for BroadcastSink {
 
     fn on_clock(&mut self, now_ms: i64) -> Result<()> {
         self.now_ms = now_ms;
+
+        // Silence counts only while the table's rows could arrive.
+        let mut sources = self.inputs.get().into_iter().flat_map(|inputs| &inputs.sources);
+        if !sources.all(|source| source.is_connected.load(Ordering::Relaxed)) {
+            self.disconnected_ms = now_ms;
+            self.silent_at_ms = now_ms + if self.table.bytes() == 0 { EMPTY_MS } else { SILENT_MS };
+        }
         self.is_complete |= self.options.completion == TableCompletion::Silence && now_ms >= self.silent_at_ms;
+
+        self.refresh_offer();
         Ok(())
     }
 
@@ -222,7 +273,7 @@ impl Sink for BroadcastSink {
 
     fn commit(&mut self, permit: &CommitPermit) -> Result<()> {
         while let Some((_, table)) = self.prepared.pop_front_if(|(epoch, _)| *epoch <= permit.epoch()) {
-            self.committed.send_replace(Some(table));
+            self.offer_table(table);
         }
         Ok(())
     }
@@ -230,6 +281,6 @@ impl Sink for BroadcastSink {
 
 impl Drop for BroadcastSink {
     fn drop(&mut self) {
-        self.bridges.withdraw(&self.stream, &self.committed.subscribe());
+        self.bridges.withdraw(&self.stream, &self.inputs);
     }
 }

@@ -3,10 +3,11 @@
 //! that report after every start.
 
 use super::subscriber::{ReceivedCopy, TableSubscriber};
+use super::versions::CopyVersions;
 use super::{SiteTableCopy, stored};
-use crate::error::{Error, ErrorContext, Result};
+use crate::error::{Error, ErrorCode, ErrorContext, Result};
 use crate::frame::END_OF_TIME;
-use crate::metrics::OperatorMetrics;
+use crate::metrics::{OperatorMetrics, StallReporter};
 use crate::sync::lock;
 use crate::{PollResult, ProcessingClock, Source, SourceBatch, SubtaskContext};
 use arrow_array::{ArrayRef, Int8Array, RecordBatch, new_null_array};
@@ -16,17 +17,24 @@ use ef_columns::row_format::RowFormat;
 use ef_proto::connector::ConnectorSpec;
 use ef_proto::ids::Epoch;
 use ef_proto::plan;
-use ef_proto::rpc::CopyStatus;
+use ef_proto::rpc::{CopyStatus, SubtaskStallKind};
 use ef_proto::schema::RowKind;
-use std::convert::Infallible;
-use std::sync::atomic::Ordering;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex};
-use tokio::sync::oneshot;
+use std::time::Duration;
 
 /// The position is this format version, the time until which the copy was current, and the copy. Empty: there is no copy.
 const VERSION: u8 = 1;
 
 const POLL_MS: u64 = 10;
+
+/// How long the first attempt to start a revision waits for a new copy. The job reads no rows meanwhile.
+const FIRST_COPY_MS: u64 = 1_500;
+
+/// A copy of this size has a state file of its own. While it is current, its stored time is rounded down, so that the file rarely
+/// changes. Release 0.2 does not read that file, and fetches the copy again.
+const LARGE_COPY_BYTES: usize = 8 << 10;
+const STORED_TIME_STEP_MS: i64 = 6 * 3_600_000;
 
 /// Keeps a site's copy of a broadcast table, and emits it to the joins that use it.
 pub struct TableCopySource {
@@ -34,25 +42,20 @@ pub struct TableCopySource {
     values: RowFormat,
     clock: ProcessingClock,
     received: Arc<Mutex<ReceivedCopy>>,
-    /// The copy that checkpoints store, with its encoding.
-    stored: Option<(Arc<SiteTableCopy>, Vec<u8>)>,
-    phase: Phase,
+    versions: CopyVersions,
+    /// The copy that checkpoints store.
+    encoded: Option<Vec<u8>>,
+    is_open: bool,
     in_use: Option<CopyStatus>,
     current_until_ms: i64,
     wants_checkpoint: bool,
     /// The metrics of the job's other sources. This one ends after them.
     others: Vec<Arc<OperatorMetrics>>,
-    _subscriber: oneshot::Sender<Infallible>,
-}
-
-/// How far the stored copy has come. A newer one is emitted only when that is in use.
-#[derive(Clone, Copy, PartialEq, Eq)]
-enum Phase {
-    Unopened,
-    Unsent,
-    Emitted,
-    InCheckpoint(Epoch),
-    InUse,
+    stall: StallReporter,
+    /// No earlier run of the job has subscribed to the table.
+    is_first_subscription: bool,
+    /// See [`SubtaskContext::last`].
+    last: Arc<AtomicBool>,
 }
 
 impl TableCopySource {
@@ -75,28 +78,27 @@ impl TableCopySource {
         let values = RowFormat::of(columns).invalid(|| format!("the columns of table `{table}` cannot be copied"))?;
         let alone = || Error::invalid(format!("table `{table}` is copied from a parent, and this worker has none"));
         let parent = place.bridges.up().ok_or_else(alone)?.clone();
-        let copy = stored.as_ref().map(|(copy, _)| copy.clone());
-        let received = Arc::new(Mutex::new(ReceivedCopy { copy, is_current: false }));
-        let subscriber = TableSubscriber {
-            table,
-            stream: spec.identity.clone(),
-            site: stored::options(spec)?.site,
-            parent,
-            received: received.clone(),
-            stall: place.stall_reasons.reporter(),
-        };
+        let (restored, encoded) = stored.unzip();
+        let subscriber =
+            TableSubscriber { table, stream: spec.identity.clone(), site: stored::options(spec)?.site, parent };
+        let (received, is_first_subscription) = place.bridges.copies.subscribe(subscriber, restored.clone())?;
+        let versions = CopyVersions::new(restored, lock(&received).copy.clone());
+
         Ok(TableCopySource {
             schema: source.physical.to_arrow(),
             values,
             clock,
             received,
-            stored,
-            phase: Phase::Unopened,
+            versions,
+            encoded,
+            is_open: false,
             in_use: None,
             current_until_ms,
             wants_checkpoint: false,
             others: Vec::new(),
-            _subscriber: subscriber.start()?,
+            stall: place.stall_reasons.reporter(),
+            is_first_subscription,
+            last: place.last.clone(),
         })
     }
 
@@ -118,49 +120,74 @@ impl Source for TableCopySource {
         self.others = others;
     }
 
+    /// A revision without its copies could raise no alarms. The subscription continues, so a later attempt finds the copy.
+    fn check_ready(&mut self) -> Result<()> {
+        for _ in 0..FIRST_COPY_MS / POLL_MS {
+            if !self.is_first_subscription || lock(&self.received).copy.is_some() {
+                break;
+            }
+            std::thread::sleep(Duration::from_millis(POLL_MS));
+        }
+
+        match &*lock(&self.received) {
+            ReceivedCopy { copy: None, obstacle: Some(obstacle), .. } => {
+                Err(Error::new(ErrorCode::Unavailable, format!("the previous revision keeps running while {obstacle}")))
+            }
+            _ => Ok(()),
+        }
+    }
+
     fn poll(&mut self, _: &[i64]) -> Result<PollResult> {
-        if self.phase == Phase::Unopened {
-            self.phase = Phase::Unsent;
+        if !std::mem::replace(&mut self.is_open, true) {
             return Ok(PollResult::Opened(0));
         }
-        let ReceivedCopy { copy, is_current } = lock(&self.received).clone();
+
+        let ReceivedCopy { copy, is_current, obstacle, .. } = lock(&self.received).clone();
+        match obstacle {
+            Some(obstacle) => self.stall.meets(SubtaskStallKind::Server, obstacle),
+            None => self.stall.clear(),
+        }
         if is_current {
             self.current_until_ms = (self.clock)();
         }
         if let Some(status) = &mut self.in_use {
             status.current_until_ms = (!is_current).then_some(self.current_until_ms);
         }
-        // The restored copy is used first, so that replayed rows meet the version that they met before.
-        let is_new = |copy: &Arc<SiteTableCopy>| match &self.stored {
-            Some((stored, _)) => self.phase == Phase::InUse && stored.checksum() != copy.checksum(),
-            None => true,
-        };
-        if let Some(copy) = copy.filter(is_new) {
-            let bytes = copy.encode();
-            (self.stored, self.phase) = (Some((copy, bytes)), Phase::Unsent);
+
+        if let Some(copy) = self.versions.take_next(copy) {
+            let batch = self.batch(&copy)?;
+            let bytes = self.encoded.insert(copy.encode()).len() as u64;
+            self.current_until_ms = self.current_until_ms.max(copy.changed_ms());
+            self.wants_checkpoint = true;
+            return Ok(PollResult::Batch(SourceBatch {
+                lane: 0,
+                batch,
+                errors: None,
+                field_errors: 0,
+                field_error: None,
+                bytes,
+            }));
         }
+
         let has_ended = |other: &Arc<OperatorMetrics>| other.watermark_ms.load(Ordering::Relaxed) == END_OF_TIME;
-        Ok(match &self.stored {
-            Some((copy, bytes)) if self.phase == Phase::Unsent => {
-                let (batch, bytes) = (self.batch(copy)?, bytes.len() as u64);
-                (self.phase, self.wants_checkpoint) = (Phase::Emitted, true);
-                PollResult::Batch(SourceBatch {
-                    lane: 0,
-                    batch,
-                    errors: None,
-                    field_errors: 0,
-                    field_error: None,
-                    bytes,
-                })
-            }
-            _ if !self.others.is_empty() && self.others.iter().all(has_ended) => PollResult::End,
-            _ => PollResult::Wait(POLL_MS),
-        })
+        let is_needed = self.others.is_empty() || !self.others.iter().all(has_ended);
+        Ok(if is_needed { PollResult::Wait(POLL_MS) } else { PollResult::End })
     }
 
     fn position(&self) -> Result<Vec<u8>> {
-        let blob = |(_, copy): &(_, Vec<u8>)| [&[VERSION][..], &self.current_until_ms.to_le_bytes(), copy].concat();
-        Ok(self.stored.as_ref().map(blob).unwrap_or_default())
+        let mut time_ms = self.current_until_ms;
+        if self.has_large_position() && lock(&self.received).is_current {
+            time_ms -= time_ms % STORED_TIME_STEP_MS;
+        }
+        Ok(self
+            .encoded
+            .as_ref()
+            .map(|copy| [&[VERSION][..], &time_ms.to_le_bytes(), copy].concat())
+            .unwrap_or_default())
+    }
+
+    fn has_large_position(&self) -> bool {
+        self.encoded.as_ref().is_some_and(|copy| copy.len() >= LARGE_COPY_BYTES)
     }
 
     fn bounded(&self) -> bool {
@@ -168,20 +195,18 @@ impl Source for TableCopySource {
     }
 
     fn snapshot(&mut self, epoch: Epoch) -> Result<Vec<u8>> {
-        if self.phase == Phase::Emitted {
-            self.phase = Phase::InCheckpoint(epoch);
-        }
+        self.versions.record_snapshot(epoch);
         self.position()
     }
 
     fn completed(&mut self, epoch: Epoch) -> Result<()> {
-        if let (Phase::InCheckpoint(first), Some((copy, _))) = (self.phase, &self.stored)
-            && first <= epoch
-        {
-            let current_until_ms = (!lock(&self.received).is_current).then_some(self.current_until_ms);
-            let (rows, checksum, changed_ms) = (copy.rows().len() as u64, copy.checksum(), copy.changed_ms());
-            (self.phase, self.in_use) =
-                (Phase::InUse, Some(CopyStatus { rows, checksum, changed_ms, current_until_ms }));
+        if let Some(copy) = self.versions.record_completion(epoch) {
+            self.in_use = Some(CopyStatus {
+                rows: copy.rows().len() as u64,
+                checksum: copy.checksum(),
+                changed_ms: copy.changed_ms(),
+                current_until_ms: (!lock(&self.received).is_current).then_some(self.current_until_ms),
+            });
         }
         Ok(())
     }
@@ -192,5 +217,11 @@ impl Source for TableCopySource {
 
     fn count(&self, to: &OperatorMetrics) {
         to.set_copy(self.in_use);
+    }
+}
+
+impl Drop for TableCopySource {
+    fn drop(&mut self) {
+        lock(&self.received).release(self.last.load(Ordering::Acquire));
     }
 }

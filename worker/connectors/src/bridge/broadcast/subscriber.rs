@@ -1,32 +1,93 @@
 //! The thread with which a site follows a broadcast table: it subscribes through its own coordinator, applies updates, and
 //! reconnects. The source takes the newest copy from it.
+//!
+//! A subscription outlasts the run of the job that has started it. So a correction arrives even while a bad row makes the job
+//! fail, and the copies of a new revision arrive while the previous one runs.
 
 use super::SiteTableCopy;
 use crate::bridge::bridges::ParentEndpoint;
 use crate::bridge::{PAUSE_MAX, PAUSE_MIN};
 use crate::error::{ErrorContext, Result, causes};
-use crate::metrics::StallReporter;
 use crate::sync::lock;
 use ef_proto::connector::BRIDGE_MESSAGE_BYTES_MAX;
-use ef_proto::rpc::SubtaskStallKind;
 use ef_proto::wire::generated::bridge::bridge_client::BridgeClient;
 use ef_proto::wire::generated::bridge::down::Answer;
 use ef_proto::wire::generated::bridge::up::Body;
 use ef_proto::wire::generated::bridge::{Down, Up};
 use std::convert::Infallible;
 use std::sync::{Arc, Mutex};
-use tokio::sync::{mpsc, oneshot};
+use std::time::Duration;
+use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Code, Status};
 
 const WAITS: &str = "the job waits for the site's first copy of the table";
 
+/// A subscription ends when it has been unused for this many checks, which is longer than the pause between two starts of a job.
+const UNUSED_CHECKS_MAX: u32 = 36;
+const CHECK_INTERVAL: Duration = Duration::from_secs(5);
+
 /// What a site has received of a broadcast table.
-#[derive(Clone, Default)]
+#[derive(Clone, Debug, Default)]
 pub struct ReceivedCopy {
     pub copy: Option<Arc<SiteTableCopy>>,
     /// The publisher has confirmed this copy, and the connection has lasted since.
     pub is_current: bool,
+    /// Why the site has no copy, or cannot have the newest.
+    pub obstacle: Option<String>,
+    unused_checks: u32,
+}
+
+impl ReceivedCopy {
+    /// Records that a run of the job has ended. `is_last`: no other will follow.
+    pub fn release(&mut self, is_last: bool) {
+        self.unused_checks = if is_last { UNUSED_CHECKS_MAX } else { 0 };
+    }
+}
+
+type SharedCopy = Arc<Mutex<ReceivedCopy>>;
+
+/// The subscriptions of this process, by the name of their stream.
+#[derive(Clone, Debug, Default)]
+pub struct ReceivedCopies(Arc<Mutex<Vec<(String, SharedCopy)>>>);
+
+impl ReceivedCopies {
+    /// Joins the subscription to a table, or starts it from the restored copy. Also returns whether it was started.
+    pub fn subscribe(
+        &self,
+        subscriber: TableSubscriber,
+        copy: Option<Arc<SiteTableCopy>>,
+    ) -> Result<(SharedCopy, bool)> {
+        let mut subscriptions = lock(&self.0);
+        if let Some((_, received)) = subscriptions.iter().find(|(stream, _)| *stream == subscriber.stream) {
+            return Ok((received.clone(), false));
+        }
+
+        let stream = subscriber.stream.clone();
+        let obstacle = copy.is_none().then(|| format!("{WAITS}: the parent has not sent it yet"));
+        let received = Arc::new(Mutex::new(ReceivedCopy { copy, obstacle, ..ReceivedCopy::default() }));
+        subscriber.start(received.clone(), self.clone())?;
+        subscriptions.push((stream, received.clone()));
+        Ok((received, true))
+    }
+
+    /// Waits until a subscription has been unused for long enough, and removes it.
+    async fn remove_when_unused(&self, shared: &SharedCopy) {
+        loop {
+            tokio::time::sleep(CHECK_INTERVAL).await;
+            let mut subscriptions = lock(&self.0);
+            // The list and the thread have one reference each.
+            if Arc::strong_count(shared) > 2 {
+                continue;
+            }
+
+            let mut received = lock(shared);
+            received.unused_checks += 1;
+            if received.unused_checks > UNUSED_CHECKS_MAX {
+                return subscriptions.retain(|(_, other)| !Arc::ptr_eq(other, shared));
+            }
+        }
+    }
 }
 
 /// Follows one broadcast table for a site.
@@ -35,65 +96,63 @@ pub struct TableSubscriber {
     pub stream: String,
     pub site: String,
     pub parent: ParentEndpoint,
-    pub received: Arc<Mutex<ReceivedCopy>>,
-    pub stall: StallReporter,
 }
 
 impl TableSubscriber {
-    /// Starts the thread. It ends when the returned sender is dropped.
-    pub fn start(self) -> Result<oneshot::Sender<Infallible>> {
+    fn start(self, received: SharedCopy, subscriptions: ReceivedCopies) -> Result<()> {
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
         let runtime = runtime.unavailable(|| format!("table `{}`: cannot start an async runtime", self.table))?;
-        let (stop, stopped) = oneshot::channel();
         let run = move || {
             runtime.block_on(async {
                 tokio::select! {
-                    () = self.run() => {}
-                    _ = stopped => {}
+                    () = self.run(&received) => {}
+                    () = subscriptions.remove_when_unused(&received) => {}
                 }
             });
             runtime.shutdown_background();
         };
-        std::thread::Builder::new()
-            .name("table-copy".into())
-            .spawn(run)
-            .unavailable(|| "cannot start a thread".into())?;
-        Ok(stop)
+
+        let thread = std::thread::Builder::new().name("table-copy".into()).spawn(run);
+        thread.map(drop).unavailable(|| "cannot start a thread".into())
     }
 
-    async fn run(&self) {
-        let (mut pause, mut logged, mut wants_whole) = (PAUSE_MIN, String::new(), false);
-        if lock(&self.received).copy.is_none() {
-            self.stall.meets(SubtaskStallKind::Server, format!("{WAITS}: the parent has not sent it yet"));
-        }
+    async fn run(&self, received: &SharedCopy) {
+        let mut pause = PAUSE_MIN;
+        let mut logged = String::new();
+        let mut wants_whole = false;
         for attempt in 0.. {
             let urls = self.parent.urls.urls();
-            let Err(status) = self.follow(&urls[attempt % urls.len()], &mut wants_whole).await;
+            let Err(status) = self.follow(&urls[attempt % urls.len()], received, &mut wants_whole).await;
             let why = std::error::Error::source(&status).map_or_else(|| status.message().to_owned(), causes);
-            let (has_copy, was_current) = {
-                let mut received = lock(&self.received);
-                (received.copy.is_some(), std::mem::take(&mut received.is_current))
-            };
-            match status.code() {
-                _ if !has_copy => self.stall.meets(SubtaskStallKind::Server, format!("{WAITS}: {why}")),
-                Code::FailedPrecondition => {
-                    self.stall.meets(SubtaskStallKind::Server, format!("the site keeps its old copy: {why}"));
+
+            let was_current = {
+                let mut received = lock(received);
+                if received.copy.is_none() {
+                    received.obstacle = Some(format!("{WAITS}: {why}"));
+                } else if status.code() == Code::FailedPrecondition {
+                    received.obstacle = Some(format!("the site keeps its old copy: {why}"));
                 }
-                _ => {}
-            }
+                std::mem::take(&mut received.is_current)
+            };
             if was_current || logged != why {
                 tracing::warn!("table `{}` receives no changes: {why}", self.table);
             }
             logged = why;
+
             pause = if was_current { PAUSE_MIN } else { (pause * 2).min(PAUSE_MAX) };
             tokio::time::sleep(pause).await;
         }
     }
 
     /// Runs one subscription until it fails. `wants_whole`: the site's copy is no base for the publisher's changes.
-    async fn follow(&self, url: &str, wants_whole: &mut bool) -> std::result::Result<Infallible, Status> {
+    async fn follow(
+        &self,
+        url: &str,
+        received: &SharedCopy,
+        wants_whole: &mut bool,
+    ) -> std::result::Result<Infallible, Status> {
         let channel = self.parent.connect(url).await.map_err(Status::unavailable)?;
-        let mut copy = lock(&self.received).copy.clone().filter(|_| !*wants_whole).unwrap_or_default();
+        let mut copy = lock(received).copy.clone().filter(|_| !*wants_whole).unwrap_or_default();
         // The call ends when its sender is dropped.
         let (open, requests) = mpsc::channel(1);
         let subscribe = Up { body: Some(Body::Subscribe(copy.subscribe(&self.stream, &self.site))) };
@@ -107,8 +166,10 @@ impl TableSubscriber {
             let next = copy.updated(&update)?;
             *wants_whole = next.is_none();
             copy = Arc::new(next.ok_or_else(|| Status::aborted("its changes do not fit the copy; fetching it whole"))?);
-            *lock(&self.received) = ReceivedCopy { copy: Some(copy.clone()), is_current: true };
-            self.stall.clear();
+            let mut received = lock(received);
+            received.copy = Some(copy.clone());
+            received.is_current = !update.is_stale;
+            received.obstacle = None;
         }
     }
 }

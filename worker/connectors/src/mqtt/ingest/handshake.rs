@@ -14,6 +14,9 @@ impl Connection {
         let version = self.dialler.connection.version;
         let (now_ms, seen) = (self.now_ms(), self.inbox.next());
         self.server.clear();
+        if let Some(group) = self.group.as_mut().filter(|_| !ack.session_present) {
+            group.forget_deliveries();
+        }
         for action in self.inbox.step(Event::Connected { session: ack.session_present }) {
             self.record_change(&action, now_ms);
         }

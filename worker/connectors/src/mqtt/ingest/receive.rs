@@ -81,6 +81,12 @@ impl Connection {
             self.inbox.owe(publish.qos, publish.pkid);
             return Ok(());
         }
+        if let Some(group) = self.group.as_mut().filter(|_| publish.qos == 1)
+            && !group.record_delivery(publish.pkid, fingerprint(publish.topic, publish.payload), publish.dup)
+        {
+            self.inbox.owe(publish.qos, publish.pkid);
+            return Ok(());
+        }
         let content = if publish.qos == 2 { fingerprint(publish.topic, publish.payload) } else { 0 };
         match self.inbox.publish(publish.qos, publish.pkid, publish.dup, content) {
             Action::Record => {}
@@ -199,6 +205,9 @@ impl Connection {
     fn append(&mut self, record: &IngestRecord) {
         if self.chunk.is_empty() {
             self.chunk = IngestChunk::new(self.chunk.first(), self.capacity);
+        }
+        if let Some(group) = &mut self.group {
+            group.record_arrival(record.received_ms);
         }
         let number = self.chunk.push(record);
         assert_eq!(

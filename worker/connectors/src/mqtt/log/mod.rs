@@ -20,6 +20,7 @@ use std::io;
 pub struct IngestLog<D> {
     /// Chunks are written through [`IngestLog::append`] only.
     pub journal: DurableLog<D>,
+    limit_bytes: u64,
     /// The unreleased QoS 2 packet ids after the last durable record.
     outstanding: UnreleasedPacketIds,
 }
@@ -38,9 +39,11 @@ pub enum IngestAppendResult {
 impl<D: JournalStorage> IngestLog<D> {
     /// Opens the log, or creates one with `new_id`.
     pub fn open(disk: D, new_id: u64, size: impl Into<JournalLimits>) -> Result<(IngestLog<D>, JournalOpenReport)> {
+        let size: JournalLimits = size.into();
+        let limit_bytes = size.limit;
         let mut outstanding = UnreleasedPacketIds::new();
         let (journal, opened) =
-            DurableLog::open_with(disk, new_id, size.into(), JournalSyncMode::Each, &mut |found| match found {
+            DurableLog::open_with(disk, new_id, size, JournalSyncMode::Each, &mut |found| match found {
                 // The file header stores only the packet ids, not the fingerprints of their messages.
                 RecoveredItem::Head(ids) => {
                     outstanding = ids.chunks_exact(2).map(|id| (u16::from_le_bytes([id[0], id[1]]), 0)).collect();
@@ -53,7 +56,11 @@ impl<D: JournalStorage> IngestLog<D> {
                     }
                 }
             })?;
-        Ok((IngestLog { journal, outstanding }, opened))
+        Ok((IngestLog { journal, limit_bytes, outstanding }, opened))
+    }
+
+    pub fn free_bytes(&self) -> u64 {
+        self.limit_bytes.saturating_sub(self.journal.bytes())
     }
 
     pub fn outstanding(&self) -> &UnreleasedPacketIds {

@@ -125,6 +125,11 @@ impl IngestChunk {
         self.end() - 1
     }
 
+    /// A chunk with the records from number `first` on, which begins at byte `offset`.
+    pub fn seal_tail(&self, first: u64, offset: usize) -> Vec<u8> {
+        crate::journal::seal(first, (self.end() - first) as u32, &self.bytes[offset..])
+    }
+
     /// Reopens a finished chunk, so that more messages can be added.
     pub fn unseal(bytes: Vec<u8>) -> IngestChunk {
         let ChunkHeader { first, count, .. } = ChunkHeader::read(&bytes).expect("it was sealed by us");

@@ -1,0 +1,107 @@
+//! Skips the periodic checkpoints of a job in which nothing happens, because each one wears a gateway's flash memory.
+//!
+//! Skipping is always safe: it can only delay a commit. Activity is taken from the subtasks' heartbeats, so the first row after a
+//! pause waits at most one heartbeat longer for its checkpoint.
+
+use ef_proto::connector::{SinkConnector, SourceConnector};
+use ef_proto::counters::Counter;
+use ef_proto::plan::{OperatorKind, Plan};
+use ef_proto::rpc::SubtaskLoad;
+
+/// The default of `execution.checkpointing.idle-interval` at gateways and devices.
+pub const IDLE_INTERVAL_DEFAULT_MS: u64 = 3_600_000;
+
+/// A job is idle after this time without activity.
+const QUIET_MS: u64 = 15_000;
+
+const ACTIVITY_COUNTERS: [Counter; 6] =
+    [Counter::RowsIn, Counter::RowsOut, Counter::Bytes, Counter::BadRows, Counter::Duplicates, Counter::Tombstones];
+
+/// Tracks whether a job's checkpoints still have anything to record.
+#[derive(Debug, Default)]
+pub struct IdleCheckpoints {
+    /// 0: no checkpoint is skipped.
+    interval_ms: u64,
+    /// Whether a subtask has reported activity since the last step.
+    is_active: bool,
+    active_ms: u64,
+    /// The number of completed checkpoints that were triggered after `active_ms`.
+    quiet_checkpoints: usize,
+    completed_ms: u64,
+    /// When a checkpoint was last skipped because the newest one was still current.
+    pub skipped_ms: u64,
+}
+
+impl IdleCheckpoints {
+    pub fn new(plan: &Plan, interval_ms: u64) -> IdleCheckpoints {
+        let needs_all = plan.operators.iter().any(|op| needs_checkpoints_when_idle(&op.kind));
+        IdleCheckpoints { interval_ms: if needs_all { 0 } else { interval_ms }, ..IdleCheckpoints::default() }
+    }
+
+    pub fn record_load(&mut self, previous: Option<&SubtaskLoad>, load: &SubtaskLoad) {
+        let summarize = |load: &SubtaskLoad| {
+            let counts = ACTIVITY_COUNTERS.map(|counter| load.counts[counter]);
+            (
+                counts,
+                load.watermark_ms,
+                load.idle,
+                load.backlog.map(|backlog| backlog.rows),
+                load.copy.map(|copy| copy.current_until_ms.is_some()),
+            )
+        };
+        self.is_active |= previous.map(summarize) != Some(summarize(load));
+    }
+
+    pub fn record_completion(&mut self, triggered_ms: u64, now: u64) {
+        self.quiet_checkpoints += usize::from(triggered_ms >= self.active_ms);
+        self.completed_ms = now;
+    }
+
+    /// Returns whether to skip a checkpoint that `is_due`. Logs are trimmed only when all `retained` checkpoints, and at least
+    /// two, have passed their rows.
+    pub fn step(&mut self, is_due: bool, retained: usize, now: u64) -> bool {
+        if std::mem::take(&mut self.is_active) {
+            self.active_ms = now;
+            self.quiet_checkpoints = 0;
+        }
+
+        let is_idle = self.quiet_checkpoints >= retained.max(2) && now >= self.active_ms + QUIET_MS;
+        let skips = is_due && is_idle && now < self.completed_ms.saturating_add(self.interval_ms);
+        if skips {
+            self.skipped_ms = now;
+        }
+        skips
+    }
+}
+
+/// Whether checkpoints do work that no counter shows: they acknowledge child sites and replication slots, keep Kafka's offsets
+/// and transactions alive, and publish models.
+fn needs_checkpoints_when_idle(kind: &OperatorKind) -> bool {
+    match kind {
+        OperatorKind::Source(source) => {
+            matches!(source.connector, SourceConnector::Bridge(_) | SourceConnector::Kafka(_))
+                || source.connector.name().ends_with("-cdc")
+        }
+        OperatorKind::Sink(sink) => matches!(sink.connector, SinkConnector::Kafka(_)),
+        other => matches!(other, OperatorKind::Learn(_) | OperatorKind::Guard(_)),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn checkpoints_pause_after_the_retained_ones_and_resume_with_activity() {
+        let mut idle = IdleCheckpoints { interval_ms: 100_000, ..IdleCheckpoints::default() };
+        let mut taken = Vec::new();
+        for second in (0..200).step_by(10) {
+            idle.is_active = second == 150;
+            if !idle.step(true, 3, second * 1_000) {
+                idle.record_completion(second * 1_000, second * 1_000);
+                taken.push(second);
+            }
+        }
+        assert_eq!(taken, [0, 10, 20, 120, 150, 160, 170]);
+    }
+}

@@ -1,0 +1,157 @@
+//! Recognises repeated rows without event time by their position in the site's source. No I/O and no clock.
+//!
+//! A site labels each run of rows with the span of the file or Kafka partition that it was read from. The parent remembers how
+//! far each partition has arrived. A restored site cuts its runs elsewhere, so one of them is repeated only in part. For that
+//! one, the site also numbers the rows that it sends from each partition.
+
+use crate::SourceSpan;
+use serde::{Deserialize, Serialize};
+
+/// The number of partitions whose rows a site keeps numbering.
+const NUMBERED_MAX: usize = 256;
+
+/// Consecutive rows of a chunk that were read from one span.
+#[derive(Clone, Copy, PartialEq, prost::Message)]
+pub struct SourceRun {
+    #[prost(fixed64, tag = "1")]
+    partition: u64,
+    #[prost(uint64, tag = "2")]
+    start: u64,
+    #[prost(uint64, tag = "3")]
+    end: u64,
+    /// The length of the partition after `end`.
+    #[prost(uint64, tag = "4")]
+    unread: u64,
+    /// The number of rows that were sent from the partition before.
+    #[prost(uint64, tag = "5")]
+    first_row: u64,
+    #[prost(uint64, tag = "6")]
+    pub rows: u64,
+}
+
+/// Labels the rows of a site's next chunk.
+#[derive(Default)]
+pub struct SourceRunRecorder {
+    /// Where the next rows come from.
+    pub span: Option<SourceSpan>,
+    /// The number of rows sent from each partition, least recently read first. Part of the sink's checkpoints.
+    pub sent_rows: Vec<(u64, u64)>,
+    pub runs: Vec<SourceRun>,
+}
+
+impl SourceRunRecorder {
+    pub fn record_rows(&mut self, rows: u64) {
+        let Some(SourceSpan { partition, start, end, available }) = self.span else { return };
+        let known = self.sent_rows.iter().rposition(|(other, _)| *other == partition);
+        let first_row = known.map_or(0, |index| self.sent_rows.remove(index).1);
+        if self.sent_rows.len() == NUMBERED_MAX {
+            self.sent_rows.remove(0);
+        }
+        self.sent_rows.push((partition, first_row + rows));
+
+        let mut run = SourceRun { partition, start, end, unread: available.saturating_sub(end), first_row, rows };
+        if let Some(last) = self.runs.pop_if(|last| last.partition == partition && last.end <= end) {
+            run = SourceRun { start: last.start, first_row: last.first_row, rows: last.rows + rows, ..run };
+        }
+        self.runs.push(run);
+    }
+}
+
+#[derive(Clone, Copy, Debug, Serialize, Deserialize)]
+struct ArrivedPartition {
+    id: u64,
+    end: u64,
+    rows: u64,
+    /// The site has gone back, and has not passed `end` again.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    repeats: bool,
+}
+
+/// How far the partitions of one site have arrived, least recently read first. Part of the source's checkpoints.
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+pub struct ArrivedPositions(Vec<ArrivedPartition>);
+
+impl ArrivedPositions {
+    /// Records that the site has gone back.
+    pub fn rewind(&mut self) {
+        self.0.iter_mut().for_each(|partition| partition.repeats = true);
+    }
+
+    /// Records a run, and returns how many of its first rows have arrived before. Remembers `capacity` partitions.
+    pub fn record_run(&mut self, run: &SourceRun, capacity: usize) -> u64 {
+        let known = self.0.iter().rposition(|partition| partition.id == run.partition);
+
+        // A partition that is shorter than what has arrived was restored with the site, and continues with other rows.
+        let is_replayed =
+            |it: &ArrivedPartition| it.repeats && run.start < it.end && it.end <= run.end.saturating_add(run.unread);
+        let repeated = match known.map(|index| self.0[index]).filter(is_replayed) {
+            Some(arrived) if run.end <= arrived.end => return run.rows,
+            Some(arrived) => arrived.rows.checked_sub(run.first_row).filter(|rows| *rows <= run.rows).unwrap_or(0),
+            None => 0,
+        };
+
+        if let Some(index) = known {
+            self.0.remove(index);
+        }
+        let rows = run.first_row.saturating_add(run.rows);
+        self.0.push(ArrivedPartition { id: run.partition, end: run.end, rows, repeats: false });
+        self.0.drain(..self.0.len().saturating_sub(capacity));
+        repeated
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use rand::rngs::SmallRng;
+    use rand::{Rng, SeedableRng};
+
+    /// Sends the offsets of a span that pass a filter, and returns those that the parent accepts.
+    fn send(recorder: &mut SourceRunRecorder, arrived: &mut ArrivedPositions, span: SourceSpan) -> Vec<u64> {
+        let offsets: Vec<u64> = (span.start..span.end).filter(|offset| offset % 3 > 0).collect();
+        recorder.span = Some(span);
+        recorder.record_rows(offsets.len() as u64);
+        let repeated = arrived.record_run(&recorder.runs.pop().expect("a run"), 8);
+        offsets[repeated as usize..].to_vec()
+    }
+
+    #[test]
+    fn each_row_arrives_once_however_a_restored_site_cuts_its_batches() {
+        for seed in 0..200 {
+            let mut random = SmallRng::seed_from_u64(seed);
+            let mut recorder = SourceRunRecorder::default();
+            let mut arrived = ArrivedPositions::default();
+            let mut next = [0; 3];
+            let mut image = (next, Vec::new());
+            let mut accepted = [const { Vec::new() }; 3];
+            while next != [100; 3] {
+                match random.random_range(0..20) {
+                    0 | 1 => image = (next, recorder.sent_rows.clone()),
+                    2 => {
+                        (next, recorder.sent_rows) = image.clone();
+                        arrived.rewind();
+                    }
+                    step => {
+                        let partition = step % 3;
+                        let end = 100.min(next[partition] + random.random_range(1..20));
+                        let start = std::mem::replace(&mut next[partition], end);
+                        let span = SourceSpan { partition: partition as u64, start, end, available: 100 };
+                        accepted[partition].extend(send(&mut recorder, &mut arrived, span));
+                    }
+                }
+            }
+            for offsets in accepted {
+                assert!(offsets.into_iter().eq((0..100).filter(|offset| offset % 3 > 0)), "seed {seed}");
+            }
+        }
+    }
+
+    #[test]
+    fn file_that_was_restored_with_the_site_has_new_rows_at_old_offsets() {
+        let mut arrived = ArrivedPositions::default();
+        let span = |end| SourceSpan { partition: 1, start: 0, end, available: end };
+        send(&mut SourceRunRecorder::default(), &mut arrived, span(50));
+        arrived.rewind();
+        assert_eq!(send(&mut SourceRunRecorder::default(), &mut arrived, span(3)), [1, 2]);
+    }
+}

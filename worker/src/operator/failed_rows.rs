@@ -1,0 +1,80 @@
+//! Finds the rows of a batch for which an expression fails, and sends them to an error table (`'error.expressions'`).
+
+use super::OperatorContext;
+use crate::error::{Error, ErrorCode, Result};
+use crate::expr::{CompiledExpr, EvalContext};
+use crate::metrics::OperatorMetrics;
+use arrow_array::cast::AsArray;
+use arrow_array::{Array, ArrayRef};
+use ef_connectors::format::{DecodeError, ErrorRows};
+use ef_proto::counters::Counter;
+use ef_proto::expr::{Expr, ExprKind};
+use ef_proto::plan::EdgeOutput;
+use ef_proto::schema::{DataType, Schema};
+use std::ops::Range;
+
+/// Evaluates an operator's expressions for a range of rows.
+type RangeEvaluator<'a> = dyn FnMut(Range<usize>) -> Result<()> + 'a;
+
+/// The rows that an operator has left out because an expression failed.
+pub struct FailedRows {
+    table: String,
+    /// The columns of the operator's inputs: each one's name, and its cast to text if it has one.
+    columns: Vec<(String, Option<CompiledExpr>)>,
+    pending: ErrorRows,
+    total: u64,
+}
+
+impl FailedRows {
+    pub fn new(table: &str, inputs: &[Schema]) -> FailedRows {
+        let fields = inputs.iter().flat_map(|input| &input.fields);
+        let columns = fields.map(|field| {
+            let input = Box::new(Expr::column(0, field.ty.clone()));
+            let cast = Expr { kind: ExprKind::Cast { input, safe: true }, ty: DataType::String };
+            (field.name.clone(), CompiledExpr::compile(&cast, &Schema::new(vec![field.clone()])).ok())
+        });
+        FailedRows { table: table.into(), columns: columns.collect(), pending: ErrorRows::default(), total: 0 }
+    }
+
+    /// Evaluates the rows in order, and halves each range that fails until the rows at fault are found.
+    pub(super) fn evaluate(
+        &mut self,
+        columns: &[ArrayRef],
+        rows: Range<usize>,
+        run: &mut RangeEvaluator<'_>,
+    ) -> Result<()> {
+        match run(rows.clone()) {
+            Err(error) if error.code == ErrorCode::Invalid && rows.len() == 1 => {
+                self.record_row(columns, rows.start, error);
+                Ok(())
+            }
+            Err(error) if error.code == ErrorCode::Invalid && rows.len() > 1 => {
+                let middle = rows.start.midpoint(rows.end);
+                self.evaluate(columns, rows.start..middle, run)?;
+                self.evaluate(columns, middle..rows.end, run)
+            }
+            result => result,
+        }
+    }
+
+    fn record_row(&mut self, columns: &[ArrayRef], row: usize, error: Error) {
+        let mut values = Vec::new();
+        for ((name, cast), column) in self.columns.iter_mut().zip(columns) {
+            let Some(cast) = cast else { continue };
+            let Ok(text) = cast.evaluate_columns(&[column.slice(row, 1)], 1, &EvalContext::default()) else { continue };
+            values.push(format!("{name}={}", if text.is_valid(0) { text.as_string::<i32>().value(0) } else { "NULL" }));
+        }
+
+        let error = DecodeError::new(0, 0, None, error.message, values.join(", ").as_bytes());
+        self.pending.push(&self.table, None, None, &error);
+        self.total += 1;
+    }
+
+    pub(super) fn emit(&mut self, scope: &mut OperatorContext<'_>) -> Result<()> {
+        self.pending.take()?.map_or(Ok(()), |rows| scope.out.emit_to(EdgeOutput::Errors, rows))
+    }
+
+    pub(super) fn count(&self, metrics: &OperatorMetrics) {
+        metrics.set(Counter::DroppedRows, self.total);
+    }
+}

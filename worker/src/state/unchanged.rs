@@ -1,0 +1,68 @@
+//! Lets a snapshot that is written in full reuse the objects of the previous one, for the files that have not changed.
+
+use super::{StagedContent, StagedFile};
+use ef_proto::checkpoint::StateFile;
+use ef_proto::keys::hash_bytes;
+
+/// The files of the previous snapshot. Only these can be reused, and only if its checkpoint has completed: the objects of any
+/// other may be deleted.
+#[derive(Default)]
+pub struct UnchangedFiles {
+    sequence: u64,
+    /// The length of each file, and its hash if the length was the same before. State that grows is never hashed.
+    digests: Vec<(usize, Option<u64>)>,
+    objects: Vec<StateFile>,
+    is_confirmed: bool,
+}
+
+impl UnchangedFiles {
+    /// Replaces the content of each unchanged file of snapshot `sequence` by its object.
+    pub fn reuse(&mut self, sequence: u64, files: &mut [StagedFile]) {
+        let previous = std::mem::replace(self, UnchangedFiles { sequence, ..UnchangedFiles::default() });
+        for (index, file) in files.iter_mut().enumerate() {
+            let StagedContent::Bytes(bytes) = &file.content else { return };
+            let before = previous.digests.get(index).filter(|(length, _)| *length == bytes.len());
+            let digest = (bytes.len(), before.map(|_| hash_bytes(bytes)));
+            self.digests.push(digest);
+
+            if let Some(object) = previous.objects.get(index)
+                && previous.is_confirmed
+                && before == Some(&digest)
+                && object.crc32 == crc32fast::hash(bytes)
+            {
+                file.content = StagedContent::Reused(object.clone());
+            }
+        }
+    }
+
+    pub fn record_upload(&mut self, sequence: u64, objects: Vec<StateFile>) {
+        if sequence == self.sequence {
+            self.objects = objects;
+        }
+    }
+
+    pub fn confirm(&mut self, sequence: u64) {
+        self.is_confirmed |= sequence == self.sequence;
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_equal_files_of_a_completed_checkpoint_are_reused() {
+        let mut unchanged = UnchangedFiles::default();
+        let snapshots = [("a", true), ("a", true), ("a", false), ("a", true), ("a", true), ("b", true), ("b", true)];
+        let reused = (1..).zip(snapshots).map(|(sequence, (content, completes))| {
+            let mut files = [StagedFile { name: "0".into(), content: StagedContent::Bytes(content.into()) }];
+            unchanged.reuse(sequence, &mut files);
+
+            let crc32 = crc32fast::hash(content.as_bytes());
+            unchanged.record_upload(sequence, vec![StateFile { path: "p".into(), name: "0".into(), bytes: 1, crc32 }]);
+            unchanged.confirm(if completes { sequence } else { sequence - 1 });
+            matches!(files[0].content, StagedContent::Reused(_))
+        });
+        assert!(reused.eq([false, false, true, false, true, false, true]));
+    }
+}

@@ -1,0 +1,31 @@
+//! Stores a large source position in a state file, which checkpoints reuse while it is unchanged.
+
+use super::SubtaskSnapshot;
+use crate::error::{Error, Result};
+use crate::state::{DownloadedState, StagedContent, StagedFile, StagedSnapshot, UnchangedFiles};
+use ef_proto::checkpoint::KeyedStateLayout;
+use ef_proto::ids::Epoch;
+
+const NAME: &str = "position";
+
+/// Moves the snapshot's blob to a file. The epoch serves as the snapshot's sequence number.
+pub(super) fn stage_position(snapshot: &mut SubtaskSnapshot, epoch: Epoch, unchanged: &mut UnchangedFiles) {
+    let content = StagedContent::Bytes(std::mem::take(&mut snapshot.blob).into());
+    let mut files = vec![StagedFile { name: NAME.into(), content }];
+    unchanged.reuse(epoch.0, &mut files);
+
+    snapshot.staged = Some(StagedSnapshot {
+        sequence: epoch.0,
+        db_uid: NAME.into(),
+        layout: KeyedStateLayout::Entries,
+        key_groups: 0..0,
+        files,
+        directory: None,
+        synced: Default::default(),
+    });
+}
+
+pub fn read_position(state: &DownloadedState) -> Result<Vec<u8>> {
+    let position = std::fs::read(state.directory.path().join(NAME));
+    position.map_err(|error| Error::corrupt(format!("cannot read the restored position of a source: {error}")))
+}
