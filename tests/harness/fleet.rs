@@ -8,6 +8,7 @@ pub mod faults;
 mod image;
 pub mod jobs;
 pub mod resource_usage;
+pub mod station;
 
 use crate::ctl::EfctlClient;
 use crate::disk::TmpfsDisk;

@@ -1,6 +1,9 @@
 //! Simulates a wrong clock for one process: a preloaded library intercepts its calls for the time of day. The library
 //! is compiled with the C compiler that builds EdgeFlow.
 
+use super::ServeProcess;
+use std::fs::File;
+use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
@@ -41,5 +44,34 @@ mod tests {
         let after = read_clock(Vec::new());
 
         assert!((before..=after).contains(&(shifted + offset)), "{shifted} is not {offset} s before {before}");
+    }
+}
+
+pub const DAY_S: i64 = 86_400;
+
+/// The machine's time in seconds since 1970.
+pub fn now_s() -> i64 {
+    std::time::UNIX_EPOCH.elapsed().expect("after 1970").as_secs() as i64
+}
+
+/// The clock of a process, which a test sets while that runs.
+pub struct SettableClock(File);
+
+impl SettableClock {
+    /// Restarts the process with a clock of its own.
+    pub fn install(process: &mut ServeProcess) -> SettableClock {
+        let directory = process.ctl.directory();
+        let path = directory.join("clock-offset");
+        let clock = SettableClock(File::create(&path).expect("writable"));
+        clock.set_ahead(0);
+
+        process.environment = behind(&build(directory).expect("a C compiler"), 0);
+        process.environment.push(("CLOCK_AHEAD_FILE".into(), path.display().to_string()));
+        process.restart();
+        clock
+    }
+
+    pub fn set_ahead(&self, seconds: i64) {
+        self.0.write_all_at(&seconds.to_ne_bytes(), 0).expect("writable");
     }
 }

@@ -12,3 +12,5 @@ mod site_management;
 mod small_disk;
 mod time_series;
 mod trial;
+pub mod unattended;
+pub mod wrong_clocks;

@@ -101,6 +101,7 @@ impl Cloud {
             run.stderr
         );
         assert_eq!(self.those(|site| site["release"]["target"] == version).len(), 1);
+        self.serve.ctl.await_finding(&format!("The upgrade to release `{version}` has halted"));
         let own_log = fs::read_to_string(self.serve.ctl.directory().join("serve.err")).expect("the cloud's log");
         for shown in [self.serve.ctl.efctl(&["get", "sites"]).stdout, self.logs("*"), own_log] {
             assert!(shown.contains(cause), "{shown}");
@@ -196,6 +197,43 @@ fn release_that_hangs_is_rolled_back_without_the_link() {
     cloud.serve.restart();
     let run = cloud.serve.ctl.efctl(&["upgrade", "status", "--wait=100s"]);
     assert!(run.stdout.contains("rolled back: after 5 s, it has not started"), "{}", run.stdout);
+}
+
+#[test]
+fn confirmed_release_that_fails_at_startup_gives_way_to_the_previous_one() {
+    let cloud = Cloud::start();
+    let mut site = cloud.site(&cloud.serve, "a", "gateway", "10s");
+    cloud.until("the site", || cloud.sites().len() == 1);
+    cloud.release("good", "ours", "");
+    cloud.release("fragile", "ours", "if [ -e broken ]; then echo 'a library is missing' >&2; exit 1; fi");
+    for version in ["good", "fragile"] {
+        cloud.serve.ctl.efctl(&["upgrade", "sites", "--to", version, "--wait=100s"]).success();
+    }
+
+    fs::write(cloud.directory("a").join("broken"), "").expect("ours");
+    for _ in 0..3 {
+        site.begin();
+        cloud.until("the failure", || site.has_failed());
+    }
+    site.restart();
+    assert!(cloud.serve.ctl.await_finding("no longer runs release `fragile`").contains("library"));
+    assert_eq!(cloud.those(|site| site["release"]["version"] == "good"), ["a"]);
+}
+
+#[test]
+fn trial_is_repeated_if_the_old_release_has_no_link_either() {
+    let mut cloud = Cloud::start();
+    let site = cloud.site(&cloud.serve, "a", "gateway", "8s");
+    cloud.until("the site", || cloud.sites().len() == 1);
+    cloud.release("good", "ours", "if [ \"$1\" = serve ]; then touch tried; sleep 1; fi");
+    cloud.serve.ctl.efctl(&["upgrade", "sites", "--to", "good"]).success();
+    catch("the trial", || cloud.directory("a").join("tried").exists());
+
+    cloud.serve.kill();
+    catch("the rollback", || site.tail().contains("has not reached its parent"));
+    wait::nap(Duration::from_secs(15));
+    cloud.serve.restart();
+    cloud.serve.ctl.efctl(&["upgrade", "status", "--wait=100s"]).success();
 }
 
 #[test]

@@ -17,6 +17,7 @@ mod repository;
 mod second_cluster;
 mod sink;
 mod state;
+mod stations;
 mod store;
 mod task;
 mod users;
@@ -102,7 +103,12 @@ fn run_seeds(users: SimUserKind) -> SimStats {
     let from = read_number("EDGEFLOW_SIM_FROM").unwrap_or(1);
     let mut total = SimStats::default();
     for seed in from..from + read_number("EDGEFLOW_SIM_SEEDS").unwrap_or(SEEDS / 5) {
-        let options = SimOptions { seed, users, ..SimOptions::default() };
+        let options = SimOptions {
+            seed,
+            users,
+            whole_trace: read_number("EDGEFLOW_SIM_FROM").is_some(),
+            ..SimOptions::default()
+        };
         total.add(run(options).unwrap_or_else(|message| panic!("seed {seed}: {message}\n{}", explained(options))));
     }
     println!("{total:?}");

@@ -141,9 +141,15 @@ impl SimCluster {
         }
 
         let others = jobs.values().filter(|job| job.id != submitted.job);
-        let saved = others.clone().filter_map(|job| Some(job.newest()?.epoch)).max();
+        let last = others.clone().filter(|job| job.newest().is_some()).max_by_key(|job| job.submitted_at_ms);
+        let saved = last.and_then(JobRecord::newest).map(|record| record.epoch);
         let restored = submitted.restore.as_ref().map(|(_, record)| record.epoch);
-        if others.clone().any(|job| !job.state.has_ended()) || saved != restored {
+
+        // A new leader may repeat the last checkpoint of a stopped job after its savepoint, with the same state.
+        let savepoint = last.and_then(|job| self.coordinator.truth().find_stop_savepoint(job));
+        let is_from_savepoint =
+            savepoint.zip(submitted.restore.as_ref()).is_some_and(|(it, (path, _))| it.path == *path);
+        if others.clone().any(|job| !job.state.has_ended()) || saved != restored && !is_from_savepoint {
             self.fail(format!("state is left behind: {} starts from {restored:?}, beside {saved:?}", submitted.job));
         }
         self.stats.resumed += u64::from(restored.is_some());

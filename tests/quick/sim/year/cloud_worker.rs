@@ -220,7 +220,7 @@ impl SimCloudDeployment {
         let source = &mut self.sources[at];
         for (site, rewrite) in source.receiver.take_rewrites() {
             let arrived_ms = source.replays.get_mut(site).and_then(ReplayFilter::rewind);
-            let rewind = Some(SiteRewind { is_new_disk: rewrite == LogRewrite::New, arrived_ms });
+            let rewind = Some(SiteRewind { is_new_disk: rewrite == LogRewrite::New, arrived_ms, has_positions: false });
             source.rewind = Some(SiteAbsence { site: site.clone(), since_ms: now, rewind, ..SiteAbsence::default() });
         }
         let site = next(&source.receiver, &source.lanes, &source.marks, &source.last)?.clone();

@@ -10,8 +10,7 @@ use std::collections::VecDeque;
 const MB: u64 = 1 << 20;
 
 impl SimFleet {
-    /// At each site with two cloned machines, switches which one is connected to the cloud, and restarts jobs that the
-    /// cloud had fenced.
+    /// At each site with two cloned machines, switches which one is connected to the cloud.
     pub fn take_turns(&mut self) -> YearCheckResult {
         for site in (0..SITES).filter(|site| !self.places[*site].is_gone).collect::<Vec<_>>() {
             if self.places[site].machines.len() > 1 {
@@ -24,8 +23,7 @@ impl SimFleet {
             let at = self.places[site].at;
             if std::mem::take(&mut self.places[site].machines[at].fenced) {
                 self.end_call(site);
-                self.start_job(site, at);
-                self.note(Some(site), "another log has spoken for it; its job starts again");
+                self.wrong(Some(site), format!("plant-{site}: its only connected machine is refused"))?;
             }
             self.dial(site)?;
             self.call(site)?;
