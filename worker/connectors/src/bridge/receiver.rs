@@ -4,7 +4,7 @@
 //! For each site a [`SiteCursor`] records what the job has read. It is part of every checkpoint, so a restored job requests
 //! the rows again. Rows are acknowledged to a site when all retained checkpoints cover them, never merely because they
 //! were received. Of two connected logs of a site, the one with the lower generation (a fencing token that the
-//! receiver assigns) is fenced. A generation is
+//! receiver assigns) is fenced, and so is a log that a new disk has replaced. A generation is
 //! sent to a site only when a completed checkpoint holds it, so that no restart loses it.
 
 use super::history::{LogReadPosition, agreed, follows, is_related, remember};
@@ -58,22 +58,40 @@ impl SiteCursor {
         self.given_up.iter().filter_map(|read| read.common(own)).fold(now, u64::max)
     }
 
+    /// Whether the log that the job starts `own` have written descends from the same disk as the log being read. A site
+    /// forgets acknowledged starts, so the common start may be left only in an old read position.
+    fn is_copy(&self, own: &[Start]) -> bool {
+        let shares_start = |starts: &[Start]| is_related(starts, &self.read.starts);
+        shares_start(own) || self.given_up.iter().any(|old| is_related(own, &old.starts) && shares_start(&old.starts))
+    }
+
     /// Switches the read position to the version of the child site's log that the job starts `own` have written. Its
     /// records from `end` on are new.
     fn turn_to(&mut self, own: Vec<Start>, end: u64) {
         let next = self.next_of(&own).min(end);
-        let is_there = |read: &LogReadPosition| read.common(&own).is_some_and(|common| common.min(end) == read.next);
+        let is_there = |read: &LogReadPosition| {
+            follows(&own, &read.starts) && read.common(&own).is_some_and(|common| common.min(end) == read.next)
+        };
         // A copy of the site's disk that continues where it was last read repeats nothing.
         let continues = self.given_up.iter().any(is_there);
         // Remember the position in the previous version of the log, even if the new version continues at the same
         // record: two copies of a site's disk can take turns connecting.
-        if agreed(&own, &self.read.starts, self.read.next).min(end) < self.read.next {
+        let is_rewritten = agreed(&own, &self.read.starts, self.read.next).min(end) < self.read.next;
+        let is_copy = self.is_copy(&own);
+        if is_rewritten || (is_copy && !follows(&own, &self.read.starts)) {
             self.given_up.push(self.read.clone());
-            if !continues {
-                let is_copy = is_related(&own, &self.read.starts);
-                self.rewrite = Some(if is_copy { LogRewrite::Restored } else { LogRewrite::New });
-            }
         }
+        if is_rewritten && !continues {
+            self.rewrite = Some(if is_copy { LogRewrite::Restored } else { LogRewrite::New });
+        }
+
+        // A returning copy gets back the starts that it has forgotten, by which the other copies are recognised.
+        if !is_related(&own, &self.read.starts)
+            && let Some(old) = self.given_up.iter().rfind(|old| is_related(&own, &old.starts))
+        {
+            self.read.starts = old.starts.clone();
+        }
+
         self.given_up.retain(|read| !is_there(read));
         self.given_up.drain(..self.given_up.len().saturating_sub(GIVEN_UP));
         remember(&mut self.read.starts, own);
@@ -300,7 +318,7 @@ impl BridgeReceiver {
         // A lower generation (fencing token) means that an outdated copy of the site's log has connected. Only one copy may send.
         let is_old = generation > 0 && generation < known.generation && !is_ours;
         let other = site.session.as_ref().is_some_and(|other| other.id != session);
-        if is_old && other {
+        if is_old && (other || !known.is_copy(&hello.starts)) {
             return vec![say(Answer::Fenced(known.generation))];
         }
         if let Some(old) = site.session.take().filter(|old| old.id != session) {

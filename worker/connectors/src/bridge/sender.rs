@@ -87,7 +87,6 @@ impl BridgeSender {
         let mut actions = Vec::new();
         match (event, &mut self.phase) {
             (Event::Committed(end), _) => self.end = end,
-
             (Event::Connected { first }, _) => {
                 self.first = first;
                 actions.push(self.hello());
