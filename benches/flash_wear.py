@@ -1,6 +1,6 @@
 """Measures what a gateway writes to its disk, extrapolated to a day.
 
-    python3 benches/flash_wear.py [--efctl FILE] [--seconds 180] [--traces DIR] [CASE ...]
+    python3 benches/flash_wear.py [--efctl FILE] [--seconds 900] [--traces DIR] [CASE ...]
 
 Each case has its own broker, cloud and gateway, with the default checkpoint interval. Readings arrive with QoS 1. They are
 joined with rules from the cloud for local alarms, and go to the cloud both raw and as 10-second totals. Bytes are `write_bytes`
@@ -178,7 +178,7 @@ def measure(name: str, arguments: argparse.Namespace) -> str:
 def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     parser.add_argument("--efctl", type=Path, default=Path("target/release/efctl"))
-    parser.add_argument("--seconds", type=int, default=180)
+    parser.add_argument("--seconds", type=int, default=900, help="a gateway writes its charts every 900")
     parser.add_argument("--traces", type=Path, help="keep the lists of fsyncs in this directory")
     parser.add_argument("cases", nargs="*", default=list(CASES), help=", ".join(CASES))
     arguments = parser.parse_args()

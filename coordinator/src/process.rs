@@ -16,6 +16,7 @@ use crate::uplink::{BridgeRelay, ParentConnection, ParentFlags, UplinkConfig};
 use crate::{api, first_start, raft};
 use ef_proto::connector::BRIDGE_MESSAGE_BYTES_MAX;
 use ef_proto::error::{Error, ErrorCode};
+use ef_proto::placement::Tier;
 use ef_proto::wire::generated::bridge::bridge_server::BridgeServer;
 use ef_tls::member::RenewalClocks;
 use ef_tls::{ClientTransport, InProcessListener, TlsFiles};
@@ -174,6 +175,7 @@ impl RunningCoordinator {
             let counts = counts();
             (counts.synced_writes, Duration::from_micros(counts.sync_us))
         });
+        let is_on_flash = config.tier <= Tier::Gateway;
         let (mut leader, handle) = LeaderLoop::new(node, log, Leading { config, seed: nonce, clock, nonce });
         let record = data_dir.join(audit::FILE);
         let audit = Arc::new(Mutex::new(AuditLog::open(&record)?));
@@ -248,6 +250,7 @@ impl RunningCoordinator {
             data_dir,
             log_writes,
             parent_outage: Some(parent_outage),
+            is_on_flash,
             ..api::ApiConfig::default()
         };
         let (stop, stopped) = watch::channel(false);

@@ -31,6 +31,8 @@ const POLL_INTERVAL: Duration = Duration::from_secs(1);
 /// every `NOTE` checks.
 const MEASURE: u32 = 10;
 const NOTE: u32 = 60;
+/// The write rate is stored at its first update, and then every `STORE` checks if rows were written.
+const STORE: u32 = 15 * NOTE;
 /// The rate at which rows are buffered on disk is averaged over this many hours.
 const RATE_HOURS: f64 = 24.0;
 const RATE_HOURS_MIN: f64 = 1.0 / 60.0;
@@ -91,6 +93,8 @@ pub struct Disk {
     rate: UplinkWriteRate,
     /// The total bytes of buffered rows written as of the last update of the average write rate.
     counted: u64,
+    /// The value of `counted` when the rate was last stored.
+    stored: u64,
 }
 
 impl Disk {
@@ -133,6 +137,7 @@ impl Disk {
             reserve_bytes: (total / RESERVE_PART).clamp(RESERVE_MIN, RESERVE_MAX),
             rate,
             counted: 0,
+            stored: 0,
         };
         disk.measure();
         Ok(disk)
@@ -158,6 +163,9 @@ impl Disk {
                 self.measure();
                 if looks.is_multiple_of(NOTE) {
                     self.note(POLL_INTERVAL * NOTE);
+                }
+                if looks == NOTE || looks.is_multiple_of(STORE) && self.stored != self.counted {
+                    self.store_rate();
                 }
                 self
             });
@@ -208,6 +216,10 @@ impl Disk {
         self.rate.add(written - self.counted, since.as_secs_f64() / 3600.0);
         self.counted = written;
         self.rate.log_lasts_ms = self.room.take_log_lasts_ms().or(self.rate.log_lasts_ms);
+    }
+
+    fn store_rate(&mut self) {
+        self.stored = self.counted;
         let (path, aside) = (self.data_dir.join("rate.json"), self.data_dir.join("rate.json.new"));
         let rate = serde_json::to_vec(&self.rate).expect("plain numbers");
         // Ignore errors when saving the write rate: it is only an estimate.

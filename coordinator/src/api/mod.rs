@@ -140,6 +140,8 @@ pub struct ApiConfig {
     pub parent_outage: Option<tokio::sync::watch::Receiver<Option<crate::insight::cluster::ParentOutage>>>,
     /// The metrics of the last hour, for charts.
     pub history: Arc<Mutex<MetricHistory>>,
+    /// The data directory is probably on flash memory, as at a gateway.
+    pub is_on_flash: bool,
 }
 
 impl ApiConfig {
@@ -248,7 +250,12 @@ pub async fn serve(
     tracing::info!("the web UI is at http{}://{address}/", if http_tls.is_some() { "s" } else { "" });
     // These background tasks are aborted when the set is dropped.
     let mut beside = JoinSet::new();
-    beside.spawn(recorder::record(handle.clone(), api_config.history.clone(), api_config.data_dir.clone()));
+    beside.spawn(recorder::record(
+        handle.clone(),
+        api_config.history.clone(),
+        api_config.data_dir.clone(),
+        api_config.is_on_flash,
+    ));
     #[cfg(feature = "otlp")]
     if let Some(collector) = otlp::OtlpExporter::from_environment()? {
         beside.spawn(collector.export(handle.clone()));

@@ -20,7 +20,15 @@ const FILE: &str = "charts.tsv";
 /// The file of chart metrics is not compacted while it is smaller than this.
 const SMALL_BYTES: usize = 64 << 10;
 
-pub async fn record(handle: LeaderHandle, history: Arc<Mutex<MetricHistory>>, data_dir: Option<PathBuf>) {
+/// On flash memory, the points of this many steps are written together: a quarter of an hour.
+const FLASH_STEPS: u64 = 15 * 60_000 / STEP_MS;
+
+pub async fn record(
+    handle: LeaderHandle,
+    history: Arc<Mutex<MetricHistory>>,
+    data_dir: Option<PathBuf>,
+    is_on_flash: bool,
+) {
     let mut file =
         data_dir.map(|directory| ChartFile { path: directory.join(FILE), append_budget: 0, has_failed: false });
     if let Some(path) = file.as_ref().map(|file| file.path.clone()) {
@@ -29,19 +37,25 @@ pub async fn record(handle: LeaderHandle, history: Arc<Mutex<MetricHistory>>, da
     }
     let mut ticks = interval(Duration::from_millis(STEP_MS));
     ticks.set_missed_tick_behavior(MissedTickBehavior::Skip);
-    loop {
+    let mut lines = String::new();
+    for step in 1_u64.. {
         ticks.tick().await;
         // Ask the leader for the current chart metrics. This fails until this process has become the leader.
         let Ok(points) = look!(handle, InsightQuery::Pulse, InsightResponse::Pulse) else { continue };
-        let (at_ms, mut lines) = (now_ms(), String::new());
+        let at_ms = now_ms();
         {
             let mut history = lock(&history);
             points.iter().for_each(|(key, values)| history.add(key, at_ms, *values));
             history.age(at_ms);
         }
         // Write no chart metrics to disk while there are no jobs and no sites.
-        if let Some(mut open) = file.take_if(|_| points.len() > 1) {
+        if file.is_some() && points.len() > 1 {
             points.iter().for_each(|(key, values)| write_line(&mut lines, key, at_ms, values));
+        }
+
+        let is_due = !is_on_flash || step.is_multiple_of(FLASH_STEPS) || lines.len() >= SMALL_BYTES;
+        if let Some(mut open) = file.take_if(|_| is_due && !lines.is_empty()) {
+            let lines = std::mem::take(&mut lines);
             let history = history.clone();
             let written = spawn_blocking(move || {
                 open.add(&lines, &history);

@@ -1,6 +1,5 @@
 //! A gateway's alarms survive bad rules, and the cloud can cure each of them.
 
-use ef_tests::fleet::jobs::await_site;
 use ef_tests::fleet::station::{ALARMS, PumpStation, declare_files, read_table};
 use ef_tests::proxy::{LinkConditions, ProxyDirection};
 use std::time::Duration;
@@ -56,14 +55,20 @@ fn error_table_takes_the_rows_of_a_bad_rule_and_other_pumps_keep_their_alarms() 
 
 #[test]
 fn retained_rule_is_deleted_by_a_message_without_a_limit() {
-    let station = PumpStation::start();
-    station.set_limit(2, "5");
-    let view = "CREATE VIEW active AS SELECT * FROM limits WHERE most IS NOT NULL;";
-    station.submit(&(station.declare_tables("") + view + &ALARMS.replace("JOIN limits", "JOIN active")));
-    await_site(&station.cloud, "g", "two rules", |site| site["jobs"][0]["copies"][0]["rows"] == 2);
+    let mut station = PumpStation::start();
+    station.set_limit(2, "7");
+    station.submit(&(station.declare_tables("") + ALARMS));
+    station.publish_reading(2);
+    station.await_alarm(5);
 
     station.set_limit(2, "null");
-    await_site(&station.cloud, "g", "one rule", |site| site["jobs"][0]["copies"][0]["rows"] == 1);
+    station.set_limit(1, "4");
+    station.await_alarm(4);
+    station.publish_reading(2);
+    station.await_alarm(4);
+
+    let alarms = read_table(&station.gateway, "alarms");
+    assert_eq!(alarms.iter().filter(|alarm| alarm["most"] != 4 && alarm["most"] != 5).count(), 1);
 }
 
 #[test]

@@ -9,6 +9,7 @@ use ef_proto::error::{Error, ErrorCode, ErrorKind};
 use ef_proto::failure::JobFailure;
 use ef_proto::ids::{Epoch, JobId, OperatorId};
 use ef_proto::machine::checkpoint::{Action, CheckpointCause, CheckpointMachine, Event as Step, ManifestParts};
+use ef_proto::placement::Tier;
 use ef_proto::rpc;
 use std::collections::{BTreeMap, HashSet};
 use std::sync::Arc;
@@ -40,7 +41,7 @@ impl LeaderCore {
                 Action::Complete(epoch) => self.broadcast(job, &rpc::AgentCommand::Complete { epoch }),
                 Action::Abort { epoch, reason } => self.aborted(job, epoch, self.by_name(job, reason), now),
                 Action::FailJob { reason } => self.checkpoints_failed(job, self.by_name(job, reason), now),
-                Action::Retire(epochs) => drop(self.propose(MetaCommand::Retire { job: job.clone(), epochs })),
+                Action::Retire(epochs) => self.retire(job, epochs),
                 Action::Published(epoch) => self.published(job, epoch, now),
                 Action::Final(epoch) => self.finished(job, epoch, now),
                 Action::Ignore(event) => self.ignored(job, &event),
@@ -190,6 +191,23 @@ impl LeaderCore {
         // checkpoint, after which the job cannot roll back to its old SQL.
         self.note_dropped_state(job, now);
         self.propose(MetaCommand::Complete { job: job.clone(), at_ms: now, checkpoint });
+
+        // At a gateway, the entry that retires the oldest checkpoint shares the write to the log. A newer one remains in any case.
+        if let Some(run) = self.runs.get(job).filter(|run| self.config.tier <= Tier::Gateway && run.config.retained > 1)
+        {
+            let superfluous = (run.machine.retained().count() + 1).saturating_sub(run.config.retained);
+            let epochs = run.machine.retained().take(superfluous).collect();
+            self.retire(job, epochs);
+        }
+    }
+
+    fn retire(&mut self, job: &JobId, mut epochs: Vec<Epoch>) {
+        let Some(run) = self.runs.get_mut(job) else { return };
+        epochs.retain(|epoch| *epoch > run.retiring);
+        if let Some(last) = epochs.last() {
+            run.retiring = *last;
+            self.propose(MetaCommand::Retire { job: job.clone(), epochs });
+        }
     }
 
     /// Handles a checkpoint whose completion the replicated log has committed. Sinks may now commit their output.

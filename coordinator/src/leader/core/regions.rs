@@ -111,6 +111,7 @@ impl LeaderCore {
             reported_reason: String::new(),
             in_flight: None,
             reserving: job.reserved,
+            retiring: Epoch(0),
             savepoints: Vec::new(),
             trial_requested_ms: 0,
             history: VecDeque::new(),

@@ -100,6 +100,8 @@ pub struct JobExecution {
     pub sharing: SharingState,
     pub autoscaler: Autoscaler,
     pub idle: super::idle_checkpoints::IdleCheckpoints,
+    /// The newest checkpoint whose retirement was proposed.
+    pub retiring: Epoch,
 }
 
 /// A job that loses two workers within this time may be the cause, for example by exhausting their memory.

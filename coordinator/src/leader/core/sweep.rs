@@ -4,12 +4,16 @@
 use super::{LeaderCore, LeaderEffect};
 use ef_proto::error::Error;
 use ef_proto::ids::JobId;
+use ef_proto::placement::Tier;
 
 /// Pause between the checkpoint garbage collections of two jobs that ended under an earlier leader.
 const SWEEP_ENDED_MS: u64 = 100;
 
 /// Minimum interval between two garbage collections of a job's checkpoint files, since each lists all of the job's files.
 const SWEEP_MS: u64 = 5000;
+/// A gateway collects small checkpoints only after this many intervals, because deletions wear its flash memory too.
+const FLASH_SWEEP_INTERVALS: u64 = 12;
+const SMALL_CHECKPOINT_BYTES: u64 = 16 << 10;
 
 impl LeaderCore {
     pub(super) fn sweep_soon(&mut self, job: &JobId) {
@@ -20,7 +24,12 @@ impl LeaderCore {
 
     pub(super) fn sweep_if_due(&mut self, job: &JobId, now: u64) {
         let Some(run) = self.runs.get_mut(job) else { return };
-        if !run.sweep.wanted || run.sweep.in_progress || now.saturating_sub(run.sweep.last_ms) < SWEEP_MS {
+        let newest = self.meta.jobs.get(job).filter(|job| !job.state.has_ended()).and_then(|job| job.newest());
+        let can_wait =
+            self.config.tier <= Tier::Gateway && newest.is_some_and(|it| it.new_bytes < SMALL_CHECKPOINT_BYTES);
+        let interval_ms = run.config.interval_ms.filter(|_| can_wait).unwrap_or(0);
+        let pause_ms = interval_ms.saturating_mul(FLASH_SWEEP_INTERVALS).clamp(SWEEP_MS, 300_000);
+        if !run.sweep.wanted || run.sweep.in_progress || now.saturating_sub(run.sweep.last_ms) < pause_ms {
             return;
         }
         run.sweep.wanted = false;

@@ -91,6 +91,16 @@ export interface Coordinator {
   seen_at_ms: number;
   address: string;
   feature_level: number;
+  reason: string;
+  health: CoordinatorHealth | null;
+}
+
+export interface CoordinatorHealth {
+  disk_free_bytes: number;
+  disk_size_bytes: number;
+  certificate_issued_at_ms: number;
+  certificate_expires_at_ms: number;
+  store_failures: number;
 }
 
 export interface CordonWorkerRequest {
@@ -529,6 +539,7 @@ export interface Site {
   below: SiteBelow[];
   parent: string;
   release: SiteRelease | null;
+  clock_offset_ms: number;
 }
 
 export interface SiteBelow {
@@ -651,6 +662,7 @@ export interface SubmitRequest {
   models: Record<string, number[]>;
   replace: string;
   part: Part | null;
+  resume: string;
 }
 
 export interface SubmitResponse {

@@ -3,6 +3,8 @@
 //!
 //! The file is not synced. If a power loss has damaged it, it is ignored, and messages are read again.
 
+use std::fs::File;
+use std::io::Write;
 use std::path::Path;
 
 const FILE: &str = "covered";
@@ -10,9 +12,9 @@ const FILE: &str = "covered";
 /// Stores `next`, the number of the first message that no completed checkpoint covers. If writing fails, a fresh
 /// start reads some messages again.
 pub fn write(directory: &Path, log: u64, next: u64) {
-    let new = directory.join("covered.new");
-    let _ =
-        std::fs::write(&new, format!("{log:016x} {next}\n")).and_then(|()| std::fs::rename(&new, directory.join(FILE)));
+    // One write of a fixed length replaces the content. Unlike a new file, that changes no metadata on the disk.
+    let file = File::options().write(true).create(true).truncate(false).open(directory.join(FILE));
+    let _ = file.and_then(|mut file| file.write_all(format!("{log:016x} {next:020}\n").as_bytes()));
 }
 
 /// The stored position. None: no checkpoint has completed with messages of this log.
