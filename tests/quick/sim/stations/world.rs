@@ -1,6 +1,6 @@
 //! The faults of a simulated gateway, its link to the cloud, and the checks after each second.
 
-use super::gateway::{BAD_RULE, NAME, SimGateway};
+use super::gateway::{BAD_RULE, GatewayDisk, NAME, SimGateway};
 use bytes::Bytes;
 use ef_coordinator::insight::{sites, upgrades};
 use ef_coordinator::system_clock::measure_offset_ms;
@@ -25,6 +25,8 @@ const DAY_MS: i64 = 86_400_000;
 const FAULTS_S: Range<u64> = 15..150;
 const END_S: u64 = 220;
 
+const BACKUP_INTERVAL_S: u64 = 10;
+
 /// How long a slow link takes for the rules.
 const DOWNLOAD_S: u64 = 4;
 
@@ -37,7 +39,7 @@ type CheckResult = Result<(), String>;
 pub enum StationFault {
     Offline,
     Reboot,
-    /// A copy of the disk runs on a spare machine, which connects in place of the gateway.
+    /// A backup of the disk, of any age, runs on a spare machine, which connects in place of the gateway.
     ClonedDisk,
     BadRule,
     /// A release passes its trial, and then fails at each start.
@@ -51,6 +53,8 @@ pub struct StationWorld {
     second: u64,
     gateway: SimGateway,
     spare: Option<SimGateway>,
+    /// Backups of the gateway's disk.
+    images: Vec<GatewayDisk>,
     clock_error_ms: i64,
     rules: PublishedTable,
     receiver: BridgeReceiver,
@@ -78,6 +82,7 @@ impl StationWorld {
             second: 0,
             gateway: SimGateway::default(),
             spare: None,
+            images: Vec::new(),
             clock_error_ms: 0,
             rules: PublishedTable::default(),
             receiver: BridgeReceiver::new(BTreeMap::new(), BridgeGapPolicy::Continue, 1),
@@ -130,6 +135,10 @@ impl StationWorld {
     }
 
     fn apply_faults(&mut self) {
+        if self.second.is_multiple_of(BACKUP_INTERVAL_S) {
+            self.images.push(self.gateway.disk.clone());
+        }
+
         for (kind, _) in self.faults.iter().filter(|(_, period)| period.start == self.second) {
             match kind {
                 StationFault::Offline | StationFault::BadRule => continue,
@@ -139,7 +148,8 @@ impl StationWorld {
                     continue;
                 }
                 StationFault::ClonedDisk => {
-                    self.spare = Some(SimGateway { disk: self.gateway.disk.clone(), process: None });
+                    let disk = self.images.choose(&mut self.random).expect("a backup").clone();
+                    self.spare = Some(SimGateway { disk, process: None });
                     continue;
                 }
                 StationFault::Reboot => self.gateway.process = None,
