@@ -24,29 +24,6 @@ pub fn behind(library: &Path, seconds: u64) -> Vec<(String, String)> {
     vec![("LD_PRELOAD".into(), library.display().to_string()), ("CLOCK_BEHIND_S".into(), seconds.to_string())]
 }
 
-#[cfg(test)]
-mod tests {
-    use super::*;
-    use crate::prerequisite::Prerequisite;
-
-    #[test]
-    fn process_with_a_clock_that_is_behind_sees_another_day() {
-        let work = tempfile::tempdir().expect("a temporary directory");
-        let library = build(work.path()).required();
-        let read_clock = |environment: Vec<(String, String)>| -> u64 {
-            let date = Command::new("date").arg("+%s").envs(environment).output().expect("it runs");
-            String::from_utf8_lossy(&date.stdout).trim().parse().expect("a number of seconds")
-        };
-        let offset = 2 * 366 * 86_400;
-
-        let before = read_clock(Vec::new());
-        let shifted = read_clock(behind(&library, offset));
-        let after = read_clock(Vec::new());
-
-        assert!((before..=after).contains(&(shifted + offset)), "{shifted} is not {offset} s before {before}");
-    }
-}
-
 pub const DAY_S: i64 = 86_400;
 
 /// The machine's time in seconds since 1970.
@@ -73,5 +50,28 @@ impl SettableClock {
 
     pub fn set_ahead(&self, seconds: i64) {
         self.0.write_all_at(&seconds.to_ne_bytes(), 0).expect("writable");
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::prerequisite::Prerequisite;
+
+    #[test]
+    fn process_with_a_clock_that_is_behind_sees_another_day() {
+        let work = tempfile::tempdir().expect("a temporary directory");
+        let library = build(work.path()).required();
+        let read_clock = |environment: Vec<(String, String)>| -> u64 {
+            let date = Command::new("date").arg("+%s").envs(environment).output().expect("it runs");
+            String::from_utf8_lossy(&date.stdout).trim().parse().expect("a number of seconds")
+        };
+        let offset = 2 * 366 * 86_400;
+
+        let before = read_clock(Vec::new());
+        let shifted = read_clock(behind(&library, offset));
+        let after = read_clock(Vec::new());
+
+        assert!((before..=after).contains(&(shifted + offset)), "{shifted} is not {offset} s before {before}");
     }
 }
