@@ -121,7 +121,7 @@ struct RecoverArgs {
 #[derive(Parser)]
 #[command(
     name = "ef-coordinator check-restore",
-    about = "Tells whether --restore would work, without changing anything"
+    about = "Checks whether --restore would work, without changing anything"
 )]
 struct CheckRestoreArgs {
     /// A copy of `cluster.key`

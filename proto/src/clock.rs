@@ -1,6 +1,6 @@
 //! The rules by which a process follows the system clock. No I/O and no clock.
 //!
-//! Windows and timers cannot take back a time that they have seen, so a large step of the system clock is followed only once it
+//! Windows and timers cannot roll back a time that they have seen, so a large step of the system clock is followed only once it
 //! has lasted for some seconds. Until then, and while the clock is implausible, time continues at full speed.
 
 /// A step of at most this size is followed at once if it is forward, and else absorbed by running at half speed.

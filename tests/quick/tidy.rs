@@ -10,6 +10,7 @@ use std::path::{Path, PathBuf};
 /// For each module of the `proto` crate: the other modules of that crate that it may use.
 const PROTO: &[(&str, &[&str])] = &[
     ("ids", &[]),
+    ("clock", &[]),
     ("compact", &[]),
     ("placement", &[]),
     ("secret", &[]),
@@ -116,13 +117,13 @@ const COORDINATOR: &[(&str, &[&str])] = &[
     ("scheduler", &[]),
     ("log", &[]),
     ("raft", &["log"]),
-    ("manifests", &[]),
+    ("manifests", &["meta"]),
     ("group_summary", &[]),
-    ("insight", &["group_summary", "meta"]),
+    ("upgrade_waves", &["meta"]),
+    ("insight", &["group_summary", "meta", "upgrade_waves"]),
     ("apply", &["meta"]),
     ("autoscale", &[]),
     ("shared_secrets", &["access", "meta"]),
-    ("upgrade_waves", &["meta"]),
     (
         "leader",
         &[
@@ -139,12 +140,14 @@ const COORDINATOR: &[(&str, &[&str])] = &[
             "manifests",
         ],
     ),
+    ("system_clock", &["leader"]),
     ("security", &["leader", "meta"]),
     ("workers", &["access", "leader"]),
     ("fleet", &["leader", "meta", "upgrade_waves", "uplink"]),
     (
         "api",
         &[
+            "system_clock",
             "access",
             "apply",
             "audit",
@@ -160,7 +163,7 @@ const COORDINATOR: &[(&str, &[&str])] = &[
         ],
     ),
     ("models", &["leader", "uplink"]),
-    ("uplink", &["access", "insight", "leader", "meta", "planner", "security"]),
+    ("uplink", &["access", "insight", "leader", "meta", "planner", "security", "system_clock"]),
     ("flags", &["security", "uplink"]),
     ("file_log", &["log"]),
     ("no_models", &["planner"]),
@@ -185,6 +188,7 @@ const COORDINATOR: &[(&str, &[&str])] = &[
     (
         "process",
         &[
+            "system_clock",
             "audit",
             "device",
             "first_start",
@@ -201,7 +205,7 @@ const COORDINATOR: &[(&str, &[&str])] = &[
             "uplink",
         ],
     ),
-    ("cli", &["flags", "group", "leader", "meta", "process", "security", "shared_secrets", "uplink"]),
+    ("cli", &["flags", "group", "leader", "meta", "process", "security", "shared_secrets", "system_clock", "uplink"]),
 ];
 
 /// The folders of the planner, in the order of its phases. Each uses only those before it.

@@ -1,9 +1,8 @@
 //! The clocks of a process and of its tasks, which apply the rules of [`ef_proto::clock`] to the system clock.
 
 use crate::connector::sync::lock;
-use crate::task::ProcessingTimeClock;
 use ef_proto::clock::{ClockStepFilter, MonotonicTime};
-use std::sync::Mutex;
+use std::sync::{Arc, Mutex};
 use std::time::{Instant, SystemTime, UNIX_EPOCH};
 
 /// A clock that follows the wall clock but never goes backwards.
@@ -49,12 +48,12 @@ impl Default for ForwardOnlyClock {
 
 /// The processing time of one deployment. It never goes back, so that no scan, flush or timer waits for a repeated period.
 pub(crate) struct DeploymentClock {
-    wall: ProcessingTimeClock,
+    wall: Arc<dyn Fn() -> i64 + Send + Sync>,
     time: Mutex<MonotonicTime>,
 }
 
 impl DeploymentClock {
-    pub fn new(wall: ProcessingTimeClock) -> DeploymentClock {
+    pub fn new(wall: Arc<dyn Fn() -> i64 + Send + Sync>) -> DeploymentClock {
         DeploymentClock { wall, time: Mutex::default() }
     }
 

@@ -7,12 +7,12 @@ use super::{ApplyContext, ApplyStep, describe_state, is_autoscaled, is_same, rol
 use crate::meta::{ClusterMetadata, JobOwnership, JobRecord, JobState, OwnedSubmission, SavepointState, SitePartsMode};
 use ef_proto::wire::generated::control::JobSpec;
 
-/// Tells the user how to start without the state of a job.
+/// Explains how to start without the state of a job.
 pub fn describe_opt_out(job: impl std::fmt::Display) -> String {
     format!("To start without that state, set `ignoreStateOf: {job}` or give --ignore-state-of {job}")
 }
 
-/// Tells the user how to start with the saved state of a job, and how without it.
+/// Explains how to start with the saved state of a job, and how without it.
 pub fn describe_choices(meta: &ClusterMetadata, job: &JobRecord) -> String {
     let Some(location) = meta.locate_saved_state(job) else { return describe_opt_out(&job.id) };
     format!("To continue from it, set `fromSavepoint: \"{location}\"`. {}", describe_opt_out(&job.id))
@@ -184,7 +184,7 @@ impl<'a> JobStart<'a> {
         )))
     }
 
-    /// Submits the job with the state of `resumed`, or else as its specification says.
+    /// Submits the job with the state of `resumed`, or else as specified.
     fn submit(&self, resumed: Option<&JobRecord>) -> ApplyStep {
         // A refusal names the savepoint to continue from, which must not fail afterwards.
         let protected = self.list_protected(resumed);

@@ -5,7 +5,7 @@
 //! 3. It chooses each job's newest manifest. The old leader checks the job's fence after writing a manifest and before deleting
 //!    anything, so it has completed no later checkpoint, and will not delete this one.
 //!
-//! Every coordinator polls the cluster's fence, which also tells it whether it reaches the store.
+//! Every coordinator polls the cluster's fence, which also checks whether it reaches the store.
 
 use super::copy_store::MetadataStore;
 use super::stored_jobs::{add_job_context, list_active, open_existing};

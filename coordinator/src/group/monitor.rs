@@ -148,7 +148,7 @@ impl GroupMember {
         replica.authority.iter().try_for_each(|recorded| security.install_sealed(&parts.identity.key, recorded))
     }
 
-    /// The Raft node's status with the actual leader. A node whose disk is full stands still, and learns of no election.
+    /// The Raft node's status with the actual leader. A node whose disk is full is stalled, and learns of no election.
     fn read_raft_status(&self) -> RaftStatus {
         let mut raft = self.parts.raft.status.borrow().clone();
         if raft.leader == Some(self.node()) && raft.members.voters.len() > 1 && self.replica().leading.is_none() {

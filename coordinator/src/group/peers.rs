@@ -110,7 +110,7 @@ impl GroupMember {
         Ok(transport.connect_lazy(&endpoint(address)?))
     }
 
-    /// Looks for a peer at the addresses of `--peer`. A peer that moves tells the others itself, unless they have moved too.
+    /// Looks for a peer at the addresses of `--peer`. A peer that moves notifies the others, unless they have moved too.
     pub(super) async fn search_seeds(&self, node: u64) {
         for seed in &self.parts.seeds {
             let address = seed.split_once("://").map_or(seed.as_str(), |(_, address)| address);

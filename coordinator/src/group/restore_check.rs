@@ -1,4 +1,4 @@
-//! Tells whether a restore would work. It only reads, so it is safe beside a running cluster.
+//! Checks whether a restore would work. It only reads, so it is safe beside a running cluster.
 
 use super::restore::{read_given_key, read_newest_copy};
 use super::stored_jobs::{self, list_active, open_existing};

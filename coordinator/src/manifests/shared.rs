@@ -65,8 +65,8 @@ impl ManifestStore {
         self.create(&fence_path(generation), Vec::new()).await
     }
 
-    /// Fails if the cluster has been restored since this generation. A restore lists manifests only after writing its fence, so it
-    /// finds every manifest that was written before a successful check.
+    /// Fails if the cluster has been restored since this generation. A restore lists manifests only after writing its fence, so
+    /// it finds every manifest that was written before a successful check.
     pub async fn check_fence(&self, generation: u64) -> Result<()> {
         if !self.root.exists(&fence_path(generation + 1)).await? {
             return Ok(());

@@ -102,7 +102,7 @@ fn operator_killed_at_each_step_never_runs_a_job_twice() {
     assert!(resumed["state"] == "RUNNING" && jobs(&node).len() == 2, "{resumed}");
     finish(&node, feeder);
 
-    // A resource that is created again while no operator runs is another job only if it says so.
+    // A resource that is created again while no operator runs is another job only with `ignoreStateOf`.
     values["operator"] = json!({ "enabled": false });
     node.helm(&values).expect("an upgrade");
     node.until("no operator", || !node.kubectl(&["get", "pods"]).contains("operator"));

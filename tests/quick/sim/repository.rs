@@ -1,5 +1,5 @@
-//! Simulated people who keep a job in a file and use `efctl apply --prune`: they edit, rename, suspend and remove the file,
-//! cancel the job by hand, and apply while an earlier call is still running. Nobody ever consents to a loss of state.
+//! Simulated users who keep a job in a file and use `efctl apply --prune`: they edit, rename, suspend and remove the file,
+//! cancel the job by hand, and apply while an earlier call is still running. They never consent to a loss of state.
 
 use super::users::SimJobOutcome;
 use super::world::SimCluster;
@@ -118,7 +118,7 @@ impl SimCluster {
         }
     }
 
-    /// Handles the response to a step. If it is a refusal that names saved state, people put that into the file.
+    /// Handles the response to a step. If it is a refusal that names saved state, users put that into the file.
     pub fn finish_apply_step(&mut self, id: RequestId, error: Option<&Error>) {
         if self.repository.request.take_if(|(_, request)| *request == id).is_none() {
             return;

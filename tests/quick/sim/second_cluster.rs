@@ -1,5 +1,5 @@
 //! A forced restore beside the running cluster. The restore chooses its checkpoints while the old coordinator and its workers
-//! keep running. Later, people switch the old coordinator off, and the workers find the restored one.
+//! keep running. Later, users switch the old coordinator off, and the workers find the restored one.
 
 use super::faults::SimFault;
 use super::store::root;

@@ -58,7 +58,7 @@ pub struct SimInjectedBugs {
     pub restore_without_fence: bool,
 }
 
-/// What the simulated people do.
+/// What the simulated users do.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum SimUserKind {
     /// They submit, change and stop jobs with commands.

@@ -323,7 +323,7 @@ impl SourceTask {
         self.project.run(&batch.batch, &EvalContext::at(now_ms)).map_err(|e| self.fail(e))
     }
 
-    /// Tells the sinks that send positions where the next rows were read.
+    /// Reports to the sinks that send positions where the next rows were read.
     fn announce_span(&mut self) -> TaskResult {
         let span = self.source.last_span();
         self.outputs.visit(&mut |node| match &mut node.body {

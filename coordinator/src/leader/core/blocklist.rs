@@ -1,4 +1,4 @@
-//! Moves a job away from the workers on which it keeps failing, whatever the cause. Not in the decision log.
+//! Moves a job off the workers on which it keeps failing, whatever the cause. Not in the decision log.
 
 use super::LeaderCore;
 use crate::insight::finding::{FindingSeverity, FindingSubject};

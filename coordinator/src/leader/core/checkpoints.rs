@@ -192,7 +192,7 @@ impl LeaderCore {
         self.note_dropped_state(job, now);
         self.propose(MetaCommand::Complete { job: job.clone(), at_ms: now, checkpoint });
 
-        // At a gateway, the entry that retires the oldest checkpoint shares the write to the log. A newer one remains in any case.
+        // At a gateway, the entry that retires the oldest checkpoint shares the write to the log. A newer one remains.
         if let Some(run) = self.runs.get(job).filter(|run| self.config.tier <= Tier::Gateway && run.config.retained > 1)
         {
             let superfluous = (run.machine.retained().count() + 1).saturating_sub(run.config.retained);

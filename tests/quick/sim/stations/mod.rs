@@ -1,9 +1,9 @@
-//! Simulates, second by second, what people do to a gateway that nobody visits: they clone its disk, publish a bad rule or a bad
+//! Simulates, second by second, what users do to an unattended gateway: they clone its disk, publish a bad rule or a bad
 //! release, and set its clock. The clock rules, both ends of the bridge, the table's copy, the launcher and the findings are the
 //! product's state machines; their drivers are modelled.
 //!
-//! Local alarms must keep running, or come back without a visit. `efctl why` must name each lasting fault. In the end, each row of
-//! the gateway has arrived once.
+//! Local alarms must keep running, or come back without a visit. `efctl why` must name each lasting fault. In the end, each row
+//! of the gateway has arrived once.
 
 mod gateway;
 mod world;

@@ -30,7 +30,7 @@ const BACKUP_INTERVAL_S: u64 = 10;
 /// How long a slow link takes for the rules.
 const DOWNLOAD_S: u64 = 4;
 
-/// Alarms, and their correct times, must be back this long after their obstacle is gone.
+/// Alarms, and their correct times, must be back this long after a fault has ended.
 const RECOVERY_S: u64 = 14;
 
 type CheckResult = Result<(), String>;

@@ -40,7 +40,7 @@ impl PastTimeLimit {
 }
 
 /// Limits a watermark that is a reading of a site's clock, so that a clock that is ahead does not close the parent's windows.
-/// The parent's clock says nothing about the rows of a backlog.
+/// The parent's clock is no limit for the rows of a backlog.
 pub fn limit_clock_watermark(watermark: i64, has_backlog: bool, now_ms: i64) -> Option<i64> {
     if is_ahead(watermark, now_ms) { (!has_backlog).then_some(now_ms - SMALL_STEP_MS) } else { Some(watermark) }
 }

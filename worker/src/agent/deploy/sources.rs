@@ -35,7 +35,7 @@ impl<'a> Builder<'a> {
         Ok(())
     }
 
-    /// Tells each sink that publishes a table which sources in this process feed it.
+    /// Gives each sink that publishes a table the sources in this process that feed it.
     pub(super) fn link_published_tables(&self) {
         for op in &self.plan.operators {
             let Some(stream) = op.kind.published_stream() else { continue };

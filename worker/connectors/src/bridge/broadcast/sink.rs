@@ -140,7 +140,7 @@ impl BroadcastSink {
         }
     }
 
-    /// Offers changes whose checkpoint is overdue, and tells the sites whether their copies are stale.
+    /// Offers changes whose checkpoint is overdue, and reports to the sites whether their copies are stale.
     fn refresh_offer(&mut self) {
         let interval_ms = self.inputs.get().and_then(|inputs| inputs.checkpoint_interval_ms).filter(|ms| *ms > 0);
         let patience_ms = OVERDUE_MS.saturating_add_unsigned(interval_ms.unwrap_or(CHECKPOINT_INTERVAL_DEFAULT_MS));
