@@ -62,7 +62,7 @@ fn inconsistent_graphs_are_refused() {
         ("is a changelog without", |plan| edge(plan, 1, 2).changelog = true),
         ("append-only, but its upstream operator emits updates", |plan| edge(plan, 7, 10).changelog = false),
         ("has no output Late", |plan| edge(plan, 1, 2).output = EdgeOutput::Late),
-        ("has no output Errors", |plan| edge(plan, 2, 3).output = EdgeOutput::Errors),
+        ("has no output Errors", |plan| edge(plan, 7, 10).output = EdgeOutput::Errors),
         ("a sink has no output", |plan| edge(plan, 11, 12).from = OperatorId(10)),
         ("nothing feeds input 0", |plan| plan.edges.retain(|edge| edge.to != OperatorId(3))),
         ("nothing reads the operator's output", |plan| plan.edges.retain(|edge| edge.from != OperatorId(11))),
