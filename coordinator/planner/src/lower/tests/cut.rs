@@ -483,9 +483,9 @@ fn indivisible_jobs_are_refused_with_position() {
             2,
         ),
         (
-            over("SELECT k, SUM(v) FROM g GROUP BY k", KEYED, GATEWAY),
+            over("SELECT k, SUM(v) FROM g GROUP BY k", GATEWAY, GATEWAY),
             "a GROUP BY without a window runs at tier cloud",
-            "a table at tier cloud",
+            "'site.key' = 'column'",
             2,
         ),
         (
@@ -520,4 +520,8 @@ fn indivisible_jobs_are_refused_with_position() {
     // A processing-time window is accepted if it groups by the `'site.key'` column, because it then runs at the site
     // that reads the rows.
     halves(&over(&processing, KEYED, ""));
+
+    let local_totals = over("SELECT k, SUM(v) FROM g GROUP BY k", KEYED, GATEWAY);
+    let at_site = part_of(&local_totals, &TIERS, PLACES[0]).expect("it groups by the site's key");
+    assert!(text(&at_site.plan).contains("GroupAggregate(by=[k]"));
 }
