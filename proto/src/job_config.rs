@@ -184,11 +184,6 @@ impl CheckpointOptions {
         })?;
         options.read(MODE, "EXACTLY_ONCE", |text| text.eq_ignore_ascii_case("EXACTLY_ONCE").then_some(()))?;
         let location = |key| options.read(key, "a directory or a URL", |text| Some(text.to_string()));
-
-        // An empty path, such as that of an empty variable, must not start the job without its state.
-        location(RECOVERY_PATH)?;
-        location(RECOVERY_PATH_BEFORE)?;
-
         Ok(CheckpointOptions {
             interval_ms: options.read(INTERVAL, DURATION, parse_duration_ms)?,
             idle_interval_ms: options.read(IDLE_INTERVAL, DURATION, parse_duration_ms)?,

@@ -119,8 +119,16 @@ fn invalid_values_are_refused_at_their_key() {
 
 #[test]
 fn the_keys_that_are_listed_are_those_that_are_read() {
-    for key in KEYS {
-        let error = parse(&[(*key, "")]).expect_err("no option takes an empty text");
+    // Release 0.2 accepted these with any value, so an empty path means that there is none.
+    let recovery_keys = [RECOVERY_PATH, RECOVERY_PATH_BEFORE];
+    for key in recovery_keys {
+        assert!(KEYS.contains(&key) && parse(&[(key, "")]).is_ok());
+        assert_eq!(find_recovery_path(&[(key.into(), "/saved".into())].into()), Some("/saved"));
+        assert_eq!(find_recovery_path(&[(key.into(), String::new())].into()), None);
+    }
+
+    for key in KEYS.iter().filter(|key| !recovery_keys.contains(key)) {
+        let error = parse(&[(*key, "")]).expect_err("no other option takes an empty text");
         assert_eq!(error.key, *key);
     }
 }
