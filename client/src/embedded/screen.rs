@@ -52,7 +52,8 @@ impl Screen {
         };
         let rows_in = total(|role| matches!(role, OperatorRole::Source { .. }));
         let rows_out = total(|role| matches!(role, OperatorRole::Sink { .. }));
-        let (now, wall) = (self.clock.steady_ms(), self.clock.wall_ms());
+        let now = self.clock.steady_ms();
+        let wall = self.clock.wall_ms();
         let (then, in_before, out_before) = std::mem::replace(&mut self.last, (now, rows_in, rows_out));
         let elapsed = (now - then).max(1);
         let watermark = metered

@@ -73,7 +73,7 @@ impl ApplyOrder {
 
     /// Whether a later call wants something else for this job than `request` does. Without `spec`, the request prunes it.
     pub fn is_superseded(&self, request: &ApplyRequest, name: &str, spec: Option<&JobSpec>) -> bool {
-        // Of two declarations of one call, the last in this order counts.
+        // Within one call, the declaration of a job overrides the prune, which is stored under the empty name.
         let declarations = ["", name].map(|name| self.declarations.get(&(request.owner.clone(), name.to_string())));
         let latest = declarations.into_iter().flatten().max_by_key(|declaration| declaration.sequence);
         let target = spec.map_or(JobTarget::Absent, describe_target);

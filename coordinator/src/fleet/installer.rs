@@ -72,7 +72,8 @@ pub(super) async fn run(hub: &Arc<FleetHub>, site: &str, up: Uplink, process: Op
     if let Some(trial) = &state.trial {
         state = installer.prove(trial).await;
     }
-    let (mut settled, mut sources) = (state.describe_release(), hub.sources.subscribe());
+    let mut settled = state.describe_release();
+    let mut sources = hub.sources.subscribe();
 
     // If this release has no link either, the one that was rolled back gets another trial.
     let mut link = installer.up.clone();
