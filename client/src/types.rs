@@ -14,7 +14,7 @@ pub use tokio::runtime::Builder as RuntimeBuilder;
 pub use tonic::Status;
 
 #[cfg(feature = "embedded")]
-pub use ef_coordinator::fleet::launcher_state::LauncherState;
+pub use ef_coordinator::launcher_state::LauncherState;
 #[cfg(feature = "runtime")]
 pub use ef_coordinator::{
     flags::LabelFlags,

@@ -19,6 +19,7 @@ pub mod fleet;
 pub mod group;
 pub mod group_summary;
 pub mod insight;
+pub mod launcher_state;
 pub mod leader;
 mod log;
 pub mod manifests;

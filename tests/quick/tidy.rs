@@ -143,7 +143,8 @@ const COORDINATOR: &[(&str, &[&str])] = &[
     ("system_clock", &["leader"]),
     ("security", &["leader", "meta"]),
     ("workers", &["access", "leader"]),
-    ("fleet", &["leader", "meta", "upgrade_waves", "uplink"]),
+    ("launcher_state", &["upgrade_waves"]),
+    ("fleet", &["launcher_state", "leader", "meta", "upgrade_waves", "uplink"]),
     (
         "api",
         &[

@@ -5,7 +5,7 @@
 //! the failures of a confirmed release at startup, and falls back to the release before.
 
 use crate::local_cluster::process::die_with;
-use ef_coordinator::fleet::launcher_state::{LauncherState, RESTART, STATE_VARIABLE, TrialProgress, UpgradeFiles};
+use ef_coordinator::launcher_state::{LauncherState, RESTART, STATE_VARIABLE, TrialProgress, UpgradeFiles};
 use ef_proto::error::{Error, ErrorCode};
 use ef_store::FileLock;
 use std::io::{self, BufRead, BufReader, Read, Write};

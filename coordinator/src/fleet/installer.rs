@@ -4,8 +4,8 @@
 use super::agent::{CALL, SiteProcess, Uplink};
 use super::cache::blocking;
 use super::hub::FleetHub;
-use super::launcher_state::{LauncherState, ReleaseTrial, TrialProgress, UnpackedRelease, UpgradeFiles};
 use super::{lock, package};
+use crate::launcher_state::{LauncherState, ReleaseTrial, TrialProgress, UnpackedRelease, UpgradeFiles};
 use crate::leader::{LeaderRequest, LeaderResponse};
 use crate::upgrade_waves::stage;
 use ef_proto::error::{Error, ErrorCode};

@@ -2,15 +2,14 @@
 //!
 //! A parent keeps a [`FleetHub`], from which its gRPC services read `directives` and release files (`cache`), and to which
 //! they add statuses and log lines (`site_log`). A site runs the `agent`, which follows its parent's directives, sends
-//! its log (`spool`), and runs the `installer`. A region does both, and so relays for its descendants. `launcher_state`
-//! has the files through which the installer hands a release (`package`) to the launcher process.
+//! its log (`spool`), and runs the `installer`. A region does both, and so relays for its descendants.
+//! [`crate::launcher_state`] has the files through which the installer hands a release (`package`) to the launcher process.
 
 mod agent;
 mod cache;
 mod directives;
 mod hub;
 mod installer;
-pub mod launcher_state;
 pub mod package;
 mod site_log;
 mod spool;

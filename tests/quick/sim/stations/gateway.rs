@@ -1,6 +1,6 @@
 //! A simulated gateway: its disk, its process, and a job that checks one reading a second against a copied rule.
 
-use ef_coordinator::fleet::launcher_state::{LauncherState, ReleaseTrial, UnpackedRelease};
+use ef_coordinator::launcher_state::{LauncherState, ReleaseTrial, UnpackedRelease};
 use ef_proto::clock::{ClockStepFilter, MonotonicTime};
 use ef_proto::ids::Epoch;
 use ef_proto::wire::generated::bridge::Start;
