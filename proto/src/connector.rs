@@ -1,9 +1,8 @@
-//! Typed connector and format options, parsed from a table's `WITH (…)` map.
+//! The options of connectors and formats, as a plan stores them, and the tools that parse a table's `WITH (…)` map.
 //!
 //! Parsing checks every key and value: an unknown key, a missing one or a bad value is an [`OptionError`] that names
-//! the key, what was found and what would be accepted. The connector itself checks whether a path exists.
+//! the key, what was found and what would be accepted. Each connector's parser is in its folder of `ef_connectors`.
 
-use crate::schema::{DataType, Field};
 use serde::{Deserialize, Serialize};
 
 pub mod avro;
@@ -14,43 +13,38 @@ mod charset;
 mod common;
 mod crossing;
 mod csv;
-mod datagen;
 mod debezium_metadata;
 mod deferred;
 mod described;
 pub mod filesystem;
-mod format;
+pub mod format;
 mod guarantees;
-mod http;
 mod http_sink;
-mod http_source;
 mod json;
 pub mod kafka;
 pub mod kafka_sink;
 pub mod kafka_source;
 pub mod lookup;
 mod mqtt;
-mod nexmark;
 mod option;
 pub mod option_lists;
 mod options;
-mod parquet;
-mod parse;
+mod properties;
 pub mod protobuf;
 mod records;
 mod redis;
 mod redis_sink;
 pub mod telemetry;
 mod time_parsing;
-mod units;
+pub mod units;
 pub use bridge::{
     BRIDGE_MESSAGE_BYTES_MAX, BridgeGapPolicy, BridgeReaders, BridgeRowTime, BridgeSinkOptions, BridgeSourceOptions,
-    UplinkOptions,
+    LOG_SIZE_ACCEPTED, UplinkOptions, parse_log_bytes,
 };
 pub use broadcast::{BROADCAST, BroadcastOptions, COPY_BYTES_MAX, TableCompletion};
 pub use canal::CanalJsonOptions;
 pub use charset::TextCharset;
-pub use common::{CommonTableOptions, DataResidency, ImageResidency};
+pub use common::{CommonTableOptions, DataResidency, ERROR_TABLE, ImageResidency};
 pub use crossing::{crossing, crossing_name, sent_as};
 pub use csv::{CsvOptions, CsvReadOptions, DecimalMark};
 pub use debezium_metadata::DebeziumMetadata;
@@ -58,22 +52,19 @@ pub use deferred::{DeferredOptions, ReferenceResolver};
 pub use described::{ConnectorSpec, LookupSpec, SinkSpec, SourceSpec};
 pub use filesystem::{FileCompression, FilesystemSinkOptions, FilesystemSourceOptions};
 pub use guarantees::{SinkChangelogMode, SinkGuarantee};
-pub use http_sink::{HttpBody, HttpMethod, HttpSinkOptions, OnClientError};
-pub use http_source::{HttpInput, HttpPollOptions, HttpSourceOptions, WebhookOptions};
+pub use http_sink::{HttpBody, HttpMethod, HttpSinkOptions, MAX_RETRIES, ON_CLIENT_ERROR, OnClientError};
 pub use json::{ANY_MEMBER, JsonOptions, NonFinitePolicy, TimestampFormat};
 pub use kafka::KafkaClientOptions;
 pub use kafka_sink::{DeliveryGuarantee, KafkaSinkOptions, MarkerLostPolicy, SinkPartitioner};
 pub use kafka_source::{
     KafkaBoundedMode, KafkaKeyOptions, KafkaOffsetReset, KafkaSourceOptions, KafkaStartupMode, KafkaTopics,
 };
-pub use mqtt::KEYS_PART as MQTT_KEYS_PART;
 pub use mqtt::{
     MqttAckMode, MqttBroker, MqttConnectionOptions, MqttDedup, MqttDedupKey, MqttGapPolicy, MqttSinkOptions,
     MqttSourceOptions, MqttVersion, TopicPiece,
 };
-pub use option::OptionSpec;
-pub use options::{OptionError, TableOptions};
-pub use parquet::{ObjectStoreAccess, PARTITION_KEYS, ParquetCodec, ParquetTableOptions};
+pub use option::{OptionSpec, word, word_in_any_case};
+pub use options::{OptionError, TableOptions, distance};
 pub use records::{
     AvroConfluentOptions, AvroOptions, DebeziumAvroOptions, DebeziumJsonOptions, ProtobufOptions, RawOptions,
     SchemaRegistryAuth,
@@ -91,18 +82,8 @@ pub const CAMERA: &str = "camera";
 /// The key of the METADATA column that every source table offers. The column holds the name of the site that read the row.
 pub const SITE: &str = "site";
 
-/// Checks the type of a connector's METADATA column. Returns the accepted types on a mismatch, otherwise `None`.
-pub fn metadata_refused(connector: &str, key: &str, field: &Field) -> Option<&'static str> {
-    match connector {
-        _ if key == SITE => (field.ty != DataType::String).then_some("STRING"),
-        "kafka" | "upsert-kafka" => kafka_source::metadata_refused(key, field),
-        "mqtt" => mqtt::metadata_refused(key, field),
-        "http" => http_source::metadata_refused(key, field),
-        CAMERA if key == "time" => (!field.ty.is_timestamp()).then_some("TIMESTAMP_LTZ(3)"),
-        CAMERA => (field.ty != DataType::String).then_some("STRING"),
-        _ => None,
-    }
-}
+/// The prefix of the options in which the planner passes the columns of PARTITIONED BY, by position.
+pub const PARTITION_KEYS: &str = "partition.keys.";
 
 /// The connector of a source, with its typed options.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]

@@ -9,7 +9,7 @@ use crate::error::Error;
 /// Whether this build can be a worker or a coordinator of a cluster.
 pub const CLUSTER: bool = !cfg!(feature = "lean");
 
-/// Whether this build may have a client for Kafka, Redis or HTTP. Without one, it does not parse their table options.
+/// Whether this build may have a client for Kafka, Redis or HTTP. Without one, it parses only the formats that it can decode.
 pub const CLIENTS: bool = CLUSTER || cfg!(feature = "clients");
 
 macro_rules! features {

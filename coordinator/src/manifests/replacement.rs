@@ -3,8 +3,8 @@
 //! something else would take over data that is not its own. No I/O.
 
 use super::{Result, state_mapping};
+use ef_connectors::find_rules;
 use ef_proto::checkpoint::Manifest;
-use ef_proto::connector::{ConnectorSpec, KafkaTopics, SinkConnector, SourceConnector};
 use ef_proto::error::{Error, ErrorKind};
 use ef_proto::plan::{OperatorKind, Plan};
 
@@ -37,17 +37,18 @@ pub fn check_plans(old: &Plan, new: &Plan) -> Result<Vec<String>> {
     for operator in &new.operators {
         // A table with a hint may have had another id.
         let old_id = new.heirs.iter().find(|heir| heir.new == operator.id).map_or(operator.id, |heir| heir.old);
-        match (old.operator(old_id).map(|old| &old.kind), &operator.kind) {
+        let (table, replacement) = match (old.operator(old_id).map(|old| &old.kind), &operator.kind) {
             (Some(OperatorKind::Source(old)), OperatorKind::Source(new)) => {
-                let source_notices =
-                    source(&old.connector, &new.connector).map_err(|what| other_table(&new.table, &what))?;
-                notices.extend(source_notices.into_iter().map(|what| format!("table `{}`: {what}", new.table)));
+                (&new.table, find_rules(old.connector.name()).replace_source(&old.connector, &new.connector))
             }
             (Some(OperatorKind::Sink(old)), OperatorKind::Sink(new)) => {
-                sink(&old.connector, &new.connector).map_err(|what| other_table(&new.table, &what))?;
+                (&new.table, find_rules(old.connector.name()).replace_sink(&old.connector, &new.connector))
             }
-            _ => {}
-        }
+            _ => continue,
+        };
+
+        let effects = replacement.map_err(|what| other_table(table, &what))?;
+        notices.extend(effects.into_iter().map(|what| format!("table `{table}`: {what}")));
     }
     Ok(notices)
 }
@@ -57,104 +58,6 @@ fn other_table(table: &str, what: &str) -> Error {
         "table `{table}`: {what}, so the job cannot resume from its position in this table; give the changed \
          table another name: then it starts from scratch"
     ))
-}
-
-/// Compares a source's old and new options. Returns notices, or fails with the change that is not allowed.
-fn source(old: &SourceConnector, new: &SourceConnector) -> std::result::Result<Vec<String>, String> {
-    use SourceConnector::*;
-    let mut notices = Vec::new();
-    match (old, new) {
-        (Filesystem(old), Filesystem(new)) => {
-            if old.monitor_interval_ms.is_some() != new.monitor_interval_ms.is_some() {
-                return Err("'source.monitor-interval' was added or removed".into());
-            }
-            if new.monitor_interval_ms.is_none() && old.path != new.path {
-                return Err(format!(
-                    "'path' was `{}` and is `{}`, but the list of files was fixed when the job started",
-                    old.path, new.path
-                ));
-            }
-        }
-        (Kafka(old), Kafka(new)) => {
-            if old.client.bootstrap != new.client.bootstrap {
-                notices.push(
-                    "'properties.bootstrap.servers' has changed; the new servers must belong to the same \
-                     Kafka cluster"
-                        .into(),
-                );
-            }
-            let named = |topics: &KafkaTopics| match topics {
-                KafkaTopics::Names(names) => names.join(";"),
-                KafkaTopics::Pattern(pattern) => pattern.clone(),
-            };
-            if old.topics != new.topics {
-                let (was, is) = (named(&old.topics), named(&new.topics));
-                notices.push(format!(
-                    "reads `{is}`, and no longer `{was}`; topics that the job has not read before are read \
-                     from their beginning"
-                ));
-            }
-        }
-        (Mqtt(old), Mqtt(new)) => {
-            if old.ack != new.ack {
-                return Err("'ack' was changed".into());
-            }
-            if old.connection.brokers != new.connection.brokers {
-                notices.push(
-                    "'url' has changed; messages that the previous broker has kept for the job are not read".into(),
-                );
-            }
-        }
-        (Bridge(old), Bridge(new)) if old.stream != new.stream => {
-            return Err(format!("'stream' was '{}' and is '{}'", old.stream, new.stream));
-        }
-        (SourceConnector::Described(old), SourceConnector::Described(new)) => {
-            same_identity(&old.connector, &new.connector)?
-        }
-        (old, new) if old.name() != new.name() => {
-            return Err(format!("'connector' was '{}' and is '{}'", old.name(), new.name()));
-        }
-        _ => {}
-    }
-    Ok(notices)
-}
-
-/// Checks that a connector still refers to the same external resource, to which its stored state belongs.
-fn same_identity(old: &ConnectorSpec, new: &ConnectorSpec) -> std::result::Result<(), String> {
-    match old.identity.is_empty() || (&old.name, &old.identity) == (&new.name, &new.identity) {
-        true => Ok(()),
-        false => Err(format!(
-            "the external resource of the connector has changed: it was {} and is now {}",
-            old.text, new.text
-        )),
-    }
-}
-
-/// Compares a sink's old and new options. Rows that wait for their checkpoint must be committed by the same kind of
-/// sink that wrote them.
-fn sink(old: &SinkConnector, new: &SinkConnector) -> std::result::Result<(), String> {
-    if let (SinkConnector::Bridge(old), SinkConnector::Bridge(new)) = (old, new)
-        && (&old.stream, &old.site) != (&new.stream, &new.site)
-    {
-        let (was, is) = ((&old.stream, &old.site), (&new.stream, &new.site));
-        return Err(format!(
-            "'stream' and 'site' were '{}' and '{}' and are now '{}' and '{}'",
-            was.0, was.1, is.0, is.1
-        ));
-    }
-    if let (SinkConnector::Described(old), SinkConnector::Described(new)) = (old, new) {
-        return same_identity(&old.connector, &new.connector);
-    }
-    let keeps_rows = match old {
-        SinkConnector::Filesystem(_) | SinkConnector::Kafka(_) | SinkConnector::Bridge(_) => true,
-        SinkConnector::Redis(redis) => redis.exactly_once,
-        SinkConnector::Described(sink) => !sink.connector.identity.is_empty(),
-        _ => false,
-    };
-    match std::mem::discriminant(old) == std::mem::discriminant(new) || !keeps_rows {
-        true => Ok(()),
-        false => Err(format!("'connector' was '{}' and is '{}'", old.name(), new.name())),
-    }
 }
 
 #[cfg(test)]

@@ -7,7 +7,7 @@ use crate::placement::{PlacementConstraint, SiteSelector, Tier};
 use serde::{Deserialize, Serialize};
 
 const LATE_TABLE: OptionSpec = OptionSpec::new("late.table", "the name of a table", "Table that receives late rows.");
-pub(super) const ERROR_TABLE: OptionSpec = OptionSpec::new(
+pub const ERROR_TABLE: OptionSpec = OptionSpec::new(
     "error.table",
     "the name of a table",
     "Table that receives rows that cannot be decoded, or that a sink's server rejects; it may have any of \

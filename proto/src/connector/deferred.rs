@@ -95,24 +95,6 @@ impl DeferredOptions {
         format!("{connector} {}", filled.join(", "))
     }
 
-    pub fn parse_source(
-        &self,
-        options: &mut TableOptions,
-    ) -> Result<(SourceConnector, Option<TableFormat>), OptionError> {
-        SourceConnector::parse_keyed(options, &self.physical, &self.primary_key)
-    }
-
-    pub fn parse_sink(&self, options: &mut TableOptions) -> Result<(SinkConnector, Option<TableFormat>), OptionError> {
-        SinkConnector::parse(options, &self.physical, &self.primary_key, self.changelog)
-    }
-
-    pub fn parse_lookup(
-        &self,
-        options: &mut TableOptions,
-    ) -> Result<(LookupConnector, Option<TableFormat>), OptionError> {
-        LookupConnector::parse(options, &self.physical)
-    }
-
     /// Parses the table's options with `parse`, using stand-in values for their `${site:…}` and `${secret:…}`
     /// references. Returns the result and the options that `parse` did not consume.
     pub fn sample<T>(
@@ -336,6 +318,3 @@ impl SampleSearch {
         if self.at < self.samples.len() { Ok(()) } else { Err(first.clone()) }
     }
 }
-
-#[cfg(test)]
-mod tests;

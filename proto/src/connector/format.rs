@@ -11,7 +11,7 @@ use super::{JsonOptions, OnError, OptionSpec, TableFormat, TelemetryFormat, reco
 use crate::features::Feature;
 use crate::schema::{DataType, Schema};
 
-pub(super) const FORMAT: OptionSpec = OptionSpec::new(
+pub const FORMAT: OptionSpec = OptionSpec::new(
     "format",
     "'json', 'csv', 'raw', 'debezium-json', 'canal-json', 'protobuf', 'avro', 'avro-confluent', \
      'debezium-avro-confluent', 'parquet', 'influx', 'cbor', 'edgex', 'sparkplug', 'access-log' or 'image' \
@@ -23,14 +23,14 @@ const WRITTEN: OptionSpec = FORMAT.accepting(
     "'json', 'csv', 'changelog-json', 'raw', 'debezium-json', 'canal-json', 'protobuf', 'avro', 'avro-confluent', \
      'debezium-avro-confluent' or 'parquet'",
 );
-pub(super) const IGNORE_ERRORS: OptionSpec = OptionSpec::new(
+pub const IGNORE_ERRORS: OptionSpec = OptionSpec::new(
     "ignore-parse-errors",
     OptionSpec::FLAG,
     "An unreadable field becomes NULL, and an invalid record is skipped; both are counted.",
 )
 .or("false");
 
-pub(super) fn source(options: &mut TableOptions, physical: &Schema) -> Result<TableFormat, OptionError> {
+pub fn source(options: &mut TableOptions, physical: &Schema) -> Result<TableFormat, OptionError> {
     let name = FORMAT.text(options)?;
     match name.as_str() {
         "json" => json(options, "json")
@@ -54,11 +54,7 @@ pub(super) fn source(options: &mut TableOptions, physical: &Schema) -> Result<Ta
     }
 }
 
-pub(super) fn telemetry_source(
-    options: &mut TableOptions,
-    name: &str,
-    physical: &Schema,
-) -> Result<TableFormat, OptionError> {
+pub fn telemetry_source(options: &mut TableOptions, name: &str, physical: &Schema) -> Result<TableFormat, OptionError> {
     match TelemetryFormat::by_name(name).filter(|_| Feature::Telemetry.is_built()) {
         Some(format) => telemetry::parse(options, format, physical).map(TableFormat::Telemetry),
         None => Err(FORMAT.unaccepted(options, name)),
@@ -69,12 +65,12 @@ fn only_for(options: &TableOptions, format: &str, connector: &str) -> OptionErro
     FORMAT.error(options, format!("option 'format': '{format}' is only for 'connector' = '{connector}'"))
 }
 
-pub(super) fn sink(options: &mut TableOptions, schema: &Schema, changelog: bool) -> Result<TableFormat, OptionError> {
+pub fn sink(options: &mut TableOptions, schema: &Schema, changelog: bool) -> Result<TableFormat, OptionError> {
     parse_sink_format(options, schema, changelog, None)
 }
 
 /// Parses the format of a sink. `default_subject` applies to the formats that have a schema registry.
-pub(super) fn parse_sink_format(
+pub fn parse_sink_format(
     options: &mut TableOptions,
     schema: &Schema,
     changelog: bool,
@@ -194,7 +190,7 @@ impl TableFormat {
         *self.on_error_mut() = OnError::Skip;
     }
 
-    pub(super) fn on_error_mut(&mut self) -> &mut OnError {
+    pub fn on_error_mut(&mut self) -> &mut OnError {
         match self {
             TableFormat::Json(json) | TableFormat::ChangelogJson(json) => &mut json.on_error,
             TableFormat::Csv(csv) => &mut csv.on_error,
@@ -210,7 +206,7 @@ impl TableFormat {
     }
 
     /// Checks that the format can store rows as the lines of a file.
-    pub(super) fn check_lines(&self, options: &TableOptions, schema: &Schema) -> Result<(), OptionError> {
+    pub fn check_lines(&self, options: &TableOptions, schema: &Schema) -> Result<(), OptionError> {
         let what = match self {
             TableFormat::Json(_)
             | TableFormat::Csv(_)
@@ -238,6 +234,6 @@ impl TableFormat {
     }
 }
 
-pub(super) fn on_error(options: &mut TableOptions, format: &str) -> Result<OnError, OptionError> {
+pub fn on_error(options: &mut TableOptions, format: &str) -> Result<OnError, OptionError> {
     Ok(if IGNORE_ERRORS.of_format(format).flag(options)? { OnError::Null } else { OnError::Fail })
 }

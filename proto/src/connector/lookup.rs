@@ -5,83 +5,94 @@
 
 use super::option::word_in_any_case;
 use super::options::{OptionError, TableOptions};
-use super::{
-    JsonOptions, LookupSpec, OnError, OptionSpec, RedisMode, RedisServerOptions, TableFormat, format, http, http_sink,
-    redis, redis_sink, units,
-};
+use super::{LookupSpec, OptionSpec, RedisServerOptions, TableFormat, units};
 use crate::schema::Schema;
 use crate::secret::SecretTemplate;
 use serde::{Deserialize, Serialize};
 
 /// Flink's defaults for `SET 'table.exec.async-lookup.buffer-capacity'` and `.timeout`.
 pub const CAPACITY_DEFAULT: u32 = 100;
+
 pub const TIMEOUT_MS_DEFAULT: u64 = 3 * 60 * 1_000;
 
 const CACHE: OptionSpec =
     OptionSpec::new("lookup.cache", "'NONE' or 'PARTIAL'", "With PARTIAL, the results of lookups are cached.")
         .or("NONE");
+
 const CACHE_ROWS: OptionSpec = OptionSpec::new(
     "lookup.partial-cache.max-rows",
     OptionSpec::COUNT,
     "Maximum rows in the cache; the least recently used are evicted first.",
 );
+
 const CACHE_BYTES: OptionSpec = OptionSpec::new(
     "lookup.partial-cache.max-bytes",
     OptionSpec::SIZE,
     "Maximum memory of the lookup cache; the least recently used rows are evicted first.",
 )
 .or("16 mb");
+
 const EXPIRE_AFTER_WRITE: OptionSpec = OptionSpec::new(
     "lookup.partial-cache.expire-after-write",
     OptionSpec::DURATION,
     "How long a lookup result stays cached after it was fetched; if unset, until it is evicted.",
 );
+
 const EXPIRE_AFTER_ACCESS: OptionSpec = OptionSpec::new(
     "lookup.partial-cache.expire-after-access",
     OptionSpec::DURATION,
     "How long a lookup result stays cached after its last use; if unset, until it is evicted.",
 );
+
 const CACHE_MISSING: OptionSpec = OptionSpec::new(
     "lookup.partial-cache.cache-missing-key",
     OptionSpec::FLAG,
     "Whether lookups that found no row are cached too.",
 )
 .or("true");
+
 const OLD_CACHE_ROWS: OptionSpec = OptionSpec::new(
     "lookup.cache.max-rows",
     OptionSpec::NUMBER,
     "Flink's legacy option that enables a PARTIAL cache of at most this many rows; needs lookup.cache.ttl.",
 );
+
 const OLD_CACHE_TTL: OptionSpec = OptionSpec::new(
     "lookup.cache.ttl",
     OptionSpec::DURATION,
     "Flink's older name for lookup.partial-cache.expire-after-write.",
 );
+
 const OLD_CACHE_MISSING: OptionSpec = OptionSpec::new(
     "lookup.cache.caching-missing-key",
     OptionSpec::FLAG,
     "Flink's older name for lookup.partial-cache.cache-missing-key.",
 )
 .or("true");
+
 const MAX_RETRIES: OptionSpec =
     OptionSpec::new("lookup.max-retries", "an integer of at least 0", "Maximum number of retries of a failed lookup.")
         .or("3");
+
 const CAPACITY: OptionSpec = OptionSpec::new(
     "lookup.async.buffer-capacity",
     "an integer from 1 to 100000",
     "Concurrent lookups per subtask; defaults to SET 'table.exec.async-lookup.buffer-capacity'.",
 );
+
 const TIMEOUT: OptionSpec = OptionSpec::new(
     "lookup.async.timeout",
     OptionSpec::DURATION,
     "Timeout for one key, including all retries; defaults to SET 'table.exec.async-lookup.timeout'.",
 );
+
 const MISSING_RETRIES: OptionSpec = OptionSpec::new(
     "lookup.missing.max-retries",
     "an integer of at least 0",
     "Maximum number of retries of a lookup that found no row.",
 )
 .or("0");
+
 const MISSING_DELAY: OptionSpec = OptionSpec::new(
     "lookup.missing.retry-delay",
     OptionSpec::DURATION,
@@ -106,13 +117,6 @@ pub const OPTIONS: &[&OptionSpec] = &[
     &MISSING_RETRIES,
     &MISSING_DELAY,
 ];
-
-const URL: OptionSpec = http::URL.accepting("an address like 'https://host/path/{column}'");
-pub(super) const RESPONSE_BYTES: OptionSpec =
-    OptionSpec::new("lookup.response.max-bytes", OptionSpec::SIZE, "Maximum size of a response to a lookup.")
-        .or("1 mb");
-const FORMAT: OptionSpec = format::FORMAT.accepting("'json' (for a table that is looked up)");
-const MODE: OptionSpec = redis_sink::MODE.accepting("'string' or 'hash' (for a table that is looked up)").or("string");
 
 /// The connector of a lookup table, with its typed options.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
@@ -255,43 +259,6 @@ impl LookupConnector {
         }
     }
 
-    /// Parses the connector and format of a lookup table. `physical` holds all its columns.
-    pub fn parse(
-        options: &mut TableOptions,
-        physical: &Schema,
-    ) -> Result<(LookupConnector, Option<TableFormat>), OptionError> {
-        const EXPECTED: &str = "'redis' or 'http' (for a table that is looked up)";
-        let connector = options.require("connector", EXPECTED)?;
-        let parsed = match connector.as_str() {
-            "redis" => {
-                let redis = RedisLookupOptions::parse(options)?;
-                let format = match (redis.mode, FORMAT.peek(options)) {
-                    (RedisLookupMode::String, Some(_)) => Some(json(options, physical)?),
-                    (RedisLookupMode::String, None) => None,
-                    (RedisLookupMode::Hash, None) => None,
-                    (RedisLookupMode::Hash, Some(format)) => {
-                        let what = format!(
-                            "option 'format': found '{format}', but a Redis hash takes no format: its fields \
-                             are text, so remove the option"
-                        );
-                        return Err(FORMAT.error(options, what));
-                    }
-                };
-                (LookupConnector::Redis(redis), format)
-            }
-            "http" => {
-                (LookupConnector::Http(HttpLookupOptions::parse(options, physical)?), Some(json(options, physical)?))
-            }
-            other => return Err(options.unaccepted("connector", other, EXPECTED)),
-        };
-        // Ignore the `sink.` options here: the same table may also be written, and the sink's parser checks them.
-        options.with_prefix("sink.");
-        for option in [redis_sink::TTL, redis_sink::STREAM_MAXLEN, http_sink::METHOD] {
-            option.take(options);
-        }
-        Ok(parsed)
-    }
-
     /// Returns a lookup table's key columns in order: those in its URL, else its PRIMARY KEY, else the join keys.
     /// `compared` lists the columns that the join tests for equality, in declared order, and `joined` those of them
     /// that it compares with stream columns rather than constants. Tests of non-key columns become join filters. Fails
@@ -350,19 +317,6 @@ impl LookupConnector {
     }
 }
 
-impl RedisLookupOptions {
-    fn parse(options: &mut TableOptions) -> Result<RedisLookupOptions, OptionError> {
-        let server = RedisServerOptions::parse(options)?;
-        let mode = MODE.get(options, |text| match RedisMode::parse(text)? {
-            RedisMode::String => Some(RedisLookupMode::String),
-            RedisMode::Hash => Some(RedisLookupMode::Hash),
-            RedisMode::Stream | RedisMode::Pubsub => None,
-        })?;
-        let (key_prefix, key_separator) = redis::key(options)?;
-        Ok(RedisLookupOptions { server, mode, key_prefix, key_separator })
-    }
-}
-
 /// A piece of an HTTP lookup table's URL: literal text, or a `{column}` placeholder.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum UrlPiece {
@@ -373,46 +327,6 @@ pub enum UrlPiece {
 }
 
 impl HttpLookupOptions {
-    fn parse(options: &mut TableOptions, physical: &Schema) -> Result<HttpLookupOptions, OptionError> {
-        let url = http::url(options, &URL)?;
-        let fail = |options: &TableOptions, what: String| Err(URL.error(options, format!("option 'url': {what}")));
-        let pieces = match url_pieces(url.as_str()) {
-            Ok(pieces) => pieces,
-            Err(what) => return fail(options, what),
-        };
-        // Allow `{column}` only after the host name, so that row data cannot choose the server.
-        let path_starts = |text: &str| text.split_once("://").is_some_and(|(_, rest)| rest.contains(['/', '?']));
-        match pieces.as_slice() {
-            [UrlPiece::Text(first), _, ..] if !path_starts(first) => {
-                return fail(options, format!("found '{url}', expected '{{column}}' only after the host name"));
-            }
-            _ => {}
-        }
-        for piece in &pieces {
-            let UrlPiece::Column(name) = piece else { continue };
-            match physical.index_of(name).map(|at| &physical.fields[at]) {
-                None => {
-                    let names: Vec<&str> = physical.fields.iter().map(|field| field.name.as_str()).collect();
-                    return fail(options, format!("found '{{{name}}}', expected one of {}", names.join(", ")));
-                }
-                Some(field) if !field.ty.has_text() => {
-                    return fail(options, format!("column `{name}` is {}, which has no text form", field.ty));
-                }
-                Some(_) => {}
-            }
-        }
-        let headers = http::headers(options)?;
-        let response_bytes_max = RESPONSE_BYTES.limit(options, units::parse_memory_bytes)?;
-        Ok(HttpLookupOptions {
-            ca: http::ca(options, &url)?,
-            url,
-            headers,
-            connect_timeout_ms: http::CONNECT.timeout_ms(options)?,
-            request_timeout_ms: http::LOOKUP_REQUEST.timeout_ms(options)?,
-            response_bytes_max,
-        })
-    }
-
     /// The key columns in the URL, without duplicates.
     fn placeholders(&self) -> Vec<String> {
         let mut names: Vec<String> = Vec::new();
@@ -453,21 +367,3 @@ pub fn url_pieces(url: &str) -> Result<Vec<UrlPiece>, String> {
     }
     Ok(pieces)
 }
-
-/// Parses a lookup table's JSON format options. An undecodable response always fails the lookup; it cannot be skipped.
-fn json(options: &mut TableOptions, physical: &Schema) -> Result<TableFormat, OptionError> {
-    match FORMAT.peek(options) {
-        Some("json") => {}
-        Some(other) => return Err(FORMAT.unaccepted(options, other)),
-        None => return Err(FORMAT.missing(options)),
-    }
-    let format = format::source(options, physical)?;
-    if let TableFormat::Json(JsonOptions { on_error: OnError::Null | OnError::Skip, .. }) = format {
-        let what = "option 'json.ignore-parse-errors': found 'true', expected 'false' (for a table that is looked up)";
-        return Err(options.error("json.ignore-parse-errors", what.into()));
-    }
-    Ok(format)
-}
-
-#[cfg(test)]
-mod tests;

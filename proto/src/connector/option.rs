@@ -179,11 +179,11 @@ impl<N: AsRef<str>> OptionSpec<N> {
 }
 
 /// Parses one of these words.
-pub(super) fn word<T: Clone, const W: usize>(words: [(&str, T); W]) -> impl Fn(&str) -> Option<T> {
+pub fn word<T: Clone, const W: usize>(words: [(&str, T); W]) -> impl Fn(&str) -> Option<T> {
     move |text| words.iter().find(|(word, _)| *word == text).map(|(_, value)| value.clone())
 }
 
 /// Returns a parser that accepts one of these words, ignoring case.
-pub(super) fn word_in_any_case<T: Clone, const W: usize>(words: [(&str, T); W]) -> impl Fn(&str) -> Option<T> {
+pub fn word_in_any_case<T: Clone, const W: usize>(words: [(&str, T); W]) -> impl Fn(&str) -> Option<T> {
     move |text| words.iter().find(|(word, _)| word.eq_ignore_ascii_case(text)).map(|(_, value)| value.clone())
 }

@@ -139,7 +139,7 @@ impl TableOptions {
 
     /// Takes over from the nested option set `inside` its list of options that may contain secret references, adding
     /// `prefix` to their keys.
-    pub(super) fn take_over(&mut self, prefix: &str, inside: &TableOptions) {
+    pub fn take_over(&mut self, prefix: &str, inside: &TableOptions) {
         self.templates.retain(|key| !key.starts_with(prefix));
         self.templates.extend(inside.templates.iter().map(|key| format!("{prefix}{key}")));
     }
@@ -228,7 +228,7 @@ impl TableOptions {
 }
 
 /// The Levenshtein distance between two names.
-pub(super) fn distance(a: &str, b: &str) -> usize {
+pub fn distance(a: &str, b: &str) -> usize {
     let b: Vec<char> = b.chars().collect();
     let mut row: Vec<usize> = (0..=b.len()).collect();
     for (i, x) in a.chars().enumerate() {

@@ -1,59 +1,7 @@
-//! Options of `'connector' = 'redis'` that sinks and lookups share: the server, the login, and how a key is made of values.
+//! The address and login of a Redis server, as a plan stores them.
 
-use super::options::{OptionError, TableOptions};
-use super::units::host_and_port;
-use super::{OptionSpec, format, http_sink, parse_duration_ms, redis_sink as sink};
 use crate::secret::SecretTemplate;
 use serde::{Deserialize, Serialize};
-
-const URL: OptionSpec = OptionSpec::new(
-    "url",
-    "an address like 'redis://host:6379/0' or 'rediss://host:6380'",
-    "Address of the server, and the number of a database.",
-)
-.required();
-const USERNAME: OptionSpec =
-    OptionSpec::new("username", OptionSpec::TEXT, "User name for logging in to the Redis server.");
-const PASSWORD: OptionSpec = OptionSpec::new("password", OptionSpec::SECRET, "The user's password, as a secret.");
-const CONNECT: OptionSpec =
-    OptionSpec::new("connect.timeout", OptionSpec::DURATION, "Timeout for connecting.").or("10 s");
-const COMMAND: OptionSpec =
-    OptionSpec::new("command.timeout", OptionSpec::DURATION, "Timeout for a response.").or("10 s");
-/// An alias of the Redis timeout option, under the name that the HTTP connector uses for its timeout.
-const REQUEST: OptionSpec = OptionSpec { name: "request.timeout", help: "The same as command.timeout.", ..COMMAND };
-const KEY_PREFIX: OptionSpec =
-    OptionSpec::new("key.prefix", OptionSpec::TEXT, "Prefix of each Redis key, before the PRIMARY KEY values.").or("");
-const KEY_SEPARATOR: OptionSpec =
-    OptionSpec::new("key.separator", OptionSpec::TEXT, "Separator between the PRIMARY KEY values in a Redis key.")
-        .or(":");
-const FORMAT: OptionSpec = OptionSpec {
-    required: false,
-    help: "Format that encodes the whole row as the Redis value; if unset, the value is the text of the only \
-     non-key column.",
-    ..format::FORMAT
-};
-
-/// All options of the connector.
-pub const OPTIONS: &[&OptionSpec] = &[
-    &URL,
-    &sink::MODE,
-    &FORMAT,
-    &USERNAME,
-    &PASSWORD,
-    &KEY_PREFIX,
-    &KEY_SEPARATOR,
-    &sink::KEY,
-    &sink::TTL,
-    &sink::STREAM_MAXLEN,
-    &CONNECT,
-    &COMMAND,
-    &REQUEST,
-    &sink::FLUSH_ROWS,
-    &sink::FLUSH_INTERVAL,
-    &sink::GUARANTEE,
-    &http_sink::MAX_RETRIES,
-    &http_sink::ON_CLIENT_ERROR,
-];
 
 /// Address, credentials and timeouts of a Redis server.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -70,107 +18,10 @@ pub struct RedisServerOptions {
 }
 
 impl RedisServerOptions {
-    pub(super) fn parse(options: &mut TableOptions) -> Result<RedisServerOptions, OptionError> {
-        let url = URL.text(options)?;
-        // The URL's text before an `@` may be a password, so the error message does not repeat it.
-        if url.contains('@') {
-            let what = "option 'url': found a user before the host (user@host); put credentials in 'username' and \
-                        'password' = '${secret:name}', not in the URL";
-            return Err(URL.error(options, what));
-        }
-        let Some((tls, host, port, database)) = address(&url) else {
-            return Err(URL.unaccepted(options, &url));
-        };
-        let username = USERNAME.template(options)?;
-        let password = PASSWORD.secret(options)?;
-        if username.is_some() && password.is_none() {
-            let what = "option 'username' is set and 'password' is missing; add 'password' = '${secret:name}'";
-            return Err(PASSWORD.error(options, what));
-        }
-        let connect_timeout_ms = CONNECT.timeout_ms(options)?;
-        let request_timeout_ms = REQUEST.timeout_ms(options)?;
-        let command_timeout_ms = COMMAND.given(options, parse_duration_ms)?.filter(|ms| *ms > 0);
-        let command_timeout_ms = command_timeout_ms.unwrap_or(request_timeout_ms);
-        Ok(RedisServerOptions { host, port, database, tls, username, password, connect_timeout_ms, command_timeout_ms })
-    }
-
     /// The server's URL for display, without the user.
     pub fn describe(&self) -> String {
         let scheme = if self.tls { "rediss" } else { "redis" };
         let host = if self.host.contains(':') { format!("[{}]", self.host) } else { self.host.clone() };
         format!("{scheme}://{host}:{}/{}", self.port, self.database)
-    }
-}
-
-/// Parses `'key.prefix'` and `'key.separator'`.
-pub(super) fn key(options: &mut TableOptions) -> Result<(String, String), OptionError> {
-    Ok((KEY_PREFIX.text(options)?, KEY_SEPARATOR.text(options)?))
-}
-
-/// Parses `redis://host[:port][/database]`.
-fn address(url: &str) -> Option<(bool, String, u16, u32)> {
-    let (tls, rest) = match url.strip_prefix("redis://") {
-        Some(rest) => (false, rest),
-        None => (true, url.strip_prefix("rediss://")?),
-    };
-    let (authority, database) = rest.split_once('/').unwrap_or((rest, ""));
-    let database = if database.is_empty() { 0 } else { database.parse().ok()? };
-    let (host, port) = host_and_port(authority, 6379)?;
-    let legal = |c: char| c.is_ascii_alphanumeric() || matches!(c, '.' | '-' | '_' | ':');
-    (!host.is_empty() && host.chars().all(legal)).then(|| (tls, host.to_owned(), port, database))
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    fn parse(pairs: &[(&str, &str)]) -> Result<RedisServerOptions, OptionError> {
-        let map = pairs.iter().map(|(key, value)| (key.to_string(), value.to_string())).collect();
-        RedisServerOptions::parse(&mut TableOptions::new("t", map))
-    }
-
-    #[test]
-    fn addresses_have_a_host_and_may_have_port_and_database() {
-        for (url, expected) in [
-            ("redis://localhost", Some((false, "localhost", 6379, 0))),
-            ("rediss://a-b.example:1/15", Some((true, "a-b.example", 1, 15))),
-            ("redis://[::1]:7000", Some((false, "::1", 7000, 0))),
-            ("redis://10.0.0.1/", Some((false, "10.0.0.1", 6379, 0))),
-            ("redis://", None),
-            ("redis://host:0", None),
-            ("redis://host:70000", None),
-            ("redis://host/x", None),
-            ("redis://ho st", None),
-            ("http://host", None),
-            ("host:6379", None),
-        ] {
-            let found = address(url);
-            let found = found.as_ref().map(|(tls, host, port, database)| (*tls, host.as_str(), *port, *database));
-            assert_eq!(found, expected, "{url}");
-        }
-    }
-
-    #[test]
-    fn a_password_in_the_address_is_refused_and_not_repeated() {
-        let error = parse(&[("url", "redis://u:hunter2@host")]).expect_err("refused");
-        assert!(
-            error.message.contains("found a user before the host") && !error.message.contains("hunter2"),
-            "{error}"
-        );
-    }
-
-    #[test]
-    fn command_timeout_has_two_names() {
-        let none: &[(&str, &str)] = &[];
-        for (more, expected) in [
-            (none, 10_000),
-            (&[("request.timeout", "2 s")], 2_000),
-            (&[("command.timeout", "3 s")], 3_000),
-            (&[("command.timeout", "3 s"), ("request.timeout", "2 s")], 3_000),
-            (&[("request.timeout", "0 s")], 10_000),
-        ] {
-            let server = parse(&[&[("url", "redis://h")][..], more].concat()).expect("known");
-            assert_eq!(server.command_timeout_ms, expected, "{more:?}");
-        }
     }
 }

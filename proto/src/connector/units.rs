@@ -109,7 +109,7 @@ fn number_and_unit(text: &str) -> Option<(u64, String)> {
 }
 
 /// Parses `host`, `host:port` or `[::1]:port`. The caller checks the characters of the host.
-pub(super) fn host_and_port(authority: &str, default_port: u16) -> Option<(&str, u16)> {
+pub fn host_and_port(authority: &str, default_port: u16) -> Option<(&str, u16)> {
     let (host, port) = match authority.strip_prefix('[') {
         Some(bracketed) => bracketed.split_once(']')?,
         None => authority.split_at(authority.find(':').unwrap_or(authority.len())),

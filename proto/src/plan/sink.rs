@@ -84,6 +84,7 @@ impl SinkConnector {
             SinkConnector::Redis(redis) if redis.exactly_once => SinkGuarantee::ExactlyOnce,
             SinkConnector::Redis(redis) if redis.mode.upserts() => SinkGuarantee::Idempotent,
             SinkConnector::Redis(_) | SinkConnector::Http(_) => SinkGuarantee::AtLeastOnce,
+            SinkConnector::Mqtt(mqtt) if mqtt.qos == 0 => SinkGuarantee::None,
             SinkConnector::Mqtt(_) => SinkGuarantee::AtLeastOnce,
             SinkConnector::Described(sink) => sink.guarantee,
         }

@@ -1,15 +1,20 @@
-//! The trait that every pluggable connector implements: the planner asks it about a table's options, `efctl connectors` and
-//! the manual show its help, and workers open its sources, sinks and lookups. [`CONNECTORS`](crate::CONNECTORS) lists
-//! the connectors that implement it.
+//! The trait that every connector implements. The planner has it parse a table's options, the coordinator has it compare two
+//! revisions of a table, and workers open its sources, sinks and lookups. `CONNECTORS` in `lib.rs` lists the connectors.
 
-use crate::error::{self, Error};
+use crate::bugs::PlantedWorkerBugs;
+use crate::error::{self, Error, ErrorCode};
+use crate::guarantee::Guarantee;
 use crate::lookup::LookupChannels;
 use crate::{ProcessingClock, Sink, SinkRestore, Source, SubtaskContext};
+use ef_proto::connector::lookup::LookupConnector;
 use ef_proto::connector::{
-    ConnectorSpec, OptionError, OptionSpec, SinkChangelogMode, SinkGuarantee, TableFormat, TableOptions,
+    ConnectorSpec, OptionError, OptionSpec, SinkChangelogMode, SinkConnector, SinkGuarantee, SourceConnector,
+    TableFormat, TableOptions,
 };
 use ef_proto::plan;
-use ef_proto::schema::Schema;
+use ef_proto::schema::{Field, Schema};
+use std::collections::BTreeMap;
+use std::time::Duration;
 
 /// The user-facing description of a connector: name, help and options.
 #[derive(Clone, Copy, Debug)]
@@ -18,10 +23,51 @@ pub struct ConnectorInfo {
     pub name: &'static str,
     /// A one-sentence description.
     pub help: &'static str,
+    /// Empty for a connector that only the planner inserts.
     pub uses: &'static [TableUse],
     pub options: &'static [&'static OptionSpec],
     /// The keys that the connector offers for METADATA columns.
     pub metadata: &'static [&'static str],
+    /// At least one for reading and one for writing, as far as the connector supports them.
+    pub guarantees: &'static [&'static Guarantee],
+    /// The cargo features that a runtime needs to open the connector.
+    pub features: &'static [&'static str],
+}
+
+impl ConnectorInfo {
+    /// A description without options, metadata, guarantees and features.
+    pub const fn new(name: &'static str, uses: &'static [TableUse], help: &'static str) -> ConnectorInfo {
+        ConnectorInfo { name, help, uses, options: &[], metadata: &[], guarantees: &[], features: &[] }
+    }
+
+    /// The traits of a source that has the first declared guarantee.
+    pub fn derive_source_traits(&self) -> TableTraits {
+        let declared = self.guarantees.iter().find(|it| it.table_use == TableUse::Read);
+        self.derive_traits(declared.expect("a source declares its guarantee"))
+    }
+
+    /// The traits of a sink, with the first declared guarantee of the level that its plan has.
+    pub fn derive_sink_traits(&self, sink: &SinkConnector) -> TableTraits {
+        let declared =
+            self.guarantees.iter().find(|it| it.table_use == TableUse::Written && it.level == sink.guarantee());
+        self.derive_traits(declared.expect("a sink declares each guarantee that it plans"))
+    }
+
+    pub fn derive_traits(&self, guarantee: &'static Guarantee) -> TableTraits {
+        TableTraits { guarantee, features: self.features, has_local_log: false, needs_idle_checkpoints: false }
+    }
+}
+
+/// What the coordinator and `efctl` need to know about a planned source or sink.
+#[derive(Clone, Copy, Debug)]
+pub struct TableTraits {
+    pub guarantee: &'static Guarantee,
+    /// The cargo features that a runtime needs to open the table.
+    pub features: &'static [&'static str],
+    /// Acknowledged rows are on the worker's disk, and a move without a checkpoint would leave them behind.
+    pub has_local_log: bool,
+    /// Checkpoints do work at the other system even without rows, such as keeping offsets alive.
+    pub needs_idle_checkpoints: bool,
 }
 
 /// How a query uses a table: as a source, a sink or a lookup table.
@@ -84,97 +130,170 @@ pub struct LookupProperties {
 /// options, and the subtask's context.
 pub struct OpenContext<'a> {
     pub table: TableDeclaration<'a>,
+    /// Empty for a [`PlannedTable::Typed`], like the columns of `table`.
     pub options: TableOptions,
     pub place: &'a SubtaskContext,
 }
 
-impl<'a> OpenContext<'a> {
-    pub(crate) fn new(
-        table: &'a str,
-        connector: &'a ConnectorSpec,
-        changelog: bool,
-        place: &'a SubtaskContext,
-    ) -> OpenContext<'a> {
-        let ConnectorSpec { options, columns, primary_key, .. } = connector;
-        let options = TableOptions::new(table, options.clone());
-        OpenContext { table: TableDeclaration { name: table, columns, primary_key, changelog }, options, place }
-    }
+/// A table whose options are valid.
+pub enum PlannedTable<C, P> {
+    /// The plan stores the options as strings, and the worker parses them again. Use this for a new connector.
+    Described(P),
+    /// The plan stores the options in a type of their own.
+    Typed(C, Option<TableFormat>),
 }
 
-/// A source, sink or lookup connector. The planner calls the first five methods, a worker the others. A connector
-/// implements the methods for its [`ConnectorInfo::uses`]; in a build without its client library the `open_*` methods keep
-/// their defaults.
+pub type PlannedSource = PlannedTable<SourceConnector, SourceProperties>;
+pub type PlannedSink = PlannedTable<SinkConnector, SinkProperties>;
+pub type PlannedLookup = PlannedTable<LookupConnector, LookupProperties>;
+
+/// The arguments of [`Connector::open_source`].
+pub struct SourceArguments<'a> {
+    pub opening: OpenContext<'a>,
+    pub source: &'a plan::Source,
+    /// The checkpointed positions of all subtasks of the previous run; empty at a fresh start.
+    pub restored: &'a [Vec<u8>],
+    pub clock: ProcessingClock,
+}
+
+/// The arguments of [`Connector::open_sink`].
+pub struct SinkArguments<'a> {
+    pub opening: OpenContext<'a>,
+    pub sink: &'a plan::Sink,
+    /// Excludes the row-kind column `_op`.
+    pub schema: &'a Schema,
+    pub restore: SinkRestore<'a>,
+    /// Set if the job starts with changed SQL: the time within which the server must respond.
+    pub trial_timeout: Option<Duration>,
+    pub bugs: &'a PlantedWorkerBugs,
+}
+
+/// The arguments of [`Connector::open_lookup`].
+pub struct LookupArguments<'a> {
+    pub opening: OpenContext<'a>,
+    pub join: &'a plan::LookupJoin,
+    pub clock: ProcessingClock,
+    pub channels: LookupChannels,
+}
+
+/// Notices about the effects of a table's changed options, or the change with which the job cannot resume.
+pub type Replacement = Result<Vec<String>, String>;
+
+/// A source, sink or lookup connector. It implements `plan_*` and `open_*` for its [`ConnectorInfo::uses`]. In a build without
+/// its client library, the `open_*` methods keep their defaults.
 pub trait Connector: Sync {
-    fn about(&self) -> &'static ConnectorInfo;
+    fn info(&self) -> &ConnectorInfo;
 
     /// Consumes the options of a source table, and rejects invalid ones. Options for other uses are consumed and
     /// checked too: one table may be read by one statement and written by another.
-    fn reads(&self, table: &TableDeclaration<'_>, options: &mut TableOptions) -> Result<SourceProperties, OptionError> {
-        Err(self.refused(table, options))
+    fn plan_source(&self, _: &TableDeclaration<'_>, options: &mut TableOptions) -> Result<PlannedSource, OptionError> {
+        Err(refuse_use(options))
     }
 
-    fn writes(&self, table: &TableDeclaration<'_>, options: &mut TableOptions) -> Result<SinkProperties, OptionError> {
-        Err(self.refused(table, options))
+    fn plan_sink(&self, _: &TableDeclaration<'_>, options: &mut TableOptions) -> Result<PlannedSink, OptionError> {
+        Err(refuse_use(options))
     }
 
-    fn looks_up(
-        &self,
-        table: &TableDeclaration<'_>,
-        options: &mut TableOptions,
-    ) -> Result<LookupProperties, OptionError> {
-        Err(self.refused(table, options))
+    fn plan_lookup(&self, _: &TableDeclaration<'_>, options: &mut TableOptions) -> Result<PlannedLookup, OptionError> {
+        Err(refuse_use(options))
+    }
+
+    /// Checks the type of a METADATA column. Returns the accepted types on a mismatch.
+    fn check_metadata(&self, _key: &str, _: &Field) -> Option<&'static str> {
+        None
     }
 
     /// Whether the sink reports rows through [`Sink::rejected`], so that its table can have an `'error.table'`.
-    fn rejects_rows(&self) -> bool {
+    fn rejects_rows(&self, _format: Option<&str>) -> bool {
         false
     }
 
-    /// Opens the source. `restored`: the checkpointed positions of all subtasks of the previous run; empty at a fresh start.
-    fn open_source(
-        &self,
-        opening: OpenContext<'_>,
-        _: &plan::Source,
-        _restored: &[Vec<u8>],
-        _: ProcessingClock,
-    ) -> error::Result<Box<dyn Source>> {
-        Err(self.not_built(&opening))
+    fn describe_source(&self, _: &SourceConnector) -> TableTraits {
+        self.info().derive_source_traits()
     }
 
-    /// Opens the sink. `schema` excludes the row-kind column `_op`.
-    fn open_sink(
+    fn describe_sink(&self, sink: &SinkConnector) -> TableTraits {
+        self.info().derive_sink_traits(sink)
+    }
+
+    /// Decides whether a source can resume from the position that it had with its old options, which are this connector's.
+    fn replace_source(&self, old: &SourceConnector, new: &SourceConnector) -> Replacement {
+        compare_sources(old, new)
+    }
+
+    /// Decides whether a sink can take over the uncommitted rows that it had with its old options, which are this connector's.
+    fn replace_sink(&self, old: &SinkConnector, new: &SinkConnector) -> Replacement {
+        compare_sinks(old, new)
+    }
+
+    /// Changes a source so that a preview can read it without side effects, or returns why that is impossible. `options` must
+    /// change too: a worker parses them again if they have secrets or site labels.
+    fn isolate_source(
         &self,
-        opening: OpenContext<'_>,
-        _: &plan::Sink,
-        _schema: &Schema,
-        _: SinkRestore<'_>,
-    ) -> error::Result<Box<dyn Sink>> {
-        Err(self.not_built(&opening))
+        _: &mut SourceConnector,
+        _options: &mut BTreeMap<String, String>,
+    ) -> Result<(), &'static str> {
+        Ok(())
+    }
+
+    fn open_source(&self, arguments: SourceArguments<'_>) -> error::Result<Box<dyn Source>> {
+        Err(arguments.opening.report_not_built(self.info()))
+    }
+
+    fn open_sink(&self, arguments: SinkArguments<'_>) -> error::Result<Box<dyn Sink>> {
+        Err(arguments.opening.report_not_built(self.info()))
     }
 
     /// Opens the lookup table, and returns the closure to run on the thread that queries the server.
-    fn open_lookup(
-        &self,
-        opening: OpenContext<'_>,
-        _: &plan::LookupJoin,
-        _: ProcessingClock,
-        _: LookupChannels,
-    ) -> error::Result<Box<dyn FnOnce() + Send>> {
-        Err(self.not_built(&opening))
+    fn open_lookup(&self, arguments: LookupArguments<'_>) -> error::Result<Box<dyn FnOnce() + Send>> {
+        Err(arguments.opening.report_not_built(self.info()))
+    }
+}
+
+impl OpenContext<'_> {
+    fn report_not_built(&self, info: &ConnectorInfo) -> Error {
+        let kind = if info.guarantees.is_empty() { "format" } else { "connector" };
+        Error::not_built(&format!("table \"{}\": {kind} '{}'", self.table.name, info.name))
     }
 
-    /// The error for using the connector as a source, sink or lookup table when it does not support that. The planner
-    /// normally rejects such a table earlier.
-    fn refused(&self, table: &TableDeclaration<'_>, options: &TableOptions) -> OptionError {
-        let what = format!(
-            "table `{}`: connector '{}' does not support this use of the table (as source, sink or lookup table)",
-            table.name,
-            self.about().name
-        );
-        options.error("connector", what)
+    /// The error for a plan that lacks the connector's options or format.
+    pub(crate) fn report_bad_plan(&self) -> Error {
+        Error::new(ErrorCode::Internal, format!("the plan of table `{}` does not fit its connector", self.table.name))
     }
+}
 
-    fn not_built(&self, opening: &OpenContext<'_>) -> Error {
-        Error::not_built(&format!("table \"{}\": connector '{}'", opening.table.name, self.about().name))
+fn refuse_use(options: &TableOptions) -> OptionError {
+    options.error("connector", "the connector does not support this use of the table".into())
+}
+
+/// The default of [`Connector::replace_source`]: the connector and its identity stay the same.
+pub(crate) fn compare_sources(old: &SourceConnector, new: &SourceConnector) -> Replacement {
+    match (old, new) {
+        (SourceConnector::Described(old), SourceConnector::Described(new)) => {
+            compare_identities(&old.connector, &new.connector)
+        }
+        _ => compare_names(old.name(), new.name()),
     }
+}
+
+/// The default of [`Connector::replace_sink`]: rows that wait for their checkpoint are committed by the sink that wrote them.
+pub(crate) fn compare_sinks(old: &SinkConnector, new: &SinkConnector) -> Replacement {
+    match (old, new) {
+        (SinkConnector::Described(old), SinkConnector::Described(new)) => {
+            compare_identities(&old.connector, &new.connector)
+        }
+        _ if old.guarantee() == SinkGuarantee::ExactlyOnce => compare_names(old.name(), new.name()),
+        _ => Ok(Vec::new()),
+    }
+}
+
+pub(crate) fn compare_names(old: &str, new: &str) -> Replacement {
+    if old == new { Ok(Vec::new()) } else { Err(format!("'connector' was '{old}' and is '{new}'")) }
+}
+
+fn compare_identities(old: &ConnectorSpec, new: &ConnectorSpec) -> Replacement {
+    if old.identity.is_empty() || old.name == new.name && old.identity == new.identity {
+        return Ok(Vec::new());
+    }
+    Err(format!("the external resource of the connector has changed: it was {} and is now {}", old.text, new.text))
 }

@@ -1,6 +1,11 @@
 //! `'connector' = 'datagen'`: generates rows column by column. A value depends only on the seed, the column's name and the
 //! row number, except for times that are relative to the clock (`DatagenField::Past`).
 
+mod connector;
+pub(crate) mod options;
+
+pub(crate) use connector::DatagenConnector;
+
 use super::generate::{GeneratorSource, ProcessingClock, RowGenerator, below, random, unit};
 use super::{Source, SubtaskContext};
 use crate::error::{Error, ErrorCode, ErrorContext, Result};

@@ -1,9 +1,8 @@
 //! Sources, sinks and lookups: the traits that a connector implements ([`Source`], [`Sink`]) and the context that it is
 //! given ([`SubtaskContext`]).
 //!
-//! Each connector has a file or a folder. Newer ones describe themselves ([`Connector`]), and [`CONNECTORS`] lists
-//! those. `parse.rs` turns a table's options into its part of the plan, `open_source.rs` opens a source from its plan,
-//! `open_sink.rs` a sink, and `lookup/` the table of a lookup join; `format_factory.rs` supplies decoders and encoders.
+//! Each connector implements [`Connector`] in its own folder, and has one line in `CONNECTORS`. `registry/` finds a table's
+//! connector there, and `format_factory.rs` supplies decoders and encoders.
 //! Connectors share `net/` (addresses, connections, retries), `delivery/` (a queue in front of a server that may be
 //! unreachable) and `journal/` (a durable log on the worker's disk).
 //!
@@ -24,18 +23,17 @@ mod elasticsearch;
 pub mod filesystem;
 pub mod format;
 pub mod format_factory;
+mod format_list;
 mod generate;
-#[cfg(feature = "http")]
+pub mod guarantee;
 mod http;
-mod http_source;
 mod influxdb;
 pub mod journal;
-#[cfg(feature = "kafka")]
 mod kafka;
 mod log_takeover;
 pub mod lookup;
 pub mod metrics;
-#[cfg(feature = "mqtt")]
+mod model_guard;
 pub mod mqtt;
 #[cfg(any(
     feature = "redis",
@@ -48,14 +46,10 @@ pub mod mqtt;
 mod net;
 pub mod nexmark;
 mod not_null;
-mod open_sink;
-mod open_source;
-mod parquet;
-mod parse;
 mod postgres;
 mod print;
-#[cfg(feature = "redis")]
 mod redis;
+mod registry;
 mod rejected;
 pub mod resources;
 pub mod secrets;
@@ -67,15 +61,15 @@ mod subtask_context;
 pub mod sync;
 #[cfg(test)]
 mod testing;
-pub mod typed;
 
 pub use bridge::{BridgeRegistry, rules as bridge_rules};
 pub use connector::{Connector, ConnectorInfo, TableUse};
+pub use format_list::FORMATS;
 pub use generate::ProcessingClock;
 pub use lookup::lookup;
-pub use open_sink::{SinkRequirements, sink};
-pub use open_source::source;
-pub use parse::{all, metadata_keys, names, parse_lookup, parse_sink, parse_source, rejects_rows, time_zone_option};
+pub use registry::open::{SinkRequirements, sink, source};
+pub use registry::parse::{parse_lookup, parse_sink, parse_source};
+pub use registry::{all, describe_table, find_connector, find_rules, names, time_zone_option};
 pub use rejected::RejectedRows;
 pub use sink_trait::{CommitPermit, PublishProgress, Sink, SinkRestore};
 pub use source_trait::{EventTimeExtractor, PartitionTimes, PollResult, Source, SourceBatch, SourceSpan};
@@ -83,21 +77,36 @@ pub use subtask_context::SubtaskContext;
 
 pub use ef_columns::expr::pattern as time_pattern;
 use ef_columns::{error, expr, frame, time};
+use ef_proto::features::{CLUSTER, Feature};
 use source_trait::check_version;
 
-/// All connectors that implement the [`Connector`] trait. To add one, create its folder and list it here. A small runtime
-/// omits those whose feature it lacks.
-pub static CONNECTORS: &[&dyn Connector] = match ef_proto::features::CLUSTER || cfg!(feature = "http") {
-    true => &[
-        &elasticsearch::ElasticsearchConnector,
-        &influxdb::InfluxDbConnector,
-        &postgres::POSTGRES,
-        &postgres::JDBC,
-        &camera::CameraConnector,
-    ],
-    false if cfg!(feature = "vision") => &[&camera::CameraConnector],
-    false => &[],
-};
+/// All connectors. To add one, create its folder, list it here, and give it a fixture in `tests/full/contract`.
+static CONNECTORS: &[Option<&dyn Connector>] = &[
+    Some(&filesystem::FilesystemConnector),
+    list_if(cfg!(feature = "kafka"), &kafka::KAFKA),
+    list_if(cfg!(feature = "kafka"), &kafka::UPSERT_KAFKA),
+    list_if(cfg!(feature = "mqtt"), &mqtt::MqttConnector),
+    list_if(Feature::Site.is_built(), &bridge::BridgeConnector),
+    list_if(Feature::Site.is_built(), &bridge::BroadcastConnector),
+    list_if(cfg!(feature = "redis"), &redis::RedisConnector),
+    list_if(cfg!(feature = "http"), &http::HttpConnector),
+    Some(&datagen::DatagenConnector),
+    Some(&nexmark::NexmarkConnector),
+    Some(&print::PrintConnector),
+    Some(&stdout::StdoutConnector),
+    Some(&model_guard::ModelGuardConnector),
+    Some(&blackhole::BlackholeConnector),
+    list_if(cfg!(feature = "http"), &elasticsearch::ElasticsearchConnector),
+    list_if(cfg!(feature = "http"), &influxdb::InfluxDbConnector),
+    list_if(cfg!(feature = "postgres"), &postgres::POSTGRES),
+    list_if(cfg!(feature = "postgres"), &postgres::JDBC),
+    list_if(cfg!(feature = "vision"), &camera::CameraConnector),
+];
+
+/// A standalone runtime omits the connectors that it cannot open. All other builds can plan every connector.
+const fn list_if(can_open: bool, connector: &'static dyn Connector) -> Option<&'static dyn Connector> {
+    if CLUSTER || can_open { Some(connector) } else { None }
+}
 
 // Released names that applications reach through `ef_client`.
 #[deprecated(note = "renamed to `BridgeRegistry`")]

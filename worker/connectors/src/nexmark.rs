@@ -5,6 +5,11 @@
 //! 100,000,000. Event n follows from the seed and n alone. Measured on a busy machine: 64 ns an event for the nested
 //! columns of q0, 24 ns for those of q5.
 
+mod connector;
+mod options;
+
+pub(crate) use connector::NexmarkConnector;
+
 use super::generate::{GeneratorSource, ProcessingClock, RowGenerator, below, random, unit};
 use super::{Source, SubtaskContext};
 use crate::error::{Error, ErrorContext, Result};

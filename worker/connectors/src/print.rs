@@ -3,12 +3,49 @@
 //! checkpoint again.
 
 use super::SubtaskContext;
+use crate::Sink;
+use crate::connector::{Connector, ConnectorInfo, PlannedSink, SinkArguments, TableDeclaration, TableUse};
 use crate::error::Result;
 use crate::format::encode::view::{self, TypedColumnView, TypedValuesView};
 use crate::format::encode::{RowEncoder, row_kinds};
+use crate::guarantee::Guarantee;
+use crate::stdout::StdoutSink;
 use crate::time::civil::{FractionDigits, write_date, write_time, write_timestamp};
 use arrow_array::RecordBatch;
+use ef_proto::connector::{OptionError, OptionSpec, SinkConnector, SinkGuarantee, TableOptions};
 use ef_proto::schema::{DataType, RowKind, Schema};
+
+const PREFIX: OptionSpec = OptionSpec::new("print-identifier", OptionSpec::TEXT, "Prefix printed before each row.");
+const INFO: ConnectorInfo = ConnectorInfo {
+    options: &[&PREFIX],
+    guarantees: &[&Guarantee::sink(SinkGuarantee::AtLeastOnce, "")],
+    ..ConnectorInfo::new("print", &[TableUse::Written], "Rows on standard output, with the table's name.")
+};
+
+/// The sink that prints rows.
+pub struct PrintConnector;
+
+impl Connector for PrintConnector {
+    fn info(&self) -> &ConnectorInfo {
+        &INFO
+    }
+
+    fn plan_sink(
+        &self,
+        _: &TableDeclaration<'_>,
+        options: &mut TableOptions,
+    ) -> std::result::Result<PlannedSink, OptionError> {
+        Ok(PlannedSink::Typed(SinkConnector::Print { prefix: PREFIX.take(options) }, None))
+    }
+
+    fn open_sink(&self, arguments: SinkArguments<'_>) -> Result<Box<dyn Sink>> {
+        let SinkArguments { opening, sink, schema, .. } = arguments;
+        let SinkConnector::Print { prefix } = &sink.connector else { return Err(opening.report_bad_plan()) };
+
+        let encoder = PrintEncoder::new(prefix.as_deref(), schema, sink.changelog, opening.place);
+        Ok(Box::new(StdoutSink::new(Box::new(encoder))))
+    }
+}
 
 /// Formats rows as Flink's `print` connector does: `+I[a, b]`.
 pub struct PrintEncoder {

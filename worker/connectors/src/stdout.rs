@@ -4,10 +4,13 @@
 
 use super::Sink;
 use super::print::write_value;
+use crate::connector::{Connector, ConnectorInfo, SinkArguments};
 use crate::error::{Error, ErrorCode, Result};
 use crate::format::encode::view::TypedColumnView;
 use crate::format::encode::{RowEncoder, lines, row_kinds};
+use crate::guarantee::Guarantee;
 use arrow_array::RecordBatch;
+use ef_proto::connector::SinkGuarantee;
 use ef_proto::ids::Epoch;
 use ef_proto::schema::{DataType, OP_COLUMN, Schema};
 use std::io::{self, IsTerminal, Write};
@@ -20,6 +23,25 @@ pub struct StdoutSink {
     encoder: Box<dyn RowEncoder>,
     buffer: Vec<u8>,
     flushed: u64,
+}
+
+const INFO: ConnectorInfo = ConnectorInfo {
+    guarantees: &[&Guarantee::sink(SinkGuarantee::AtLeastOnce, "")],
+    ..ConnectorInfo::new("stdout", &[], "")
+};
+
+/// The sink of a SELECT without INSERT.
+pub struct StdoutConnector;
+
+impl Connector for StdoutConnector {
+    fn info(&self) -> &ConnectorInfo {
+        &INFO
+    }
+
+    fn open_sink(&self, arguments: SinkArguments<'_>) -> Result<Box<dyn Sink>> {
+        let SinkArguments { sink, schema, .. } = arguments;
+        Ok(Box::new(StdoutSink::of_select(schema, sink.changelog)))
+    }
 }
 
 impl StdoutSink {

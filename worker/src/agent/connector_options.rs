@@ -98,7 +98,7 @@ mod tests {
         let options = options.iter().map(|(key, text)| (key.to_string(), text.to_string())).collect();
         let physical = Schema::new(vec![Field::new("device", DataType::String, true)]);
         let mut given = DeferredOptions::new("readings", &options, &physical, &[]);
-        let ((connector, format), left) = given.sample(DeferredOptions::parse_source).expect("it can be planned");
+        let ((connector, format), left) = given.sample(connector::parse_source).expect("it can be planned");
         left.finish().expect("all options are known");
         given.operator = ID;
         let source = Source {

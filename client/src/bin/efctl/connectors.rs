@@ -6,8 +6,7 @@ use clap::builder::PossibleValuesParser;
 use ef_client::show::human::or_nothing;
 use ef_client::show::table::Table;
 use ef_proto::connector::{OptionSpec, SITE, option_lists};
-use ef_worker::connector::typed::FORMATS;
-use ef_worker::connector::{ConnectorInfo, TableUse, all, rejects_rows};
+use ef_worker::connector::{ConnectorInfo, FORMATS, TableUse, all, find_connector};
 use serde_json::{Value, json};
 
 #[derive(clap::Args)]
@@ -96,7 +95,7 @@ fn describe(about: &ConnectorInfo, wide: bool) -> String {
         }
         if about.uses.contains(&TableUse::Written) && !about.uses.contains(&TableUse::Read) {
             let applies = |option: &&OptionSpec| match option.name {
-                "error.table" => rejects_rows(about.name),
+                "error.table" => find_connector(about.name).is_ok_and(|connector| connector.rejects_rows(None)),
                 name => name.starts_with("sink."),
             };
             let common: Vec<&OptionSpec> = option_lists::EVERY_TABLE.iter().copied().filter(applies).collect();

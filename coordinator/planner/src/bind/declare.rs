@@ -91,9 +91,9 @@ fn check_metadata(
     options: &BTreeMap<String, String>,
 ) -> Result<(), PlannerError> {
     let Some(connector) = options.get("connector") else { return Ok(()) };
-    let Some(known) = ef_connectors::metadata_keys(connector) else { return Ok(()) };
+    let Ok(implementation) = ef_connectors::find_connector(connector) else { return Ok(()) };
 
-    let mut known = known.to_vec();
+    let mut known = implementation.info().metadata.to_vec();
     let format = options.get("value.format").or(options.get("format"));
     if connector == "kafka" && format.is_some_and(|format| format == "debezium-json") {
         known.extend(DebeziumMetadata::ALL.iter().map(|metadata| metadata.key));
@@ -103,7 +103,11 @@ fn check_metadata(
     }
 
     if known.contains(&key) || key == SITE {
-        let Some(accepted) = ef_proto::connector::metadata_refused(connector, key, field) else { return Ok(()) };
+        let mismatch = match key {
+            SITE => (field.ty != ef_proto::schema::DataType::String).then_some("STRING"),
+            _ => implementation.check_metadata(key, field),
+        };
+        let Some(accepted) = mismatch else { return Ok(()) };
         let found = if field.nullable { field.ty.to_string() } else { format!("{} NOT NULL", field.ty) };
         let what = format!("metadata '{key}' of connector '{connector}' cannot be of type {found}");
         return Err(PlannerError::new(what, name.span).hint(format!("accepted: {accepted}")));

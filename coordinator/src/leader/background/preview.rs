@@ -3,13 +3,10 @@
 
 use super::Result;
 use crate::planner::PlannedJob;
-use ef_proto::connector::{KafkaBoundedMode, KafkaOffsetReset, KafkaStartupMode, SinkConnector, SourceConnector};
+use ef_proto::connector::SinkConnector;
 use ef_proto::error::Error;
 use ef_proto::plan::{OperatorKind, Sink};
 use std::collections::BTreeMap;
-
-/// MQTT session expiry, after which the broker forgets a preview job (a trial run of SQL) that was killed.
-const SESSION_MS: u64 = 60_000;
 
 /// The error for a preview (a trial run without side effects) of SQL with tables at sites: sites plan the SQL
 /// themselves and would write to its sinks.
@@ -35,57 +32,14 @@ pub fn harmless(PlannedJob { plan, bridges, .. }: &mut PlannedJob) -> Result<()>
                 *sink = Sink { connector: SinkConnector::Blackhole, format: None, keys: Vec::new(), ..sink.clone() };
                 plan.given.retain(|given| given.operator != op.id);
             }
-            OperatorKind::Source(source) => {
-                alone(&source.table, &mut source.connector, given.unwrap_or(&mut BTreeMap::new()))?
-            }
+            OperatorKind::Source(source) => ef_connectors::find_connector(source.connector.name())?
+                .isolate_source(&mut source.connector, given.unwrap_or(&mut BTreeMap::new()))
+                .map_err(|why| Error::invalid(format!("table `{}` cannot be previewed: {why}", source.table)))?,
             OperatorKind::Learn(learn) => learn.publish = None,
             _ => {}
         }
     }
     plan.validate().map_err(|error| Error::invalid(format!("this SQL cannot be previewed: {error}")))
-}
-
-/// Makes a source read independently, outside any consumer group or shared session.
-fn alone(table: &str, connector: &mut SourceConnector, options: &mut BTreeMap<String, String>) -> Result<()> {
-    match connector {
-        SourceConnector::Kafka(kafka) => {
-            kafka.group = None;
-            options.remove("properties.group.id");
-            if kafka.startup == KafkaStartupMode::Group {
-                let latest = kafka.reset == Some(KafkaOffsetReset::Latest);
-                kafka.startup = if latest { KafkaStartupMode::Latest } else { KafkaStartupMode::Earliest };
-                options.insert(
-                    "scan.startup.mode".into(),
-                    if latest { "latest-offset" } else { "earliest-offset" }.into(),
-                );
-            }
-            if kafka.bounded == KafkaBoundedMode::Group {
-                kafka.bounded = KafkaBoundedMode::Latest;
-                options.insert("scan.bounded.mode".into(), "latest-offset".into());
-            }
-        }
-        SourceConnector::Mqtt(mqtt) => {
-            (mqtt.group, mqtt.connection.client_id, mqtt.connection.session_expiry_ms) = (None, None, SESSION_MS);
-            options.retain(|key, _| key != "shared.group" && key != "client.id");
-            options.insert("session.expiry".into(), format!("{SESSION_MS} ms"));
-        }
-        SourceConnector::Bridge(_) => {
-            return Err(Error::invalid(format!(
-                "table `{table}` cannot be previewed: a bridge delivers its rows to only one reader"
-            )));
-        }
-        SourceConnector::Described(source) if source.connector.options.contains_key("listen") => {
-            return Err(Error::invalid(format!(
-                "table `{table}` cannot be previewed: a webhook would acknowledge real requests"
-            )));
-        }
-        // These sources need no change for a preview, because reading from them has no side effects.
-        SourceConnector::Filesystem(_)
-        | SourceConnector::Datagen(_)
-        | SourceConnector::Nexmark(_)
-        | SourceConnector::Described(_) => {}
-    }
-    Ok(())
 }
 
 #[cfg(all(test, feature = "sql"))]

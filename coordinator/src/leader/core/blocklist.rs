@@ -3,7 +3,6 @@
 use super::LeaderCore;
 use crate::insight::finding::{FindingSeverity, FindingSubject};
 use crate::insight::formatting::quoted;
-use ef_proto::connector::{SinkConnector, SourceConnector};
 use ef_proto::error::ErrorKind;
 use ef_proto::failure::FailureDetail;
 use ef_proto::ids::{JobId, WorkerId};
@@ -39,13 +38,7 @@ impl WorkerBlocklist {
 
 /// Whether an operator keeps acknowledged rows on its worker's disk, which a move without a checkpoint would leave behind.
 fn has_local_log(kind: &OperatorKind) -> bool {
-    match kind {
-        OperatorKind::Source(source) => {
-            matches!(source.connector, SourceConnector::Mqtt(_)) || source.connector.name() == "http"
-        }
-        OperatorKind::Sink(sink) => matches!(sink.connector, SinkConnector::Mqtt(_) | SinkConnector::Bridge(_)),
-        _ => false,
-    }
+    ef_connectors::describe_table(kind).is_some_and(|table| table.has_local_log)
 }
 
 impl LeaderCore {

@@ -3,7 +3,6 @@
 //! Skipping is always safe: it can only delay a commit. Activity is taken from the subtasks' heartbeats, so the first row after a
 //! pause waits at most one heartbeat longer for its checkpoint.
 
-use ef_proto::connector::{SinkConnector, SourceConnector};
 use ef_proto::counters::Counter;
 use ef_proto::plan::{OperatorKind, Plan};
 use ef_proto::rpc::SubtaskLoad;
@@ -74,17 +73,10 @@ impl IdleCheckpoints {
     }
 }
 
-/// Whether checkpoints do work that no counter shows: they acknowledge child sites and replication slots, keep Kafka's offsets
-/// and transactions alive, and publish models.
+/// Whether checkpoints do work that no counter shows, such as publishing models.
 fn needs_checkpoints_when_idle(kind: &OperatorKind) -> bool {
-    match kind {
-        OperatorKind::Source(source) => {
-            matches!(source.connector, SourceConnector::Bridge(_) | SourceConnector::Kafka(_))
-                || source.connector.name().ends_with("-cdc")
-        }
-        OperatorKind::Sink(sink) => matches!(sink.connector, SinkConnector::Kafka(_)),
-        other => matches!(other, OperatorKind::Learn(_) | OperatorKind::Guard(_)),
-    }
+    matches!(kind, OperatorKind::Learn(_) | OperatorKind::Guard(_))
+        || ef_connectors::describe_table(kind).is_some_and(|table| table.needs_idle_checkpoints)
 }
 
 #[cfg(test)]

@@ -19,11 +19,13 @@ mod bridges;
 mod broadcast;
 mod bucket;
 mod columns;
+mod connector;
 mod dropped;
 mod history;
 mod identity;
 mod listener;
 mod open_log;
+mod options;
 mod rate;
 mod read_order;
 mod receiver;
@@ -66,6 +68,7 @@ pub mod rules {
 
 pub use bridges::BridgeRegistry;
 pub use broadcast::{BroadcastSink, TableCopySource};
+pub use connector::{BridgeConnector, BroadcastConnector};
 pub use sink::BridgeSink;
 pub use source::BridgeSource;
 

@@ -25,27 +25,41 @@ mod video;
 pub use ffmpeg::{DecodedFrame, FrameDecoder};
 pub use options::CameraOptions;
 
-use crate::connector::{Connector, ConnectorInfo, SourceProperties, TableDeclaration, TableUse};
-use ef_proto::connector::{CAMERA, OptionError, TableOptions};
-use ef_proto::schema::DataType;
+use crate::connector::{
+    Connector, ConnectorInfo, PlannedSource, SourceProperties, TableDeclaration, TableTraits, TableUse,
+};
+use crate::guarantee::Guarantee;
+use ef_proto::connector::{CAMERA, OptionError, SinkGuarantee, SourceConnector, TableOptions};
+use ef_proto::schema::{DataType, Field};
 
 /// The source of camera frames.
 pub struct CameraConnector;
 
-const ABOUT: ConnectorInfo = ConnectorInfo {
+const LIVE: Guarantee = Guarantee::source(
+    SinkGuarantee::None,
+    "live: frames since the last checkpoint and under overload are lost, and counted",
+);
+const RECORDED: Guarantee = Guarantee::source(SinkGuarantee::ExactlyOnce, "video files");
+const INFO: ConnectorInfo = ConnectorInfo {
     name: CAMERA,
     help: "Frames of RTSP and MJPEG cameras, or of video files.",
     uses: &[TableUse::Read],
     options: options::OPTIONS,
     metadata: &["camera", "time"],
+    guarantees: &[&LIVE, &RECORDED],
+    features: &["vision"],
 };
 
 impl Connector for CameraConnector {
-    fn about(&self) -> &'static ConnectorInfo {
-        &ABOUT
+    fn info(&self) -> &ConnectorInfo {
+        &INFO
     }
 
-    fn reads(&self, table: &TableDeclaration<'_>, given: &mut TableOptions) -> Result<SourceProperties, OptionError> {
+    fn plan_source(
+        &self,
+        table: &TableDeclaration<'_>,
+        given: &mut TableOptions,
+    ) -> Result<PlannedSource, OptionError> {
         let options = CameraOptions::parse(given)?;
         if !matches!(&table.columns.fields[..], [image] if image.ty == DataType::Bytes && image.nullable) {
             let what = "a camera needs one BYTES column that may be NULL; all others must be METADATA or computed";
@@ -55,17 +69,31 @@ impl Connector for CameraConnector {
         // Positions are stored by name, so cameras may be added, removed and moved.
         let identity = if options.is_live() { "live cameras" } else { "video files" }.into();
         let text = format!("camera {}", names.join(", "));
-        Ok(SourceProperties { text, identity, bounded: !options.is_live(), ..SourceProperties::default() })
+        Ok(PlannedSource::Described(SourceProperties {
+            text,
+            identity,
+            bounded: !options.is_live(),
+            ..SourceProperties::default()
+        }))
+    }
+
+    fn check_metadata(&self, key: &str, field: &Field) -> Option<&'static str> {
+        match key {
+            "time" => (!field.ty.is_timestamp()).then_some("TIMESTAMP_LTZ(3)"),
+            _ => (field.ty != DataType::String).then_some("STRING"),
+        }
+    }
+
+    fn describe_source(&self, source: &SourceConnector) -> TableTraits {
+        INFO.derive_traits(if source.is_bounded() { &RECORDED } else { &LIVE })
     }
 
     #[cfg(feature = "vision")]
     fn open_source(
         &self,
-        mut opening: crate::connector::OpenContext<'_>,
-        source: &ef_proto::plan::Source,
-        restored: &[Vec<u8>],
-        clock: crate::ProcessingClock,
+        arguments: crate::connector::SourceArguments<'_>,
     ) -> crate::error::Result<Box<dyn crate::Source>> {
+        let crate::connector::SourceArguments { mut opening, source, restored, clock } = arguments;
         let (mut options, place) = (CameraOptions::parse(&mut opening.options)?, opening.place);
         let (is_live, positions) = (options.is_live(), source::restored(restored)?);
         options.cameras =

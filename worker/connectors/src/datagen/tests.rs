@@ -15,7 +15,7 @@ fn parsed(physical: &Schema, pairs: &[(&str, &str)]) -> DatagenOptions {
     let mut map: std::collections::BTreeMap<_, _> = pairs.iter().map(|(k, v)| (k.to_string(), v.to_string())).collect();
     map.insert("connector".into(), "datagen".into());
     let mut options = TableOptions::new("t", map);
-    match SourceConnector::parse(&mut options, physical).expect("options parse").0 {
+    match crate::testing::parse_source(&mut options, physical).expect("options parse").0 {
         SourceConnector::Datagen(datagen) => datagen,
         other => panic!("{other:?}"),
     }

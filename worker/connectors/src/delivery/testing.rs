@@ -1,6 +1,6 @@
 //! Shared test code for the sinks of web services.
 
-use crate::connector::{Connector, OpenContext, TableDeclaration};
+use crate::connector::{Connector, OpenContext, SinkArguments, TableDeclaration};
 use crate::error::Result;
 use crate::{Sink, SinkRestore, SubtaskContext};
 use ef_proto::connector::{OptionError, SinkConnector, TableOptions};
@@ -18,7 +18,7 @@ pub fn schema(columns: &[(&str, DataType)]) -> Schema {
 /// Parses all options as the planner does, and returns the error message, if any.
 pub fn refusal(connector: &dyn Connector, table: &TableDeclaration<'_>, pairs: &[(&str, &str)]) -> Option<String> {
     let mut options = options(pairs);
-    let checked = connector.writes(table, &mut options).and_then(|_| options.finish());
+    let checked = connector.plan_sink(table, &mut options).and_then(|_| options.finish());
     checked.err().map(|OptionError { message, .. }| message)
 }
 
@@ -36,5 +36,12 @@ pub fn open(
         keys: vec![],
     };
     let opening = OpenContext { table, options: options(pairs), place };
-    connector.open_sink(opening, &spec, table.columns, SinkRestore::default())
+    connector.open_sink(SinkArguments {
+        opening,
+        sink: &spec,
+        schema: table.columns,
+        restore: SinkRestore::default(),
+        trial_timeout: None,
+        bugs: &Default::default(),
+    })
 }

@@ -13,18 +13,18 @@ mod bulk;
 mod id;
 mod options;
 
-use crate::connector::{Connector, ConnectorInfo, SinkProperties, TableDeclaration};
+use crate::connector::{Connector, ConnectorInfo, PlannedSink, SinkProperties, TableDeclaration};
 use ef_proto::connector::{OptionError, SinkChangelogMode, SinkGuarantee, TableOptions};
 
 /// The sink connector that writes rows as documents to Elasticsearch or OpenSearch.
 pub struct ElasticsearchConnector;
 
 impl Connector for ElasticsearchConnector {
-    fn about(&self) -> &'static ConnectorInfo {
-        &options::ABOUT
+    fn info(&self) -> &ConnectorInfo {
+        &options::INFO
     }
 
-    fn writes(&self, table: &TableDeclaration<'_>, given: &mut TableOptions) -> Result<SinkProperties, OptionError> {
+    fn plan_sink(&self, table: &TableDeclaration<'_>, given: &mut TableOptions) -> Result<PlannedSink, OptionError> {
         let parsed = options::parse(table, given)?;
         let (changelog, guarantee) = match table.primary_key {
             [] => (SinkChangelogMode::Refused, SinkGuarantee::AtLeastOnce),
@@ -34,21 +34,16 @@ impl Connector for ElasticsearchConnector {
             _ => (SinkChangelogMode::Upsert, SinkGuarantee::Idempotent),
         };
         let text = format!("elasticsearch '{}' {}", parsed.common.url, parsed.index_text);
-        Ok(SinkProperties { text, identity: String::new(), changelog, guarantee, format: None })
+        Ok(PlannedSink::Described(SinkProperties { text, identity: String::new(), changelog, guarantee, format: None }))
     }
 
-    fn rejects_rows(&self) -> bool {
+    fn rejects_rows(&self, _: Option<&str>) -> bool {
         true
     }
 
     #[cfg(feature = "http")]
-    fn open_sink(
-        &self,
-        mut opening: crate::connector::OpenContext<'_>,
-        _: &ef_proto::plan::Sink,
-        schema: &ef_proto::schema::Schema,
-        _: crate::SinkRestore<'_>,
-    ) -> crate::error::Result<Box<dyn crate::Sink>> {
+    fn open_sink(&self, arguments: crate::connector::SinkArguments<'_>) -> crate::error::Result<Box<dyn crate::Sink>> {
+        let crate::connector::SinkArguments { mut opening, schema, .. } = arguments;
         let parsed = options::parse(&opening.table, &mut opening.options)?;
         bulk::open(&parsed, schema, &opening)
     }

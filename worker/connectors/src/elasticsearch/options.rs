@@ -3,8 +3,10 @@
 use crate::connector::{ConnectorInfo, TableDeclaration, TableUse};
 use crate::delivery::names::NameTemplate;
 use crate::delivery::options::{CA, NAMES, PASSWORD, TIME_ZONE, USERNAME, WebOptionNames, WebSinkOptions};
+use crate::guarantee::Guarantee;
 use ef_proto::connector::{
-    JsonOptions, OnClientError, OptionError, OptionSpec, TableOptions, TimestampFormat, parse_duration_ms,
+    JsonOptions, OnClientError, OptionError, OptionSpec, SinkGuarantee, TableOptions, TimestampFormat,
+    parse_duration_ms,
 };
 use ef_proto::schema::DataType;
 use ef_proto::secret::SecretTemplate;
@@ -84,7 +86,7 @@ const BULK: WebOptionNames = WebOptionNames {
 const REFUSAL: [(&str, OnClientError); 3] =
     [("fail", OnClientError::Fail), ("ignore", OnClientError::Drop), ("retry-rejected", OnClientError::Fail)];
 
-pub static ABOUT: ConnectorInfo = ConnectorInfo {
+pub static INFO: ConnectorInfo = ConnectorInfo {
     name: "elasticsearch",
     help: "Documents of Elasticsearch or OpenSearch.",
     uses: &[TableUse::Written],
@@ -119,6 +121,15 @@ pub static ABOUT: ConnectorInfo = ConnectorInfo {
         &IN_FLIGHT,
     ],
     metadata: &[],
+    guarantees: &[
+        &Guarantee::sink(
+            SinkGuarantee::AtLeastOnce,
+            "without a PRIMARY KEY, or with the clock in the name of the index",
+        )
+        .with_remedy("declare a PRIMARY KEY, and name the index after columns only"),
+        &Guarantee::sink(SinkGuarantee::Idempotent, "with a PRIMARY KEY"),
+    ],
+    features: &["http"],
 };
 
 /// The parsed options of an Elasticsearch table.

@@ -3,6 +3,7 @@
 
 mod archive;
 mod bytes;
+mod connector;
 mod content;
 #[cfg(test)]
 mod csv_tests;
@@ -17,11 +18,13 @@ mod follow_tests;
 mod identity;
 #[cfg(test)]
 mod identity_tests;
-mod images;
+pub(crate) mod images;
 mod input;
 mod listing;
 mod marker;
 mod names;
+mod options;
+pub(crate) mod parquet;
 mod pending;
 mod position;
 mod prescan;
@@ -33,5 +36,5 @@ mod source_tests;
 mod splits;
 mod survey;
 
-pub(crate) use images::ImageFilesConnector;
+pub(crate) use connector::FilesystemConnector;
 pub use source::FilesystemSource;

@@ -11,41 +11,36 @@ mod options;
 #[cfg(feature = "http")]
 mod write;
 
-use crate::connector::{Connector, ConnectorInfo, SinkProperties, TableDeclaration};
+use crate::connector::{Connector, ConnectorInfo, PlannedSink, SinkProperties, TableDeclaration};
 use ef_proto::connector::{OptionError, SinkChangelogMode, SinkGuarantee, TableOptions};
 
 /// The sink connector that writes rows as points to InfluxDB and compatible time-series databases.
 pub struct InfluxDbConnector;
 
 impl Connector for InfluxDbConnector {
-    fn about(&self) -> &'static ConnectorInfo {
-        &options::ABOUT
+    fn info(&self) -> &ConnectorInfo {
+        &options::INFO
     }
 
-    fn writes(&self, table: &TableDeclaration<'_>, given: &mut TableOptions) -> Result<SinkProperties, OptionError> {
+    fn plan_sink(&self, table: &TableDeclaration<'_>, given: &mut TableOptions) -> Result<PlannedSink, OptionError> {
         let parsed = options::parse(table, given)?;
-        Ok(SinkProperties {
+        Ok(PlannedSink::Described(SinkProperties {
             text: format!("influxdb '{}' {}", parsed.common.url, table.name),
             identity: String::new(),
             // The line protocol cannot delete points.
             changelog: SinkChangelogMode::Refused,
             guarantee: SinkGuarantee::Idempotent,
             format: None,
-        })
+        }))
     }
 
-    fn rejects_rows(&self) -> bool {
+    fn rejects_rows(&self, _: Option<&str>) -> bool {
         true
     }
 
     #[cfg(feature = "http")]
-    fn open_sink(
-        &self,
-        mut opening: crate::connector::OpenContext<'_>,
-        _: &ef_proto::plan::Sink,
-        schema: &ef_proto::schema::Schema,
-        _: crate::SinkRestore<'_>,
-    ) -> crate::error::Result<Box<dyn crate::Sink>> {
+    fn open_sink(&self, arguments: crate::connector::SinkArguments<'_>) -> crate::error::Result<Box<dyn crate::Sink>> {
+        let crate::connector::SinkArguments { mut opening, schema, .. } = arguments;
         write::open(&options::parse(&opening.table, &mut opening.options)?, schema, &opening)
     }
 }

@@ -3,7 +3,8 @@
 use crate::connector::{ConnectorInfo, TableDeclaration, TableUse};
 use crate::delivery::names::NameTemplate;
 use crate::delivery::options::{CA, NAMES, PASSWORD, TIME_ZONE, URL, USERNAME, WebSinkOptions};
-use ef_proto::connector::{OnClientError, OptionError, OptionSpec, TableOptions};
+use crate::guarantee::Guarantee;
+use ef_proto::connector::{OnClientError, OptionError, OptionSpec, SinkGuarantee, TableOptions};
 use ef_proto::schema::{DataType, TimestampUnit};
 use ef_proto::secret::SecretTemplate;
 
@@ -37,7 +38,7 @@ const SERVER: OptionSpec = OptionSpec::new(
 const COMPRESSION: OptionSpec =
     OptionSpec::new("compression", "'none' or 'gzip'", "Compression of requests.").or("none");
 
-pub static ABOUT: ConnectorInfo = ConnectorInfo {
+pub static INFO: ConnectorInfo = ConnectorInfo {
     name: "influxdb",
     help: "Points of InfluxDB, QuestDB or VictoriaMetrics, by the line protocol.",
     uses: &[TableUse::Written],
@@ -65,6 +66,11 @@ pub static ABOUT: ConnectorInfo = ConnectorInfo {
         &NAMES.request,
     ],
     metadata: &[],
+    guarantees: &[&Guarantee::sink(
+        SinkGuarantee::Idempotent,
+        "QuestDB and VictoriaMetrics need deduplication enabled",
+    )],
+    features: &["http"],
 };
 
 /// The parsed options of an InfluxDB table.

@@ -4,10 +4,10 @@
 //! it is the cause of a later "timed out".
 
 use crate::error::{Error, ErrorCode, Result};
+use crate::kafka::options::{KafkaClientKind, parse_jaas, select_properties};
 use crate::secrets::SecretResolver;
 use crate::sync::lock;
 use ef_proto::connector::KafkaClientOptions;
-use ef_proto::connector::kafka::{KafkaClientKind, parse_jaas};
 use rdkafka::client::ClientContext;
 use rdkafka::config::{ClientConfig, RDKafkaLogLevel};
 use rdkafka::consumer::ConsumerContext;
@@ -32,7 +32,7 @@ pub fn config(client: &KafkaClientOptions, of: KafkaClientKind, secrets: &Secret
     config.set("log.connection.close", "false");
     config.set("allow.auto.create.topics", "false");
     config.set("enable.metrics.push", "false");
-    for (name, value) in client.properties_for(of) {
+    for (name, value) in select_properties(client, of) {
         let named = |error: Error| error.with_message(format!("'properties.{name}': {}", error.message));
         let value = secrets.reveal(value).map_err(named)?;
         if name == "sasl.jaas.config" {
@@ -263,7 +263,7 @@ mod tests {
     fn client(more: &[(&str, &str)]) -> KafkaClientOptions {
         let pairs = [&[("properties.bootstrap.servers", "b:9092")], more].concat();
         let map = pairs.iter().map(|(key, value)| (key.to_string(), value.to_string())).collect();
-        KafkaClientOptions::parse(&mut TableOptions::new("t", map)).expect("valid options")
+        crate::kafka::options::parse_client_options(&mut TableOptions::new("t", map)).expect("valid options")
     }
 
     #[test]

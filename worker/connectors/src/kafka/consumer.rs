@@ -7,7 +7,7 @@ use super::queue::KafkaConsumerClient;
 use super::topic;
 use crate::SubtaskContext;
 use crate::error::{ErrorContext as _, Result};
-use ef_proto::connector::kafka::KafkaClientKind;
+use crate::kafka::options::KafkaClientKind;
 use ef_proto::connector::{KafkaOffsetReset, KafkaSourceOptions};
 use rdkafka::TopicPartitionList;
 use rdkafka::consumer::Consumer;

@@ -1,11 +1,11 @@
 //! METADATA columns: the properties of a Kafka record other than its value, one value per row.
 
 use super::queue::{KafkaConsumerRecord, TimestampType};
+use super::source_options::{METADATA, metadata_refused};
 use crate::error::{Error, Result};
 use crate::format::metadata::{DecoderColumn, map, number, text};
 use arrow_array::ArrayRef;
-use ef_proto::connector::kafka_source::{METADATA, ROW_KIND};
-use ef_proto::connector::metadata_refused;
+use ef_proto::connector::kafka_source::ROW_KIND;
 use ef_proto::schema::{Field, RowKind};
 
 /// The property of a Kafka record that a METADATA column holds.
@@ -45,7 +45,7 @@ impl KafkaMetadataColumn {
                 return Err(Error::invalid(format!("unknown metadata '{key}', a Kafka source has '{known}'")));
             }
         };
-        if let Some(accepted) = metadata_refused("kafka", key, field) {
+        if let Some(accepted) = metadata_refused(key, field) {
             return Err(Error::invalid(format!(
                 "metadata '{key}' cannot be of type {} (column \"{}\"), accepted: {accepted}",
                 field.ty, field.name

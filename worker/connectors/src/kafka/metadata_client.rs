@@ -5,10 +5,10 @@ use super::position::KafkaTopicPartition;
 use super::queue::KafkaConsumerClient;
 use super::topic::{self, TopicId};
 use crate::error::{Error, ErrorCode, Result};
+use crate::kafka::options::{KafkaClientKind, find_api_timeout_ms};
 use crate::metrics::StallReporter;
 use crate::secrets::SecretResolver;
 use ef_proto::connector::KafkaSourceOptions;
-use ef_proto::connector::kafka::KafkaClientKind;
 use ef_proto::rpc::SubtaskStallKind;
 use rdkafka::TopicPartitionList;
 use rdkafka::consumer::Consumer;
@@ -57,7 +57,7 @@ impl<'a> KafkaMetadataClient<'a> {
         let context = KafkaClientContext::new(name.to_owned(), now_ms);
         let client: KafkaConsumerClient =
             config.create_with_context(context).map_err(|error| client::not_created(&error))?;
-        let limit_ms = options.client.api_timeout_ms().unwrap_or(client::API_TIMEOUT_MS);
+        let limit_ms = find_api_timeout_ms(&options.client).unwrap_or(client::API_TIMEOUT_MS);
         let (bootstrap, limit) = (&options.client.bootstrap, Duration::from_millis(limit_ms));
         Ok(KafkaMetadataClient { client, bootstrap, limit, server })
     }

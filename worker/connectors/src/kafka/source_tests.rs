@@ -113,7 +113,7 @@ impl Table {
         let mut options = TableOptions::new("t", self.options.clone());
         let physical = Schema::new(self.fields.clone());
         let (connector, format) =
-            SourceConnector::parse(&mut options, &physical).map_err(|e| Error::invalid(e.message))?;
+            crate::testing::parse_source(&mut options, &physical).map_err(|e| Error::invalid(e.message))?;
         options.take("error.table");
         options.finish().map_err(|e| Error::invalid(e.message))?;
         let SourceConnector::Kafka(kafka) = &connector else { panic!("a Kafka table") };

@@ -11,10 +11,7 @@
 )]
 
 mod decode;
-#[cfg(feature = "http")]
-mod http;
-#[cfg(feature = "redis")]
-mod redis;
+pub(crate) mod options;
 #[cfg(any(feature = "redis", feature = "postgres"))]
 pub(crate) mod rounds;
 mod table;
@@ -24,15 +21,11 @@ pub use table::{LookupResponse, LookupTable, REQUESTS_MAX};
 #[cfg(any(feature = "redis", feature = "http"))]
 use super::net::retry::RetryAttempts;
 use super::{ProcessingClock, SubtaskContext};
-use crate::connector::OpenContext;
 use crate::error::{Error, ErrorCode, ErrorContext, Result};
 use crate::format::encode::text::PlainTextFormatter;
 use crate::metrics::StallReporter;
-use crate::parse::connector;
 use arrow_array::RecordBatch;
 use decode::LookupDecoder;
-use ef_proto::connector::LookupSpec;
-use ef_proto::connector::lookup::LookupConnector;
 use ef_proto::plan::LookupJoin;
 use ef_proto::schema::Schema;
 use std::sync::Arc;
@@ -42,12 +35,12 @@ use std::time::Duration;
 use tokio::sync::mpsc;
 
 /// Maximum response bytes for one request: eight kilobytes for each key of a full batch.
-const ANSWER_BYTES_MAX: usize = 64 << 20;
+pub(crate) const ANSWER_BYTES_MAX: usize = 64 << 20;
 
 /// The keys of one lookup request, each as the strings of its key columns.
 pub struct LookupKeys {
-    id: u64,
-    keys: Vec<Vec<String>>,
+    pub(crate) id: u64,
+    pub(crate) keys: Vec<Vec<String>>,
 }
 
 /// The server's undecoded value for one key.
@@ -76,7 +69,7 @@ impl RawLookupValue {
 pub struct LookupByteCount(AtomicUsize);
 
 impl LookupByteCount {
-    fn add(&self, raw: &RawLookupValue) -> Result<()> {
+    pub(crate) fn add(&self, raw: &RawLookupValue) -> Result<()> {
         let bytes = raw.bytes();
         if self.0.fetch_add(bytes, Ordering::Relaxed) + bytes <= ANSWER_BYTES_MAX {
             return Ok(());
@@ -88,30 +81,30 @@ impl LookupByteCount {
 
 /// The keys of one lookup request, with the server's undecoded value for each, or the error.
 pub struct RawLookupResponse {
-    asked: LookupKeys,
-    raw: Result<Vec<RawLookupValue>>,
+    pub(crate) asked: LookupKeys,
+    pub(crate) raw: Result<Vec<RawLookupValue>>,
 }
 
 /// The channels on which a lookup join's I/O thread receives keys and returns the server's responses.
 pub struct LookupChannels {
-    requests: mpsc::Receiver<LookupKeys>,
-    answers: SyncSender<RawLookupResponse>,
-    shared: Arc<SharedLookupState>,
+    pub(crate) requests: mpsc::Receiver<LookupKeys>,
+    pub(crate) answers: SyncSender<RawLookupResponse>,
+    pub(crate) shared: Arc<SharedLookupState>,
 }
 
 /// The state shared by a lookup join's task and the thread that queries the external table.
 pub struct SharedLookupState {
-    table: String,
+    pub(crate) table: String,
     /// Names of the key columns, used in error messages.
-    names: Vec<String>,
+    pub(crate) names: Vec<String>,
     /// The task has ended.
-    left: AtomicBool,
-    server: StallReporter,
+    pub(crate) left: AtomicBool,
+    pub(crate) server: StallReporter,
 }
 
 impl SharedLookupState {
     /// Prefixes the error with the table and the key.
-    fn failed(&self, key: &[String], error: Error) -> Error {
+    pub(crate) fn failed(&self, key: &[String], error: Error) -> Error {
         let pairs: Vec<String> = self.names.iter().zip(key).map(|(name, text)| format!("{name} = '{text}'")).collect();
         error.with_message(format!("lookup of table `{}`, {}: {}", self.table, pairs.join(", "), error.message))
     }
@@ -119,7 +112,7 @@ impl SharedLookupState {
 
 /// The error of the last attempt, with the number of attempts if there were several.
 #[cfg(any(feature = "redis", feature = "http"))]
-fn final_error(attempts: &RetryAttempts, error: Error) -> Error {
+pub(crate) fn final_error(attempts: &RetryAttempts, error: Error) -> Error {
     match attempts.failures {
         0 | 1 => error,
         count => error.with_message(format!("{} (after {count} attempts)", error.message)),
@@ -138,25 +131,7 @@ pub fn lookup(spec: &LookupJoin, place: &SubtaskContext, clock: ProcessingClock)
     // The queue holds one response for each request that may be open, so it is never full.
     let (answers, from_server) = sync_channel(REQUESTS_MAX);
     let driver = LookupChannels { requests: from_task, answers, shared: shared.clone() };
-    let run: Box<dyn FnOnce() + Send> = match &spec.connector {
-        LookupConnector::Described(LookupSpec { connector: settings, .. }) => {
-            let opening = OpenContext::new(&spec.table, settings, false, place);
-            connector(&settings.name, None)?.open_lookup(opening, spec, clock, driver)?
-        }
-        #[cfg(feature = "redis")]
-        LookupConnector::Redis(options) => redis::driver(options, spec, place, clock, driver)?,
-        #[cfg(feature = "http")]
-        LookupConnector::Http(options) => {
-            drop(clock);
-            http::driver(options, spec, place, driver)?
-        }
-        #[cfg(not(all(feature = "redis", feature = "http")))]
-        #[allow(unreachable_patterns)]
-        other => {
-            drop((place, clock, driver));
-            return Err(Error::not_built(&format!("table \"{}\": the connector of {}", spec.table, other.describe())));
-        }
-    };
+    let run = crate::registry::open::open_lookup(spec, place, clock, driver)?;
     let thread = std::thread::Builder::new().name(format!("lookup {}/{}", spec.table, place.index));
     thread.spawn(run).unavailable(|| format!("cannot start a thread for lookups of table `{}`", spec.table))?;
     Ok(Box::new(AsyncLookup {

@@ -10,31 +10,60 @@
 //!
 //! The sink is at-least-once: a checkpoint completes when the broker has accepted everything that was written before it.
 
+mod connector;
+#[cfg(feature = "mqtt")]
 mod dedup;
+#[cfg(feature = "mqtt")]
 mod gather;
+#[cfg(feature = "mqtt")]
 mod identity;
+#[cfg(feature = "mqtt")]
 mod inbox;
+#[cfg(feature = "mqtt")]
 mod ingest;
+#[cfg(feature = "mqtt")]
 mod link;
+#[cfg(feature = "mqtt")]
 mod log;
+#[cfg(feature = "mqtt")]
 mod metadata;
+#[cfg_attr(not(feature = "mqtt"), allow(dead_code, reason = "without the feature, options are only checked"))]
+mod options;
+#[cfg(feature = "mqtt")]
 mod orphan;
+#[cfg(feature = "mqtt")]
 mod outbox;
+#[cfg(feature = "mqtt")]
 mod packet;
+#[cfg(feature = "mqtt")]
 mod position;
+#[cfg(feature = "mqtt")]
 mod pressure;
+#[cfg(feature = "mqtt")]
 mod publish_state;
+#[cfg(feature = "mqtt")]
 mod publisher;
+#[cfg(feature = "mqtt")]
 mod reason;
+#[cfg(feature = "mqtt")]
 mod shared;
+#[cfg(feature = "mqtt")]
 mod sink;
+#[cfg(feature = "mqtt")]
 mod slot;
+#[cfg(feature = "mqtt")]
 mod source;
+#[cfg(feature = "mqtt")]
 mod sync_group;
-#[cfg(test)]
+#[cfg(all(test, feature = "mqtt"))]
 mod tests;
+#[cfg(feature = "mqtt")]
 mod undecodable;
+#[cfg(feature = "mqtt")]
 mod writer;
 
+pub(crate) use connector::MqttConnector;
+#[cfg(feature = "mqtt")]
 pub use sink::MqttSinkWriter;
+#[cfg(feature = "mqtt")]
 pub use source::MqttSourceReader;

@@ -5,6 +5,7 @@ use super::ingest::{IngestAckMode, MqttIngest, MqttSubscription, SharedClock};
 use super::link::MqttDialler;
 use super::log::IngestLog;
 use super::log::record::{self, UnreleasedPacketIds};
+use super::options::{KEYS_PART, has_default_expiry};
 use super::orphan;
 use super::position::{RestoredMqttState, SlotPosition};
 use super::shared::NextChunk;
@@ -89,7 +90,7 @@ impl MqttSessionSlot {
         let name = format!("mqtt client `{client_id}`");
         let mut connection = options.connection.clone();
         let is_last = place.is_last();
-        if is_last && !named && options.group.is_some() && connection.has_default_expiry() {
+        if is_last && !named && options.group.is_some() && has_default_expiry(&connection) {
             connection.session_expiry_ms = ORPHAN_MS;
         }
         let acks = match options.ack {
@@ -269,7 +270,7 @@ impl MqttSessionSlot {
 
 /// Bytes of the log that may hold records retained only for their deduplication keys.
 fn keys_bytes(log_bytes: u64, disk_bytes: u64) -> u64 {
-    (log_bytes / ef_proto::connector::MQTT_KEYS_PART).min(disk_bytes / KEYS_PART_OF_DISK)
+    (log_bytes / KEYS_PART).min(disk_bytes / KEYS_PART_OF_DISK)
 }
 
 /// Opens the on-disk message log, and checks that it matches the position in the restored checkpoint.

@@ -11,6 +11,7 @@ use super::dedup::MqttDeduplicator;
 use super::ingest::{MqttSubscription, SharedClock};
 use super::log::record::{self, IngestRecord, IngestRecordKind};
 use super::metadata::MqttMetadataColumns;
+use super::options::has_overlap;
 use super::packet::{MqttProperties, MqttPropertyValue, PACKET_BYTES, property};
 use super::position::{self, SlotPosition};
 use super::pressure::EarlyCheckpointTrigger;
@@ -141,7 +142,7 @@ impl MqttSourceReader {
         // A topic filter counts as added only if the job was restored from a checkpoint that lacks it.
         let is_new = |filter: &&String| !restored.filters.is_empty() && !restored.filters.contains(filter);
         let new_filters: Vec<String> = current.iter().filter(is_new).cloned().collect();
-        let overlapping = options.has_overlap().then(|| Arc::new(options.clone()));
+        let overlapping = has_overlap(options).then(|| Arc::new(options.clone()));
         let pause_max = std::time::Duration::from_millis(options.linger_ms.unwrap_or(Options::LINGER_MS));
         let mut slots = Vec::new();
         for number in position::deal(&restored, options.group.is_some(), place.index, place.parallelism) {

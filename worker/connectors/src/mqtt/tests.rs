@@ -58,7 +58,7 @@ fn source(
     restored: &[Vec<u8>],
 ) -> Result<MqttSourceReader> {
     let mut options = options(broker, more);
-    let (connector, format) = SourceConnector::parse(&mut options, &schema()).expect("good options");
+    let (connector, format) = crate::testing::parse_source(&mut options, &schema()).expect("good options");
     let SourceConnector::Mqtt(mqtt) = &connector else { panic!("a table in MQTT") };
     let (table, physical, metadata) = ("t".into(), schema(), vec![]);
     let plan = plan::Source {

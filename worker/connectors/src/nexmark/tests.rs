@@ -1,5 +1,6 @@
 //! Tests of generated events: proportions, references and times, and the same events after a restart and at any parallelism.
 
+use super::options::list_columns;
 use super::*;
 use crate::PollResult;
 use crate::generate::tests::place;
@@ -42,7 +43,7 @@ fn all(spec: &NexmarkOptions, physical: &Schema, parallelism: u32) -> Vec<String
 
 #[test]
 fn events_are_the_same_at_any_parallelism() {
-    let physical = Schema::new(NexmarkOptions::columns(None));
+    let physical = Schema::new(list_columns(None));
     let alone = all(&spec(None, 10_000), &physical, 1);
     assert_eq!(alone.len(), 10_000);
     assert_eq!(alone, all(&spec(None, 10_000), &physical, 3));
@@ -50,11 +51,11 @@ fn events_are_the_same_at_any_parallelism() {
 
 #[test]
 fn a_flat_table_has_the_rows_of_the_nested_one() {
-    let nested = all(&spec(None, 5_003), &Schema::new(NexmarkOptions::columns(None)), 1);
+    let nested = all(&spec(None, 5_003), &Schema::new(list_columns(None)), 1);
     for (table, name) in
         [(NexmarkTable::Person, "person"), (NexmarkTable::Auction, "auction"), (NexmarkTable::Bid, "bid")]
     {
-        let flat = all(&spec(Some(table), 5_003), &Schema::new(NexmarkOptions::columns(Some(table))), 2);
+        let flat = all(&spec(Some(table), 5_003), &Schema::new(list_columns(Some(table))), 2);
         let mut objects: Vec<String> = Vec::new();
         for line in &nested {
             let event: serde_json::Value = serde_json::from_str(line).expect("json");
@@ -73,7 +74,7 @@ fn a_flat_table_has_the_rows_of_the_nested_one() {
 
 #[test]
 fn shares_of_events_bids_and_prices_follow_the_model() {
-    let mut events = Events::new(&spec(None, 0), &Schema::new(NexmarkOptions::columns(None)));
+    let mut events = Events::new(&spec(None, 0), &Schema::new(list_columns(None)));
     let batch = events.make(100_000..200_000, 0, 0).expect("makes");
     let kinds = batch.column(0).as_primitive::<Int32Type>();
     let count = |kind| kinds.values().iter().filter(|k| **k == kind).count();

@@ -9,52 +9,53 @@ mod run;
 mod url;
 
 use crate::connector::{
-    Connector, ConnectorInfo, LookupProperties, SinkProperties, SourceProperties, TableDeclaration, TableUse,
+    Connector, ConnectorInfo, LookupProperties, PlannedLookup, PlannedSink, PlannedSource, SinkProperties,
+    SourceProperties, TableDeclaration, TableUse,
 };
-#[cfg(feature = "postgres")]
-use crate::{
-    ProcessingClock, Sink, SinkRestore, Source,
-    connector::OpenContext,
-    error::{Error, Result},
-    lookup::LookupChannels,
-};
+use crate::guarantee::Guarantee;
 use ef_proto::connector::{JsonOptions, OptionError, SinkChangelogMode, SinkGuarantee, TableFormat, TableOptions};
-#[cfg(feature = "postgres")]
-use ef_proto::{plan, schema::Schema};
 use options::{ALL, PostgresSettings};
 
 /// The PostgreSQL connector, registered under two names.
 pub struct PostgresConnector(ConnectorInfo);
 
-const USES: &[TableUse] = &[TableUse::Read, TableUse::Written, TableUse::LookedUp];
-
-pub static POSTGRES: PostgresConnector = PostgresConnector(ConnectorInfo {
-    name: "postgres",
-    help: "Tables in PostgreSQL and TimescaleDB.",
-    uses: USES,
+const USE_TRANSACTIONS: &str = "set `'sink.delivery-guarantee' = 'exactly-once'`";
+const INFO: ConnectorInfo = ConnectorInfo {
     options: ALL,
-    metadata: &[],
-});
+    features: &["postgres"],
+    guarantees: &[
+        &Guarantee::source(
+            SinkGuarantee::ExactlyOnce,
+            "a sequence fills `'scan.column'`, or `'scan.delay'` is long enough",
+        ),
+        &Guarantee::sink(SinkGuarantee::AtLeastOnce, "without a PRIMARY KEY").with_remedy(USE_TRANSACTIONS),
+        &Guarantee::sink(SinkGuarantee::Idempotent, "with a PRIMARY KEY").with_remedy(USE_TRANSACTIONS),
+        &Guarantee::sink(SinkGuarantee::ExactlyOnce, "`'sink.delivery-guarantee' = 'exactly-once'`"),
+    ],
+    ..ConnectorInfo::new(
+        "postgres",
+        &[TableUse::Read, TableUse::Written, TableUse::LookedUp],
+        "Tables in PostgreSQL and TimescaleDB.",
+    )
+};
 
-/// The alias `jdbc`, for tables that were declared for Flink.
+pub static POSTGRES: PostgresConnector = PostgresConnector(INFO);
 pub static JDBC: PostgresConnector = PostgresConnector(ConnectorInfo {
     name: "jdbc",
     help: "The same as 'postgres', for tables that were declared for Flink.",
-    uses: USES,
-    options: ALL,
-    metadata: &[],
+    ..INFO
 });
 
 impl Connector for PostgresConnector {
-    fn about(&self) -> &'static ConnectorInfo {
-        if self.0.name == JDBC.0.name { &JDBC.0 } else { &POSTGRES.0 }
+    fn info(&self) -> &ConnectorInfo {
+        &self.0
     }
 
-    fn reads(
+    fn plan_source(
         &self,
         table: &TableDeclaration<'_>,
         options: &mut TableOptions,
-    ) -> std::result::Result<SourceProperties, OptionError> {
+    ) -> Result<PlannedSource, OptionError> {
         let settings = PostgresSettings::parse(table, options)?;
         options.with_prefix("lookup.");
         settings.check_scan_column(table, options)?;
@@ -67,14 +68,10 @@ impl Connector for PostgresConnector {
             true => format!("{} snapshots by {:?}", settings.identity(), table.primary_key),
             false => format!("{} by {column}", settings.identity()),
         };
-        Ok(SourceProperties { text, identity, bounded, changelog, format: None })
+        Ok(PlannedSource::Described(SourceProperties { text, identity, bounded, changelog, format: None }))
     }
 
-    fn writes(
-        &self,
-        table: &TableDeclaration<'_>,
-        options: &mut TableOptions,
-    ) -> std::result::Result<SinkProperties, OptionError> {
+    fn plan_sink(&self, table: &TableDeclaration<'_>, options: &mut TableOptions) -> Result<PlannedSink, OptionError> {
         let settings = PostgresSettings::parse(table, options)?;
         options.with_prefix("lookup.");
         let keyed = !table.primary_key.is_empty();
@@ -89,36 +86,34 @@ impl Connector for PostgresConnector {
             (false, false) => SinkGuarantee::AtLeastOnce,
         };
         let changelog = if keyed { SinkChangelogMode::Upsert } else { SinkChangelogMode::Refused };
-        Ok(SinkProperties { text, identity, changelog, guarantee, format: None })
+        Ok(PlannedSink::Described(SinkProperties { text, identity, changelog, guarantee, format: None }))
     }
 
-    fn rejects_rows(&self) -> bool {
+    fn rejects_rows(&self, _: Option<&str>) -> bool {
         true
     }
 
-    fn looks_up(
+    fn plan_lookup(
         &self,
         table: &TableDeclaration<'_>,
         options: &mut TableOptions,
-    ) -> std::result::Result<LookupProperties, OptionError> {
+    ) -> Result<PlannedLookup, OptionError> {
         let settings = PostgresSettings::parse(table, options)?;
         // The server answers with an array of objects for each key.
-        Ok(LookupProperties {
+        Ok(PlannedLookup::Described(LookupProperties {
             text: settings.describe(),
             keys: vec![],
             format: Some(TableFormat::Json(JsonOptions::default())),
-        })
+        }))
     }
 
     #[cfg(feature = "postgres")]
     fn open_source(
         &self,
-        mut opening: OpenContext<'_>,
-        source: &plan::Source,
-        restored: &[Vec<u8>],
-        _: ProcessingClock,
-    ) -> Result<Box<dyn Source>> {
-        let settings = PostgresSettings::parse(&opening.table, &mut opening.options).map_err(Error::from)?;
+        arguments: crate::connector::SourceArguments<'_>,
+    ) -> crate::error::Result<Box<dyn crate::Source>> {
+        let crate::connector::SourceArguments { mut opening, source, restored, .. } = arguments;
+        let settings = PostgresSettings::parse(&opening.table, &mut opening.options)?;
         if settings.scan.is_snapshot {
             return Ok(Box::new(run::SnapshotSource::open(&settings, &opening, source, restored)?));
         }
@@ -126,13 +121,8 @@ impl Connector for PostgresConnector {
     }
 
     #[cfg(feature = "postgres")]
-    fn open_sink(
-        &self,
-        mut opening: OpenContext<'_>,
-        sink: &plan::Sink,
-        schema: &Schema,
-        restore: SinkRestore<'_>,
-    ) -> Result<Box<dyn Sink>> {
+    fn open_sink(&self, arguments: crate::connector::SinkArguments<'_>) -> crate::error::Result<Box<dyn crate::Sink>> {
+        let crate::connector::SinkArguments { mut opening, sink, schema, restore, .. } = arguments;
         let settings = PostgresSettings::parse(&opening.table, &mut opening.options)?;
         Ok(Box::new(run::PostgresSink::open(&settings, sink, schema, opening.place, &restore)?))
     }
@@ -140,12 +130,10 @@ impl Connector for PostgresConnector {
     #[cfg(feature = "postgres")]
     fn open_lookup(
         &self,
-        mut opening: OpenContext<'_>,
-        join: &plan::LookupJoin,
-        clock: ProcessingClock,
-        driver: LookupChannels,
-    ) -> Result<Box<dyn FnOnce() + Send>> {
+        arguments: crate::connector::LookupArguments<'_>,
+    ) -> crate::error::Result<Box<dyn FnOnce() + Send>> {
+        let crate::connector::LookupArguments { mut opening, join, clock, channels } = arguments;
         let settings = PostgresSettings::parse(&opening.table, &mut opening.options)?;
-        run::lookup(&settings, join, opening.place, clock, driver)
+        run::lookup(&settings, join, opening.place, clock, channels)
     }
 }

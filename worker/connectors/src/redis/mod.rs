@@ -9,12 +9,25 @@
 //! `row` turns rows into commands, `pending` merges them into a batch, `server` is the connection to the server, and
 //! `fencing` stops stale connections from writing after the current one.
 
+#[cfg(feature = "redis")]
 mod command;
+mod connector;
+#[cfg(feature = "redis")]
 mod epochs;
+#[cfg(feature = "redis")]
 mod fencing;
+#[cfg(feature = "redis")]
+mod lookup;
+mod lookup_options;
+mod options;
+#[cfg(feature = "redis")]
 mod pending;
+#[cfg(feature = "redis")]
 mod row;
+#[cfg(feature = "redis")]
 mod server;
+#[cfg(feature = "redis")]
 mod sink;
+mod sink_options;
 
-pub(super) use sink::RedisSinkWriter;
+pub(crate) use connector::RedisConnector;

@@ -6,6 +6,7 @@ use ef_proto::function::Builtin;
 use ef_proto::placement::Tier;
 use ef_proto::plan::{Learn, LearningAlgorithm, ModelSpec, OperatorKind, Plan, PlanOperator, Score, Sink, Source};
 use ef_proto::zone::ZoneRules;
+use ef_worker::connector::{describe_table, find_connector};
 use ef_worker::expr::feature_of;
 use ef_worker::model::needs_tract;
 use serde_json::Value;
@@ -58,45 +59,23 @@ pub fn of(plan: &Plan, operators: &[&PlanOperator], models: &BTreeMap<String, Ve
 }
 
 fn of_kind(kind: &OperatorKind, models: &BTreeMap<String, Vec<u8>>) -> Vec<&'static str> {
-    let table = |connector: &str, format: &Option<TableFormat>, more: Option<Feature>| {
-        [of_connector(connector), of_format(format), more.map(Feature::name)].into_iter().flatten().collect()
-    };
-    let files = |files: &ConnectorSpec| {
-        if files.format() == Some(ef_proto::connector::IMAGE_FORMAT) {
-            return vec!["vision"];
-        }
-        let is_remote =
-            files.options.get("path").is_some_and(|path| path.contains("://") && !path.starts_with("file:"));
-        ["parquet"].into_iter().chain(is_remote.then_some("remote-stores")).collect()
-    };
+    let of_table = describe_table(kind).map_or(&[][..], |table| table.features).iter().copied();
+
     match kind {
-        OperatorKind::Source(Source {
-            connector: SourceConnector::Described(SourceSpec { connector, .. }), ..
-        })
-        | OperatorKind::Sink(Sink { connector: SinkConnector::Described(SinkSpec { connector, .. }), .. })
-            if connector.name == "filesystem" =>
-        {
-            files(connector)
-        }
         OperatorKind::Track(_) | OperatorKind::Crossings(_) => vec!["vision"],
         OperatorKind::Predict(predict) if needs_vision(&predict.model) => vec!["vision"],
         OperatorKind::Score(Score { model, .. }) | OperatorKind::Learn(Learn { model, .. }) if needs_vision(model) => {
             vec![Feature::Learning.name(), "vision"]
         }
         OperatorKind::Source(source) => {
-            let tls =
-                matches!(&source.connector, SourceConnector::Mqtt(it) if it.connection.brokers.iter().any(|at| at.tls));
-
-            let mut features: Vec<_> = table(source.connector.name(), &source.format, tls.then_some(Feature::Tls));
-            features.extend(kind.reads_images().then_some("vision"));
-            features
+            of_table.chain(of_format(&source.format)).chain(kind.reads_images().then_some("vision")).collect()
         }
-        OperatorKind::Sink(sink) => {
-            let tls =
-                matches!(&sink.connector, SinkConnector::Mqtt(it) if it.connection.brokers.iter().any(|at| at.tls));
-            table(sink.connector.name(), &sink.format, tls.then_some(Feature::Tls))
+        OperatorKind::Sink(sink) => of_table.chain(of_format(&sink.format)).collect(),
+        OperatorKind::LookupJoin(join) => {
+            let of_connector =
+                find_connector(join.connector.name()).map_or(&[][..], |connector| connector.info().features);
+            of_connector.iter().copied().chain(of_format(&join.format)).chain([Feature::Joins.name()]).collect()
         }
-        OperatorKind::LookupJoin(join) => table(join.connector.name(), &join.format, Some(Feature::Joins)),
         OperatorKind::Predict(predict) => {
             let is_network = models.get(&predict.model.digest).is_some_and(|file| needs_tract(file));
             [Feature::Trees.name()].into_iter().chain(is_network.then_some("onnx")).collect()
@@ -128,18 +107,6 @@ fn of_kind(kind: &OperatorKind, models: &BTreeMap<String, Vec<u8>>) -> Vec<&'sta
 /// Whether a model needs ONNX Runtime or LiteRT. A standalone binary runs images with them unless it is asked for tract.
 fn needs_vision(model: &ModelSpec) -> bool {
     model.takes_image() || !model.has_built_in_steps() || model.path.ends_with(".tflite")
-}
-
-fn of_connector(name: &str) -> Option<&'static str> {
-    match name {
-        "bridge" => Some(Feature::Site.name()),
-        "elasticsearch" | "http" | "influxdb" => Some("http"),
-        "jdbc" | "postgres" => Some("postgres"),
-        "kafka" | "upsert-kafka" => Some("kafka"),
-        "mqtt" => Some("mqtt"),
-        "redis" => Some("redis"),
-        _ => None,
-    }
 }
 
 fn of_format(format: &Option<TableFormat>) -> Option<&'static str> {

@@ -122,7 +122,7 @@ impl SinkLowering {
             next += 1;
             let InsertTarget::Table(name) = &sink.target else { continue };
             // With other connectors, the option applies only to reading the table.
-            let from = catalog.tables.get(name).filter(|table| ef_connectors::rejects_rows(table.connector()));
+            let from = catalog.tables.get(name).filter(|table| rejects_rows(table));
             let Some((from, name)) = from.and_then(|from| Some((from, from.options.get(ERROR_TABLE)?))) else {
                 continue;
             };
@@ -136,6 +136,11 @@ impl SinkLowering {
         }
         Ok(links)
     }
+}
+
+fn rejects_rows(table: &CatalogTable) -> bool {
+    let format = table.options.get("format").map(String::as_str);
+    ef_connectors::find_connector(table.connector()).is_ok_and(|connector| connector.rejects_rows(format))
 }
 
 /// Drops `_op` from a changelog that has no retractions. `schema` excludes `_op`.

@@ -8,14 +8,26 @@ mod sink;
 #[cfg(feature = "vision")]
 mod source;
 
-use crate::connector::{Connector, ConnectorInfo, SinkProperties, SourceProperties, TableDeclaration};
-use ef_proto::connector::filesystem::{FILE_NAME, MAX_AGE, MAX_SIZE, MONITOR_INTERVAL, PATH};
+use super::options::{FILE_NAME, MAX_AGE, MAX_SIZE, MONITOR_INTERVAL, PATH};
+use crate::connector::{
+    Connector, ConnectorInfo, PlannedSink, PlannedSource, SinkProperties, SourceProperties, TableDeclaration, TableUse,
+};
 use ef_proto::connector::telemetry::{bad_images, image_source};
 use ef_proto::connector::{
-    OptionError, SinkChangelogMode, SinkGuarantee, TableOptions, parse_duration_ms, parse_memory_bytes,
+    IMAGE_FORMAT, OptionError, SinkChangelogMode, SinkGuarantee, TableOptions, option_lists, parse_duration_ms,
+    parse_memory_bytes,
 };
 use ef_proto::schema::{DataType, Schema};
 use name::FileNameTemplate;
+
+pub const INFO: ConnectorInfo = ConnectorInfo {
+    options: option_lists::IMAGE,
+    ..ConnectorInfo::new(
+        IMAGE_FORMAT,
+        &[TableUse::Read, TableUse::Written],
+        "A file or message is one JPEG, PNG or PPM image.",
+    )
+};
 
 /// The source and the sink of image files.
 pub struct ImageFilesConnector;
@@ -56,63 +68,56 @@ impl ImageFilesOptions {
 }
 
 impl Connector for ImageFilesConnector {
-    fn about(&self) -> &'static ConnectorInfo {
-        &crate::typed::FILESYSTEM
+    fn info(&self) -> &ConnectorInfo {
+        &INFO
     }
 
-    fn reads(&self, table: &TableDeclaration<'_>, given: &mut TableOptions) -> Result<SourceProperties, OptionError> {
+    fn plan_source(
+        &self,
+        table: &TableDeclaration<'_>,
+        given: &mut TableOptions,
+    ) -> Result<PlannedSource, OptionError> {
         let options = ImageFilesOptions::parse(given, table.columns)?;
         image_source(given, table.columns)?;
         let (text, bounded) = (format!("filesystem '{}' image", options.path), options.monitor_interval_ms.is_none());
-        Ok(SourceProperties {
+        Ok(PlannedSource::Described(SourceProperties {
             text,
             identity: format!("images in {}", options.path),
             bounded,
             ..SourceProperties::default()
-        })
+        }))
     }
 
-    fn writes(&self, table: &TableDeclaration<'_>, given: &mut TableOptions) -> Result<SinkProperties, OptionError> {
+    fn plan_sink(&self, table: &TableDeclaration<'_>, given: &mut TableOptions) -> Result<PlannedSink, OptionError> {
         let options = ImageFilesOptions::parse(given, table.columns)?;
         if table.columns.fields.iter().filter(|column| column.ty == DataType::Bytes).count() != 1 {
             return Err(given
                 .error("format", "a sink of images needs exactly one BYTES column; others serve 'file.name'".into()));
         }
         options.file_name.as_ref().ok_or_else(|| FILE_NAME.missing(given))?;
-        Ok(SinkProperties {
+        Ok(PlannedSink::Described(SinkProperties {
             text: format!("filesystem '{}' image", options.path),
             identity: format!("images in {}", options.path),
             changelog: SinkChangelogMode::Refused,
             guarantee: SinkGuarantee::ExactlyOnce,
             format: None,
-        })
+        }))
     }
 
     #[cfg(feature = "vision")]
     fn open_source(
         &self,
-        mut opening: crate::connector::OpenContext<'_>,
-        source: &ef_proto::plan::Source,
-        restored: &[Vec<u8>],
-        clock: crate::ProcessingClock,
+        arguments: crate::connector::SourceArguments<'_>,
     ) -> crate::error::Result<Box<dyn crate::Source>> {
+        let crate::connector::SourceArguments { mut opening, source, restored, clock } = arguments;
         let options = ImageFilesOptions::parse(&mut opening.options, opening.table.columns)?;
         Ok(Box::new(source::ImageFilesSource::open(options, source, opening.place, restored, clock)?))
     }
 
     #[cfg(feature = "vision")]
-    fn open_sink(
-        &self,
-        mut opening: crate::connector::OpenContext<'_>,
-        _: &ef_proto::plan::Sink,
-        schema: &Schema,
-        restore: crate::SinkRestore<'_>,
-    ) -> crate::error::Result<Box<dyn crate::Sink>> {
+    fn open_sink(&self, arguments: crate::connector::SinkArguments<'_>) -> crate::error::Result<Box<dyn crate::Sink>> {
+        let crate::connector::SinkArguments { mut opening, schema, restore, .. } = arguments;
         let options = ImageFilesOptions::parse(&mut opening.options, schema)?;
         Ok(Box::new(sink::ImageFilesSink::open(options, schema, opening.place, restore.blobs)?))
-    }
-
-    fn not_built(&self, opening: &crate::connector::OpenContext<'_>) -> crate::error::Error {
-        crate::error::Error::not_built(&format!("table \"{}\": format 'image'", opening.table.name))
     }
 }

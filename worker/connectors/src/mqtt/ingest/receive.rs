@@ -5,6 +5,7 @@ use super::{CHUNK_BYTES, CUT_BYTES, Connection, FILTER_ID, SUBSCRIBE_ID};
 use crate::mqtt::inbox::{Action, Event};
 use crate::mqtt::link::{MqttConnectionError, READ_BYTES};
 use crate::mqtt::log::record::{IngestChunk, IngestRecord, IngestRecordKind, fingerprint};
+use crate::mqtt::options::find_first_match;
 use crate::mqtt::packet::{
     self, FRONT_BYTES, FixedHeader, MqttPacket, MqttProperties, MqttPropertyValue, MqttPublish, PACKET_BYTES, property,
 };
@@ -108,7 +109,7 @@ impl Connection {
     /// copy then arrives for that first filter.
     fn is_copy(&self, publish: &MqttPublish) -> bool {
         let table = self.subscription.overlapping.as_ref();
-        let first = table.and_then(|table| table.first_match(std::str::from_utf8(publish.topic).ok()?));
+        let first = table.and_then(|table| find_first_match(table, std::str::from_utf8(publish.topic).ok()?));
         let Some(first) = first.and_then(|at| self.filter_ids.get(at)) else { return false };
         let (mut properties, mut of_others) = (MqttProperties(publish.properties), false);
         while let Ok(Some((id, value))) = properties.read() {

@@ -9,7 +9,7 @@ fn sink(broker: &MockBroker, more: &[(&str, &str)]) -> MqttSinkWriter {
 
 pub(super) fn sink_at(broker: &MockBroker, more: &[(&str, &str)], place: &SubtaskContext) -> MqttSinkWriter {
     let mut options = options(broker, more);
-    let (connector, format) = SinkConnector::parse(&mut options, &schema(), &[], false).expect("good options");
+    let (connector, format) = crate::testing::parse_sink(&mut options, &schema(), &[], false).expect("good options");
     let SinkConnector::Mqtt(mqtt) = &connector else { panic!("a table in MQTT") };
     MqttSinkWriter::open(mqtt, &format.expect("it has one"), &schema(), false, place).unwrap()
 }

@@ -17,7 +17,7 @@ fn options(connector: &str, more: &[(&str, &str)], changelog: bool) -> KafkaSink
     let map = pairs.iter().chain(more).map(|(key, value)| (key.to_string(), value.to_string())).collect();
     let mut options = TableOptions::new("t", map);
     let (connector, _) =
-        SinkConnector::parse(&mut options, &schema(), &["k_id".to_string()], changelog).expect("valid");
+        crate::testing::parse_sink(&mut options, &schema(), &["k_id".to_string()], changelog).expect("valid");
     options.finish().expect("all known");
     match connector {
         SinkConnector::Kafka(sink) => *sink,

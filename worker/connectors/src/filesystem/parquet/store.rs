@@ -1,0 +1,298 @@
+//! Blocking access to the files of a table, in a local directory or in an object store. Names are relative to its path.
+
+use super::options::ObjectStoreAccess;
+use crate::error::{Error, ErrorCode, ErrorContext, Result};
+use crate::net::guard::AddressGuard;
+use crate::secrets::SecretResolver;
+use bytes::Bytes;
+use ef_proto::checkpoint::StateFile;
+use ef_proto::secret::SecretTemplate;
+use ef_store::options::{CredentialSource, ResolvedSecret};
+use ef_store::{CreateOutcome, RetryBudget, StoreLocation, StoreOptions, StoreRoot};
+use futures::TryStreamExt;
+use object_store::path::Path as ObjectPath;
+use object_store::{ObjectMeta, ObjectStoreExt};
+use std::fs;
+use std::io::{self, ErrorKind};
+use std::net::ToSocketAddrs;
+use std::ops::Range;
+use std::os::unix::fs::{FileExt, MetadataExt};
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use tokio::sync::Notify;
+
+/// A file of a table. A file that is replaced has another size or modification time.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct StoredFile {
+    pub name: String,
+    pub size: u64,
+    pub modified_ms: i64,
+}
+
+/// The files of a table.
+pub enum FileStore {
+    Local(PathBuf),
+    Remote(RemoteFiles),
+}
+
+/// A prefix in an object store, with a runtime for its requests.
+pub struct RemoteFiles {
+    root: StoreRoot,
+    shown: String,
+    runtime: tokio::runtime::Runtime,
+    cancelled: Arc<Notify>,
+}
+
+impl RemoteFiles {
+    fn wait<T>(&self, request: impl Future<Output = Result<T>>) -> Result<T> {
+        self.runtime.block_on(async {
+            tokio::select! {
+                result = request => result,
+                () = self.cancelled.notified() => Err(Error::new(ErrorCode::Unavailable, "the task was cancelled")),
+            }
+        })
+    }
+
+    /// Sends a request about an object. Returns `None` if the object does not exist.
+    fn request<T>(
+        &self,
+        name: &str,
+        request: impl AsyncFnOnce(&ObjectPath) -> object_store::Result<T>,
+    ) -> Result<Option<T>> {
+        let object = self.object(name)?;
+        self.wait(async {
+            match request(&object).await {
+                Err(object_store::Error::NotFound { .. }) => Ok(None),
+                result => result.map(Some).unavailable(|| format!("cannot access `{}/{name}`", self.shown)),
+            }
+        })
+    }
+
+    /// Unlike [`StoreRoot::object`], this keeps the `%` of escaped partition values.
+    fn object(&self, name: &str) -> Result<ObjectPath> {
+        ObjectPath::parse(format!("{}/{name}", self.root.prefix))
+            .invalid(|| format!("`{name}` is not the name of an object"))
+    }
+}
+
+fn admit(endpoint: &str) -> Result<()> {
+    let uri: tonic::transport::Uri = endpoint.parse().invalid(|| "option 'store.endpoint' is not a URL".into())?;
+    let host = uri.host().unwrap_or_default().trim_matches(['[', ']']);
+    let mut addresses =
+        (host, 0).to_socket_addrs().unavailable(|| format!("option 'store.endpoint': cannot resolve '{host}'"))?;
+    addresses.try_for_each(|address| AddressGuard::of_process().admit(host, address.ip())).map_err(Error::invalid)
+}
+
+/// Hadoop's convention for files that are not data, such as `_SUCCESS` and `.staging`.
+fn is_hidden(name: &str) -> bool {
+    name.split('/').any(|part| part.starts_with('.') || part.starts_with('_') && !part.contains('='))
+}
+
+fn walk(root: &Path, name: &str, depth: usize, found: &mut Vec<StoredFile>) -> io::Result<()> {
+    let path = joined(root, name);
+    let metadata = match fs::metadata(&path) {
+        Err(error) if error.kind() == ErrorKind::NotFound => return Ok(()),
+        metadata => metadata?,
+    };
+    if metadata.is_file() {
+        let modified_ms = metadata.mtime() * 1_000 + metadata.mtime_nsec() / 1_000_000;
+        found.push(StoredFile { name: name.into(), size: metadata.len(), modified_ms });
+    } else if metadata.is_dir() && depth < 32 {
+        for entry in fs::read_dir(&path)? {
+            let child =
+                entry?.file_name().into_string().map_err(|name| io::Error::other(format!("{name:?} is not UTF-8")))?;
+            if !is_hidden(&child) {
+                walk(root, &Path::new(name).join(child).to_string_lossy(), depth + 1, found)?;
+            }
+        }
+    }
+    Ok(())
+}
+
+/// The empty name is the root itself, which may be a file.
+fn joined(root: &Path, name: &str) -> PathBuf {
+    if name.is_empty() { root.into() } else { root.join(name) }
+}
+
+/// Splits a path into the directory before its first wildcard, and the pattern below it.
+pub fn split_glob(path: &str) -> Result<(&str, Option<glob::Pattern>)> {
+    let Some(wildcard) = path.find(['*', '?', '[']).filter(|_| !Path::new(path).exists()) else {
+        return Ok((path, None));
+    };
+    let (root, pattern) =
+        path[..wildcard].rfind('/').map_or((".", path), |slash| (&path[..slash.max(1)], &path[slash + 1..]));
+    Ok((root, Some(glob::Pattern::new(pattern).invalid(|| format!("`{path}` is not a glob"))?)))
+}
+
+impl FileStore {
+    pub fn open(path: &str, access: &ObjectStoreAccess, secrets: &SecretResolver) -> Result<FileStore> {
+        let location = StoreLocation::parse(path)?;
+        if let StoreLocation::Directory(directory) = location {
+            return Ok(FileStore::Local(directory));
+        }
+        access.endpoint.as_deref().map(admit).transpose()?;
+        let reveal = |template: &SecretTemplate| -> Result<CredentialSource> {
+            Ok(CredentialSource::Resolved(ResolvedSecret(secrets.reveal(template)?.expose().into())))
+        };
+        let options = StoreOptions {
+            endpoint: access.endpoint.clone(),
+            region: access.region.clone(),
+            allow_http: access.allow_http,
+            account: access.account.clone(),
+            access_key: access.access_key.as_ref().map(reveal).transpose()?,
+            secret_key: access.secret_key.as_ref().map(reveal).transpose()?,
+            ..StoreOptions::default()
+        };
+        let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
+        let runtime = runtime.unavailable(|| "cannot start the object store's client".into())?;
+        let root = runtime.block_on(async { StoreRoot::open(&location, &options, RetryBudget::Full) })?;
+        Ok(FileStore::Remote(RemoteFiles { root, shown: location.to_string(), runtime, cancelled: Arc::default() }))
+    }
+
+    /// A function that makes the current or next request to an object store fail.
+    pub fn interrupt(&self) -> Option<Box<dyn FnOnce() + Send>> {
+        let FileStore::Remote(remote) = self else { return None };
+        let cancelled = remote.cancelled.clone();
+        Some(Box::new(move || cancelled.notify_one()))
+    }
+
+    pub fn show(&self, name: &str) -> String {
+        match self {
+            FileStore::Local(root) => joined(root, name).display().to_string(),
+            FileStore::Remote(remote) => joined(remote.shown.as_ref(), name).display().to_string(),
+        }
+    }
+
+    /// The files below `folder`, sorted by name, without hidden ones. The root may be a file, whose name is then empty.
+    pub fn list(&self, folder: &str) -> Result<Vec<StoredFile>> {
+        let mut found = Vec::new();
+        match self {
+            FileStore::Local(root) => {
+                walk(root, folder, 0, &mut found).unavailable(|| format!("cannot list `{}`", self.show(folder)))?
+            }
+            FileStore::Remote(remote) => {
+                let (store, prefix) = (&remote.root.store, remote.root.prefix.as_ref());
+                let mut objects: Vec<ObjectMeta> = remote
+                    .request(folder, async |below| store.list(Some(below)).try_collect().await)?
+                    .unwrap_or_default();
+                if objects.is_empty() && folder.is_empty() && !prefix.is_empty() {
+                    objects.extend(remote.request("", async |object| store.head(object).await)?);
+                }
+                for ObjectMeta { location, size, last_modified, .. } in objects {
+                    let name = location.as_ref()[prefix.len()..].trim_start_matches('/');
+                    if !is_hidden(&name[folder.len()..]) {
+                        found.push(StoredFile {
+                            name: name.into(),
+                            size,
+                            modified_ms: last_modified.timestamp_millis(),
+                        });
+                    }
+                }
+            }
+        }
+        found.sort_by(|a, b| a.name.cmp(&b.name));
+        Ok(found)
+    }
+
+    pub fn exists(&self, name: &str) -> Result<bool> {
+        match self {
+            FileStore::Local(root) => {
+                joined(root, name).try_exists().unavailable(|| format!("cannot look for `{}`", self.show(name)))
+            }
+            FileStore::Remote(remote) => {
+                Ok(remote.request(name, async |object| remote.root.store.head(object).await)?.is_some())
+            }
+        }
+    }
+
+    pub fn read_ranges(&self, name: &str, ranges: &[Range<u64>]) -> Result<Vec<Bytes>> {
+        match self {
+            FileStore::Local(root) => {
+                let read = |file: &fs::File, range: &Range<u64>| {
+                    let mut bytes = vec![0; (range.end - range.start) as usize];
+                    file.read_exact_at(&mut bytes, range.start).map(|()| Bytes::from(bytes))
+                };
+                let parts = fs::File::open(joined(root, name))
+                    .and_then(|file| ranges.iter().map(|range| read(&file, range)).collect());
+                parts.unavailable(|| format!("cannot read `{}`", self.show(name)))
+            }
+            FileStore::Remote(remote) => remote
+                .request(name, async |object| remote.root.store.get_ranges(object, ranges).await)?
+                .ok_or_else(|| Error::new(ErrorCode::Unavailable, format!("`{}` no longer exists", self.show(name)))),
+        }
+    }
+
+    /// Stores a complete local file under `name`, durably. For a local store, the file is already there.
+    pub fn store(&self, from: &Path, name: &str) -> Result<()> {
+        let failed = || format!("cannot write `{}`", self.show(name));
+        let FileStore::Remote(remote) = self else {
+            return fs::File::open(from)
+                .and_then(|file| file.sync_all())
+                .and_then(|()| sync_parent(from))
+                .unavailable(failed);
+        };
+        let mut checksum = flate2::CrcWriter::new(io::sink());
+        let bytes = fs::File::open(from).and_then(|mut file| io::copy(&mut file, &mut checksum)).unavailable(failed)?;
+        let file = StateFile { path: name.into(), name: String::new(), bytes, crc32: checksum.crc().sum() };
+        if remote.wait(ef_store::send(from, &remote.root, &file))? == CreateOutcome::Theirs {
+            return Err(Error::new(ErrorCode::Conflict, format!("{}: another object has this name", failed())));
+        }
+        fs::remove_file(from).unavailable(failed)
+    }
+
+    /// Durably gives a file another name. Returns false if it does not exist. Repeating an interrupted call completes it:
+    /// a file that is already named `to` is taken to be its copy, so no other file may have that name.
+    pub fn rename(&self, from: &str, to: &str) -> Result<bool> {
+        match self {
+            FileStore::Local(root) if self.exists(from)? => {
+                let target = root.join(to);
+                ef_store::create_directory(target.parent().unwrap_or(root))
+                    .and_then(|()| fs::rename(root.join(from), &target))
+                    .and_then(|()| sync_parent(&target))
+                    .unavailable(|| format!("cannot publish `{}`", self.show(to)))?;
+                Ok(true)
+            }
+            FileStore::Local(_) => Ok(false),
+            FileStore::Remote(remote) => {
+                // A second copy would change the modification time, and a monitoring source would read the file again.
+                let target = remote.object(to)?;
+                let store = &remote.root.store;
+                let renamed = remote.request(from, async |object| match store.head(&target).await {
+                    Ok(_) => store.delete(object).await,
+                    Err(object_store::Error::NotFound { .. }) => store.rename(object, &target).await,
+                    Err(error) => Err(error),
+                })?;
+                Ok(renamed.is_some())
+            }
+        }
+    }
+
+    /// Creates an empty file, durably.
+    pub fn touch(&self, name: &str) -> Result<()> {
+        match self {
+            FileStore::Local(root) => fs::write(root.join(name), "")
+                .and_then(|()| sync_parent(&root.join(name)))
+                .unavailable(|| format!("cannot write `{}`", self.show(name))),
+            FileStore::Remote(remote) => {
+                remote.request(name, async |object| remote.root.store.put(object, "".into()).await).map(drop)
+            }
+        }
+    }
+
+    /// Succeeds if the file does not exist.
+    pub fn delete(&self, name: &str) -> Result<()> {
+        match self {
+            FileStore::Local(root) => match fs::remove_file(root.join(name)) {
+                Err(error) if error.kind() == ErrorKind::NotFound => Ok(()),
+                deleted => deleted.unavailable(|| format!("cannot delete `{}`", self.show(name))),
+            },
+            FileStore::Remote(remote) => {
+                remote.request(name, async |object| remote.root.store.delete(object).await).map(drop)
+            }
+        }
+    }
+}
+
+fn sync_parent(file: &Path) -> io::Result<()> {
+    file.parent().map_or(Ok(()), ef_store::sync_directory)
+}

@@ -1,0 +1,352 @@
+//! The subtask of an HTTP source: it decodes the messages of the ingest log. Its position is a record's number.
+//!
+//! When the job is stopped, the log is closed and read to its end, so a savepoint needs nothing from this worker's disk.
+
+use super::log::{FIRST_MESSAGE, LoggedMessage, MessageLog};
+use super::options::{HttpInput, HttpPollOptions, HttpSourceOptions};
+use super::poll::UrlPoller;
+use super::webhook::Webhook;
+use crate::error::{Error, ErrorCode, ErrorContext, Result};
+use crate::format::metadata::{self, DecoderColumn};
+use crate::format::{ErrorRows, NulledFieldErrors, RowDecoder};
+use crate::frame::{BATCH_BYTES, BATCH_ROWS};
+use crate::journal::{JournalReader, covered};
+use crate::log_takeover::{LogTakeover, adopt};
+use crate::metrics::{OperatorMetrics, SourceNotice};
+use crate::{PollResult, ProcessingClock, Source, SourceBatch, SubtaskContext, check_version};
+use arrow_array::{RecordBatch, RecordBatchOptions};
+use arrow_schema::SchemaRef;
+use ef_proto::connector::OnError;
+use ef_proto::counters::Counter;
+use ef_proto::ids::Epoch;
+use ef_proto::plan;
+use futures::FutureExt;
+use futures::future::BoxFuture;
+use serde::{Deserialize, Serialize};
+use std::collections::VecDeque;
+use std::path::PathBuf;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::thread::JoinHandle;
+use tokio::sync::oneshot;
+
+const VERSION: u32 = 1;
+const WAIT_MS: u64 = 5;
+/// The records of at least this many completed checkpoints are kept, in case the newest one is damaged.
+const RETAINED: usize = 2;
+
+#[derive(Serialize, Deserialize)]
+struct Position {
+    version: u32,
+    log: u64,
+    next: u64,
+    /// The one response of a bounded source has been read.
+    is_complete: bool,
+}
+
+/// The thread that receives or fetches messages. Dropping this ends it, which releases the address and the log.
+struct IntakeThread {
+    stop: Option<oneshot::Sender<()>>,
+    thread: Option<JoinHandle<Result<()>>>,
+}
+
+impl IntakeThread {
+    fn start(work: BoxFuture<'static, Result<()>>) -> Result<IntakeThread> {
+        let failed = || "cannot start a thread".to_owned();
+        let runtime = tokio::runtime::Builder::new_current_thread()
+            .enable_all()
+            .max_blocking_threads(16)
+            .build()
+            .unavailable(failed)?;
+        let (stop, stopped) = oneshot::channel();
+        let run = move || {
+            runtime.block_on(async {
+                tokio::select! {
+                    result = work => result,
+                    _ = stopped => Ok(()),
+                }
+            })
+        };
+        let thread = std::thread::Builder::new().name("http-source".into()).spawn(run).unavailable(failed)?;
+        Ok(IntakeThread { stop: Some(stop), thread: Some(thread) })
+    }
+
+    fn has_ended(&mut self) -> Result<bool> {
+        if let Some(thread) = self.thread.take_if(|thread| thread.is_finished()) {
+            thread
+                .join()
+                .map_err(|_| Error::new(ErrorCode::Internal, "the thread of an HTTP source has panicked"))??;
+        }
+        Ok(self.thread.is_none())
+    }
+}
+
+impl Drop for IntakeThread {
+    fn drop(&mut self) {
+        self.stop.take();
+        self.thread.take().map(JoinHandle::join);
+    }
+}
+
+/// The subtasks other than the first, which have nothing to read.
+struct IdleSubtask {
+    first: Option<PollResult>,
+    is_bounded: bool,
+}
+
+impl Source for IdleSubtask {
+    fn poll(&mut self, _: &[i64]) -> Result<PollResult> {
+        Ok(if self.is_bounded { PollResult::End } else { self.first.take().unwrap_or(PollResult::Wait(100)) })
+    }
+
+    fn position(&self) -> Result<Vec<u8>> {
+        Ok(Vec::new())
+    }
+
+    fn bounded(&self) -> bool {
+        self.is_bounded
+    }
+}
+
+struct HttpSourceReader {
+    table: String,
+    schema: SchemaRef,
+    decoder: Box<dyn RowDecoder>,
+    /// Each METADATA column's position, whether it is the path, and its values.
+    metadata: Vec<(usize, bool, DecoderColumn)>,
+    intake: IntakeThread,
+    log: Arc<MessageLog>,
+    directory: PathBuf,
+    reader: JournalReader,
+    next: u64,
+    is_bounded: bool,
+    is_complete: bool,
+    events: VecDeque<PollResult>,
+    rows_max: usize,
+    /// The positions of the checkpoints in progress, and of the retained completed ones.
+    snapshots: VecDeque<(Epoch, u64)>,
+    floors: VecDeque<u64>,
+    retained: usize,
+    /// The number of requests that were refused or have failed.
+    failures: Arc<AtomicU64>,
+    has_nulled: bool,
+    notes: Vec<SourceNotice>,
+}
+
+pub fn open(
+    options: HttpSourceOptions,
+    source: &plan::Source,
+    place: &SubtaskContext,
+    restored: &[Vec<u8>],
+    clock: ProcessingClock,
+) -> Result<Box<dyn Source>> {
+    let is_bounded = matches!(options.input, HttpInput::Poll(HttpPollOptions { interval_ms: None, .. }));
+    if place.index > 0 {
+        return Ok(Box::new(IdleSubtask { first: Some(PollResult::Idle), is_bounded }));
+    }
+    let decode =
+        |blob: &Vec<u8>| serde_json::from_slice(blob).corrupt(|| "cannot decode the position of an HTTP source".into());
+    let restored: Option<Position> = restored.iter().find(|blob| !blob.is_empty()).map(decode).transpose()?;
+    let directory = place.durable.as_ref().unwrap_or(&place.scratch).join("messages");
+    let mut notes = Vec::new();
+    let mut note = |what: &str| notes.push(SourceNotice { place: directory.display().to_string(), what: what.into() });
+    if place.durable.is_none() && matches!(options.input, HttpInput::Webhook(_)) {
+        note("the job has no state directory, so a crash loses requests that were acknowledged and not yet processed");
+    }
+    if let Some(position) = &restored {
+        check_version("an HTTP source", position.version, VERSION)?;
+        match place.durable.as_ref().map_or(Ok(LogTakeover::Missing), |_| adopt(&directory, position.log))? {
+            LogTakeover::InUse(job) => {
+                return Err(Error::new(
+                    ErrorCode::Conflict,
+                    format!("job {job} still uses the ingest log; stop it first"),
+                ));
+            }
+            LogTakeover::Missing => note(
+                "the checkpoint's ingest log is not on this worker; messages that arrived after the checkpoint stay there",
+            ),
+            LogTakeover::Own | LogTakeover::Moved { .. } => {}
+        }
+    }
+    let log = Arc::new(MessageLog::open(&directory, options.log_bytes, place.room.clone(), clock)?);
+    let own = restored.as_ref().filter(|position| position.log == log.id).map(|position| position.next);
+    if own.is_some_and(|next| next < log.first() || next > log.durable()) {
+        return Err(Error::corrupt(format!(
+            "the ingest log `{}` no longer has the position of the checkpoint",
+            directory.display()
+        )));
+    }
+    // A bounded source that starts fresh must not take the response of an earlier run.
+    let fresh = if is_bounded { log.durable() } else { covered::read(&directory, log.id).unwrap_or(0) };
+    let next = own.unwrap_or(fresh).clamp(log.first().max(FIRST_MESSAGE), log.durable());
+    let is_fetched =
+        is_bounded && restored.as_ref().is_some_and(|position| position.is_complete || next < log.durable());
+    let failures = Arc::new(AtomicU64::new(0));
+    let work = match &options.input {
+        HttpInput::Webhook(webhook) => {
+            Webhook::bind(webhook, options.message_bytes, &place.secrets, log.clone(), failures.clone())?
+                .serve()
+                .boxed()
+        }
+        HttpInput::Poll(_) if is_fetched => async { Ok(()) }.boxed(),
+        HttpInput::Poll(poll) => {
+            UrlPoller::new(poll, options.message_bytes, place, log.clone(), failures.clone())?.run().boxed()
+        }
+    };
+    let (decoded, metadata) = source.decoded_and_metadata();
+    let column = |(at, field, key): (usize, _, String)| Ok((at, key == "path", DecoderColumn::new(&field)?));
+    Ok(Box::new(HttpSourceReader {
+        table: source.table.clone(),
+        schema: source.physical.to_arrow(),
+        decoder: crate::format_factory::decoder(source.format.as_ref().unwrap_or(&options.format), &decoded, place)?,
+        metadata: metadata.into_iter().map(column).collect::<Result<_>>()?,
+        intake: IntakeThread::start(work)?,
+        log,
+        reader: JournalReader::new(directory.clone()),
+        directory,
+        next,
+        is_bounded,
+        is_complete: restored.is_some_and(|position| position.is_complete),
+        events: [PollResult::Opened(0)].into(),
+        rows_max: BATCH_ROWS,
+        snapshots: VecDeque::new(),
+        floors: VecDeque::new(),
+        retained: place.retained.max(RETAINED),
+        failures,
+        has_nulled: false,
+        notes,
+    }))
+}
+
+impl HttpSourceReader {
+    fn read(&mut self) -> Result<SourceBatch> {
+        let (mut errors, mut nulled, mut bytes) = (ErrorRows::default(), NulledFieldErrors::default(), 0);
+        while self.next < self.log.durable()
+            && self.decoder.rows() + errors.len() < self.rows_max
+            && bytes < BATCH_BYTES
+            && !self.decoder.is_full()
+        {
+            let chunk = self.reader.chunk(self.next)?;
+            let message = LoggedMessage::read(&chunk)
+                .ok_or_else(|| Error::corrupt(format!("record {} of the ingest log is damaged", self.next)))?;
+            self.decoder.announce(message.path, message.received_ms);
+            let rows = match self.decoder.decode_record(message.body, &mut nulled) {
+                Ok(rows) => rows,
+                Err(error) if error.fatal || self.decoder.on_error() == OnError::Fail => {
+                    return Err(Error::invalid(format!("table \"{}\": {error}", self.table)));
+                }
+                Err(error) => {
+                    errors.push(
+                        &self.table,
+                        str::from_utf8(message.path).ok().filter(|path| !path.is_empty()),
+                        Some(self.next),
+                        &error,
+                    );
+                    0
+                }
+            };
+            for (_, is_path, column) in &mut self.metadata {
+                (0..rows).for_each(|_| match is_path {
+                    true => metadata::text(column, Some(message.path)),
+                    false => metadata::number(column, Some(message.received_ms)),
+                });
+            }
+            (self.next, self.is_complete) = (self.next + 1, self.is_bounded);
+            bytes += chunk.len();
+        }
+        let batch = self.decoder.take()?;
+        let mut columns = batch.columns().to_vec();
+        for (at, _, column) in &mut self.metadata {
+            columns.insert(*at, column.finish()?);
+        }
+        let options = RecordBatchOptions::new().with_row_count(Some(batch.num_rows()));
+        let batch = RecordBatch::try_new_with_options(self.schema.clone(), columns, &options)
+            .internal(|| "metadata columns".into())?;
+        let field_error = nulled
+            .first
+            .filter(|_| !std::mem::replace(&mut self.has_nulled, true))
+            .map(|error| format!("a message: {error}"));
+        Ok(SourceBatch {
+            lane: 0,
+            batch,
+            errors: errors.take()?,
+            field_errors: nulled.fields,
+            field_error,
+            bytes: bytes as u64,
+        })
+    }
+}
+
+impl Source for HttpSourceReader {
+    fn limit_rows(&mut self, rows: usize) {
+        self.rows_max = rows.clamp(1, BATCH_ROWS);
+    }
+
+    fn poll(&mut self, _: &[i64]) -> Result<PollResult> {
+        if let Some(event) = self.events.pop_front() {
+            return Ok(event);
+        }
+        let has_ended = self.intake.has_ended()?;
+        if self.next < self.log.durable() {
+            return self.read().map(PollResult::Batch);
+        }
+        if has_ended {
+            self.events.push_back(PollResult::End);
+            return Ok(PollResult::Closed(0));
+        }
+        Ok(PollResult::Wait(WAIT_MS))
+    }
+
+    fn position(&self) -> Result<Vec<u8>> {
+        let position = Position { version: VERSION, log: self.log.id, next: self.next, is_complete: self.is_complete };
+        serde_json::to_vec(&position).internal(|| "cannot encode the position of an HTTP source".into())
+    }
+
+    fn bounded(&self) -> bool {
+        self.is_bounded
+    }
+
+    fn snapshot(&mut self, epoch: Epoch) -> Result<Vec<u8>> {
+        self.snapshots.push_back((epoch, self.next));
+        self.position()
+    }
+
+    fn completed(&mut self, epoch: Epoch) -> Result<()> {
+        let Some((_, next)) = std::iter::from_fn(|| self.snapshots.pop_front_if(|(of, _)| *of <= epoch)).last() else {
+            return Ok(());
+        };
+        if self.floors.back() != Some(&next) {
+            covered::write(&self.directory, self.log.id, next);
+        }
+        self.floors.push_back(next);
+        if self.floors.len() >= self.retained {
+            self.log.trim(self.floors.pop_front().unwrap_or(0));
+        }
+        Ok(())
+    }
+
+    fn stop(&mut self) {
+        if !self.is_bounded {
+            self.log.close();
+        }
+    }
+
+    fn is_dry(&self) -> bool {
+        self.next >= self.log.durable()
+    }
+
+    fn wants_checkpoint(&mut self) -> bool {
+        self.snapshots.is_empty()
+            && self.floors.front() != Some(&self.next)
+            && self.log.is_short.swap(false, Ordering::Relaxed)
+    }
+
+    fn count(&self, to: &OperatorMetrics) {
+        to.set(Counter::WaitingRows, self.log.durable() - self.next);
+        to.set(Counter::ConnectionErrors, self.failures.load(Ordering::Relaxed));
+    }
+
+    fn notes(&mut self) -> Vec<SourceNotice> {
+        std::mem::take(&mut self.notes)
+    }
+}

@@ -1,0 +1,246 @@
+//! The HTTP server of a webhook. It responds with 204 only when the request's body is durable in the log.
+
+use super::log::MessageLog;
+use super::options::WebhookOptions;
+use crate::error::{Error, ErrorContext, Result};
+use crate::secrets::SecretResolver;
+use crate::sync::lock;
+use ef_tls::Fingerprint;
+use http_body::Body;
+use hyper::body::Incoming;
+use hyper::header::{
+    ALLOW, AUTHORIZATION, CONTENT_TYPE, HeaderValue, RETRY_AFTER, WWW_AUTHENTICATE, X_CONTENT_TYPE_OPTIONS,
+};
+use hyper::server::conn::http1;
+use hyper::{Method, Request, Response, StatusCode};
+use hyper_util::rt::{TokioIo, TokioTimer};
+use rustls::pki_types::pem::PemObject;
+use rustls::pki_types::{CertificateDer, PrivateKeyDer};
+use std::pin::Pin;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Arc, Mutex};
+use std::time::Duration;
+use tokio::io::{AsyncRead, AsyncWrite};
+use tokio::sync::Semaphore;
+use tokio::time::timeout;
+use tokio_rustls::TlsAcceptor;
+
+/// Further connections wait in the kernel's queue.
+const CONNECTIONS_MAX: usize = 256;
+/// The memory for the bodies of all requests in progress.
+const BODIES_BYTES_MAX: usize = 32 << 20;
+const HEADER_BYTES_MAX: usize = 16 << 10;
+/// The time for a TLS handshake, for the next request's headers, and for its body.
+const TIMEOUT: Duration = Duration::from_secs(30);
+
+/// A token bucket that holds the requests of one second. Tokens are counted in thousandths.
+struct RateLimit {
+    per_second: u64,
+    tokens: u64,
+    last_ms: i64,
+}
+
+impl RateLimit {
+    fn admits(&mut self, now_ms: i64) -> bool {
+        let passed_ms = now_ms.saturating_sub(std::mem::replace(&mut self.last_ms, now_ms)).clamp(0, 1_000) as u64;
+        self.tokens = (self.tokens + passed_ms * self.per_second).min(1_000 * self.per_second);
+        self.tokens.checked_sub(1_000).map(|left| self.tokens = left).is_some()
+    }
+}
+
+/// The server of one webhook.
+pub struct Webhook {
+    listener: std::net::TcpListener,
+    tls: Option<TlsAcceptor>,
+    /// The hash of the token, so that the time of a comparison reveals nothing about it.
+    token: Option<Fingerprint>,
+    message_bytes: usize,
+    rate: Mutex<RateLimit>,
+    bodies: Semaphore,
+    log: Arc<MessageLog>,
+    refused: Arc<AtomicU64>,
+}
+
+type Refusal = (StatusCode, String);
+
+fn acceptor(chain: &str, key: &str) -> Result<TlsAcceptor> {
+    let chain: std::result::Result<Vec<_>, _> = CertificateDer::pem_slice_iter(chain.as_bytes()).collect();
+    let chain = chain.invalid(|| "option 'listen.tls.cert.pem' is not PEM text".into())?;
+    let key = PrivateKeyDer::from_pem_slice(key.as_bytes())
+        .map_err(|_| Error::invalid("option 'listen.tls.key.pem' has no private key"))?;
+    rustls::ServerConfig::builder_with_provider(Arc::new(rustls::crypto::ring::default_provider()))
+        .with_safe_default_protocol_versions()
+        .and_then(|config| config.with_no_client_auth().with_single_cert(chain, key))
+        .map(|config| TlsAcceptor::from(Arc::new(config)))
+        .invalid(|| "the webhook's certificate is not usable".into())
+}
+
+impl Webhook {
+    /// Binds the address. `refused` counts the requests that were not stored.
+    pub fn bind(
+        options: &WebhookOptions,
+        message_bytes: usize,
+        secrets: &SecretResolver,
+        log: Arc<MessageLog>,
+        refused: Arc<AtomicU64>,
+    ) -> Result<Webhook> {
+        let token = options.token.as_ref().map(|token| secrets.reveal(token)).transpose()?;
+        if token.as_ref().is_some_and(|token| token.expose().trim().is_empty()) {
+            return Err(Error::invalid("the secret of option 'listen.token' is empty"));
+        }
+        let tls = options
+            .tls
+            .as_ref()
+            .map(|(chain, key)| acceptor(secrets.reveal(chain)?.expose(), secrets.reveal(key)?.expose()));
+        let failed = || format!("cannot listen at {}", options.address);
+        let listener = std::net::TcpListener::bind(options.address).unavailable(failed)?;
+        listener.set_nonblocking(true).unavailable(failed)?;
+        Ok(Webhook {
+            listener,
+            tls: tls.transpose()?,
+            token: token.map(|token| ef_tls::fingerprint(token.expose().trim().as_bytes())),
+            message_bytes,
+            rate: Mutex::new(RateLimit {
+                per_second: options.requests_per_second.into(),
+                tokens: 0,
+                last_ms: i64::MIN,
+            }),
+            bodies: Semaphore::new(BODIES_BYTES_MAX),
+            log,
+            refused,
+        })
+    }
+
+    pub async fn serve(self) -> Result<()> {
+        let listener = self
+            .listener
+            .try_clone()
+            .and_then(tokio::net::TcpListener::from_std)
+            .unavailable(|| "cannot listen".into())?;
+        let (webhook, connections) = (Arc::new(self), Arc::new(Semaphore::new(CONNECTIONS_MAX)));
+        while let Ok(permit) = connections.clone().acquire_owned().await {
+            let Ok((stream, _)) = listener.accept().await else {
+                // Such as a lack of file descriptors.
+                tokio::time::sleep(Duration::from_millis(100)).await;
+                continue;
+            };
+            let webhook = webhook.clone();
+            tokio::spawn(async move {
+                let _ = stream.set_nodelay(true);
+                match &webhook.tls {
+                    None => webhook.connection(stream).await,
+                    Some(tls) => {
+                        if let Ok(Ok(stream)) = timeout(TIMEOUT, tls.accept(stream)).await {
+                            webhook.connection(stream).await;
+                        }
+                    }
+                }
+                drop(permit);
+            });
+        }
+        Ok(())
+    }
+
+    async fn connection(&self, stream: impl AsyncRead + AsyncWrite + Unpin) {
+        let service = hyper::service::service_fn(|request| async {
+            Ok::<_, std::convert::Infallible>(self.respond(request).await)
+        });
+        let mut server = http1::Builder::new();
+        server.timer(TokioTimer::new()).header_read_timeout(TIMEOUT).max_buf_size(HEADER_BYTES_MAX);
+        let _ = server.serve_connection(TokioIo::new(stream), service).await;
+    }
+
+    async fn respond(&self, request: Request<Incoming>) -> Response<String> {
+        let (status, reason) = self.store(request).await.err().unwrap_or((StatusCode::NO_CONTENT, String::new()));
+        self.refused.fetch_add(u64::from(!status.is_success()), Ordering::Relaxed);
+        let advice = match status {
+            StatusCode::UNAUTHORIZED => Some((WWW_AUTHENTICATE, "Bearer")),
+            StatusCode::METHOD_NOT_ALLOWED => Some((ALLOW, "POST, PUT")),
+            StatusCode::TOO_MANY_REQUESTS | StatusCode::SERVICE_UNAVAILABLE => Some((RETRY_AFTER, "1")),
+            _ => None,
+        };
+        let mut response = Response::new(reason);
+        *response.status_mut() = status;
+        let headers = [(CONTENT_TYPE, "text/plain"), (X_CONTENT_TYPE_OPTIONS, "nosniff")].into_iter().chain(advice);
+        response.headers_mut().extend(headers.map(|(name, value)| (name, HeaderValue::from_static(value))));
+        response
+    }
+
+    /// The token may follow any scheme, such as `Bearer` or InfluxDB's `Token`, or be the query parameter `token`.
+    fn is_authorized(&self, request: &Request<Incoming>) -> bool {
+        let Some(token) = &self.token else {
+            // Without a token, a web page that a user of this machine visits could post here.
+            return !request.headers().contains_key(hyper::header::ORIGIN);
+        };
+        let header = request.headers().get(AUTHORIZATION).and_then(|value| value.to_str().ok()?.rsplit(' ').next());
+        let query = reqwest::Url::parse(&format!("query:?{}", request.uri().query().unwrap_or_default())).ok();
+        let parameter =
+            query.as_ref().and_then(|url| url.query_pairs().find(|(name, _)| name == "token")).map(|(_, value)| value);
+        header.into_iter().chain(parameter.as_deref()).any(|given| ef_tls::fingerprint(given.as_bytes()) == *token)
+    }
+
+    async fn store(&self, request: Request<Incoming>) -> std::result::Result<(), Refusal> {
+        if !self.is_authorized(&request) {
+            return Err((
+                StatusCode::UNAUTHORIZED,
+                "expected the header Authorization: Bearer TOKEN, or ?token=TOKEN\n".into(),
+            ));
+        }
+        if ![Method::POST, Method::PUT].contains(request.method()) {
+            return Err((StatusCode::METHOD_NOT_ALLOWED, "expected POST or PUT\n".into()));
+        }
+        if !lock(&self.rate).admits(self.log.now_ms()) {
+            return Err((
+                StatusCode::TOO_MANY_REQUESTS,
+                "more requests per second than 'listen.max-rate' allows\n".into(),
+            ));
+        }
+        let (head, body) = request.into_parts();
+        let length = body.size_hint().exact().unwrap_or(self.message_bytes as u64);
+        if length > self.message_bytes as u64 {
+            return Err(self.too_large());
+        }
+        let received =
+            timeout(TIMEOUT, async { (self.bodies.acquire_many(length as u32).await, self.body(body).await) });
+        let (_memory, body) =
+            received.await.map_err(|_| (StatusCode::REQUEST_TIMEOUT, "the body is incomplete\n".to_owned()))?;
+        let (log, body) = (self.log.clone(), body?);
+        let appended =
+            tokio::task::spawn_blocking(move || log.append(head.uri.path(), &body).map_err(|error| error.to_string()));
+        appended
+            .await
+            .unwrap_or_else(|error| Err(error.to_string()))
+            .map_err(|reason| (StatusCode::SERVICE_UNAVAILABLE, reason + "\n"))
+    }
+
+    async fn body(&self, mut body: Incoming) -> std::result::Result<Vec<u8>, Refusal> {
+        let mut bytes = Vec::new();
+        while let Some(frame) = std::future::poll_fn(|context| Pin::new(&mut body).poll_frame(context)).await {
+            let frame = frame.map_err(|error| (StatusCode::BAD_REQUEST, format!("{error}\n")))?;
+            bytes.extend_from_slice(frame.data_ref().map_or(&[], |data| data));
+            if bytes.len() > self.message_bytes {
+                return Err(self.too_large());
+            }
+        }
+        Ok(bytes)
+    }
+
+    fn too_large(&self) -> Refusal {
+        (
+            StatusCode::PAYLOAD_TOO_LARGE,
+            format!("the body has more than {} bytes ('message.max-size')\n", self.message_bytes),
+        )
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_rate_limit_allows_a_burst_of_one_second_and_survives_a_clock_that_jumps() {
+        let mut limit = RateLimit { per_second: 10, tokens: 0, last_ms: i64::MIN };
+        let mut admitted = |now_ms| (0..100).filter(|_| limit.admits(now_ms)).count();
+        assert_eq!([5_000, 5_050, 5_100, 5_600, 0, 100, i64::MAX].map(&mut admitted), [10, 0, 1, 5, 0, 1, 10]);
+    }
+}

@@ -1,0 +1,139 @@
+//! Looks up rows in Redis, many keys in one round trip: `MGET` for strings, and `EXISTS` and `HMGET` for hashes (in one
+//! MULTI, because a key that expired between the two would become a row of NULLs).
+//!
+//! `MGET` returns the same for a key of another type as for a missing key. So the type of some missing keys is checked:
+//! at the first response with a missing key, and then at growing intervals.
+//!
+//! Each subtask has one connection. After a failure it reconnects for the next attempt.
+
+use crate::error::{ErrorCode, Result};
+use crate::lookup::rounds::{self, BatchLookupServer};
+use crate::lookup::{LookupChannels, RawLookupValue};
+use crate::net::redis::RedisDialler;
+use crate::net::retry::AttemptError;
+use crate::{ProcessingClock, SubtaskContext};
+use ef_proto::connector::lookup::{RedisLookupMode, RedisLookupOptions};
+use ef_proto::plan::LookupJoin;
+use redis::{Connection, ErrorKind, RedisResult};
+
+/// Maximum number of missing keys whose Redis type is checked at once.
+const TYPES_MAX: usize = 100;
+
+/// The client that looks up the rows of a lookup join in Redis.
+struct Redis {
+    dialler: RedisDialler,
+    connection: Option<Connection>,
+    options: RedisLookupOptions,
+    /// The hash fields to read.
+    fields: Vec<String>,
+    /// Number of responses in which keys were missing.
+    incomplete: u32,
+}
+
+/// Validates the options, and returns the closure to run on the lookup thread.
+pub(super) fn driver(
+    options: &RedisLookupOptions,
+    spec: &LookupJoin,
+    place: &SubtaskContext,
+    clock: ProcessingClock,
+    driver: LookupChannels,
+) -> Result<Box<dyn FnOnce() + Send>> {
+    let redis = Redis {
+        dialler: RedisDialler::new(&options.server, place)?,
+        connection: None,
+        options: options.clone(),
+        fields: spec.values().fields.iter().map(|field| field.name.clone()).collect(),
+        incomplete: 0,
+    };
+    Ok(rounds::run(redis, spec, place, clock, driver))
+}
+
+impl BatchLookupServer for Redis {
+    fn ask(&mut self, keys: &[&[String]]) -> std::result::Result<Vec<RawLookupValue>, AttemptError> {
+        let names: Vec<String> = keys.iter().map(|key| self.name(key)).collect();
+        self.attempt(&names)
+    }
+}
+
+impl Redis {
+    fn name(&self, key: &[String]) -> String {
+        format!("{}{}", self.options.key_prefix, key.join(&self.options.key_separator))
+    }
+
+    /// Makes one attempt. A connection that has failed is not reused.
+    fn attempt(&mut self, names: &[String]) -> std::result::Result<Vec<RawLookupValue>, AttemptError> {
+        let mut connection = match self.connection.take() {
+            Some(connection) => connection,
+            None => self.dialler.connect()?,
+        };
+        let found = self.fetch(&mut connection, names).map_err(|error| self.dialler.sort(&error))?;
+        if self.options.mode == RedisLookupMode::String && found.contains(&RawLookupValue::Missing) {
+            self.incomplete = self.incomplete.saturating_add(1);
+            if self.incomplete.is_power_of_two() {
+                let missing =
+                    names.iter().zip(&found).filter(|(_, raw)| **raw == RawLookupValue::Missing).map(|(name, _)| name);
+                self.check_types(&mut connection, missing.take(TYPES_MAX).collect())?;
+            }
+        }
+        self.connection = Some(connection);
+        Ok(found)
+    }
+
+    fn check_types(&self, connection: &mut Connection, names: Vec<&String>) -> std::result::Result<(), AttemptError> {
+        let mut pipe = redis::pipe();
+        for name in &names {
+            pipe.cmd("TYPE").arg(name);
+        }
+        let types: Vec<String> = match pipe.query(connection) {
+            Ok(types) => types,
+            // The Redis user may lack permission for the `TYPE` command; then skip the check of the keys' types.
+            Err(error) if matches!(error.kind(), ErrorKind::Server(_) | ErrorKind::Extension) => return Ok(()),
+            Err(error) => return Err(self.dialler.sort(&error)),
+        };
+        match names.into_iter().zip(types).find(|(_, found)| !matches!(found.as_str(), "none" | "string")) {
+            None => Ok(()),
+            Some((name, found)) => {
+                let expected = if found == "hash" { "'mode' = 'hash' or " } else { "" };
+                let what = format!("key '{name}' is a {found}, not a string; expected {expected}another 'key.prefix'");
+                Err(self.dialler.never(ErrorCode::Invalid, what))
+            }
+        }
+    }
+
+    fn fetch(&self, connection: &mut Connection, names: &[String]) -> RedisResult<Vec<RawLookupValue>> {
+        match self.options.mode {
+            RedisLookupMode::String => {
+                let values: Vec<Option<Vec<u8>>> = redis::cmd("MGET").arg(names).query(connection)?;
+                Ok(values
+                    .into_iter()
+                    .map(|value| value.map_or(RawLookupValue::Missing, RawLookupValue::Document))
+                    .collect())
+            }
+            RedisLookupMode::Hash => {
+                let mut pipe = redis::pipe();
+                if !self.fields.is_empty() {
+                    pipe.atomic();
+                }
+                for name in names {
+                    pipe.cmd("EXISTS").arg(name);
+                }
+                if self.fields.is_empty() {
+                    let there: Vec<bool> = pipe.query(connection)?;
+                    let raw = |there| if there { RawLookupValue::Fields(vec![]) } else { RawLookupValue::Missing };
+                    return Ok(there.into_iter().map(raw).collect());
+                }
+                for name in names {
+                    pipe.cmd("HMGET").arg(name).arg(&self.fields);
+                }
+                let mut answers: Vec<redis::Value> = pipe.query(connection)?;
+                let fields = answers.split_off(names.len().min(answers.len()));
+                let pair = |(there, fields): (redis::Value, redis::Value)| {
+                    let there: bool = redis::from_redis_value(there)?;
+                    let fields: Vec<Option<Vec<u8>>> = redis::from_redis_value(fields)?;
+                    Ok(if there { RawLookupValue::Fields(fields) } else { RawLookupValue::Missing })
+                };
+                answers.into_iter().zip(fields).map(pair).collect()
+            }
+        }
+    }
+}
