@@ -3,7 +3,8 @@
 //! 1. It leaves a probe in the store. A running leader answers by deleting it, so no clocks need to agree.
 //! 2. It writes fences: one for the cluster, and one beside each active job's checkpoints, which may be in another store.
 //! 3. It chooses each job's newest manifest. The old leader checks the job's fence after writing a manifest and before deleting
-//!    anything, so it has completed no later checkpoint, and will not delete this one.
+//!    anything, so it has completed no later checkpoint, and will not delete this one. Before it restarts a job without a
+//!    manifest that it has not recorded, it marks that manifest as abandoned, and checks the fence too.
 //!
 //! Every coordinator polls the cluster's fence, which also checks whether it reaches the store.
 

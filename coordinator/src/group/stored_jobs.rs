@@ -37,7 +37,7 @@ pub async fn resume_all(meta: &mut ClusterMetadata, now_ms: u64) -> Result<(), E
 async fn read_checkpoints(job: &JobRecord) -> Result<StoredCheckpoints, Error> {
     let Some(store) = open_existing(job)? else { return Ok(StoredCheckpoints::default()) };
     let highest = store.highest_epoch().await?.unwrap_or_default();
-    let epochs = store.list().await?;
+    let epochs = store.list_restorable().await?;
 
     let newer = match epochs.last().filter(|epoch| job.newest().is_none_or(|known| known.epoch < **epoch)) {
         Some(epoch) => Some(store.get(*epoch).await?),

@@ -384,6 +384,15 @@ impl LeaderLoop {
                     LeaderEvent::Loaded { job, epoch, result }
                 });
             }
+            LeaderEffect::Abandon { .. } if !CLUSTER => {}
+            LeaderEffect::Abandon { job, recorded, upto } => {
+                let stores = self.stores.clone();
+                let place = self.place(&job);
+                self.beside(async move {
+                    let result = async { stores.abandon_manifests(&job, place?, recorded, upto).await }.await;
+                    LeaderEvent::Abandoned { job, upto, result }
+                });
+            }
             LeaderEffect::Sweep { job, kept, last_completed } => {
                 let (stores, place) = (self.stores.clone(), self.place(&job));
                 self.beside(async move {

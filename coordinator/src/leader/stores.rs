@@ -133,6 +133,25 @@ impl CheckpointStores {
         self.check_fence(&manifests).await
     }
 
+    /// Marks the manifests after `recorded` and up to `upto`. The job may restart without them only if this succeeds.
+    pub async fn abandon_manifests(
+        &self,
+        job: &JobId,
+        place: CheckpointLocation,
+        recorded: Epoch,
+        upto: Epoch,
+    ) -> Result<()> {
+        if self.generation.is_none() || !place.may_hold(job) {
+            return Ok(());
+        }
+
+        let manifests = self.job(job, place).await?;
+        for epoch in manifests.list().await?.into_iter().filter(|epoch| recorded < *epoch && *epoch <= upto) {
+            manifests.mark_abandoned(epoch).await?;
+        }
+        self.check_fence(&manifests).await
+    }
+
     /// Reads the manifest of a job's completed checkpoint.
     pub async fn manifest(&self, job: &JobId, place: CheckpointLocation, epoch: Epoch) -> Result<Manifest> {
         let start = self.own.as_ref().and_then(|own| own.start.as_ref());

@@ -18,6 +18,10 @@ pub fn fence_path(generation: u64) -> String {
     format!("generations/{generation:010}")
 }
 
+fn locate_abandon_mark(epoch: Epoch) -> String {
+    format!("abandoned/{epoch}")
+}
+
 /// The error of a coordinator that has found `evidence` of a later generation.
 pub fn describe_expulsion(evidence: &str) -> Error {
     let message = format!(
@@ -63,6 +67,22 @@ impl ManifestStore {
     /// Keeps the cluster's generations before this one from completing or deleting checkpoints of the job.
     pub async fn write_fence(&self, generation: u64) -> Result<()> {
         self.create(&fence_path(generation), Vec::new()).await
+    }
+
+    /// Records that the checkpoint of this manifest will never be completed.
+    pub async fn mark_abandoned(&self, epoch: Epoch) -> Result<()> {
+        self.create(&locate_abandon_mark(epoch), Vec::new()).await
+    }
+
+    /// The epochs of the manifests, without the abandoned ones at the end.
+    pub async fn list_restorable(&self) -> Result<Vec<Epoch>> {
+        let mut epochs = self.list().await?;
+        while let Some(last) = epochs.last()
+            && self.root.exists(&locate_abandon_mark(*last)).await?
+        {
+            epochs.pop();
+        }
+        Ok(epochs)
     }
 
     /// Fails if the cluster has been restored since this generation. A restore lists manifests only after writing its fence, so

@@ -326,6 +326,10 @@ impl ClusterMetadata {
     fn set_state(&mut self, job: &JobId, at_ms: u64, state: JobState, reason: String, detail: Option<FailureDetail>) {
         let is_saved = self.is_saved(job);
         let Some(job) = self.running(job) else { return };
+        // The leader may have proposed this state before it saw the job's stop.
+        if job.state == JobState::Stopping && state != JobState::Stopping && !state.has_ended() {
+            return;
+        }
         // In these states the job has recovered, so clear the cause of its earlier failure.
         if matches!(state, JobState::Running | JobState::Finished | JobState::Cancelled) {
             job.cause.clear();

@@ -300,6 +300,7 @@ impl SimCluster {
             LeaderEffect::Reply { id, result } => self.replied(id, result),
             LeaderEffect::Put { .. }
             | LeaderEffect::Load { .. }
+            | LeaderEffect::Abandon { .. }
             | LeaderEffect::Sweep { .. }
             | LeaderEffect::Copy { .. }
             | LeaderEffect::Plan { .. }

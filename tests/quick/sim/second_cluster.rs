@@ -8,7 +8,7 @@ use crate::note;
 use ef_coordinator::manifests::resume::{self, StoredCheckpoints};
 use ef_coordinator::meta::{ClusterMetadata, JobRecord};
 use ef_proto::checkpoint::path;
-use ef_proto::ids::Epoch;
+use ef_proto::ids::{Epoch, JobId};
 
 impl SimCluster {
     /// Whether the store has the fence of a later generation than the running coordinator's.
@@ -36,11 +36,19 @@ impl SimCluster {
         self.start_coordinator();
     }
 
-    fn list_checkpoints(&self, job: &JobRecord) -> StoredCheckpoints {
-        let prefix = root("state", &job.id);
-        let names = self.store.objects.keys().filter_map(|name| name.strip_prefix(&prefix));
-        let epochs: Vec<Epoch> = names.filter_map(path::manifest_epoch).collect();
+    pub fn abandon_manifests(&mut self, job: &JobId, recorded: Epoch, upto: Epoch) {
+        let unrecorded = self.list_restorable(job).into_iter().filter(|epoch| recorded < *epoch && *epoch <= upto);
+        self.store.abandoned.extend(unrecorded.map(|epoch| (job.clone(), epoch)));
+    }
 
+    fn list_restorable(&self, job: &JobId) -> Vec<Epoch> {
+        let prefix = root("state", job);
+        let epochs = self.store.objects.keys().filter_map(|name| path::manifest_epoch(name.strip_prefix(&prefix)?));
+        epochs.filter(|epoch| !self.store.abandoned.contains(&(job.clone(), *epoch))).collect()
+    }
+
+    fn list_checkpoints(&self, job: &JobRecord) -> StoredCheckpoints {
+        let epochs = self.list_restorable(&job.id);
         let highest = epochs.last().copied().unwrap_or_default();
         let is_known = job.newest().is_some_and(|known| known.epoch >= highest);
         let newer = if is_known { None } else { self.read_manifest(&job.id, highest) };

@@ -63,6 +63,8 @@ pub enum SimStoreRequester {
 #[derive(Default)]
 pub struct SimObjectStore {
     pub objects: BTreeMap<String, SimStoreObject>,
+    /// The manifests that a restore must not choose.
+    pub abandoned: BTreeSet<(JobId, Epoch)>,
     pub outage_until_ms: u64,
     /// The state files referenced by each checkpoint manifest that was ever recorded.
     pub files: BTreeMap<(JobId, Epoch), Arc<BTreeSet<String>>>,

@@ -44,6 +44,11 @@ enum SimWorkKind {
         garbage: Option<VecDeque<String>>,
         deleted: usize,
     },
+    Abandon {
+        job: JobId,
+        recorded: Epoch,
+        upto: Epoch,
+    },
     Copy(Box<SimCheckpointCopy>),
 }
 
@@ -69,6 +74,7 @@ impl SimCluster {
         let what = match effect {
             LeaderEffect::Put { job, manifest } => SimWorkKind::Put { job, manifest },
             LeaderEffect::Load { job, epoch } => SimWorkKind::Load { job, epoch },
+            LeaderEffect::Abandon { job, recorded, upto } => SimWorkKind::Abandon { job, recorded, upto },
             LeaderEffect::Sweep { job, kept, last_completed } => {
                 if !self.coordinator.sweeping.insert(job.clone()) {
                     let result = Err(Error::new(ErrorCode::Conflict, "another sweep of the job is under way"));
@@ -109,6 +115,7 @@ impl SimCluster {
             SimWorkKind::Load { job, epoch } => {
                 SimStoreRequest::Get { path: format!("{}{}", root("state", job), path::manifest(*epoch)) }
             }
+            SimWorkKind::Abandon { job, .. } => SimStoreRequest::List { prefix: root("state", job) },
             SimWorkKind::Sweep { job, to_read, garbage, deleted, .. } => match (to_read.front(), garbage) {
                 (Some(epoch), _) => {
                     SimStoreRequest::Get { path: format!("{}{}", root("state", job), path::manifest(*epoch)) }
@@ -158,7 +165,7 @@ impl SimCluster {
             }
         };
         match work.what {
-            SimWorkKind::Put { .. } | SimWorkKind::Sweep { garbage: None, .. }
+            SimWorkKind::Put { .. } | SimWorkKind::Abandon { .. } | SimWorkKind::Sweep { garbage: None, .. }
                 if answered.is_ok() && self.is_fenced() =>
             {
                 self.kill_coordinator()
@@ -175,6 +182,11 @@ impl SimCluster {
                 }
                 let result = answered.map(manifest).map(Arc::new).map_err(|store_error| error(&store_error));
                 self.step_core(rules::LeaderEvent::Loaded { job, epoch, result });
+            }
+            SimWorkKind::Abandon { job, recorded, upto } => {
+                let result =
+                    answered.map(|_| self.abandon_manifests(&job, recorded, upto)).map_err(|cause| error(&cause));
+                self.step_core(rules::LeaderEvent::Abandoned { job, upto, result });
             }
             SimWorkKind::Sweep { job, to_read, last, retained, garbage, deleted } => {
                 let sweep = SimWorkKind::Sweep { job: job.clone(), to_read, last, retained, garbage, deleted };

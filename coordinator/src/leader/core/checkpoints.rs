@@ -155,6 +155,7 @@ impl LeaderCore {
         if let Some(in_flight) = run.in_flight.as_mut().filter(|in_flight| in_flight.epoch == epoch) {
             in_flight.phase = CheckpointPhase::Stores(manifest.clone());
         }
+        run.unrecorded = epoch;
         self.out.push(LeaderEffect::Put { job: job.clone(), manifest });
     }
 

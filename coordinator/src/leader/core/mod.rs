@@ -220,6 +220,11 @@ pub enum LeaderEvent {
         job: JobId,
         result: Result<usize, Error>,
     },
+    Abandoned {
+        job: JobId,
+        upto: Epoch,
+        result: Result<(), Error>,
+    },
     Copied {
         savepoint: String,
         result: Result<u64, Error>,
@@ -267,6 +272,13 @@ pub enum LeaderEffect {
     Load {
         job: JobId,
         epoch: Epoch,
+    },
+    /// Marks the manifests after `recorded` and up to `upto` as abandoned, so that a restore of the cluster does not choose one
+    /// whose uncommitted output a restart has deleted. The result arrives as an `Abandoned` event.
+    Abandon {
+        job: JobId,
+        recorded: Epoch,
+        upto: Epoch,
     },
     /// Deletes the files that no retained checkpoint needs. The result arrives as a `Swept` event.
     Sweep {
@@ -475,6 +487,7 @@ impl LeaderCore {
             }
             LeaderEvent::Stored { job, epoch, result } => self.stored(&job, epoch, result, now),
             LeaderEvent::Loaded { job, epoch, result } => self.loaded(&job, epoch, result, now),
+            LeaderEvent::Abandoned { job, upto, result } => self.record_abandonment(&job, upto, result, now),
             LeaderEvent::Swept { job, result } => self.swept(job, &result, now),
             LeaderEvent::Copied { savepoint, result } => self.copied(savepoint, result, now),
             LeaderEvent::Disposed { id, savepoint, result } => self.disposed(id, savepoint, result, now),

@@ -98,6 +98,7 @@ impl LeaderCore {
             plan: Arc::new(plan),
             manifest: None,
             loading: false,
+            unrecorded: job.reserved,
             load_at_ms: 0,
             change: ChangePhase::None,
             prefetch: None,
@@ -141,6 +142,7 @@ impl LeaderCore {
             Some(old) => JobExecution {
                 manifest: old.manifest,
                 loading: old.loading,
+                unrecorded: old.unrecorded,
                 planned: old.planned,
                 reserving: old.reserving,
                 savepoints: old.savepoints,

@@ -51,6 +51,8 @@ pub struct JobExecution {
     pub manifest: Option<Arc<Manifest>>,
     /// The latest checkpoint's manifest is being read from the store.
     pub loading: bool,
+    /// The last epoch that may have a manifest in the store which is neither recorded nor marked as abandoned.
+    pub unrecorded: Epoch,
     /// The earliest time to retry after reading the checkpoint manifest has failed.
     pub load_at_ms: u64,
     /// The task slots per worker that a proposed but uncommitted deployment will take, so that the scheduler does not

@@ -69,13 +69,19 @@ impl LeaderCore {
         if busy || run.machine.is_publishing() || run.regions.iter().any(too_early) {
             return false;
         }
-        let Some(newest) = newest else { return true };
-        if run.manifest.as_ref().is_some_and(|manifest| manifest.epoch == newest) {
+
+        let recorded = newest.unwrap_or_default();
+        let effect = if newest.is_some() && run.manifest.as_ref().map(|manifest| manifest.epoch) != newest {
+            super::LeaderEffect::Load { job: job.clone(), epoch: recorded }
+        } else if CLUSTER && run.unrecorded > recorded {
+            super::LeaderEffect::Abandon { job: job.clone(), recorded, upto: run.unrecorded }
+        } else {
             return true;
-        }
+        };
+
         if !run.loading && run.load_at_ms <= now {
             run.loading = true;
-            self.out.push(super::LeaderEffect::Load { job: job.clone(), epoch: newest });
+            self.out.push(effect);
         }
         false
     }
@@ -230,16 +236,33 @@ impl LeaderCore {
                 }
                 self.schedule(now);
             }
-            Err(error) => {
-                run.load_at_ms = now + LOAD_AGAIN_MS;
-                let reason = format!("checkpoint {epoch} cannot be read: {}", error.message);
-                let known =
-                    self.meta.jobs.get(job).is_none_or(|job| job.reason == reason || job.state == JobState::Stopping);
-                if !known {
-                    let failure = JobFailure::new(error.kind.unwrap_or(ErrorKind::StateStore), reason);
-                    self.propose(MetaCommand::failure(job, now, JobState::Restarting, failure));
-                }
-            }
+            Err(error) => self.postpone_deploy(job, &format!("checkpoint {epoch} cannot be read"), &error, now),
+        }
+    }
+
+    pub(super) fn record_abandonment(&mut self, job: &JobId, upto: Epoch, result: Result<(), Error>, now: u64) {
+        let Some(run) = self.runs.get_mut(job).filter(|_| CLUSTER) else { return };
+        run.loading = false;
+
+        if let Err(error) = result {
+            return self.postpone_deploy(job, "the job's checkpoints cannot be checked", &error, now);
+        }
+        if run.unrecorded <= upto {
+            run.unrecorded = Epoch(0);
+        }
+        self.schedule(now);
+    }
+
+    /// Reports an error of the state store that keeps a job from restarting.
+    fn postpone_deploy(&mut self, job: &JobId, what: &str, error: &Error, now: u64) {
+        let Some(run) = self.runs.get_mut(job) else { return };
+        run.load_at_ms = now + LOAD_AGAIN_MS;
+
+        let reason = format!("{what}: {}", error.message);
+        let known = self.meta.jobs.get(job).is_none_or(|job| job.reason == reason || job.state == JobState::Stopping);
+        if !known {
+            let failure = JobFailure::new(error.kind.unwrap_or(ErrorKind::StateStore), reason);
+            self.propose(MetaCommand::failure(job, now, JobState::Restarting, failure));
         }
     }
 }

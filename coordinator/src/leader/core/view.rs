@@ -45,6 +45,8 @@ fn waits(job: &meta::JobRecord, stands: Option<&StallReason>) -> Option<StallKin
         JobState::Restarting | JobState::Deploying if !job.cause.is_empty() => {
             Some(failure(&job.cause, job.failure_kind()).kind)
         }
+        // A new revision has cleared the cause, but the job is still down.
+        JobState::Restarting => Some(StallKind::Failure),
         _ => stands.map(|stands| stands.kind),
     }
 }

@@ -174,6 +174,9 @@ impl SimCloudCoordinator {
                 let result = self.store.get(&epoch).cloned().ok_or_else(missing);
                 return Some(LeaderEvent::Loaded { job, epoch, result });
             }
+            LeaderEffect::Abandon { job, upto, .. } => {
+                return Some(LeaderEvent::Abandoned { job, upto, result: Ok(()) });
+            }
             LeaderEffect::Sweep { job, kept, last_completed } => {
                 self.store.retain(|epoch, _| kept.contains(epoch) || last_completed.is_some_and(|last| last < *epoch));
                 return Some(LeaderEvent::Swept { job, result: Ok(0) });

@@ -211,6 +211,9 @@ impl ScriptedCluster {
                 let result = found.ok_or_else(|| Error::new(ErrorCode::NotFound, "no such manifest"));
                 events.push_back(LeaderEvent::Loaded { job, epoch, result });
             }
+            LeaderEffect::Abandon { job, upto, .. } => {
+                events.push_back(LeaderEvent::Abandoned { job, upto, result: Ok(()) })
+            }
             LeaderEffect::Sweep { job, kept, last_completed } => {
                 let kept: Vec<u64> = kept.iter().map(|epoch| epoch.0).collect();
                 let last = last_completed.map_or("the end".to_string(), |epoch| epoch.to_string());
