@@ -161,7 +161,8 @@ fn job_and_pods_follow_an_eightfold_load_but_not_a_slow_sink() {
 
     let (started, lag) = (Instant::now(), || (feeder.written() - feeder.published()) / (8 * BASE));
     feeder.set_rate(8 * BASE);
-    node.until("a lag over the target", || lag() > 15);
+    // The lag stays under its target if the second pod starts quickly.
+    node.until("a second pod", || pods() >= 2);
     node.until("a lag under the target", || lag() < 15);
     eprintln!("the lag was back under its target after {:.0?}, with {} pods", started.elapsed(), pods());
     node.until("no lag", || lag() < 4);
