@@ -76,7 +76,7 @@ Maintainer: The EdgeFlow developers <edgeflow@localhost>
 Section: net
 Priority: optional
 Installed-Size: $(du -sk "$package" | cut -f1)
-Depends: adduser, $depends
+Depends: adduser, ca-certificates, $depends
 Description: stream processing from the edge to the cloud
  Flink's SQL and semantics over sensors: efctl, which is also
  ef-coordinator and ef-worker, and the runtimes of efctl build.

@@ -15,6 +15,7 @@ pub mod expr;
 pub mod failure;
 pub mod features;
 pub mod function;
+pub mod guarantees;
 pub mod ids;
 pub mod job_config;
 pub mod job_state;

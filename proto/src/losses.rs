@@ -4,7 +4,7 @@
 use crate::counters::Counter;
 use crate::ids::OperatorId;
 use crate::plan::{AggregationPhase, OperatorKind, Plan};
-use crate::rpc::{SiteAbsence, SiteRewind, SubtaskLoad};
+use crate::rpc::{InputWarning, SiteAbsence, SiteRewind, SubtaskLoad};
 use chrono::DateTime;
 use std::collections::BTreeSet;
 
@@ -89,9 +89,13 @@ pub fn notices(plan: &Plan, loads: &[&SubtaskLoad], rows_min: u64) -> Vec<LossNo
         };
         let first_bad = mine.iter().find_map(|load| load.first_bad.as_deref());
         let first = first_bad.map_or_else(String::new, |first| format!("; the first error: {first}"));
-        if let OperatorKind::Source(_) = op.kind {
+        if let OperatorKind::Source(source) = &op.kind {
             notice("bad rows", sum(Counter::BadRows), first.clone());
             notice("fields that could not be read", sum(Counter::FailedFields), first);
+            for InputWarning { subject, detail, remedy, .. } in select_warnings(&mine, rows_min) {
+                let key = format!("table `{}`: {subject}", source.table);
+                notices.push(LossNotice { message: format!("{key}, {detail}. {remedy}"), key });
+            }
             continue;
         }
         let first_late = mine.iter().find_map(|load| load.first_late);
@@ -132,6 +136,21 @@ pub fn notices(plan: &Plan, loads: &[&SubtaskLoad], rows_min: u64) -> Vec<LossNo
         notice("rows without a time", null_time, format!(" are in no window ({})", op.name));
     }
     notices
+}
+
+/// The warnings on which all subtasks of a source agree that have read rows.
+pub fn select_warnings<'a>(subtasks: &[&'a SubtaskLoad], rows_min: u64) -> Vec<&'a InputWarning> {
+    let rows: u64 = subtasks.iter().map(|load| load.counts[Counter::RowsIn]).sum();
+    let readers = subtasks.iter().filter(|load| load.counts[Counter::RowsIn] > 0);
+
+    let mut selected = Vec::new();
+    for warning in readers.clone().next().map_or(&[][..], |load| &load.warnings) {
+        let is_shared = readers.clone().all(|load| load.warnings.iter().any(|own| own.subject == warning.subject));
+        if is_shared && (warning.is_urgent || rows >= rows_min) {
+            selected.push(warning);
+        }
+    }
+    selected
 }
 
 /// The warning about a site that has lost state, if it has.

@@ -102,6 +102,8 @@ pub struct SubtaskLoad {
     pub watermark_ms: Option<i64>,
     /// Location and error of the first row that a source could not decode or, if there is none, of the first such field.
     pub first_bad: Option<String>,
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub warnings: Vec<InputWarning>,
     pub first_late: Option<LateRow>,
     pub backlog: Option<SinkBacklog>,
     /// For a source that reads from sites: the sites that have been offline for long.
@@ -168,6 +170,7 @@ impl SubtaskLoad {
             counts: CounterValues::default(),
             watermark_ms: None,
             first_bad: None,
+            warnings: Vec::new(),
             first_late: None,
             backlog: None,
             absent: Vec::new(),
@@ -212,6 +215,17 @@ pub enum SubtaskStallKind {
     Room,
     /// A camera is offline, or its frames are dropped. The subtask continues.
     Camera,
+}
+
+/// A problem of a source's input that neither stalls the job nor shows in its counters.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct InputWarning {
+    /// States the problem, and identifies it among those of the table.
+    pub subject: String,
+    pub detail: String,
+    pub remedy: String,
+    /// False: it may be intended, so it is reported only after many rows.
+    pub is_urgent: bool,
 }
 
 /// The site that is holding back a source's event time.

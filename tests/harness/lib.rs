@@ -241,6 +241,13 @@ impl RunningEfctl {
         std::fs::read_to_string(&self.err).unwrap_or_default()
     }
 
+    /// The highest resident memory of the process so far, in bytes. None once it has exited.
+    pub fn peak_memory_bytes(&self) -> Option<u64> {
+        let status = std::fs::read_to_string(format!("/proc/{}/status", self.child.id())).ok()?;
+        let kibibytes = status.lines().find_map(|line| line.strip_prefix("VmHWM:"))?.split_whitespace().next()?;
+        Some(kibibytes.parse::<u64>().ok()? << 10)
+    }
+
     /// Whether the process has exited.
     pub fn ended(&mut self) -> bool {
         self.child.try_wait().is_ok_and(|status| status.is_some())

@@ -86,6 +86,7 @@ const PROTO: &[(&str, &[&str])] = &[
         ],
     ),
     ("backlog", &["wire"]),
+    ("guarantees", &["wire"]),
     ("state_loss", &["checkpoint", "wire"]),
     ("state_transfer", &["checkpoint", "compact", "connector", "ids", "plan", "schema"]),
     ("testing", &["ids", "connector", "plan", "rpc"]),

@@ -86,6 +86,7 @@ pub fn job(description: &JobDescription, now_ms: u64) -> String {
         restored_from,
         backlog,
         slowest,
+        guarantees,
     } = description;
     let job = &job.clone().unwrap_or_default();
     let Job { id, name, state, reason, cause, .. } = job;
@@ -123,6 +124,9 @@ pub fn job(description: &JobDescription, now_ms: u64) -> String {
         ),
         ("Slowest task", slowest.as_ref().map_or_else(|| or_nothing(""), slowest_task)),
     ]);
+    if !guarantees.is_empty() {
+        page.section("Guarantees", ef_proto::guarantees::format_paths(guarantees));
+    }
     if !config.is_empty() {
         let config: Vec<String> = config.iter().map(|(key, value)| format!("{key} = {value}")).collect();
         page.section("Configuration", config.join("\n"));

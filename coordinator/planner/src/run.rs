@@ -49,11 +49,16 @@ pub fn plan_part(
         let mut notices = config::notices(&bound.config);
         notices.extend(bound.notices.iter().cloned());
         notices.extend(bound.catalog.tables.values().filter_map(|table| table.notice()));
+        let dropping = bound.catalog.tables.values().filter(|table| table.drops_oldest());
+        let dropping: Vec<String> = dropping.map(|table| table.name.clone()).collect();
+
         let LoweredPlan { plan, tiers, bridges, meanings, notices: of_plan } =
             lower::lower(bound, &options).map_err(|error| opaque::located(error, sql))?;
         notices.extend(of_plan);
         notices.extend(config::without_checkpoints(&plan));
-        Ok(PlannedJob { plan, notices, tiers, bridges, is_corrected: edition::is_corrected(), meanings })
+        let guarantees =
+            ef_connectors::guarantee::list_paths(&plan, &|table| dropping.iter().any(|name| name == table));
+        Ok(PlannedJob { guarantees, plan, notices, tiers, bridges, is_corrected: edition::is_corrected(), meanings })
     })
 }
 

@@ -7,6 +7,7 @@ use ef_proto::counters::Counter;
 use ef_proto::error::ErrorKind;
 use ef_proto::job_state::JobState;
 use ef_proto::plan::Plan;
+use ef_proto::rpc::InputWarning;
 use ef_proto::stall::StallKind;
 use ef_proto::wire::generated::control::Finding;
 
@@ -27,6 +28,8 @@ pub struct JobDiagnosisInput<'a> {
     pub loads: Option<&'a JobLoad<'a>>,
     /// The counters of lost rows that have grown recently, each as (counter, total, first bad row).
     pub losses: Vec<(Counter, u64, Option<&'a str>)>,
+    /// The lasting problems of the job's inputs, each with its table.
+    pub input_warnings: Vec<(&'a str, &'a InputWarning)>,
     /// The sites whose clocks are far in the past, each with its event time when that was detected.
     pub slow_clocks: Vec<(&'a str, i64)>,
     /// The sites that have recently gone back to an older state.
@@ -49,6 +52,7 @@ pub fn findings(mut facts: JobDiagnosisInput<'_>) -> Vec<Finding> {
     found.extend(facts.loads.filter(|_| is_moving).and_then(|loads| loads.finding(facts.job)));
     found.extend(facts.waits.filter(|_| !is_explained).map(|kind| waits(&facts, kind)));
     found.extend(facts.slow_clocks.iter().map(|(site, time_ms)| slow_clock(facts.job, site, *time_ms)));
+    found.extend(facts.input_warnings.iter().map(|(table, warning)| describe_input(facts.job, table, warning)));
     found.extend(facts.losses.iter().map(|(counter, sum, first)| loss(facts.job, *counter, *sum, *first)));
     found.extend(facts.restored_sites.iter().map(|site| describe_restored_site(facts.job, site)));
     found.extend(facts.autoscale.take());
@@ -225,6 +229,12 @@ fn describe_restored_site(job: FindingSubject<'_>, site: &str) -> Finding {
     );
     let remedy = "The job's events tell which rows are affected. Check the results of that period.";
     job.finds(FindingSeverity::Warning, "site_restored", text, remedy, &[format!("efctl events {}", job.id)])
+}
+
+fn describe_input(job: FindingSubject<'_>, table: &str, warning: &InputWarning) -> Finding {
+    let severity = if warning.is_urgent { FindingSeverity::Warning } else { FindingSeverity::Notice };
+    let text = format!("Table `{table}`: {}, {}.", warning.subject, warning.detail);
+    job.finds(severity, "input", text, &warning.remedy, &[format!("efctl describe job {}", job.id)])
 }
 
 fn loss(job: FindingSubject<'_>, counter: Counter, sum: u64, first: Option<&str>) -> Finding {

@@ -442,7 +442,11 @@ pub async fn explain(request: ExplainRequest, division: Option<TierSplitContext>
         PlanInput { sql, vars, models, edition: PlannerEdition::default(), planner: planner_of(division.as_ref()) };
     let mut made = source.plan(options.clone()).await?;
     let part = tier_split::part(&source, division.as_ref(), None, &mut made).await?;
-    let text = tier_split::show(&source, &options, &made.plan, part.as_ref(), division.as_ref(), &format).await?;
+    let mut text = tier_split::show(&source, &options, &made.plan, part.as_ref(), division.as_ref(), &format).await?;
+    if matches!(format.as_str(), "" | "text") {
+        text =
+            ef_proto::guarantees::append_paths(&text, part.as_ref().map_or(&made.guarantees, |part| &part.guarantees));
+    }
     Ok(LeaderResponse::Explain(ExplainResponse { text }))
 }
 

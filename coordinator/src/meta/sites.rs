@@ -85,6 +85,9 @@ pub struct TierSplit {
     /// For each site label that a table option refers to, the placement constraints of the tables that need it.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub labels: BTreeMap<String, BTreeSet<PlacementConstraint>>,
+    /// The delivery guarantees of the whole job, which no single plan of its parts shows.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub guarantees: Vec<ef_proto::wire::generated::control::PathGuarantee>,
 }
 
 /// Whether the operators that a job runs at sites end with the job, or are retained with their state for a job that

@@ -20,11 +20,26 @@ const PATTERN: OptionSpec = OptionSpec::new(
 )
 .or("combined");
 
+const COMMANDS: OptionSpec =
+    OptionSpec::new("include-commands", OptionSpec::FLAG, "Whether NCMD and DCMD messages give rows.").or("true");
+const ON_GAP: OptionSpec = OptionSpec::new(
+    "on-gap",
+    "'forget-aliases' or 'keep-aliases'",
+    "Whether an edge node's aliases are still used after some of its messages, perhaps a birth, were lost.",
+)
+.or("forget-aliases");
+const REBIRTH: OptionSpec = OptionSpec::new(
+    "request-rebirth",
+    OptionSpec::FLAG,
+    "Sends the command Node Control/Rebirth to an edge node whose birth may have been missed.",
+)
+.or("false");
+
 pub const INFLUX_OPTIONS: &[&OptionSpec] = &[&PRECISION, &IGNORE_ERRORS];
 pub const CBOR_OPTIONS: &[&OptionSpec] = &[&EPOCH_UNIT, &IGNORE_ERRORS];
 pub const ACCESS_LOG_OPTIONS: &[&OptionSpec] = &[&PATTERN, &IGNORE_ERRORS];
-/// The options of `edgex` and `sparkplug`.
-pub const FIXED_OPTIONS: &[&OptionSpec] = &[&IGNORE_ERRORS];
+pub const SPARKPLUG_OPTIONS: &[&OptionSpec] = &[&COMMANDS, &ON_GAP, &REBIRTH, &IGNORE_ERRORS];
+pub const EDGEX_OPTIONS: &[&OptionSpec] = &[&IGNORE_ERRORS];
 
 pub const IMAGE_FORMAT: &str = "image";
 const SKIP_IMAGES: OptionSpec = OptionSpec::new(
@@ -68,7 +83,7 @@ pub const EDGEX_COLUMNS: [&str; 14] = [
     "eventId",
 ];
 /// The columns that `sparkplug` offers, in the order in which its decoder produces them.
-pub const SPARKPLUG_COLUMNS: [&str; 12] = [
+pub const SPARKPLUG_COLUMNS: [&str; 13] = [
     "group_id",
     "edge_node_id",
     "device_id",
@@ -81,6 +96,7 @@ pub const SPARKPLUG_COLUMNS: [&str; 12] = [
     "value",
     "is_historical",
     "is_transient",
+    "quality",
 ];
 /// The columns into which `access-log` splits the variable `request`.
 pub const REQUEST_PARTS: [&str; 3] = ["request_method", "request_uri", "server_protocol"];
@@ -108,6 +124,36 @@ pub struct TelemetryOptions {
     pub epoch_unit: Option<EpochUnit>,
     /// The `log_format` of an access log, with named patterns expanded.
     pub pattern: String,
+    #[serde(default, skip_serializing_if = "SparkplugOptions::is_default")]
+    pub sparkplug: SparkplugOptions,
+}
+
+/// The options of the format `sparkplug`.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct SparkplugOptions {
+    pub skips_commands: bool,
+    pub keeps_aliases: bool,
+    pub requests_rebirth: bool,
+    /// The source subscribes to only some of an edge node's messages, so gaps are expected. The source sets it.
+    #[serde(skip)]
+    pub is_partial: bool,
+}
+
+impl SparkplugOptions {
+    fn parse(options: &mut TableOptions, format: &str) -> Result<SparkplugOptions, OptionError> {
+        Ok(SparkplugOptions {
+            skips_commands: !COMMANDS.of_format(format).flag(options)?,
+            keeps_aliases: ON_GAP
+                .of_format(format)
+                .choice(options, [("forget-aliases", false), ("keep-aliases", true)])?,
+            requests_rebirth: REBIRTH.of_format(format).flag(options)?,
+            is_partial: false,
+        })
+    }
+
+    fn is_default(&self) -> bool {
+        *self == SparkplugOptions::default()
+    }
 }
 
 impl TelemetryFormat {
@@ -166,7 +212,13 @@ pub(super) fn parse(
     let name = format.name();
     let on_error =
         if format == TelemetryFormat::Image { image_source(options, physical)? } else { on_error(options, name)? };
-    let mut parsed = TelemetryOptions { format, on_error, epoch_unit: None, pattern: String::new() };
+    let mut parsed = TelemetryOptions {
+        format,
+        on_error,
+        epoch_unit: None,
+        pattern: String::new(),
+        sparkplug: SparkplugOptions::default(),
+    };
     let offered = match format {
         TelemetryFormat::Image => return Ok(parsed),
         TelemetryFormat::Influx => {
@@ -178,7 +230,10 @@ pub(super) fn parse(
             return Ok(parsed);
         }
         TelemetryFormat::Edgex => EDGEX_COLUMNS.to_vec(),
-        TelemetryFormat::Sparkplug => SPARKPLUG_COLUMNS.to_vec(),
+        TelemetryFormat::Sparkplug => {
+            parsed.sparkplug = SparkplugOptions::parse(options, name)?;
+            SPARKPLUG_COLUMNS.to_vec()
+        }
         TelemetryFormat::AccessLog => {
             parsed.pattern = PATTERN.of_format(name).get(options, |text| match text {
                 "common" => Some(COMMON.into()),

@@ -164,5 +164,5 @@ oneof!(TableFormat in format {
     json: Json, csv: Csv, changelog_json: ChangelogJson, raw: Raw, debezium_json: DebeziumJson, protobuf: Protobuf,
     canal_json: CanalJson, avro: Avro, avro_confluent: AvroConfluent, telemetry: Telemetry, debezium_avro: DebeziumAvro,
 });
-message!(TelemetryOptions as Telemetry { format: known, on_error: known, epoch_unit: optional(known), pattern });
+frozen!(TelemetryOptions as Telemetry { format: known, on_error: known, epoch_unit: optional(known), pattern });
 message!(kind: TableFormat => Format { kind: oneof });

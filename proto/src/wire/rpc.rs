@@ -14,6 +14,7 @@ enumeration!(ErrorCode as Code: Invalid, NotFound, Conflict, NotLeader, Denied, 
 enumeration!(DeploymentPhase as Phase: Starting, Running, Leaving);
 enumeration!(SubtaskStallKind as ObstacleKind: Disk, Server, Room, Camera);
 
+message!(InputWarning as InputWarning { subject, detail, remedy, is_urgent });
 message!(DeploymentId { job, region, incarnation } => Deployment {
     job: id(JobId), region, incarnation: id(Incarnation),
 });
@@ -142,7 +143,12 @@ impl From<&SubtaskLoad> for wire::SubtaskLoad {
             deployment: Some((&load.deployment).into()),
             subtask: Some((&load.subtask).into()),
             watermark_ms: load.watermark_ms,
-            losses: Some(wire::Losses { first_bad: first_bad.clone(), first_late, ..wire::Losses::default() }),
+            losses: Some(wire::Losses {
+                first_bad: first_bad.clone(),
+                warnings: load.warnings.iter().map(Into::into).collect(),
+                first_late,
+                ..wire::Losses::default()
+            }),
             backlog: load.backlog.as_ref().map(Into::into),
             absent: load.absent.iter().map(Into::into).collect(),
             obstacle: load.obstacle.as_ref().map(Into::into),
@@ -179,6 +185,7 @@ impl TryFrom<wire::SubtaskLoad> for SubtaskLoad {
             counts,
             watermark_ms: message.watermark_ms,
             first_bad: losses.first_bad,
+            warnings: list(losses.warnings, "warnings")?,
             first_late: losses.first_late.map(TryInto::try_into).transpose()?,
             backlog: message.backlog.map(TryInto::try_into).transpose()?,
             absent: list(message.absent, "absent")?,

@@ -6,7 +6,7 @@ use super::net::guard::AddressGuard;
 use crate::error::Result;
 use crate::format::encode::avro_layout::{AvroLayoutEncoder, AvroMessageKind};
 use crate::format::encode::{self, RowEncoder};
-use crate::format::{self, RowDecoder, SchemaRegistry};
+use crate::format::{self, MessageDecoder, SchemaRegistry};
 use ef_proto::connector::avro::schema::derive_envelope;
 use ef_proto::connector::{AvroConfluentOptions, TableFormat};
 use ef_proto::features::Feature;
@@ -16,7 +16,7 @@ use ef_proto::schema::Schema;
 mod registry;
 
 /// Creates the decoder for a source subtask. `schema`: the columns to decode; for a changelog, the last is the row kind `_op`.
-pub fn decoder(format: &TableFormat, schema: &Schema, place: &SubtaskContext) -> Result<Box<dyn RowDecoder>> {
+pub fn decoder(format: &TableFormat, schema: &Schema, place: &SubtaskContext) -> Result<MessageDecoder> {
     let decoder = match format {
         TableFormat::AvroConfluent(_) | TableFormat::DebeziumAvro(_) if !Feature::Avro.is_built() => {
             return Err(Feature::Avro.missing());
@@ -27,7 +27,7 @@ pub fn decoder(format: &TableFormat, schema: &Schema, place: &SubtaskContext) ->
         }
         format => format::decoder(format, schema)?,
     };
-    Ok(format::with_gzip(decoder, format, schema))
+    Ok(MessageDecoder::new(decoder, format, schema))
 }
 
 /// Creates the encoder for a sink subtask, after registering its schema if the format has a registry. `schema`

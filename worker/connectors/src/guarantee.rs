@@ -1,6 +1,10 @@
 //! The delivery guarantees that connectors declare. `efctl explain` combines them along each path of a job, the manual lists
 //! them, and the contract suite checks them against real servers.
 
+mod paths;
+
+pub use paths::list_paths;
+
 use crate::connector::TableUse;
 use ef_proto::connector::SinkGuarantee;
 use ef_proto::features::CLUSTER;

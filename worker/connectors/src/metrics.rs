@@ -16,7 +16,7 @@ pub use work::WorkClock;
 use crate::sync::lock;
 use ef_proto::counters::{Counter, CounterValues};
 use ef_proto::ids::{DeploymentId, SubtaskId};
-use ef_proto::rpc::{CopyStatus, LaggingSite, LateRow, SinkBacklog, SiteAbsence, SubtaskLoad};
+use ef_proto::rpc::{CopyStatus, InputWarning, LaggingSite, LateRow, SinkBacklog, SiteAbsence, SubtaskLoad};
 use std::sync::atomic::{AtomicBool, AtomicI64, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, OnceLock};
 
@@ -33,6 +33,7 @@ pub struct OperatorMetrics {
     pub field_error: OnceLock<String>,
     /// A source's warnings for the user about its input, without duplicates.
     notes: Mutex<Vec<SourceNotice>>,
+    warnings: Mutex<Vec<InputWarning>>,
     /// The timestamp of the first row that was so far in the future that it was not allowed to advance the watermark.
     pub ahead_ms: AtomicI64,
     /// Rows that a sink has accepted, and that wait on this machine's disk to be sent to the parent site.
@@ -122,6 +123,10 @@ impl OperatorMetrics {
         lock(&self.notes).clone()
     }
 
+    pub fn set_warnings(&self, warnings: Vec<InputWarning>) {
+        *lock(&self.warnings) = warnings;
+    }
+
     pub fn set_backlog(&self, backlog: SinkBacklog) {
         *lock(&self.backlog) = Some(backlog);
     }
@@ -175,6 +180,7 @@ impl LabelledMetrics {
             subtask: self.subtask,
             counts: self.metrics.counts(),
             watermark_ms: (watermark_ms != i64::MIN).then_some(watermark_ms),
+            warnings: lock(&self.metrics.warnings).clone(),
             first_bad: self.metrics.first_error.get().or(self.metrics.field_error.get()).cloned(),
             first_late: self.metrics.first_late.get().copied(),
             backlog: *lock(&self.metrics.backlog),

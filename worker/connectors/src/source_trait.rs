@@ -4,7 +4,7 @@ use crate::error::{Error, Result};
 use crate::metrics::{OperatorMetrics, SourceNotice};
 use arrow_array::RecordBatch;
 use ef_proto::ids::Epoch;
-use ef_proto::rpc::{LaggingSite, SiteAbsence};
+use ef_proto::rpc::{InputWarning, LaggingSite, SiteAbsence};
 use std::sync::Arc;
 
 /// The result of polling a source: rows, a watermark, a change of its partitions, or the end of the input.
@@ -24,6 +24,8 @@ pub enum PollResult {
     Closed(usize),
     /// This subtask has no input for now. Its watermark must not hold back the others.
     Idle,
+    /// This subtask has found input after [`PollResult::Idle`], and holds back event time again.
+    Active,
     /// This source is catching up on old rows. The job's other inputs do not wait for it until the next `Watermark` of
     /// one of its partitions.
     Apart,
@@ -157,6 +159,15 @@ pub trait Source: Send {
     /// that is furthest behind, so that files of the same time range do not make each other late.
     fn poll(&mut self, watermarks: &[i64]) -> Result<PollResult>;
 
+    /// Whether the last batch has ended inside a message, where there is no position. The task polls again at once.
+    fn is_inside_message(&self) -> bool {
+        false
+    }
+
+    /// Passes conditions on the physical columns: the job uses only the rows that meet all conditions of one of the lists. The
+    /// source may skip others. Called before the first `poll`.
+    fn set_filters(&mut self, _filters: Vec<Vec<ef_proto::expr::Expr>>) {}
+
     /// Asks for at most this many rows in the next batches, because a checkpoint cannot start in the middle of one. A source
     /// may exceed it for rows that share a position, such as those of one message.
     fn limit_rows(&mut self, _rows: usize) {}
@@ -205,6 +216,11 @@ pub trait Source: Send {
     /// The child site that holds back this source's watermark.
     fn waits_for(&self) -> Option<LaggingSite> {
         None
+    }
+
+    /// The problems of the input that last until now, for `efctl why`.
+    fn list_warnings(&self) -> Vec<InputWarning> {
+        Vec::new()
     }
 
     /// The source's notices about its input since the last call, as messages for the user.

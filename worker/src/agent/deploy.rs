@@ -323,7 +323,10 @@ impl<'a> Builder<'a> {
             let node = self.node(op, root.index, &mut subtasks)?;
             let (gate, inputs) = self.wiring.take_gate(root);
 
-            let layout = input_layout::describe_inputs(self.plan, op, root.index, inputs)?;
+            let mut layout = input_layout::describe_inputs(self.plan, op, root.index, inputs)?;
+            if ef_proto::features::Feature::Joins.is_built() && self.awaits_table_load(op) {
+                layout.table_end = crate::task::TableEnd::Barrier;
+            }
             Task::Gated(Box::new(InputGateTask::new(node, gate, layout, self.with.events.clone())))
         };
         let handle = self.wiring.handle(root, std::mem::take(&mut self.outlets));

@@ -23,6 +23,9 @@ pub enum TableEnd {
     /// The table is unbounded.
     #[default]
     Silence,
+    /// The table is unbounded, and is read from its beginning. Without rows, only the barrier after its [`TableLoad`] shows
+    /// that it is empty and not unreachable.
+    Barrier,
     /// The table is bounded.
     End,
     /// The table is bounded, but its sources also feed operators that may be waiting for this task.
@@ -46,6 +49,11 @@ impl TableLoad {
 
     pub fn record_rows(&mut self) {
         self.silent_ms = Some(0);
+    }
+
+    /// Time does not count while the source is disconnected.
+    pub fn pause(&mut self, now_ms: i64) {
+        self.clock_ms = Some(now_ms);
     }
 
     /// Returns whether the table counts as loaded.
@@ -136,7 +144,9 @@ impl BroadcastPreload {
             }
             StreamElement::Watermark(END_OF_TIME) | StreamElement::End => self.reading[channel] = false,
             // Only a generator with a rate limit sends a barrier before its end. Its later rows are changes of the table.
-            StreamElement::Barrier(_) if self.end != TableEnd::Silence => self.reading[channel] = false,
+            StreamElement::Barrier(_) if matches!(self.end, TableEnd::End | TableEnd::SharedEnd) => {
+                self.reading[channel] = false
+            }
             // Stop waiting for the broadcast table, because a barrier can only be aligned if the other channels are read.
             StreamElement::Barrier(_) => self.reading.fill(false),
             StreamElement::Watermark(_) | StreamElement::Settled(_) | StreamElement::Idle(_) => {}
@@ -155,7 +165,8 @@ impl BroadcastPreload {
         self.silent_ms += measure_interval(&mut self.clock_ms, now_ms);
 
         let enough_ms = if self.has_rows { SILENT_MS } else { EMPTY_MS };
-        if self.end == TableEnd::Silence && self.silent_ms >= enough_ms {
+        let trusts_silence = self.end == TableEnd::Silence || self.end == TableEnd::Barrier && self.has_rows;
+        if trusts_silence && self.silent_ms >= enough_ms {
             self.reading.fill(false);
         }
 

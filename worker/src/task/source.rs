@@ -90,6 +90,8 @@ pub struct SourceTaskState {
     deferred_trigger: Option<TaskControlMessage>,
     deferred_stop: Option<TaskControlMessage>,
     position_file: UnchangedFiles,
+    /// When the source's warnings were last copied into the metrics.
+    warned_ms: i64,
 }
 
 /// How often a paused source checks whether its sinks have buffer space again.
@@ -97,6 +99,7 @@ const HOLD: Duration = Duration::from_millis(10);
 
 /// How long a stopping source may keep reading rows that it has already received and that would otherwise be lost.
 const READ_OUT_MS: i64 = 5_000;
+const WARNING_INTERVAL_MS: u64 = 1_000;
 
 enum SourceLoopStep {
     Go,
@@ -144,11 +147,9 @@ impl SteppedTask for SourceTask {
             self.event_time.dry(since(then, now_ms));
         }
 
-        if self.table_load.take_if(|load| load.advance_clock(now_ms)).is_some() {
-            self.state.deferred_trigger.take().map_or(Ok(()), |trigger| self.control(trigger))?;
-            self.resend_deferred_stop();
+        if Feature::Joins.is_built() && self.table_load.is_some() {
+            self.advance_table_load(now_ms)?;
         }
-
         let defers = (self.defers_checkpoints || self.table_load.is_some()) && !self.state.is_exhausted;
         self.state.pace.is_urgent |= matches!(input, GateInput::Control(_));
         match input {
@@ -188,7 +189,11 @@ impl SourceTask {
             self.state.is_prescanning = !self.look_ahead(now_ms)?;
             SourceLoopStep::Go
         } else {
-            self.poll_source(now_ms)?
+            let mut next = self.poll_source(now_ms)?;
+            while self.source.is_inside_message() {
+                next = self.poll_source(now_ms)?;
+            }
+            next
         };
 
         if self.state.pace.ticks(now_ms) {
@@ -228,6 +233,32 @@ impl SourceTask {
         }
     }
 
+    /// Lets the first barrier pass once the existing rows of a broadcast table are read. It ends the join's wait.
+    fn advance_table_load(&mut self, now_ms: i64) -> TaskResult {
+        if !self.is_connected() {
+            self.table_load.iter_mut().for_each(|load| load.pause(now_ms));
+            if self.state.deferred_stop.is_some() && self.is_stalled() {
+                let reason = "the job is being stopped, and this broadcast table could never be read";
+                return Err(self.fail(crate::error::Error::invalid(reason)));
+            }
+        } else if self.table_load.take_if(|load| load.advance_clock(now_ms)).is_some() {
+            match self.state.deferred_trigger.take() {
+                Some(trigger) => self.control(trigger)?,
+                None => send(&self.events, TaskToAgentEvent::CheckpointWanted)?,
+            }
+            self.resend_deferred_stop();
+        }
+        Ok(())
+    }
+
+    fn is_connected(&self) -> bool {
+        self.source.is_connected() && !self.is_stalled()
+    }
+
+    fn is_stalled(&self) -> bool {
+        self.outputs.metrics.stall_reasons.worst().is_some_and(|stall| !stall.is_state_store)
+    }
+
     fn resend_deferred_stop(&mut self) {
         if let Some(stop) = self.state.deferred_stop.take() {
             self.gate.sender(0).control(stop);
@@ -237,6 +268,10 @@ impl SourceTask {
     fn tick(&mut self, now_ms: i64) -> TaskResult {
         self.state.pace.is_urgent = self.state.stopping.is_some();
         self.count();
+        if now_ms.abs_diff(self.state.warned_ms) >= WARNING_INTERVAL_MS {
+            self.state.warned_ms = now_ms;
+            self.outputs.metrics.set_warnings(self.source.list_warnings());
+        }
         self.outputs.follow(self.event_time.on_clock(now_ms))?;
         if self.source.wants_checkpoint() {
             send(&self.events, TaskToAgentEvent::CheckpointWanted)?;
@@ -372,8 +407,7 @@ impl SourceTask {
         self.source.count(metrics);
         metrics.set_absent(self.source.absent());
         if self.outlasts_input {
-            let is_blocked = metrics.stall_reasons.worst().is_some_and(|stall| !stall.is_state_store);
-            metrics.is_connected.store(self.source.is_connected() && !is_blocked, Ordering::Relaxed);
+            metrics.is_connected.store(self.is_connected(), Ordering::Relaxed);
         }
         metrics.set_waits_for(self.source.waits_for());
     }
@@ -385,6 +419,7 @@ impl SourceTask {
             self.outputs.follow(self.event_time.end())?;
         }
         self.count();
+        self.outputs.metrics.set_warnings(self.source.list_warnings());
         self.outputs.end()?;
         report_ended(&self.events, vec![self.subtask], |each| self.outputs.visit(each))?;
         Ok(Duration::ZERO)

@@ -52,9 +52,17 @@ pub async fn ask(args: ExplainArgs, session: &mut CliSession) -> Result<(), Exit
 }
 
 pub fn run(args: ExplainArgs) -> Result<(), Exit> {
-    let (_, plan) = plan(&args.job)?;
+    let SqlFile { sql, name } = args.job.read().map_err(Exit::Usage)?;
+    let (mut editions, found) =
+        embedded::plan_editions(&sql, &args.job.vars(), &name, args.job.parallelism).map_err(Exit::Usage)?;
+    found.notices.iter().for_each(tell);
+
+    let newest = editions.remove(0);
+    let plan = Plan { earlier: editions.into_iter().map(|edition| edition.plan).collect(), ..newest.plan };
     let text = match args.format {
-        ExplainOutputFormat::Text => ef_proto::plan::text(&plan),
+        ExplainOutputFormat::Text => {
+            ef_proto::guarantees::append_paths(&ef_proto::plan::text(&plan), &newest.guarantees)
+        }
         ExplainOutputFormat::Dot => ef_proto::plan::dot(&plan),
         ExplainOutputFormat::Json => serde_json::to_string_pretty(&plan)
             .map_err(|error| Exit::Failed(format!("cannot write the plan as JSON: {error}")))?,

@@ -23,26 +23,30 @@ pub struct PlannedJob {
     pub is_corrected: bool,
     /// A description of each operator's state, in all tiers. Used to carry state over to a new revision of the job.
     pub meanings: StateMeanings,
+    /// The delivery guarantee of each path of `plan`.
+    pub guarantees: Vec<control::PathGuarantee>,
 }
 
 impl PlannedJob {
     pub fn to_wire(&self) -> control::Planned {
-        let PlannedJob { plan, notices, tiers, bridges, is_corrected, meanings } = self;
+        let PlannedJob { plan, notices, tiers, bridges, is_corrected, meanings, guarantees } = self;
         control::Planned {
             plan: plan.encode(),
             notices: notices.clone(),
             tiers: tiers.iter().map(|tier| tier.name().into()).collect(),
             bridges: serde_json::to_string(bridges).expect("plain data"),
             is_corrected: *is_corrected,
+            guarantees: guarantees.clone(),
             meanings: serde_json::to_string(meanings).expect("plain data"),
         }
     }
 
     pub fn from_wire(planned: control::Planned) -> Result<PlannedJob, Error> {
-        let control::Planned { plan, notices, tiers, bridges, is_corrected, meanings } = planned;
+        let control::Planned { plan, notices, tiers, bridges, is_corrected, meanings, guarantees } = planned;
         let unknown = |what: &dyn std::fmt::Display| Error::invalid(format!("the plan cannot be decoded: {what}"));
         let tier = |name: &String| Tier::parse(name).ok_or_else(|| unknown(&format_args!("`{name}` is not a tier")));
         Ok(PlannedJob {
+            guarantees,
             plan: Plan::decode(&plan)?,
             notices,
             tiers: tiers.iter().map(tier).collect::<Result<_, _>>()?,

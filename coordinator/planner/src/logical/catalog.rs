@@ -10,7 +10,7 @@ use crate::text::types::LengthConstraint;
 use arrow_schema::{Fields, Schema as ArrowSchema, SchemaRef};
 use datafusion_expr::{Expr, LogicalPlan, TableSource};
 use ef_proto::connector::kafka::IGNORED_PROPERTIES;
-use ef_proto::connector::{OptionError, SITE};
+use ef_proto::connector::{OptionError, SITE, TableOptions, UplinkOptions};
 use ef_proto::schema::{Field, Schema};
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -143,6 +143,12 @@ impl CatalogTable {
 
     pub fn is_parquet(&self) -> bool {
         self.options.get("format").is_some_and(|format| format == "parquet")
+    }
+
+    /// Whether a site drops the table's oldest rows when its buffer is full.
+    pub fn drops_oldest(&self) -> bool {
+        UplinkOptions::parse(&mut TableOptions::new(&self.name, self.options.clone()))
+            .is_ok_and(|uplink| uplink.drops_oldest)
     }
 
     /// A warning if a clause of the `CREATE TABLE` statement has no effect.

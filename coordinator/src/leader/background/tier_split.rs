@@ -47,7 +47,17 @@ pub async fn part(
         }
         tiers.push(cut.here);
     }
-    let (places, wants) = places(text, cut, &tiers, &planned.bridges).await?;
+
+    let mut guarantees = Vec::new();
+    let (places, wants) = if tiers.first().is_some_and(|lowest| *lowest < cut.here) {
+        // Plan the whole job without splitting it, to find all locations. Some of them may run nothing once the job is split.
+        let whole = text.plan(PlanOptions::default()).await?;
+        guarantees = whole.guarantees;
+        places(text, whole.plan, cut, &tiers, &planned.bridges).await?
+    } else {
+        Default::default()
+    };
+
     let fingerprint = bridges::fingerprint(&planned.bridges);
     let (bridges, version) = match given {
         Some(given) => (given.bridges, given.version.clone()),
@@ -68,7 +78,20 @@ pub async fn part(
         labels.entry(label.clone()).or_default().insert(place.clone());
     }
     let targets = planned.bridges.iter().filter_map(|(id, bridge)| Some((*id, bridge.ends_at?))).collect();
-    let part = TierSplit { job, tiers, places, slices, bridges, version, continued, columns, origins, targets, labels };
+    let part = TierSplit {
+        job,
+        tiers,
+        places,
+        slices,
+        bridges,
+        version,
+        continued,
+        columns,
+        origins,
+        targets,
+        labels,
+        guarantees,
+    };
     let stranded = sites.iter().find_map(|(name, site)| Some((name, part.stranded(name, site, cut.here)?)));
     planned.notices.extend(stranded.map(|(name, why)| format!("site `{name}`: {why}")));
     for place in &part.places {
@@ -120,16 +143,12 @@ fn few(names: &[&str]) -> String {
 /// their tables' options refer to.
 async fn places(
     text: &PlanInput,
+    whole: Plan,
     cut: &JobPartSpec,
     tiers: &[Tier],
     bridges: &PlannedBridges,
 ) -> Result<(Vec<PlacementConstraint>, Vec<RequiredLabel>)> {
     let mut places = Vec::new();
-    if tiers.first().is_none_or(|lowest| *lowest >= cut.here) {
-        return Ok((places, Vec::new()));
-    }
-    // Plan the whole job without splitting it, to find all locations. Some of them may run nothing once the job is split.
-    let whole = text.plan(PlanOptions::default()).await?.plan;
     let mut wants = Vec::new();
     for (op, given) in whole.given.iter().filter_map(|given| Some((whole.operator(given.operator)?, given))) {
         if op.constraint.tier.is_none_or(|tier| tier >= cut.here) {

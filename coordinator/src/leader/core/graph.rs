@@ -75,6 +75,10 @@ impl LeaderCore {
             checkpoint: last.map(|record| job.checkpoint_path(record.epoch)),
             loads,
             losses,
+            input_warnings: run
+                .filter(|_| !job.state.has_ended())
+                .map(|run| run.list_input_warnings())
+                .unwrap_or_default(),
             slow_clocks,
             restored_sites: restored_sites.into_iter().take(SITE_FINDINGS_MAX).collect(),
             sites,

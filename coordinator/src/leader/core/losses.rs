@@ -13,7 +13,8 @@ use crate::meta::{JobRecord, JobState, MetaCommand};
 use ef_proto::counters::{Counter, CounterKind, CounterValues};
 use ef_proto::ids::{Epoch, JobId, SubtaskId};
 use ef_proto::losses::{self, LossNotice};
-use ef_proto::rpc::SubtaskLoad;
+use ef_proto::plan::OperatorKind;
+use ef_proto::rpc::{InputWarning, SubtaskLoad};
 use ef_proto::state_loss::{StateLoss, left, summary};
 use ef_proto::wire::generated::control::{Losses, SiteJob, StateMapping};
 
@@ -56,6 +57,19 @@ impl JobExecution {
         let mut sum = self.past;
         self.loads.values().for_each(|load| sum.add(&load.counts.only(Counter::is_told)));
         sum
+    }
+
+    /// The lasting problems of the job's inputs, each with its table.
+    pub(super) fn list_input_warnings(&self) -> Vec<(&str, &InputWarning)> {
+        let mut warnings = Vec::new();
+        for operator in &self.plan.operators {
+            let OperatorKind::Source(source) = &operator.kind else { continue };
+            let subtasks: Vec<_> = self.loads.values().filter(|load| load.subtask.operator == operator.id).collect();
+            warnings.extend(
+                losses::select_warnings(&subtasks, NOTICE_ROWS).into_iter().map(|it| (source.table.as_str(), it)),
+            );
+        }
+        warnings
     }
 
     /// Whether every subtask has reported its counters since it last started.

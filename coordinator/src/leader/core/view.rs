@@ -10,6 +10,7 @@ use crate::meta::{self, CheckpointRecord, JobState};
 use ef_proto::checkpoint::{Manifest, OperatorState};
 use ef_proto::counters::Counter;
 use ef_proto::error::{Error, ErrorKind};
+use ef_proto::features::CLUSTER;
 use ef_proto::ids::{Epoch, JobId, SubtaskId, WorkerId};
 use ef_proto::plan::{self, Plan};
 use ef_proto::secret::looks_like_credential;
@@ -201,6 +202,11 @@ impl LeaderCore {
         Ok(JobDescription {
             job: Some(self.show_job(job)),
             plan: plan::text(&plan),
+            guarantees: match &job.part {
+                _ if !CLUSTER => Vec::new(),
+                Some(part) if job.above().is_none() => part.guarantees.clone(),
+                _ => ef_connectors::guarantee::list_paths(&plan, &|_| false),
+            },
             operators,
             checkpoints: Some(checkpoints),
             events,

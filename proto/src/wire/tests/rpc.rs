@@ -156,6 +156,12 @@ fn subtask_load(g: &mut RandomPlanGenerator) -> SubtaskLoad {
         work_us: g.number(),
         sample: g.option(|g| RowSample { rows: g.list(3, RandomPlanGenerator::text), skipped: g.number() }),
         first_bad: g.option(RandomPlanGenerator::text),
+        warnings: Vec::from_iter(g.option(|g| crate::rpc::InputWarning {
+            subject: g.text(),
+            detail: g.text(),
+            remedy: g.text(),
+            is_urgent: true,
+        })),
         first_late: g.option(|g| LateRow { window_end_ms: g.signed(), event_time_ms: g.signed() }),
         backlog: g.option(|g| SinkBacklog {
             rows: g.number(),

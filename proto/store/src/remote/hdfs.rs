@@ -9,7 +9,7 @@ use hdfs_native_object_store::HdfsObjectStore;
 use object_store::path::Path;
 use object_store::{
     CopyOptions, Error, GetOptions, GetResult, ListResult, MultipartUpload, ObjectMeta, ObjectStore, ObjectStoreExt,
-    PutMultipartOptions, PutOptions, PutPayload, PutResult, Result,
+    PutMultipartOptions, PutOptions, PutPayload, PutResult, RenameOptions, Result,
 };
 use std::fmt;
 use std::time::Duration;
@@ -90,6 +90,15 @@ impl ObjectStore for PatientHdfs {
 
     async fn list_with_delimiter(&self, prefix: Option<&Path>) -> Result<ListResult> {
         self.retry(|| self.store.list_with_delimiter(prefix)).await
+    }
+
+    async fn rename_opts(&self, from: &Path, to: &Path, options: RenameOptions) -> Result<()> {
+        self.retry(|| async {
+            // HDFS reports a missing source of a rename as a general error.
+            self.store.head(from).await?;
+            self.store.rename_opts(from, to, options.clone()).await
+        })
+        .await
     }
 
     /// Refuses, because a copy would be visible before it is complete.

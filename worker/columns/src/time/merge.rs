@@ -203,6 +203,15 @@ impl WatermarkMerger {
         if std::mem::replace(&mut self.idle, true) { WatermarkChange::None } else { WatermarkChange::Idle(None) }
     }
 
+    /// Marks the task active again, without a new watermark.
+    pub fn resume(&mut self) -> WatermarkChange {
+        if std::mem::take(&mut self.idle) {
+            WatermarkChange::Advanced(self.current.unwrap_or(i64::MIN))
+        } else {
+            WatermarkChange::None
+        }
+    }
+
     fn update_least(&mut self, channel: usize) {
         let mut changed = channel..channel + 1;
         if self.least.len() < 2 * self.channels.len() {

@@ -12,7 +12,7 @@ use ef_proto::connector::{BROADCAST, OptionError, SinkConnector, SinkGuarantee, 
 use ef_proto::features::Feature;
 use std::collections::BTreeMap;
 
-const DROPPING: Guarantee = Guarantee::sink(SinkGuarantee::None, "`'offline.on-full' = 'drop-oldest'`")
+pub const DROPPING: Guarantee = Guarantee::sink(SinkGuarantee::None, "`'offline.on-full' = 'drop-oldest'`")
     .with_remedy("set `'offline.on-full' = 'wait'`");
 const INFO: ConnectorInfo = ConnectorInfo {
     options: OPTIONS,

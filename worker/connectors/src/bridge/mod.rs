@@ -68,7 +68,7 @@ pub mod rules {
 
 pub use bridges::BridgeRegistry;
 pub use broadcast::{BroadcastSink, TableCopySource};
-pub use connector::{BridgeConnector, BroadcastConnector};
+pub use connector::{BridgeConnector, BroadcastConnector, DROPPING};
 pub use sink::BridgeSink;
 pub use source::BridgeSource;
 

@@ -8,6 +8,8 @@ use std::net::{IpAddr, SocketAddr, ToSocketAddrs};
 /// A camera's address with its credentials. It implements neither Debug nor Display, because it holds them.
 pub struct RevealedAddress {
     pub url: String,
+    /// The value of the header `Host`, if `url` has an IP address in place of a name.
+    pub host: Option<String>,
     hidden: Vec<String>,
 }
 
@@ -27,7 +29,7 @@ impl RevealedAddress {
             return Err("a secret must not be the whole address; write it like 'rtsp://host/${secret:name}'".into());
         }
         let Some((scheme, rest)) = url.split_once("://").filter(|_| camera.kind != CameraKind::File) else {
-            return Ok(RevealedAddress { url: url.strip_prefix("file://").unwrap_or(&url).into(), hidden });
+            return Ok(RevealedAddress { url: url.strip_prefix("file://").unwrap_or(&url).into(), host: None, hidden });
         };
         let (authority, path) = rest.split_at(rest.find(['/', '?', '#']).unwrap_or(rest.len()));
         let (host, port) = match authority.rsplit_once(':').filter(|_| !authority.ends_with(']')) {
@@ -42,6 +44,9 @@ impl RevealedAddress {
             found.map_err(|_| format!("the host '{host}' is not known"))?.map(|it| it.ip()).collect();
         found.iter().try_for_each(|address| guard.admit(host, *address))?;
         found.sort();
+        let is_name =
+            host.parse::<IpAddr>().is_err() && host.chars().all(|it| it.is_ascii_alphanumeric() || ".-_".contains(it));
+        let host_header = (scheme == "http" && is_name).then(|| authority.to_owned());
         let authority = match found.first() {
             Some(address) if !scheme.ends_with('s') => SocketAddr::new(*address, port).to_string(),
             _ => format!("{host}:{port}"),
@@ -52,7 +57,11 @@ impl RevealedAddress {
         let credentials =
             username.map(|name| format!("{}:{}@", escaped(&name), escaped(&password))).unwrap_or_default();
         hidden.extend([escaped(&password), password]);
-        Ok(RevealedAddress { url: format!("{scheme}://{credentials}{authority}{}", path.replace(' ', "%20")), hidden })
+        Ok(RevealedAddress {
+            url: format!("{scheme}://{credentials}{authority}{}", path.replace(' ', "%20")),
+            host: host_header,
+            hidden,
+        })
     }
 
     /// Removes the address and all secrets from a message of ffmpeg, which may have cut or escaped the address.

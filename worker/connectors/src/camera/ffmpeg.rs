@@ -16,6 +16,8 @@ use std::process::Command;
 use std::sync::atomic::AtomicBool;
 
 const VARIABLE: &str = "EDGEFLOW_FFMPEG";
+const VERSION_MIN: (u32, u32) = (5, 1);
+const INSTALL_HINT: &str = "install version 5.1 or later with `sh deploy/setup.sh vision`, or set EDGEFLOW_FFMPEG";
 
 /// The variables that ffmpeg and hardware decoders need. The others hold the worker's secrets and proxies.
 const PASSED_VARIABLES: [&str; 5] = ["PATH", "LD_LIBRARY_PATH", "LIBVA_", "CUDA_", "NVIDIA_"];
@@ -51,20 +53,17 @@ impl FrameDecoder {
     ) -> Result<FrameDecoder> {
         let address =
             RevealedAddress::new(camera, options, secrets, AddressGuard::of_process()).map_err(unavailable)?;
-        let mut command = Command::new(std::env::var_os(VARIABLE).unwrap_or_else(|| "ffmpeg".into()));
-        let is_passed = |name: &std::ffi::OsStr| {
-            PASSED_VARIABLES.iter().any(|it| name.as_encoded_bytes().starts_with(it.as_bytes()))
-        };
-        command.env_clear().envs(std::env::vars_os().filter(|(name, _)| is_passed(name)));
+        let mut command = build_command();
         command.args("-v error -nostdin -filter_complex_threads 1 -threads 1".split(' '));
         command.args(["-hwaccel", options.hwaccel].iter().filter(|_| options.hwaccel != "none"));
         command.args(["-skip_frame", "nokey"].iter().filter(|_| options.keyframes_only));
-        let script = input(&mut command, camera.kind, &address.url, options.timeout_ms, seek_ms);
+        let mut script = input(&mut command, camera.kind, &address.url, options.timeout_ms, seek_ms);
+        script.extend(address.host.iter().map(|host| format!("option headers 'Host: {host}'\n")));
         outputs(&mut command, options);
         let child = PipedChild::spawn(command, &script).map_err(|error| match error.kind() {
-            ErrorKind::NotFound | ErrorKind::PermissionDenied => Error::invalid(format!(
-                "ffmpeg cannot be started ({error}); install version 5.1 or later with `sh deploy/setup.sh vision`, or set {VARIABLE}"
-            )),
+            ErrorKind::NotFound | ErrorKind::PermissionDenied => {
+                Error::invalid(format!("ffmpeg cannot be started ({error}); {INSTALL_HINT}"))
+            }
             _ => unavailable(format!("ffmpeg cannot be started: {error}")),
         })?;
         Ok(FrameDecoder { child, address, kind: camera.kind, unread: Default::default() })
@@ -80,6 +79,11 @@ impl FrameDecoder {
                 Some(status) if status.success() && self.kind == CameraKind::File => return Ok(None),
                 Some(status) if status.code().is_none() => {
                     return Err(unavailable(format!("ffmpeg has died ({status})")));
+                }
+                Some(status)
+                    if !status.success() && find_version(limit).is_some_and(|version| version < VERSION_MIN) =>
+                {
+                    return Err(Error::invalid(format!("ffmpeg is too old; {INSTALL_HINT}")));
                 }
                 _ if self.kind == CameraKind::File => {
                     return Err(Error::invalid(self.complaint().unwrap_or_else(|| "ffmpeg has failed".into())));
@@ -157,6 +161,28 @@ impl FrameDecoder {
             .filter(|length| *length > 0)
             .ok_or_else(|| ErrorKind::UnexpectedEof.into())
     }
+}
+
+fn build_command() -> Command {
+    let passed = std::env::vars_os()
+        .filter(|(name, _)| PASSED_VARIABLES.iter().any(|it| name.as_encoded_bytes().starts_with(it.as_bytes())));
+
+    let mut command = Command::new(std::env::var_os(VARIABLE).unwrap_or_else(|| "ffmpeg".into()));
+    command.env_clear().envs(passed);
+    command
+}
+
+/// The major and minor version of ffmpeg. None for a build without a release number.
+fn find_version(limit: ReadLimit<'_>) -> Option<(u32, u32)> {
+    let mut command = build_command();
+    command.arg("-version");
+    let mut output = [0; 64];
+    let length = PipedChild::spawn(command, "").ok()?.read(0, &mut output, limit).ok()?;
+
+    let output = String::from_utf8_lossy(&output[..length]);
+    let mut numbers =
+        output.strip_prefix("ffmpeg version ")?.trim_start_matches('n').split(|it: char| !it.is_ascii_digit());
+    Some((numbers.next()?.parse().ok()?, numbers.next()?.parse().ok()?))
 }
 
 fn unavailable(message: String) -> Error {

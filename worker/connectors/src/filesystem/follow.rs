@@ -5,6 +5,7 @@
 //! Restoring a checkpoint also starts with a scan, so all these changes may happen while the job is stopped. Each file
 //! is assigned to a subtask by its first row, so a copy goes to the subtask that knows the original.
 
+use super::handover::{NewestFile, WatermarkHandover};
 use super::identity::{self, DISTINCTIVE_BYTES, KnownFile, KnownFileOutcome, ScannedFile, ScannedFileKind};
 use super::input::InputFile;
 use super::listing::{self, FileCodec, InodeId, ListedFile, MissingFilePolicy};
@@ -13,7 +14,6 @@ use super::source::FilesystemSource;
 use super::splits::{self, FileChunk, OPEN_END};
 use super::survey::{self, FileScanCache};
 use crate::error::{Error, Result};
-use crate::source_trait::PollResult;
 use std::collections::{HashMap, HashSet};
 use std::os::unix::fs::MetadataExt;
 
@@ -36,8 +36,9 @@ pub(super) struct PathMonitor {
     pub interval_ms: i64,
     pub next_scan: i64,
     pub survey: FileScanCache,
-    /// Whether the subtask has reported that all files belong to other subtasks.
-    pub is_idle: bool,
+    pub handover: WatermarkHandover,
+    /// Whether a file is announced one scan before it is read; see [`WatermarkHandover`].
+    pub announces_files: bool,
     /// Whether the subtask still tracks the files of all subtasks from a restored checkpoint. Its first directory scan
     /// drops those of the others.
     pub restored: bool,
@@ -120,12 +121,11 @@ impl FilesystemSource {
         }
         self.forget(monitor, now);
 
-        // A subtask without a file must not hold back the watermark of those that have one.
-        let is_idle =
-            self.place.parallelism > 1 && self.inputs.is_empty() && found.iter().any(|file| file.row.is_some());
-        if !std::mem::replace(&mut monitor.is_idle, is_idle) && is_idle {
-            self.events.push_back(PollResult::Idle);
-        }
+        let newest =
+            found.iter().filter_map(|found| Some((found.file.modified_ms, &found.file.path, found.row?))).max();
+        let is_own = newest.map(|(.., row)| splits::owner(row, self.place.parallelism) == self.place.index);
+        let has_unread = self.inputs.iter().any(|input| input.is_announced || input.partition.is_some());
+        self.events.extend(monitor.handover.step(has_unread, NewestFile::new(is_own)));
         Ok(())
     }
 
@@ -273,7 +273,9 @@ impl FilesystemSource {
             input.chunks[0].end = OPEN_END;
         }
         let is_lost = !is_there && input.handle.is_none();
+        let was_announced = std::mem::take(&mut input.is_announced);
         match &mut input.partition {
+            None if more && monitor.announces_files && !was_announced => input.is_announced = true,
             None if more => self.open_partition(index),
             None => {}
             Some(partition) if more => partition.quiet_since = None,

@@ -54,16 +54,17 @@ pub const FILE_NAME: OptionSpec = OptionSpec::new(
     "a relative path like '{camera}/{track}.jpg' that ends in .jpg, .png or .ppm",
     "Name of the file that a sink of images writes for a row, with column names in braces.",
 );
-pub const MAX_AGE: OptionSpec = OptionSpec::new(
-    "sink.max-age",
-    OptionSpec::DURATION,
-    "A sink of images deletes the older images in its directory.",
-);
-pub const MAX_SIZE: OptionSpec = OptionSpec::new(
-    "sink.max-size",
-    OptionSpec::SIZE,
-    "A sink of images deletes the oldest images in its directory above this size.",
-);
+pub const MAX_AGE: OptionSpec =
+    OptionSpec::new("sink.max-age", OptionSpec::DURATION, "A sink of images deletes its images that are older.");
+pub const MAX_SIZE: OptionSpec =
+    OptionSpec::new("sink.max-size", OptionSpec::SIZE, "A sink of images deletes its oldest images above this size.");
+
+pub const RETENTION_SCOPE: OptionSpec = OptionSpec::new(
+    "sink.retention-scope",
+    "'table' or 'directory'",
+    "Whether these two limits apply to the images that this table has written, or to all in its directory.",
+)
+.or("table");
 
 /// All options of the connector.
 pub const OPTIONS: &[&OptionSpec] = &[
@@ -78,6 +79,7 @@ pub const OPTIONS: &[&OptionSpec] = &[
     &FILE_NAME,
     &MAX_AGE,
     &MAX_SIZE,
+    &RETENTION_SCOPE,
     &parquet::DEFAULT_PARTITION,
     &parquet::ENDPOINT,
     &parquet::REGION,

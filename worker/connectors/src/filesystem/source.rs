@@ -27,6 +27,7 @@ use ef_proto::connector::{FilesystemSourceOptions as Options, TableFormat};
 use ef_proto::counters::Counter;
 use ef_proto::keys::hash_bytes;
 use ef_proto::plan;
+use ef_proto::rpc::InputWarning;
 use ef_proto::schema::{Field, Schema};
 use open_files::QueuedFile;
 use std::collections::{BTreeSet, BinaryHeap, VecDeque};
@@ -124,7 +125,15 @@ impl FilesystemSource {
         let monitor = options.monitor_interval_ms.map(|interval| {
             let interval_ms = interval.clamp(1, i64::MAX as u64) as i64;
             let survey = FileScanCache::new(options.compression, FilePreamble::new(format, &source.physical.fields));
-            PathMonitor { interval_ms, next_scan: clock(), survey, restored: false, is_idle: false, lost_bytes: 0 }
+            PathMonitor {
+                interval_ms,
+                next_scan: clock(),
+                survey,
+                restored: false,
+                handover: Default::default(),
+                announces_files: false,
+                lost_bytes: 0,
+            }
         });
         let table = (source.table.clone(), source.physical.to_arrow(), metadata);
         let format = (format.clone(), decoded);
@@ -139,6 +148,9 @@ impl FilesystemSource {
         }
         if monitoring {
             this.scan()?;
+            if let Some(monitor) = &mut this.monitor {
+                monitor.announces_files = place.parallelism > 1 && source.watermark.is_some();
+            }
         } else {
             (0..this.inputs.len()).for_each(|index| this.open_partition(index));
         }
@@ -385,5 +397,9 @@ impl Source for FilesystemSource {
     fn count(&self, to: &OperatorMetrics) {
         to.set(Counter::LostBytes, self.monitor.as_ref().map_or(0, |monitor| monitor.lost_bytes));
         to.set(Counter::WaitingBytes, self.inputs.iter().map(InputFile::left).sum());
+    }
+
+    fn list_warnings(&self) -> Vec<InputWarning> {
+        self.decoder.list_warnings()
     }
 }

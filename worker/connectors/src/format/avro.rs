@@ -6,6 +6,7 @@
 //! columns that all formats share.
 
 use super::column::{DecoderColumn, ValueBuffers, pay_nulls};
+use super::limits::check_items;
 use super::records::{FieldParseResult, NulledFields, RecordDecoder, RecordParser, last_of_each, problem};
 use super::scalar;
 use crate::error::{Error, Result};
@@ -180,6 +181,7 @@ impl AvroDatumReader {
                 let before = items.len;
                 while let count @ 1.. = wire.block()? {
                     for _ in 0..count {
+                        check_items(items)?;
                         let index = items.len - before;
                         self.value(node, wire, items).map_err(|problem| problem.at_index(index))?;
                     }
@@ -247,6 +249,7 @@ impl AvroDatumReader {
         let ValueBuffers::String(text) = &mut keys.values else { return Err(problem("a map key is not a STRING")) };
         text.push(key);
         keys.valid();
+        check_items(values)?;
         let name = || String::from_utf8_lossy(&key[..key.len().min(40)]).into_owned();
         self.value(node, wire, values).map_err(|problem| problem.within(&name()))
     }

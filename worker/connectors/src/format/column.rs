@@ -157,6 +157,10 @@ pub(crate) struct DecoderColumn {
     /// Whether it is an error if a record lacks this column's field.
     pub needed: bool,
     pub len: usize,
+    /// See [`measure_width`].
+    pub width: usize,
+    /// Whether a finished batch had a value other than NULL.
+    pub had_values: bool,
     /// The validity bitmap; empty until the first NULL.
     validity: BitmapBuilder,
     pub values: ValueBuffers,
@@ -212,6 +216,8 @@ impl DecoderColumn {
         let spelling = ValueNotation::default();
         let (name, ty) = (name.into(), ty.clone());
         Ok(DecoderColumn {
+            width: measure_width(&ty),
+            had_values: false,
             name,
             ty,
             nullable,
@@ -347,6 +353,7 @@ impl DecoderColumn {
             0 => None,
             _ => Some(NullBuffer::new(self.validity.take())),
         };
+        self.had_values |= nulls.as_ref().map_or(0, NullBuffer::null_count) < len;
         Ok(match &mut self.values {
             ValueBuffers::Null => Arc::new(NullArray::new(len)),
             ValueBuffers::Boolean(v) => Arc::new(BooleanArray::new(v.take(), nulls)),
@@ -418,6 +425,15 @@ impl DecoderColumn {
                 Arc::new(array)
             }
         })
+    }
+}
+
+/// The bytes that every value of a type takes in a column, at most. Text and items come on top.
+pub(crate) fn measure_width(ty: &DataType) -> usize {
+    match ty {
+        DataType::Row(fields) => fields.iter().map(|field| measure_width(&field.ty)).sum(),
+        DataType::Decimal { .. } => 16,
+        _ => 8,
     }
 }
 

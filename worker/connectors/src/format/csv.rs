@@ -39,6 +39,7 @@ use ef_proto::schema::{DataType, Field, Schema};
 use layout::{ABSENT, CsvLayoutDetector, is_number, is_text};
 use lines::{CsvRecordContext, CsvRecordKind, SkippedLineKind};
 use record::{CsvRecord, CsvSplitResult, CsvSyntax};
+use std::collections::VecDeque;
 use std::sync::Arc;
 
 /// Decodes CSV files and messages into batches of rows.
@@ -75,6 +76,8 @@ pub struct CsvDecoder {
     grows: bool,
     /// Whether the input is a message, whose rows must all be in one batch.
     is_whole: bool,
+    /// The bad rows of the last message that has a header.
+    skipped: VecDeque<DecodeError>,
     record: CsvRecord,
     runs: CsvRunBuffers,
     /// Log messages about skipped lines, one for each kind of line.
@@ -113,6 +116,7 @@ impl CsvDecoder {
             apart: false,
             grows: false,
             is_whole: false,
+            skipped: VecDeque::new(),
             record: CsvRecord::default(),
             runs: CsvRunBuffers::default(),
             notes: Vec::new(),
@@ -443,6 +447,14 @@ impl RowDecoder for CsvDecoder {
 
     fn notes(&mut self) -> Vec<String> {
         std::mem::take(&mut self.notes)
+    }
+
+    fn count_bytes(&self) -> usize {
+        super::limits::count_bytes(&self.columns)
+    }
+
+    fn take_skipped(&mut self) -> Option<DecodeError> {
+        self.skipped.pop_front()
     }
 
     fn rows(&self) -> usize {

@@ -24,6 +24,7 @@ use ef_proto::connector::{
 use ef_proto::error::ErrorCode;
 use ef_proto::features::Feature;
 use ef_proto::plan::error_schema;
+use ef_proto::rpc::InputWarning;
 use ef_proto::schema::{DataType, Schema};
 use std::fmt;
 use std::sync::{Arc, OnceLock};
@@ -201,9 +202,32 @@ pub trait RowDecoder: Send {
         }
     }
 
-    /// Whether decompressed messages have filled the batch, which the size of the input does not show.
+    /// The approximate size of the batch that is being built.
+    fn count_bytes(&self) -> usize;
+
+    /// Whether the batch is full for another reason than its rows and bytes.
     fn is_full(&self) -> bool {
         false
+    }
+
+    /// The next bad row that [`RowDecoder::decode_record`] has left out of a message whose other rows it has decoded.
+    fn take_skipped(&mut self) -> Option<DecodeError> {
+        None
+    }
+
+    /// The problems of the input that last until now.
+    fn list_warnings(&self) -> Vec<InputWarning> {
+        Vec::new()
+    }
+
+    /// The number of messages that are missing from their senders' sequences.
+    fn count_lost_messages(&self) -> u64 {
+        0
+    }
+
+    /// The topic and payload of the next message that the source should send to the decoder's senders.
+    fn take_request(&mut self) -> Option<(String, Vec<u8>)> {
+        None
     }
 
     /// Announces the topic and the arrival time of the next message.

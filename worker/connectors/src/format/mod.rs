@@ -7,8 +7,9 @@ mod column;
 pub mod csv;
 pub mod decode;
 pub mod encode;
-mod gzip;
 pub mod json;
+mod limits;
+mod message;
 #[cfg(any(feature = "http", feature = "kafka", feature = "mqtt", feature = "vision"))]
 pub(crate) mod metadata;
 mod notation;
@@ -19,6 +20,7 @@ mod scalar;
 mod signature;
 mod telemetry;
 mod transcoded;
+mod unmatched;
 pub(crate) mod varint;
 
 use crate::error::{Error, Result};
@@ -32,8 +34,14 @@ pub use decode::{
     DecodeError, DecodeProgress, DecodeStartPosition, DecodeStopReason, DetectedFileFormat, ErrorRows, FileHead,
     NulledFieldErrors, RowDecoder, decoder, registered,
 };
-pub(crate) use gzip::with_gzip;
+pub use message::MessageDecoder;
+#[cfg(feature = "http")]
+pub(crate) use message::{GzipFault, inflate, is_gzip};
+#[cfg(feature = "parquet")]
+pub(crate) use scalar::decimal as parse_decimal;
 pub(crate) use scalar::expected;
+#[cfg(feature = "http")]
+pub(crate) use telemetry::parse_precision;
 
 /// Parses strings into a column; None is NULL. The inner error is the index of the first string that is not a valid
 /// value of the type.

@@ -6,6 +6,7 @@
 //! No length prefix causes an allocation before that many bytes have been seen.
 
 use super::column::{DecoderColumn, ValueBuffers, pay_nulls};
+use super::limits::{check_expansion, check_items};
 use super::records::{FieldParseResult, NulledFields, RecordDecoder, RecordParser, last_of_each, problem};
 use crate::error::{Error, Result};
 use crate::time::civil;
@@ -181,6 +182,7 @@ fn read(
                 }
                 return Ok(());
             }
+            check_items(items)?;
             let slot = one(kind, wire_type, wire)?;
             let index = items.len - from;
             write(kind, items, slot, wire.input, scratch).map_err(|problem| problem.at_index(index))?;
@@ -281,6 +283,7 @@ fn write_field(
             let ValueBuffers::Map { offsets, keys, values } = &mut column.values else {
                 return Err(problem("not a MAP"));
             };
+            check_expansion(entries.len().saturating_mul(values.width))?;
             map((key, value), keys, values, input, entries, scratch)?;
             offsets.push(keys.len as i32);
             column.valid();

@@ -7,12 +7,14 @@ use super::column::{DecoderColumn, take_batch};
 use super::decode::{
     DecodeError, DecodeProgress, DecodeStopReason, DetectedFileFormat, FileHead, NulledFieldErrors, RowDecoder,
 };
+use super::limits::{BatchMeter, count_bytes};
 use super::notation::ValueNotation;
 use crate::error::Result;
-use crate::frame::{BATCH_BYTES, BATCH_ROWS};
+use crate::frame::BATCH_ROWS;
 use arrow_array::RecordBatch;
 use arrow_schema::SchemaRef;
 use ef_proto::connector::OnError;
+use ef_proto::rpc::InputWarning;
 use ef_proto::schema::Schema;
 use foldhash::fast::FixedState;
 use std::collections::HashMap;
@@ -94,6 +96,20 @@ pub(crate) trait RecordParser: Send {
     /// See [`RowDecoder::announce`].
     fn announce(&mut self, _topic: &[u8], _received_ms: i64) {}
 
+    /// See [`RowDecoder::list_warnings`].
+    fn list_warnings(&self, _columns: &[DecoderColumn]) -> Vec<InputWarning> {
+        Vec::new()
+    }
+
+    fn count_lost_messages(&self) -> u64 {
+        0
+    }
+
+    /// See [`RowDecoder::take_request`].
+    fn take_request(&mut self) -> Option<(String, Vec<u8>)> {
+        None
+    }
+
     /// See [`RowDecoder::state`].
     fn state(&self) -> Option<String> {
         None
@@ -111,6 +127,7 @@ pub(crate) struct RecordDecoder<R> {
     columns: Vec<DecoderColumn>,
     rows: usize,
     bytes: usize,
+    meter: BatchMeter,
     on_error: OnError,
 }
 
@@ -122,6 +139,7 @@ impl<R: RecordParser> RecordDecoder<R> {
             columns: schema.fields.iter().map(DecoderColumn::new).collect::<Result<_>>()?,
             rows: 0,
             bytes: 0,
+            meter: BatchMeter::default(),
             on_error,
         })
     }
@@ -164,7 +182,7 @@ impl<R: RecordParser> RowDecoder for RecordDecoder<R> {
             if let Err(reason) = R::LINES {
                 break DecodeStopReason::Bad(DecodeError { fatal: true, ..problem(reason).of_row(0, 0, b"") });
             }
-            if self.rows >= BATCH_ROWS || self.bytes + at >= BATCH_BYTES {
+            if self.rows >= BATCH_ROWS || self.meter.is_full(self.bytes + at, &self.columns) {
                 break DecodeStopReason::Full;
             }
             let rest = &input[at..];
@@ -218,12 +236,29 @@ impl<R: RecordParser> RowDecoder for RecordDecoder<R> {
         self.record.restore(state)
     }
 
+    fn count_bytes(&self) -> usize {
+        count_bytes(&self.columns)
+    }
+
+    fn list_warnings(&self) -> Vec<InputWarning> {
+        self.record.list_warnings(&self.columns)
+    }
+
+    fn take_request(&mut self) -> Option<(String, Vec<u8>)> {
+        self.record.take_request()
+    }
+
+    fn count_lost_messages(&self) -> u64 {
+        self.record.count_lost_messages()
+    }
+
     fn rows(&self) -> usize {
         self.rows
     }
 
     fn take(&mut self) -> Result<RecordBatch> {
         self.bytes = 0;
+        self.meter = BatchMeter::default();
         take_batch(&mut self.columns, &self.schema, std::mem::take(&mut self.rows))
     }
 

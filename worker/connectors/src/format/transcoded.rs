@@ -13,6 +13,7 @@ use super::decode::{
 use crate::error::Result;
 use arrow_array::RecordBatch;
 use ef_proto::connector::{OnError, TextCharset};
+use ef_proto::rpc::InputWarning;
 use std::sync::Arc;
 
 /// Wraps a decoder of UTF-8 text, and converts input in other character encodings for it.
@@ -218,6 +219,18 @@ impl<D: RowDecoder> RowDecoder for TranscodingDecoder<D> {
 
     fn notes(&mut self) -> Vec<String> {
         self.decoder.notes()
+    }
+
+    fn count_bytes(&self) -> usize {
+        self.decoder.count_bytes()
+    }
+
+    fn list_warnings(&self) -> Vec<InputWarning> {
+        self.decoder.list_warnings()
+    }
+
+    fn take_skipped(&mut self) -> Option<DecodeError> {
+        self.decoder.take_skipped()
     }
 
     fn rows(&self) -> usize {

@@ -48,6 +48,7 @@ pub const OPTIONS: &[&OptionSpec] = &[
     &sink::IDEMPOTENCY_HEADER,
     &RESPONSE_BYTES,
     &source::INTERVAL,
+    &source::MAX_PAGES,
     &source::LISTEN,
     &source::TOKEN,
     &source::CERTIFICATE,

@@ -72,6 +72,11 @@ impl PartitionQueue {
         self.taken.pop_front().map(|message| KafkaConsumerRecord { message, _queue: PhantomData })
     }
 
+    /// Makes a record the next one again.
+    pub fn put_back(&mut self, record: KeptRecord) {
+        self.taken.push_front(record.0);
+    }
+
     /// Drops the records that were taken out of librdkafka and not yet read.
     pub fn forget(&mut self) {
         // SAFETY: each message is ours, and destroyed once.
@@ -103,6 +108,16 @@ impl Drop for PartitionQueue {
 pub struct KafkaConsumerRecord<'a> {
     message: NonNull<sys::rd_kafka_message_t>,
     _queue: PhantomData<&'a mut PartitionQueue>,
+}
+
+/// A record on its way back to its queue.
+#[must_use]
+pub struct KeptRecord(NonNull<sys::rd_kafka_message_t>);
+
+impl From<KafkaConsumerRecord<'_>> for KeptRecord {
+    fn from(record: KafkaConsumerRecord<'_>) -> KeptRecord {
+        KeptRecord(std::mem::ManuallyDrop::new(record).message)
+    }
 }
 
 impl Drop for KafkaConsumerRecord<'_> {

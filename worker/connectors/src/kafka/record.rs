@@ -11,7 +11,7 @@ use super::queue::KafkaConsumerRecord;
 use crate::SourceBatch;
 use crate::error::{Error, ErrorContext, Result};
 use crate::format::decode::create_debezium_json_decoder;
-use crate::format::{DecodeError, ErrorRows, NulledFieldErrors, RowDecoder, with_gzip};
+use crate::format::{DecodeError, ErrorRows, MessageDecoder, NulledFieldErrors};
 use crate::frame::{BATCH_BYTES, BATCH_ROWS};
 use crate::{SubtaskContext, format_factory};
 use arrow_array::{ArrayRef, BooleanArray, RecordBatch, RecordBatchOptions, UInt32Array};
@@ -22,6 +22,7 @@ use arrow_select::take::take;
 use ef_proto::connector::kafka_source::ROW_KIND;
 use ef_proto::connector::{DebeziumMetadata, KafkaKeyOptions, KafkaSourceOptions, OnError, TableFormat};
 use ef_proto::plan;
+use ef_proto::rpc::InputWarning;
 use ef_proto::schema::{Field, Schema};
 
 /// The current batch is emitted early after this many undecodable records were skipped.
@@ -40,7 +41,7 @@ pub struct KafkaRecordDecoder {
     table: String,
     schema: SchemaRef,
     columns: Vec<RecordPart>,
-    value: Box<dyn RowDecoder>,
+    value: MessageDecoder,
     key: Option<KafkaKeyDecoder>,
     metadata: Vec<KafkaMetadataColumn>,
     /// Rows already decoded from record values that must be removed, because their keys could not be decoded.
@@ -69,7 +70,7 @@ const PASSED_MAX: usize = 4 * BATCH_ROWS;
 
 /// Builds rows for Kafka tombstones: they have the columns of the deleted key, and NULL in the others.
 struct TombstoneRows {
-    decoder: Box<dyn RowDecoder>,
+    decoder: MessageDecoder,
     /// The key's columns in the batch, in the order of the key.
     columns: Vec<usize>,
     /// One entry per tombstone: (number of normal rows before it, index of its decoded key).
@@ -78,7 +79,7 @@ struct TombstoneRows {
 
 /// Decodes the keys of Kafka records into the table's key columns.
 struct KafkaKeyDecoder {
-    decoder: Box<dyn RowDecoder>,
+    decoder: MessageDecoder,
     /// A NOT NULL column of the key, for the error message if a record has no key.
     not_null: Option<String>,
     /// For each row of the batch, its index among the decoded keys; None as long as both indices are equal.
@@ -132,7 +133,7 @@ impl KafkaRecordDecoder {
 
         let value_schema = Schema::new(value_fields);
         let value = match format {
-            TableFormat::DebeziumJson(debezium) => with_gzip(
+            TableFormat::DebeziumJson(debezium) => MessageDecoder::new(
                 create_debezium_json_decoder(debezium, &value_schema, &value_metadata)?,
                 format,
                 &value_schema,
@@ -174,7 +175,7 @@ impl KafkaRecordDecoder {
     /// Whether the open batch is full.
     #[inline]
     pub fn is_full(&self) -> bool {
-        self.value.rows() >= self.rows_max
+        self.value.format.rows() >= self.rows_max
             || self.bytes >= BATCH_BYTES as u64
             || self.value.is_full()
             || self.errors.len() >= ERRORS_MAX
@@ -185,6 +186,15 @@ impl KafkaRecordDecoder {
         self.passed == 0
     }
 
+    /// Whether the last record has further rows, and must be pushed again.
+    pub fn has_rest(&self) -> bool {
+        self.value.has_rest()
+    }
+
+    pub fn list_warnings(&self) -> Vec<InputWarning> {
+        self.value.format.list_warnings()
+    }
+
     /// Decodes a record into the open batch.
     #[inline]
     pub fn push(&mut self, topic: &str, partition: i32, record: &KafkaConsumerRecord<'_>) -> Result<()> {
@@ -193,7 +203,7 @@ impl KafkaRecordDecoder {
             Some(payload) => payload,
             None if self.gone.is_some() => return self.push_gone(topic, partition, record),
             None if self.null_is_row => {
-                self.null_rows.push(self.value.rows() as u32);
+                self.null_rows.push(self.value.format.rows() as u32);
                 &[]
             }
             None => {
@@ -201,16 +211,18 @@ impl KafkaRecordDecoder {
                 return Ok(());
             }
         };
-        self.bytes += payload.len() as u64;
-        let before = self.value.rows();
+        if !self.value.has_rest() {
+            self.bytes += payload.len() as u64;
+        }
+        let before = self.value.format.rows();
         let nulled = self.nulled.fields;
-        let decoded = self.value.decode_record(payload, &mut self.nulled);
+        let decoded = self.value.decode_part(payload, &mut self.nulled);
         if self.nulled.fields != nulled {
             self.note_nulled(topic, partition, record);
         }
         let rows = match decoded {
             Ok(rows) => rows,
-            Err(error) => return self.bad(topic, partition, record, *error, self.value.on_error()),
+            Err(error) => return self.bad(topic, partition, record, *error, self.value.format.on_error()),
         };
         if self.key.is_some() && !self.push_key(topic, partition, record, before, rows)? {
             return Ok(());
@@ -226,7 +238,7 @@ impl KafkaRecordDecoder {
     /// Adds a deletion row for the key of a tombstone record.
     #[cold]
     fn push_gone(&mut self, topic: &str, partition: i32, record: &KafkaConsumerRecord<'_>) -> Result<()> {
-        let before = self.value.rows() - self.dropped.len();
+        let before = self.value.format.rows() - self.dropped.len();
         let gone = self.gone.as_mut().expect("asked by the caller");
         // A tombstone without a key does not identify a row to delete.
         let Some(key) = record.key() else {
@@ -234,13 +246,13 @@ impl KafkaRecordDecoder {
             return Ok(());
         };
         self.bytes += key.len() as u64;
-        let at = gone.decoder.rows();
+        let at = gone.decoder.format.rows();
         let nulled = self.nulled.fields;
-        let decoded = gone.decoder.decode_record(key, &mut self.nulled).and_then(|rows| match rows {
+        let decoded = gone.decoder.decode_whole(key, &mut self.nulled).and_then(|rows| match rows {
             1 => Ok(()),
             _ => Err(Box::new(DecodeError::new(0, 0, None, NOT_ONE.to_owned(), key))),
         });
-        let on_error = gone.decoder.on_error();
+        let on_error = gone.decoder.format.on_error();
         if decoded.is_ok() {
             gone.rows.push((before, at));
         }
@@ -264,7 +276,7 @@ impl KafkaRecordDecoder {
         rows: usize,
     ) -> Result<bool> {
         let key = self.key.as_mut().expect("asked by the caller");
-        let (bytes, on_error) = (record.key(), key.decoder.on_error());
+        let (bytes, on_error) = (record.key(), key.decoder.format.on_error());
         let nulled = self.nulled.fields;
         let decoded = key.decode(bytes, rows, before - self.dropped.len(), &mut self.nulled);
         self.bytes += bytes.map_or(0, |bytes| bytes.len() as u64);
@@ -439,8 +451,8 @@ impl KafkaKeyDecoder {
                 None => None,
             },
             Some(bytes) => {
-                let at = self.decoder.rows();
-                match self.decoder.decode_record(bytes, nulled)? {
+                let at = self.decoder.format.rows();
+                match self.decoder.decode_whole(bytes, nulled)? {
                     1 => Some(at as u32),
                     _ => return wrong(None, NOT_ONE),
                 }

@@ -23,6 +23,7 @@ use ef_proto::counters::Counter;
 use ef_proto::ids::Epoch;
 use ef_proto::keys::hash_bytes;
 use ef_proto::plan;
+use ef_proto::rpc::InputWarning;
 use rdkafka::TopicPartitionList;
 use rdkafka::consumer::{CommitMode, Consumer};
 use rdkafka::error::{KafkaError, RDKafkaErrorCode};
@@ -103,6 +104,10 @@ struct KafkaSourceReader {
     /// The partition of the last batch, and the offset at which that began.
     last_read: (usize, i64),
     clock: ProcessingClock,
+    /// The partition whose first record is partly decoded.
+    unfinished: Option<usize>,
+    /// Whether the last batch began inside a record.
+    is_continued: bool,
 }
 
 impl KafkaSourceReader {
@@ -163,6 +168,8 @@ impl KafkaSourceReader {
             served_at: now_ms,
             turns: 0,
             last_read: (0, 0),
+            unfinished: None,
+            is_continued: false,
             clock,
         })
     }
@@ -313,6 +320,13 @@ impl KafkaSourceReader {
                         *topic = None;
                     }
                     let pushed = self.rows.push(&split.of.topic, split.of.number, &record);
+                    if pushed.is_ok() && self.rows.has_rest() {
+                        let kept = record.into();
+                        queue.put_back(kept);
+                        self.unfinished = Some(index);
+                        continue;
+                    }
+                    self.unfinished = None;
                     *leader_epoch = record.leader_epoch();
                     *next = record.offset() + 1;
                     if let Err(error) = pushed {
@@ -430,6 +444,10 @@ impl Source for KafkaSourceReader {
     }
 
     fn last_span(&self) -> Option<SourceSpan> {
+        if self.is_continued || self.unfinished.is_some() {
+            return None;
+        }
+
         let (index, start) = self.last_read;
         let AssignedPartition { of, progress, queue, .. } = self.assigned.get(index)?;
         let identity = serde_json::to_vec(&(&of.topic, of.number, progress.topic)).ok()?;
@@ -490,6 +508,14 @@ impl Source for KafkaSourceReader {
         to.set(Counter::WaitingRows, self.assigned.iter().filter_map(behind).sum());
         to.set(Counter::Partitions, self.assigned.len() as u64);
     }
+
+    fn is_inside_message(&self) -> bool {
+        self.unfinished.is_some()
+    }
+
+    fn list_warnings(&self) -> Vec<InputWarning> {
+        self.rows.list_warnings()
+    }
 }
 
 impl KafkaSourceReader {
@@ -502,6 +528,12 @@ impl KafkaSourceReader {
                 return Err(error);
             }
             let now_ms = (self.clock)();
+            self.is_continued = self.unfinished.is_some();
+            if let Some(index) = self.unfinished {
+                self.read(index, now_ms);
+                return self.rows.take(self.assigned[index].number).map(PollResult::Batch);
+            }
+
             self.serve(now_ms)?;
             match self.answers.try_recv() {
                 Ok(DiscoveryResult::Found(found)) => {

@@ -326,6 +326,9 @@ impl Connection {
                 link.out.extend(subscribe.take().into_iter().flatten());
             }
             self.shed_old_filters(&mut link.out);
+            if ef_proto::features::Feature::Telemetry.is_built() && subscribe.is_none() {
+                self.send_requests(&mut link.out);
+            }
             if self.shared.stopped.get() {
                 // Received messages are written and acknowledged first: otherwise the broker would send them again.
                 let by = *leave_by.get_or_insert_with(|| Instant::now() + LEAVE);
@@ -360,6 +363,21 @@ impl Connection {
                 // Parsing stopped at a full chunk, so the input may hold complete packets although the socket is silent.
                 () = std::future::ready(()), if open && bytes >= CHUNK_BYTES => {}
             }
+        }
+    }
+
+    fn send_requests(&self, out: &mut Vec<u8>) {
+        for (topic, payload) in lock(&self.shared.requests).drain(..) {
+            let message = packet::MqttPublish {
+                dup: false,
+                qos: 0,
+                retain: false,
+                pkid: 0,
+                topic: topic.as_bytes(),
+                properties: &[],
+                payload: &payload,
+            };
+            packet::write_publish(self.dialler.connection.version, &message, out);
         }
     }
 

@@ -388,6 +388,18 @@ pub fn has_overlap(source: &MqttSourceOptions) -> bool {
     pairs.into_iter().any(|(at, one)| source.filters[..at].iter().any(|other| topic::overlap(one, other)))
 }
 
+/// Whether the filters match all numbered messages of each Sparkplug edge node of which they match any.
+pub fn covers_sparkplug_nodes(filters: &[String]) -> bool {
+    const NUMBERED: [(&str, &str); 5] =
+        [("NBIRTH", ""), ("NDATA", ""), ("DBIRTH", "/+"), ("DDATA", "/+"), ("DDEATH", "/+")];
+
+    filters.iter().filter(|filter| !filter.split('/').take(2).any(|level| level == "STATE")).all(|filter| {
+        let [group, node] = [1, 3].map(|at| filter.split('/').nth(at).filter(|level| *level != "#").unwrap_or("+"));
+        let mut needed = NUMBERED.iter().map(|(kind, device)| format!("spBv1.0/{group}/{kind}/{node}{device}"));
+        needed.all(|topics| filters.iter().any(|filter| topic::covers(filter, &topics)))
+    })
+}
+
 /// Returns the first filter that matches the topic. A message is attributed to that filter only.
 pub fn find_first_match(source: &MqttSourceOptions, topic: &str) -> Option<usize> {
     source.filters.iter().position(|filter| topic::covers(filter, topic))

@@ -21,6 +21,7 @@ const RING_BYTES: usize = 1 << 20;
 /// Memory for caching the newest messages of the on-disk log: two full chunks. A task that is further behind reads from
 /// the page cache.
 const COPIES_BYTES: usize = 320 << 10;
+const REQUESTS_MAX: usize = 1_000;
 
 /// A chunk of received MQTT messages, records `first..end` of the log, held in memory for the source's task.
 #[derive(Debug)]
@@ -84,6 +85,8 @@ pub struct SharedSlotState {
     pub link_errors: AtomicU64,
     /// QoS 0 messages lost because the log could not be written.
     pub lost: AtomicU64,
+    /// The topics and payloads that the format sends to the table's publishers.
+    pub requests: Mutex<Vec<(String, Vec<u8>)>>,
 }
 
 /// A boolean that one thread sets and others read.
@@ -137,6 +140,15 @@ impl SharedSlotState {
 
     pub fn wanted_sync(&self) -> u64 {
         self.wanted_sync.load(Ordering::Acquire)
+    }
+
+    /// Publishes a message with QoS 0. The format repeats a request that is lost, also to a full queue.
+    pub fn queue_request(&self, request: (String, Vec<u8>)) {
+        let mut requests = lock(&self.requests);
+        if requests.len() < REQUESTS_MAX && requests.iter().all(|(topic, _)| *topic != request.0) {
+            requests.push(request);
+        }
+        self.wake.notify_one();
     }
 
     /// Blocks until the log has the records before `end`.

@@ -11,14 +11,14 @@ use super::dedup::MqttDeduplicator;
 use super::ingest::{MqttSubscription, SharedClock};
 use super::log::record::{self, IngestRecord, IngestRecordKind};
 use super::metadata::MqttMetadataColumns;
-use super::options::has_overlap;
+use super::options::{covers_sparkplug_nodes, has_overlap};
 use super::packet::{MqttProperties, MqttPropertyValue, PACKET_BYTES, property};
 use super::position::{self, SlotPosition};
 use super::pressure::EarlyCheckpointTrigger;
 use super::slot::MqttSessionSlot;
 use super::undecodable::{MessageOrigin, UndecodableMessages};
 use crate::error::{Error, ErrorCode, ErrorContext, Result};
-use crate::format::{DecodeError, NulledFieldErrors, RowDecoder};
+use crate::format::{DecodeError, MessageDecoder, NulledFieldErrors};
 use crate::frame::BATCH_BYTES;
 use crate::journal::ChunkHeader;
 use crate::metrics::OperatorMetrics;
@@ -29,10 +29,12 @@ use arrow_array::types::{Int8Type, Int16Type, Int32Type, Int64Type};
 use arrow_array::{Array, BooleanArray, RecordBatch, RecordBatchOptions};
 use arrow_schema::{DataType as Arrow, SchemaRef};
 use ef_proto::clock::is_ahead;
-use ef_proto::connector::{MqttAckMode, MqttDedupKey, MqttSourceOptions as Options};
+use ef_proto::connector::{MqttAckMode, MqttDedupKey, MqttSourceOptions as Options, TableFormat};
 use ef_proto::counters::Counter;
+use ef_proto::features::Feature;
 use ef_proto::ids::Epoch;
 use ef_proto::plan;
+use ef_proto::rpc::InputWarning;
 use std::collections::VecDeque;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex};
@@ -68,7 +70,7 @@ pub struct MqttSourceReader {
     /// Topic filters from earlier versions of the job's SQL that a broker session may still have.
     old_filters: Vec<String>,
     schema: SchemaRef,
-    decoder: Box<dyn RowDecoder>,
+    decoder: MessageDecoder,
     metadata: MqttMetadataColumns,
     key: DedupKeySource,
     slots: Vec<MqttSessionSlot>,
@@ -128,14 +130,20 @@ impl MqttSourceReader {
                 })?)
             }
         };
-        let mut decoder = crate::format_factory::decoder(format, &decoded, place)?;
+        let mut format = format.clone();
+        if Feature::Telemetry.is_built()
+            && let TableFormat::Telemetry(telemetry) = &mut format
+        {
+            telemetry.sparkplug.is_partial = !covers_sparkplug_nodes(&options.filters);
+        }
+        let mut decoder = crate::format_factory::decoder(&format, &decoded, place)?;
         // A process without durable storage cannot keep a log of messages across runs of the job.
         let options = &Options {
             ack: if place.durable.is_some() { options.ack } else { MqttAckMode::Checkpoint },
             ..options.clone()
         };
         let restored = position::read(restored, options.ack)?;
-        restored.decoder.iter().filter(|_| place.index == 0).try_for_each(|state| decoder.restore(state))?;
+        restored.decoder.iter().filter(|_| place.index == 0).try_for_each(|state| decoder.format.restore(state))?;
         let clock: SharedClock = Arc::new(Mutex::new(clock));
         let current = filters(options);
         let old_filters: Vec<String> = restored.filters.iter().filter(|old| !current.contains(old)).cloned().collect();
@@ -205,10 +213,10 @@ impl MqttSourceReader {
     fn read(&mut self, at: usize, bytes: &mut u64) -> Result<bool> {
         let slot = &mut self.slots[at];
         let mut any = false;
-        let is_full = |rows: usize, bytes: u64, errors: usize, decoder: &dyn RowDecoder| {
+        let is_full = |rows: usize, bytes: u64, errors: usize, decoder: &MessageDecoder| {
             rows >= self.rows_max || bytes >= BATCH_BYTES as u64 || errors >= ERRORS_MAX || decoder.is_full()
         };
-        while !is_full(self.rows.len(), *bytes, self.odd.rows.len(), self.decoder.as_ref()) {
+        while !is_full(self.rows.len(), *bytes, self.odd.rows.len(), &self.decoder) {
             let Some((chunk, mut from)) = slot.take_chunk()? else { break };
             any = true;
             let now_ms = lock(&self.clock)();
@@ -217,25 +225,28 @@ impl MqttSourceReader {
                 if is_ahead(record.received_ms, now_ms) {
                     record.received_ms = now_ms;
                 }
-                if is_full(self.rows.len(), *bytes, self.odd.rows.len(), self.decoder.as_ref()) {
+                if is_full(self.rows.len(), *bytes, self.odd.rows.len(), &self.decoder) {
                     break;
                 }
-                if self.ack == MqttAckMode::Checkpoint {
+                let is_first_part = !self.decoder.has_rest();
+                if self.ack == MqttAckMode::Checkpoint && is_first_part {
                     record.apply(&mut slot.outstanding);
                 }
                 let (number, emit) = (slot.next, slot.next >= slot.emit_from);
                 if record.kind == IngestRecordKind::Message {
                     let known = match (&self.key, &mut slot.dedup) {
-                        (DedupKeySource::Property(name), Some(dedup)) => user_property(&record, name)
+                        (DedupKeySource::Property(name), Some(dedup)) if is_first_part => user_property(&record, name)
                             .is_some_and(|key| !dedup.is_new(key, number, record.received_ms)),
                         _ => false,
                     };
                     if known {
                         self.duplicates += u64::from(emit);
                     } else if emit || matches!(self.key, DedupKeySource::Column(_)) {
-                        *bytes += record.payload.len() as u64;
+                        if is_first_part {
+                            *bytes += record.payload.len() as u64;
+                        }
                         let decoded = decode(
-                            self.decoder.as_mut(),
+                            &mut self.decoder,
                             &mut self.metadata,
                             &mut self.nulled,
                             &mut self.rows,
@@ -255,7 +266,10 @@ impl MqttSourceReader {
                                 slot.chunk = None;
                                 return Ok(true);
                             }
-                            Err(error) => self.odd.take(&origin, &record, &error, self.decoder.on_error()),
+                            Err(error) => self.odd.take(&origin, &record, &error, self.decoder.format.on_error()),
+                        }
+                        if self.decoder.has_rest() {
+                            continue;
                         }
                         if self.odd.refused.is_some() {
                             (slot.next, slot.chunk) = (number + 1, None);
@@ -339,7 +353,7 @@ fn filters(options: &Options) -> Vec<String> {
 
 /// Decodes a message, and returns its number of rows: one in most formats.
 fn decode(
-    decoder: &mut dyn RowDecoder,
+    decoder: &mut MessageDecoder,
     metadata: &mut MqttMetadataColumns,
     nulled: &mut NulledFieldErrors,
     rows: &mut Vec<(u64, i64)>,
@@ -350,8 +364,8 @@ fn decode(
         let reason = format!("the message is longer than {} MiB", PACKET_BYTES >> 20);
         return Err(Box::new(DecodeError::new(0, 0, None, reason, record.payload)));
     }
-    decoder.announce(record.topic, record.received_ms);
-    let made = decoder.decode_record(record.payload, nulled)?;
+    decoder.format.announce(record.topic, record.received_ms);
+    let made = decoder.decode_part(record.payload, nulled)?;
     for _ in 0..made {
         metadata.push(record);
         rows.push((number, record.received_ms));
@@ -404,7 +418,9 @@ impl Source for MqttSourceReader {
         if let Some(error) = self.failed.take() {
             return Err(error);
         }
-        if let Some(refused) = &self.odd.refused {
+        if let Some(refused) = &self.odd.refused
+            && !self.decoder.has_rest()
+        {
             let passed = self.slots[refused.slot].ingest.shared.covered() > refused.number;
             return if passed { Err(refused.error.clone()) } else { Ok(PollResult::Wait(WAIT_MS)) };
         }
@@ -415,6 +431,15 @@ impl Source for MqttSourceReader {
             if !self.read(at, &mut bytes)? && self.failed.is_none() {
                 continue;
             }
+            if self.decoder.has_rest() {
+                self.turn = at;
+            }
+            while Feature::Telemetry.is_built()
+                && let Some(request) = self.decoder.format.take_request()
+            {
+                self.slots[at].ingest.shared.queue_request(request);
+            }
+
             let batch = self.take_batch(at)?;
             let errors = self.odd.rows.take()?;
             let nulled = std::mem::take(&mut self.nulled);
@@ -436,7 +461,7 @@ impl Source for MqttSourceReader {
         if !self.slots.iter().all(|slot| slot.ingest.shared.unsubscribed.get()) {
             filters.extend_from_slice(&self.old_filters);
         }
-        position::write(&self.job, self.ack, &filters, self.positions(), self.decoder.state())
+        position::write(&self.job, self.ack, &filters, self.positions(), self.decoder.format.state())
     }
 
     fn bounded(&self) -> bool {
@@ -515,7 +540,16 @@ impl Source for MqttSourceReader {
         to.set(Counter::WaitingRows, self.slots.iter().map(MqttSessionSlot::unread).sum());
         let shared = || self.slots.iter().map(|slot| &slot.ingest.shared);
         to.set(Counter::ConnectionErrors, shared().map(|of| of.link_errors.load(Ordering::Relaxed)).sum());
-        to.set(Counter::LostRows, shared().map(|of| of.lost.load(Ordering::Relaxed)).sum());
+        let unwritten: u64 = shared().map(|of| of.lost.load(Ordering::Relaxed)).sum();
+        to.set(Counter::LostRows, unwritten + self.decoder.format.count_lost_messages());
+    }
+
+    fn is_inside_message(&self) -> bool {
+        self.decoder.has_rest()
+    }
+
+    fn list_warnings(&self) -> Vec<InputWarning> {
+        self.decoder.format.list_warnings()
     }
 }
 

@@ -56,7 +56,7 @@ impl UndecodableMessages {
         if record.payload.is_empty() && !record.cut {
             return self.take_empty(origin, record);
         }
-        if on_error == OnError::Fail {
+        if on_error == OnError::Fail && self.refused.is_none() {
             let what = format!(
                 "{name}: message {number} on topic `{topic}`, {}, is not a valid row: {error}; 'on-error' is \
                  'fail', and the next start resumes after it",

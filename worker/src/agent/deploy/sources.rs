@@ -12,6 +12,7 @@ use crate::task::position_file::read_position;
 use crate::task::{ParkedLateRows, SourceEventTime, SourceTask, TableLoad};
 use ef_proto::clock::is_ahead;
 use ef_proto::connector::SourceConnector;
+use ef_proto::expr::{BinaryOp, Expr, ExprKind};
 use ef_proto::features::Feature;
 use ef_proto::ids::{OperatorId, SubtaskId};
 use ef_proto::job_config::JobConfig;
@@ -107,6 +108,18 @@ impl<'a> Builder<'a> {
         Some(TableLoad::new(JobConfig::parse(&self.plan.config).ok()?.checkpoints.config(None).timeout_ms))
     }
 
+    /// Whether the operator is a broadcast join whose table has a source with a [`TableLoad`].
+    pub(super) fn awaits_table_load(&self, join: &PlanOperator) -> bool {
+        let mut table_edges = self.plan.inputs_of(join.id).filter(|edge| join.kind.shared_input() == Some(edge.input));
+
+        !join.kind.joins_copy() && table_edges.any(|edge| {
+            let upstream = self.plan.list_sources_of(edge.from).map(|(id, _)| id).chain([edge.from]);
+            upstream.filter_map(|id| self.plan.operator(id)).any(
+                |op| matches!(&op.kind, OperatorKind::Source(source) if self.begin_table_load(op, source).is_some()),
+            )
+        })
+    }
+
     pub(super) fn source(
         &mut self,
         op: &'a PlanOperator,
@@ -138,6 +151,9 @@ impl<'a> Builder<'a> {
         };
         if self.plan.config.contains_key(ON_TRIAL) {
             reader.check_ready()?;
+        }
+        if cfg!(feature = "parquet") {
+            reader.set_filters(list_filters(self.plan, op.id, source));
         }
         let position_readers = list_position_readers(self.plan, op, source);
         if !position_readers.is_empty() {
@@ -203,6 +219,31 @@ fn list_position_readers(plan: &Plan, op: &PlanOperator, source: &Source) -> Vec
         }
     }
     readers
+}
+
+/// For each reader of a source, conditions on the physical columns that all rows meet which it uses.
+fn list_filters(plan: &Plan, id: OperatorId, source: &Source) -> Vec<Vec<Expr>> {
+    let mut filters = Vec::new();
+    for reader in
+        plan.outputs_of(id).filter(|edge| edge.output == EdgeOutput::Main).filter_map(|edge| plan.operator(edge.to))
+    {
+        let mut conditions = Vec::new();
+        if let OperatorKind::Calc(Calc { filter: Some(filter), .. }) = &reader.kind {
+            split_conjunction(filter.clone().substitute(&source.project), &mut conditions);
+        }
+        filters.push(conditions);
+    }
+    filters
+}
+
+fn split_conjunction(condition: Expr, parts: &mut Vec<Expr>) {
+    match condition.kind {
+        ExprKind::Binary { op: BinaryOp::And, left, right } => {
+            split_conjunction(*left, parts);
+            split_conjunction(*right, parts);
+        }
+        _ => parts.push(condition),
+    }
 }
 
 /// Whether a source contributes to the table of a broadcast join.

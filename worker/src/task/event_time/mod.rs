@@ -246,6 +246,7 @@ impl SourceEventTime {
                 self.partitions.close(*lane)
             }
             PollResult::Idle => self.partitions.rest(),
+            PollResult::Active => self.partitions.resume(),
             PollResult::Apart => self.partitions.stand_apart(),
             PollResult::Wait(_) | PollResult::End => return Ok(self.steps.drain(..)),
         };

@@ -99,6 +99,12 @@ impl PartitionWatermarks {
         if self.active_at.iter().any(Option::is_some) { WatermarkChange::None } else { self.merge.rest() }
     }
 
+    /// Ends the idleness of a source that is about to open a partition.
+    pub fn resume(&mut self) -> WatermarkChange {
+        self.quiet_since = None;
+        self.merge.resume()
+    }
+
     /// Marks the source as idle, so that downstream operators ignore it until one of its partitions advances.
     pub fn stand_apart(&mut self) -> WatermarkChange {
         self.merge.rest()

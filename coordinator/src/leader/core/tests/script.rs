@@ -631,6 +631,7 @@ fn part(cut: &JobPartSpec) -> TierSplit {
     let (job, continued) = (JobId(cut.job.clone()), cut.continued.clone());
     let (tiers, origins, labels) = (cut.tiers.clone(), BTreeMap::new(), BTreeMap::new());
     TierSplit {
+        guarantees: Vec::new(),
         job,
         tiers,
         places,

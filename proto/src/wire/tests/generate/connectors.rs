@@ -338,6 +338,7 @@ impl RandomPlanGenerator {
                 table_pattern: self.option(RandomPlanGenerator::text),
             }),
             8 => TableFormat::Telemetry(TelemetryOptions {
+                sparkplug: Default::default(),
                 format: self.any(),
                 on_error: self.any(),
                 epoch_unit: self.option(RandomPlanGenerator::any),

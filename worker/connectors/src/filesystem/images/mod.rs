@@ -1,5 +1,7 @@
 //! `'connector' = 'filesystem'` with `'format' = 'image'`: one file is one row.
 
+#[cfg(feature = "vision")]
+mod ledger;
 mod name;
 #[cfg(feature = "vision")]
 mod retention;
@@ -8,7 +10,7 @@ mod sink;
 #[cfg(feature = "vision")]
 mod source;
 
-use super::options::{FILE_NAME, MAX_AGE, MAX_SIZE, MONITOR_INTERVAL, PATH};
+use super::options::{FILE_NAME, MAX_AGE, MAX_SIZE, MONITOR_INTERVAL, PATH, RETENTION_SCOPE};
 use crate::connector::{
     Connector, ConnectorInfo, PlannedSink, PlannedSource, SinkProperties, SourceProperties, TableDeclaration, TableUse,
 };
@@ -41,6 +43,7 @@ struct ImageFilesOptions {
     file_name: Option<FileNameTemplate>,
     max_age_ms: Option<u64>,
     max_bytes: Option<u64>,
+    deletes_foreign_files: bool,
 }
 
 impl ImageFilesOptions {
@@ -62,6 +65,7 @@ impl ImageFilesOptions {
                 FILE_NAME.error(options, format!("option 'file.name': {what}; accepted: {}", FILE_NAME.accepts))
             })?,
             max_age_ms: MAX_AGE.read(options, positive(parse_duration_ms))?,
+            deletes_foreign_files: RETENTION_SCOPE.choice(options, [("table", false), ("directory", true)])?,
             max_bytes: MAX_SIZE.read(options, positive(parse_memory_bytes))?,
         })
     }
@@ -102,6 +106,10 @@ impl Connector for ImageFilesConnector {
             guarantee: SinkGuarantee::ExactlyOnce,
             format: None,
         }))
+    }
+
+    fn rejects_rows(&self, _: Option<&str>) -> bool {
+        true
     }
 
     #[cfg(feature = "vision")]

@@ -1,9 +1,9 @@
-//! `'sink.max-age'` and `'sink.max-size'`: deletes the oldest images of a directory, on a thread, because listing it takes long.
-//! Only visible files with the sink's extension count, and links are not followed.
+//! `'sink.max-age'` and `'sink.max-size'`: deletes a table's oldest images, on a thread, because checking them takes long.
 
+use super::ledger::{ImageLedger, PublishedImage};
+use std::io;
 use std::path::{Path, PathBuf};
 use std::thread::JoinHandle;
-use std::time::UNIX_EPOCH;
 
 /// The least time between two listings while images are published, and the time between them otherwise.
 const BUSY_INTERVAL_MS: u64 = 10_000;
@@ -13,6 +13,8 @@ const IDLE_INTERVAL_MS: u64 = 60_000;
 struct RetentionLimits {
     directory: PathBuf,
     extension: String,
+    /// None: all visible files with the extension count. Links are not followed.
+    ledger: Option<PathBuf>,
     max_age_ms: Option<u64>,
     max_bytes: Option<u64>,
 }
@@ -31,11 +33,12 @@ impl ImageRetention {
     pub fn new(
         directory: &Path,
         extension: &str,
+        ledger: Option<PathBuf>,
         max_age_ms: Option<u64>,
         max_bytes: Option<u64>,
     ) -> Option<ImageRetention> {
         let limits =
-            RetentionLimits { directory: directory.into(), extension: extension.into(), max_age_ms, max_bytes };
+            RetentionLimits { directory: directory.into(), extension: extension.into(), ledger, max_age_ms, max_bytes };
         max_age_ms.or(max_bytes).map(|_| ImageRetention {
             limits,
             running: None,
@@ -74,34 +77,59 @@ impl Drop for ImageRetention {
 
 impl RetentionLimits {
     fn apply(&self, now_ms: i64) {
+        if let Err(error) = self.delete_oldest(now_ms) {
+            tracing::warn!("cannot delete old images in \"{}\": {error}", self.directory.display());
+        }
+    }
+
+    fn delete_oldest(&self, now_ms: i64) -> io::Result<()> {
+        let ledger = self.ledger.as_deref().map(ImageLedger::lock).transpose()?;
         let mut images = Vec::new();
-        self.list(&self.directory, &mut images);
+        match &ledger {
+            Some(ledger) => images = ledger.read()?,
+            None => self.list(&self.directory, &mut images),
+        }
+
+        let entries = images.len();
+        images.retain(|image| {
+            let file = self.directory.join(&image.name).symlink_metadata();
+            file.is_ok_and(|file| PublishedImage::new(image.name.clone(), &file) == *image)
+        });
         images.sort_unstable();
-        let mut total: u64 = images.iter().map(|(_, _, bytes)| bytes).sum();
-        for (modified_ms, path, bytes) in images {
-            let is_old = self.max_age_ms.is_some_and(|age_ms| modified_ms.saturating_add_unsigned(age_ms) < now_ms);
+        images.dedup();
+
+        let mut total: u64 = images.iter().map(|image| image.bytes).sum();
+        let mut kept = images.as_slice();
+        while let [oldest, newer @ ..] = kept {
+            let is_old =
+                self.max_age_ms.is_some_and(|age_ms| oldest.modified_ms.saturating_add_unsigned(age_ms) < now_ms);
             if !is_old && self.max_bytes.is_none_or(|most| total <= most) {
-                return;
+                break;
             }
-            match std::fs::remove_file(&path) {
-                Err(error) if path.exists() => {
-                    return tracing::warn!("cannot delete the old image \"{}\": {error}", path.display());
-                }
-                _ => total -= bytes,
+
+            match std::fs::remove_file(self.directory.join(&oldest.name)) {
+                Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(error),
+                _ => total -= oldest.bytes,
             }
+            kept = newer;
+        }
+
+        // Rewriting the ledger only when half of it is outdated spares the flash.
+        match ledger {
+            Some(ledger) if 2 * kept.len() < entries => ledger.replace(kept),
+            _ => Ok(()),
         }
     }
 
     /// Collects each image's modification time, path and size. What cannot be read is left out.
-    fn list(&self, directory: &Path, images: &mut Vec<(i64, PathBuf, u64)>) {
+    fn list(&self, directory: &Path, images: &mut Vec<PublishedImage>) {
         for entry in std::fs::read_dir(directory).into_iter().flatten().flatten() {
             let (path, is_hidden) = (entry.path(), entry.file_name().as_encoded_bytes().starts_with(b"."));
             let Some(found) = entry.metadata().ok().filter(|_| !is_hidden) else { continue };
             if found.is_dir() {
                 self.list(&path, images);
             } else if found.is_file() && path.extension().is_some_and(|it| *it == *self.extension) {
-                let modified = found.modified().ok().and_then(|time| time.duration_since(UNIX_EPOCH).ok());
-                images.push((modified.unwrap_or_default().as_millis() as i64, path, found.len()));
+                images.push(PublishedImage::new(path.strip_prefix(&self.directory).unwrap_or(&path).into(), &found));
             }
         }
     }
@@ -110,7 +138,7 @@ impl RetentionLimits {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use std::time::Duration;
+    use std::time::{Duration, UNIX_EPOCH};
 
     #[test]
     fn oldest_images_are_deleted_and_other_files_stay() {
@@ -126,8 +154,14 @@ mod tests {
                 .expect("it is ours");
         }
         let left = |max_age_ms, max_bytes| {
-            RetentionLimits { directory: directory.path().into(), extension: "jpg".into(), max_age_ms, max_bytes }
-                .apply(10_000);
+            RetentionLimits {
+                directory: directory.path().into(),
+                extension: "jpg".into(),
+                ledger: None,
+                max_age_ms,
+                max_bytes,
+            }
+            .apply(10_000);
             names.into_iter().filter(|name| directory.path().join(name).exists()).collect::<Vec<_>>()
         };
         assert_eq!(left(Some(7_500), Some(1_000)), ["notes.txt", ".staging/a.jpg", "2.jpg", "door/3.jpg", "4.jpg"]);

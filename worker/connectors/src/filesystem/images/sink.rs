@@ -5,16 +5,19 @@
 //! checkpoint does not list is deleted. No file is overwritten: a name that is taken gets a suffix.
 
 use super::ImageFilesOptions;
+use super::ledger::{ImageLedger, PublishedImage};
 use super::name::FileNameTemplate;
 use super::retention::ImageRetention;
 use crate::error::{ErrorContext, Result};
 use crate::filesystem::sink::create;
 use crate::format::encode::text::PlainTextFormatter;
 use crate::sync::lock;
-use crate::{CommitPermit, Sink, SubtaskContext, check_version};
+use crate::{CommitPermit, RejectedRows, Sink, SubtaskContext, check_version};
 use arrow_array::RecordBatch;
 use arrow_array::cast::AsArray;
+use ef_proto::connector::OnClientError;
 use ef_proto::ids::Epoch;
+use ef_proto::keys::hash_bytes;
 use ef_proto::schema::{DataType, Schema};
 use ef_vision::{ImageHeader, ImageKind, JPEG_QUALITY, RgbImage};
 use serde::{Deserialize, Serialize};
@@ -68,7 +71,9 @@ pub struct ImageFilesSink {
     wants_checkpoint: bool,
     files: u64,
     bytes: u64,
-    dropped: u64,
+    rejected: RejectedRows,
+    /// Set if retention deletes only the images of this table.
+    ledger: Option<PathBuf>,
 }
 
 impl ImageFilesSink {
@@ -82,7 +87,11 @@ impl ImageFilesSink {
             (PathBuf::from(options.path), options.file_name.expect("the planner has required it"));
         create(&directory.join(STAGING))?;
         let owner = format!("{}-{}.", place.job, place.operator);
-        let retention = ImageRetention::new(&directory, &template.extension, options.max_age_ms, options.max_bytes);
+        let has_ledger = options.max_age_ms.or(options.max_bytes).is_some() && !options.deletes_foreign_files;
+        let ledger = has_ledger
+            .then(|| directory.join(STAGING).join(format!("{:016x}.ledger", hash_bytes(place.table.as_bytes()))));
+        let retention =
+            ImageRetention::new(&directory, &template.extension, ledger.clone(), options.max_age_ms, options.max_bytes);
         let sink = ImageFilesSink {
             kind: match template.extension.to_ascii_lowercase().as_str() {
                 "png" => ImageKind::Png,
@@ -103,7 +112,8 @@ impl ImageFilesSink {
             wants_checkpoint: false,
             files: 0,
             bytes: 0,
-            dropped: 0,
+            rejected: RejectedRows::new(OnClientError::Drop, place),
+            ledger,
         };
         // Each subtask publishes all restored images that are on its machine, so none is left for the clean-up to find.
         for blob in restored {
@@ -137,26 +147,53 @@ impl ImageFilesSink {
     }
 
     fn publish(&self, images: &[StagedImage]) -> Result<()> {
-        let (_turn, mut changed) = (lock(&PUBLISHING), BTreeSet::new());
-        for StagedImage { staged, stem, extension, .. } in images {
-            let (from, mut to) =
-                (self.directory.join(STAGING).join(staged), self.directory.join(format!("{stem}.{extension}")));
-            if !from.try_exists().unavailable(|| self.cannot("publish"))? {
-                continue;
+        if images.is_empty() { Ok(()) } else { self.rename_staged(images).unavailable(|| self.cannot("publish")) }
+    }
+
+    fn rename_staged(&self, images: &[StagedImage]) -> io::Result<()> {
+        let _turn = lock(&PUBLISHING);
+        let ledger = self.ledger.as_deref().map(ImageLedger::lock).transpose()?;
+
+        let mut sources = Vec::new();
+        let mut targets = Vec::new();
+        let mut taken = BTreeSet::new();
+        for image in images {
+            let source = self.directory.join(STAGING).join(&image.staged);
+            match source.metadata() {
+                Err(error) if error.kind() == io::ErrorKind::NotFound => continue,
+                file => targets.push(PublishedImage::new(self.choose_name(image, &mut taken), &file?)),
             }
-            if to.exists() {
-                let unique = ef_proto::keys::hash_bytes(staged.as_bytes());
-                to = self.directory.join(format!("{stem}-{unique:016x}.{extension}"));
-            }
-            let parent = to.parent().unwrap_or(&self.directory);
-            create(parent)?;
+            sources.push(source);
+        }
+        if let Some(ledger) = &ledger {
+            ledger.append(&targets)?;
+        }
+
+        let mut changed = BTreeSet::new();
+        for (source, target) in sources.iter().zip(targets) {
+            let target = self.directory.join(target.name);
+            let parent = target.parent().unwrap_or(&self.directory);
+            ef_store::create_directory(parent)?;
             // A subtask of another process may have been faster.
-            fs::rename(&from, &to)
-                .or_else(|error| if from.exists() { Err(error) } else { Ok(()) })
-                .unavailable(|| self.cannot("publish"))?;
+            fs::rename(source, &target).or_else(|error| if source.exists() { Err(error) } else { Ok(()) })?;
             changed.insert(parent.to_owned());
         }
-        changed.iter().try_for_each(|directory| sync(directory)).unavailable(|| self.cannot("publish"))
+        changed.iter().try_for_each(|directory| sync(directory))
+    }
+
+    /// Finds a free name. After a restore from an older copy of the state, even the first suffix may be taken.
+    fn choose_name(
+        &self,
+        StagedImage { staged, stem, extension, .. }: &StagedImage,
+        taken: &mut BTreeSet<String>,
+    ) -> PathBuf {
+        let mut name = format!("{stem}.{extension}");
+        let mut suffix = hash_bytes(staged.as_bytes());
+        while self.directory.join(&name).exists() || !taken.insert(name.clone()) {
+            name = format!("{stem}-{suffix:016x}.{extension}");
+            suffix = suffix.wrapping_add(1);
+        }
+        name.into()
     }
 
     /// The image in the format of the file's extension.
@@ -176,13 +213,11 @@ impl Sink for ImageFilesSink {
     fn write(&mut self, batch: &RecordBatch) -> Result<()> {
         let views = self.formatter.views(batch)?;
         for (row, image) in batch.column(self.image_column).as_binary::<i32>().iter().enumerate() {
+            let stem = self.template.stem(|column| self.formatter.text(&views, column, row));
             let image = match image.ok_or_else(|| "the image is NULL".into()).and_then(|image| self.converted(image)) {
                 Ok(image) => image,
                 Err(cause) => {
-                    if self.dropped == 0 {
-                        tracing::warn!("a row is not written to \"{}\": {cause}", self.directory.display());
-                    }
-                    self.dropped += 1;
+                    self.rejected.reject(stem.as_bytes(), &cause)?;
                     continue;
                 }
             };
@@ -191,7 +226,6 @@ impl Sink for ImageFilesSink {
             written
                 .and_then(|mut file| file.write_all(&image).and_then(|()| file.sync_data()))
                 .unavailable(|| self.cannot("write"))?;
-            let stem = self.template.stem(|column| self.formatter.text(&views, column, row));
             self.staged.push(StagedImage { staged, stem, extension: self.template.extension.clone(), epoch: None });
             (self.files, self.bytes) = (self.files + 1, self.bytes + image.len() as u64);
             self.wants_checkpoint |= self.staged.len() == STAGED_FOR_CHECKPOINT;
@@ -231,7 +265,7 @@ impl Sink for ImageFilesSink {
         self.bytes
     }
 
-    fn rows_dropped(&self) -> u64 {
-        self.dropped
+    fn rejected(&self) -> Option<&RejectedRows> {
+        Some(&self.rejected)
     }
 }

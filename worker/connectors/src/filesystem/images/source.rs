@@ -1,10 +1,12 @@
 //! Reads image files in the order of their paths. A file belongs to one subtask, by the hash of its path.
 //!
 //! The position is the set of the files that were read, as hashes. For a monitored directory they include the size and the
-//! modification time, so a file that is replaced is read again, and those of deleted files are forgotten.
+//! modification time, and a second hash has the content: a file is read again only if both have changed. Deleted files are
+//! forgotten, unless all are gone, as with a lost mount.
 
 use super::ImageFilesOptions;
 use crate::error::{Error, ErrorContext, Result};
+use crate::filesystem::handover::{NewestFile, WatermarkHandover};
 use crate::filesystem::listing::{self, ListedFile, MissingFilePolicy};
 use crate::format::{DecodeError, ErrorRows, constant};
 use crate::{PollResult, ProcessingClock, Source, SourceBatch, SubtaskContext, check_version};
@@ -35,8 +37,11 @@ pub struct ImageFilesSource {
     done: BTreeSet<u64>,
     waiting: VecDeque<ListedFile>,
     listed_ms: i64,
-    /// None before the partition is opened.
-    is_open: Option<bool>,
+    is_open: bool,
+    events: VecDeque<PollResult>,
+    handover: WatermarkHandover,
+    /// The files that the next listing releases; see [`WatermarkHandover`]. None: files are read at once.
+    announced: Option<BTreeSet<u64>>,
 }
 
 impl ImageFilesSource {
@@ -62,9 +67,13 @@ impl ImageFilesSource {
             done,
             waiting: VecDeque::new(),
             listed_ms: 0,
-            is_open: None,
+            is_open: true,
+            events: [PollResult::Opened(0)].into(),
+            handover: WatermarkHandover::default(),
+            announced: None,
         };
         images.list().map_err(|error| error.with_message(format!("table \"{}\": {error}", images.source.table)))?;
+        images.announced = (place.parallelism > 1 && images.source.watermark.is_some()).then(BTreeSet::new);
         Ok(images)
     }
 
@@ -76,12 +85,48 @@ impl ImageFilesSource {
     fn list(&mut self) -> Result<()> {
         let gone = if self.bounded() { MissingFilePolicy::Refused } else { MissingFilePolicy::Below };
         let mut files = listing::list(&self.options.path, FileCompression::None, gone)?;
-        files.retain(|file| hash_bytes(file.path.as_bytes()) % self.share.1 == self.share.0);
-        let (done, waiting): (Vec<ListedFile>, Vec<ListedFile>) =
-            files.into_iter().partition(|file| self.done.contains(&self.key(file)));
-        (self.done, self.waiting, self.listed_ms) =
-            (done.iter().map(|file| self.key(file)).collect(), waiting.into(), (self.clock)());
+        self.listed_ms = (self.clock)();
+        let newest = NewestFile::new(files.iter().max_by_key(|file| file.modified_ms).map(|file| self.owns(file)));
+        if newest == NewestFile::Missing {
+            return Ok(());
+        }
+
+        files.retain(|file| self.owns(file));
+        let versions = files.iter().map(|file| self.key(file)).filter(|key| self.done.contains(key));
+        self.done =
+            versions.chain(files.iter().flat_map(|file| self.done.range(locate_contents(file))).copied()).collect();
+        files.retain(|file| !self.done.contains(&self.key(file)));
+
+        if !self.bounded()
+            && let Some(change) = self.handover.step(!files.is_empty(), newest)
+        {
+            self.is_open = matches!(change, PollResult::Active);
+            self.events.extend([if self.is_open { PollResult::Opened(0) } else { PollResult::Closed(0) }, change]);
+        }
+        if let Some(announced) = &mut self.announced {
+            let due = std::mem::replace(announced, files.iter().map(|file| hash_bytes(file.path.as_bytes())).collect());
+            files.retain(|file| due.contains(&hash_bytes(file.path.as_bytes())));
+        }
+        self.waiting = files.into();
         Ok(())
+    }
+
+    fn owns(&self, file: &ListedFile) -> bool {
+        hash_bytes(file.path.as_bytes()) % self.share.1 == self.share.0
+    }
+
+    /// Remembers a file's content, and returns whether it has changed.
+    fn record_content(&mut self, file: &ListedFile, image: &[u8]) -> bool {
+        let contents = locate_contents(file);
+        let key = contents.start() | u64::from(crc32fast::hash(image));
+        if self.done.contains(&key) {
+            return false;
+        }
+
+        if let Some(previous) = self.done.range(contents).next().copied() {
+            self.done.remove(&previous);
+        }
+        self.done.insert(key)
     }
 
     /// Reads a file. None: it is left to a later listing, because it is being written or is gone.
@@ -116,6 +161,7 @@ impl ImageFilesSource {
             let Some(read) = self.read(&file) else { continue };
             self.done.insert(self.key(&file));
             match read {
+                Ok(image) if !self.bounded() && !self.record_content(&file, &image) => {}
                 Ok(image) => {
                     bytes += image.len();
                     images.push((file, image));
@@ -155,13 +201,19 @@ impl ImageFilesSource {
     }
 }
 
+/// The hashes that stand for the contents of a file: those that begin like the hash of its path.
+fn locate_contents(file: &ListedFile) -> std::ops::RangeInclusive<u64> {
+    let first = hash_bytes(file.path.as_bytes()) << 32;
+    first..=first | u64::from(u32::MAX)
+}
+
 impl Source for ImageFilesSource {
     fn poll(&mut self, _: &[i64]) -> Result<PollResult> {
+        if let Some(event) = self.events.pop_front() {
+            return Ok(event);
+        }
+
         Ok(match (self.is_open, self.options.monitor_interval_ms) {
-            (None, _) => {
-                self.is_open = Some(true);
-                PollResult::Opened(0)
-            }
             _ if !self.waiting.is_empty() => PollResult::Batch(self.batch()?),
             (_, Some(interval_ms)) => {
                 if (self.clock)().abs_diff(self.listed_ms) >= interval_ms {
@@ -169,11 +221,11 @@ impl Source for ImageFilesSource {
                 }
                 PollResult::Wait(if self.waiting.is_empty() { interval_ms } else { 1 })
             }
-            (Some(true), None) => {
-                self.is_open = Some(false);
+            (true, None) => {
+                self.is_open = false;
                 PollResult::Closed(0)
             }
-            (Some(false), None) => PollResult::End,
+            (false, None) => PollResult::End,
         })
     }
 

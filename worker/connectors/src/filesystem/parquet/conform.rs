@@ -20,14 +20,18 @@ pub fn position(fields: &Fields, name: &str) -> Option<usize> {
         .or_else(|| fields.iter().position(|field| field.name().eq_ignore_ascii_case(name)))
 }
 
-pub fn conform(array: &ArrayRef, to: &Arrow) -> Conformed {
+/// `is_utc`: an instant becomes a TIMESTAMP or DATE in UTC, and not in the worker's time zone.
+pub fn conform(array: &ArrayRef, to: &Arrow, is_utc: bool) -> Conformed {
     let failed = |error: arrow_schema::ArrowError| error.to_string();
+    let is_localized = !is_utc
+        && matches!((array.data_type(), to), (Arrow::Timestamp(_, Some(_)), Arrow::Timestamp(_, None) | Arrow::Date32));
+
     Ok(match (array.data_type(), to) {
         (from, to) if from == to => array.clone(),
         _ if array.logical_null_count() == array.len() => new_null_array(to, array.len()),
         (Arrow::Struct(found), Arrow::Struct(fields)) => {
             let column = |field: &Arc<arrow_schema::Field>| match position(found, field.name()) {
-                Some(at) => conform(array.as_struct().column(at), field.data_type()),
+                Some(at) => conform(array.as_struct().column(at), field.data_type(), is_utc),
                 None => Ok(new_null_array(field.data_type(), array.len())),
             };
             let columns = fields.iter().map(column).collect::<Result<_, _>>()?;
@@ -39,13 +43,16 @@ pub fn conform(array: &ArrayRef, to: &Arrow) -> Conformed {
         (Arrow::List(_), Arrow::List(item)) => {
             let (_, offsets, items, nulls) = array.as_list::<i32>().clone().into_parts();
             Arc::new(
-                ListArray::try_new(item.clone(), offsets, conform(&items, item.data_type())?, nulls).map_err(failed)?,
+                ListArray::try_new(item.clone(), offsets, conform(&items, item.data_type(), is_utc)?, nulls)
+                    .map_err(failed)?,
             )
         }
         (Arrow::Map(..), Arrow::Map(entry, sorted)) => {
             let (Arrow::Struct(fields), map) = (entry.data_type(), array.as_map()) else { return Err(mismatch(array)) };
-            let columns =
-                vec![conform(map.keys(), fields[0].data_type())?, conform(map.values(), fields[1].data_type())?];
+            let columns = vec![
+                conform(map.keys(), fields[0].data_type(), is_utc)?,
+                conform(map.values(), fields[1].data_type(), is_utc)?,
+            ];
             let entries = StructArray::try_new(fields.clone(), columns, None).map_err(failed)?;
             Arc::new(
                 MapArray::try_new(entry.clone(), map.offsets().clone(), entries, map.nulls().cloned(), *sorted)
@@ -59,11 +66,23 @@ pub fn conform(array: &ArrayRef, to: &Arrow) -> Conformed {
         (Arrow::FixedSizeBinary(_), Arrow::Binary) => {
             Arc::new(array.as_fixed_size_binary().iter().collect::<BinaryArray>())
         }
-        (Arrow::Timestamp(from, _), Arrow::Timestamp(unit, _)) if from == unit => {
+        (Arrow::FixedSizeBinary(16), Arrow::Utf8) => {
+            Arc::new(array.as_fixed_size_binary().iter().map(|bytes| bytes.map(format_uuid)).collect::<StringArray>())
+        }
+        (Arrow::Float32 | Arrow::Float64, Arrow::Decimal128(precision, scale @ 1..)) => {
+            let floats = floats(array)?;
+            let is_single = *array.data_type() == Arrow::Float32;
+            build::<Decimal128Type>(array, to, |row| {
+                let mut buffer = ryu::Buffer::new();
+                let digits = if is_single { buffer.format(floats[row] as f32) } else { buffer.format(floats[row]) };
+                crate::format::parse_decimal(digits.as_bytes(), *precision, *scale)
+            })?
+        }
+        (Arrow::Timestamp(from, _), Arrow::Timestamp(unit, _)) if from == unit && !is_localized => {
             arrow_array::make_array(array.to_data().into_builder().data_type(to.clone()).build().map_err(failed)?)
         }
         (Arrow::Timestamp(..) | Arrow::Date32, Arrow::Timestamp(unit, _)) => {
-            let nanos = nanos(array)?;
+            let nanos = if is_localized { localize(nanos(array)?) } else { nanos(array)? };
             let ticks = |row: usize| i64::try_from(nanos[row].div_euclid(nanos_per(unit))).ok();
             match unit {
                 TimeUnit::Nanosecond => build::<TimestampNanosecondType>(array, to, ticks)?,
@@ -72,7 +91,7 @@ pub fn conform(array: &ArrayRef, to: &Arrow) -> Conformed {
             }
         }
         (Arrow::Timestamp(..), Arrow::Date32) => {
-            let nanos = nanos(array)?;
+            let nanos = if is_localized { localize(nanos(array)?) } else { nanos(array)? };
             build::<Date32Type>(array, to, |row| nanos[row].div_euclid(DAY_NANOS).try_into().ok())?
         }
         (Arrow::Time64(_), Arrow::Time32(_)) => {
@@ -81,7 +100,9 @@ pub fn conform(array: &ArrayRef, to: &Arrow) -> Conformed {
         }
         (_, Arrow::Float32) => {
             let floats = floats(array)?;
-            build::<Float32Type>(array, to, |row| Some(floats[row] as f32))?
+            build::<Float32Type>(array, to, |row| {
+                Some(floats[row] as f32).filter(|value| value.is_finite() == floats[row].is_finite())
+            })?
         }
         (_, Arrow::Float64) => {
             Arc::new(PrimitiveArray::<Float64Type>::new(floats(array)?.into(), array.nulls().cloned()))
@@ -98,6 +119,21 @@ pub fn conform(array: &ArrayRef, to: &Arrow) -> Conformed {
         }
         _ => return Err(mismatch(array)),
     })
+}
+
+/// Converts instants to the local time of the worker's zone.
+fn localize(mut times: Vec<i128>) -> Vec<i128> {
+    for nanos in &mut times {
+        if let Some(time) = chrono::DateTime::from_timestamp(nanos.div_euclid(1_000_000_000) as i64, 0) {
+            *nanos += i128::from(time.with_timezone(&chrono::Local).offset().local_minus_utc()) * 1_000_000_000;
+        }
+    }
+    times
+}
+
+fn format_uuid(bytes: &[u8]) -> String {
+    let digits = format!("{:032x}", bytes.iter().fold(0, |value: u128, byte| value << 8 | u128::from(*byte)));
+    [0..8, 8..12, 12..16, 16..20, 20..32].map(|group| &digits[group]).join("-")
 }
 
 fn mismatch(array: &ArrayRef) -> String {

@@ -3,23 +3,31 @@
 use super::store::{FileStore, StoredFile};
 use crate::error::{Error, ErrorContext, Result};
 use crate::frame::{BATCH_BYTES, BATCH_ROWS};
-use arrow_schema::Fields;
+use arrow_schema::{DataType as Arrow, FieldRef, Fields, TimeUnit};
 use bytes::{Buf, Bytes};
+use ef_proto::keys::{combine, hash_bytes};
 use parquet::arrow::ProjectionMask;
 use parquet::arrow::arrow_reader::{
     ArrowReaderMetadata, ArrowReaderOptions, ParquetRecordBatchReader, ParquetRecordBatchReaderBuilder,
 };
+use parquet::basic::{Encoding, Type as PhysicalType};
+use parquet::column::page::PageReader;
+use parquet::column::reader::ColumnReaderImpl;
+use parquet::data_type::ByteArrayType;
 use parquet::errors::ParquetError;
-use parquet::file::metadata::{FileMetaData, ParquetMetaData, ParquetMetaDataReader};
+use parquet::file::metadata::{ColumnChunkMetaData, FileMetaData, ParquetMetaData, ParquetMetaDataReader};
 use parquet::file::reader::{ChunkReader, Length};
+use parquet::file::serialized_reader::SerializedPageReader;
 use std::ops::Range;
 use std::sync::Arc;
 
+const SAMPLE_BYTES: u64 = 512 << 10;
 const FOOTER_BYTES_MAX: u64 = 64 << 20;
 /// Limits the columns that are read of a row group, both compressed and uncompressed.
 const ROW_GROUP_BYTES_MAX: u64 = 1 << 30;
 
 /// The column chunks of a row group, each with its offset in the file.
+#[derive(Clone)]
 struct FetchedChunks(Vec<(u64, Bytes)>);
 
 impl FetchedChunks {
@@ -56,6 +64,7 @@ pub struct ParquetFile<'a> {
     store: &'a FileStore,
     file: &'a StoredFile,
     metadata: ArrowReaderMetadata,
+    footer_hash: u64,
 }
 
 impl<'a> ParquetFile<'a> {
@@ -78,7 +87,9 @@ impl<'a> ParquetFile<'a> {
                 FOOTER_BYTES_MAX >> 20
             )));
         }
-        let footer = ParquetMetaDataReader::decode_metadata(&read(end - length..end)?).invalid(damaged)?;
+        let footer = read(end - length..end)?;
+        let footer_hash = hash_bytes(&footer);
+        let footer = ParquetMetaDataReader::decode_metadata(&footer).invalid(damaged)?;
         let plain = ArrowReaderOptions::new().with_skip_arrow_metadata(true);
         let mut metadata =
             ArrowReaderMetadata::try_new(Arc::new(with_row_count(footer)), plain.clone()).invalid(damaged)?;
@@ -86,11 +97,20 @@ impl<'a> ParquetFile<'a> {
             metadata = ArrowReaderMetadata::try_new(metadata.metadata().clone(), plain.with_schema(schema))
                 .invalid(damaged)?;
         }
-        Ok(Some(ParquetFile { store, file, metadata }))
+        Ok(Some(ParquetFile { store, file, metadata, footer_hash }))
     }
 
     pub fn fields(&self) -> &Fields {
         self.metadata.schema().fields()
+    }
+
+    /// Identifies the content: the footer has the size and the statistics of all column chunks, and samples cover small files.
+    pub fn compute_fingerprint(&self) -> Result<u64> {
+        let size = self.file.size;
+        let samples = self
+            .store
+            .read_ranges(&self.file.name, &[0..size.min(SAMPLE_BYTES), size.saturating_sub(SAMPLE_BYTES)..size])?;
+        Ok(samples.iter().map(|sample| hash_bytes(sample)).fold(self.footer_hash, combine))
     }
 
     pub fn row_groups(&self) -> usize {
@@ -125,9 +145,17 @@ impl<'a> ParquetFile<'a> {
         }
         let chunks =
             ranges.iter().map(|range| range.start).zip(self.store.read_ranges(&self.file.name, &ranges)?).collect();
-        let row_bytes = bytes / row_group.num_rows().max(1) as u64;
+        let chunks = Arc::new(FetchedChunks(chunks));
+
+        let mut decoded_bytes = 0u64;
+        for (_, chunk) in row_group.columns().iter().enumerate().filter(|(leaf, _)| mask.leaf_included(*leaf)) {
+            let value_bytes = measure_repeated_bytes(&chunks, chunk).invalid(place)? as u64;
+            decoded_bytes = decoded_bytes.saturating_add(value_bytes.saturating_mul(chunk.num_values() as u64));
+        }
+
+        let row_bytes = bytes.max(decoded_bytes) / row_group.num_rows().max(1) as u64;
         let mut reader =
-            ParquetRecordBatchReaderBuilder::new_with_metadata(FetchedChunks(chunks), self.metadata.clone())
+            ParquetRecordBatchReaderBuilder::new_with_metadata(Arc::unwrap_or_clone(chunks), self.metadata.clone())
                 .with_row_groups(vec![group])
                 .with_projection(mask)
                 .with_batch_size((BATCH_BYTES / row_bytes.max(1) as usize).clamp(1, BATCH_ROWS));
@@ -149,19 +177,48 @@ fn with_row_count(footer: ParquetMetaData) -> ParquetMetaData {
     ParquetMetaData::new(counted, footer.row_groups().to_vec())
 }
 
-/// A schema in which the top-level INT96 timestamps of Spark, Hive and Flink are read as microseconds, if there are any. As
+/// A schema in which the INT96 timestamps of Spark, Hive and Flink are instants in microseconds, if there are any. As
 /// nanoseconds, the years 1 and 9999 would wrap around.
 fn with_int96_in_micros(metadata: &ArrowReaderMetadata) -> Option<arrow_schema::SchemaRef> {
-    let is_int96 = |ty: &parquet::schema::types::TypePtr| {
-        ty.is_primitive() && ty.get_physical_type() == parquet::basic::Type::INT96
+    let mut leaves = metadata.parquet_schema().columns().iter().map(|leaf| leaf.physical_type());
+    let fields: Fields = metadata.schema().fields().iter().map(|field| retype_int96(field, &mut leaves)).collect();
+    (fields != *metadata.schema().fields()).then(|| Arc::new(arrow_schema::Schema::new(fields)))
+}
+
+fn retype_int96(field: &FieldRef, leaves: &mut impl Iterator<Item = PhysicalType>) -> FieldRef {
+    let ty = match field.data_type() {
+        Arrow::Struct(fields) => Arrow::Struct(fields.iter().map(|field| retype_int96(field, leaves)).collect()),
+        Arrow::List(item) => Arrow::List(retype_int96(item, leaves)),
+        Arrow::Map(entry, is_sorted) => Arrow::Map(retype_int96(entry, leaves), *is_sorted),
+        _ if leaves.next() == Some(PhysicalType::INT96) => Arrow::Timestamp(TimeUnit::Microsecond, Some("UTC".into())),
+        other => other.clone(),
     };
-    let types = metadata.parquet_schema().root_schema().get_fields();
-    let micros = arrow_schema::DataType::Timestamp(arrow_schema::TimeUnit::Microsecond, None);
-    let fields = metadata.schema().fields().iter().zip(types).map(|(field, ty)| {
-        match is_int96(ty) && !field.data_type().is_nested() {
-            true => Arc::new(field.as_ref().clone().with_data_type(micros.clone())),
-            false => field.clone(),
+    Arc::new(field.as_ref().clone().with_data_type(ty))
+}
+
+/// The most bytes that a value takes beyond its share of the pages: a dictionary or a common prefix stores it only once.
+fn measure_repeated_bytes(chunks: &Arc<FetchedChunks>, chunk: &ColumnChunkMetaData) -> parquet::errors::Result<usize> {
+    if chunk.column_type() != PhysicalType::BYTE_ARRAY {
+        return Ok(chunk.column_descr().type_length().max(8) as usize);
+    }
+
+    let mut longest = size_of::<i32>();
+    let mut pages = SerializedPageReader::new(chunks.clone(), chunk, 0, None)?;
+    if chunk.encodings().any(|encoding| encoding == Encoding::DELTA_BYTE_ARRAY) {
+        let mut reader = ColumnReaderImpl::<ByteArrayType>::new(chunk.column_descr_ptr(), Box::new(pages));
+        let mut values = Vec::new();
+        while reader.read_records(32, Some(&mut Vec::new()), Some(&mut Vec::new()), &mut values)?.0 > 0 {
+            longest = values.drain(..).map(|value| value.len()).fold(longest, usize::max);
         }
-    });
-    types.iter().any(is_int96).then(|| Arc::new(arrow_schema::Schema::new(fields.collect::<Fields>())))
+    } else if pages.peek_next_page()?.is_some_and(|page| page.is_dict)
+        && let Some(dictionary) = pages.get_next_page()?
+    {
+        let mut entries = &dictionary.buffer()[..];
+        while let Some((length, rest)) = entries.split_first_chunk() {
+            let length = rest.len().min(u32::from_le_bytes(*length) as usize);
+            longest = longest.max(length);
+            entries = &rest[length..];
+        }
+    }
+    Ok(longest)
 }

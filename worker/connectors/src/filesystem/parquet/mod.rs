@@ -8,10 +8,14 @@
 mod conform;
 #[cfg(feature = "parquet")]
 mod file;
+#[cfg(feature = "parquet")]
+mod monitor;
 #[cfg_attr(not(feature = "parquet"), allow(dead_code, reason = "without the feature, options are only checked"))]
 pub(super) mod options;
 #[cfg(feature = "parquet")]
 mod partition;
+#[cfg(feature = "parquet")]
+mod prune;
 #[cfg(feature = "parquet")]
 mod scan;
 #[cfg(feature = "parquet")]
@@ -19,9 +23,13 @@ mod sink;
 #[cfg(feature = "parquet")]
 mod source;
 #[cfg(feature = "parquet")]
+mod spool;
+#[cfg(feature = "parquet")]
 mod staging;
 #[cfg(feature = "parquet")]
 mod store;
+#[cfg(feature = "parquet")]
+mod table_log;
 
 use crate::connector::{
     Connector, ConnectorInfo, PlannedSink, PlannedSource, SinkProperties, SourceProperties, TableDeclaration, TableUse,
@@ -79,6 +87,10 @@ impl Connector for ParquetConnector {
             guarantee: SinkGuarantee::ExactlyOnce,
             format: None,
         }))
+    }
+
+    fn rejects_rows(&self, _: Option<&str>) -> bool {
+        true
     }
 
     #[cfg(feature = "parquet")]

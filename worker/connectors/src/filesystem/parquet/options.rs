@@ -30,11 +30,19 @@ const INT64: OptionSpec =
 const UTC: OptionSpec = OptionSpec::new(
     "utc-timezone",
     OptionSpec::FLAG,
-    "Accepted for Flink; timestamps are never shifted by the time zone of a worker.",
-);
+    "With false, an instant that is read as a TIMESTAMP is converted to the worker's time zone, as in Flink.",
+)
+.or("true");
+const IGNORE_LOG: OptionSpec = OptionSpec::new(
+    "ignore-table-log",
+    OptionSpec::FLAG,
+    "Reads all files of a Delta, Iceberg or Hudi table, also those that its log has removed.",
+)
+.or("false");
 
 /// All options of the format, without the format's prefix.
-pub const OPTIONS: &[&OptionSpec] = &[&CODEC, &BLOCK_SIZE, &PAGE_SIZE, &DICTIONARY, &TIME_UNIT, &INT64, &UTC];
+pub const OPTIONS: &[&OptionSpec] =
+    &[&CODEC, &BLOCK_SIZE, &PAGE_SIZE, &DICTIONARY, &TIME_UNIT, &INT64, &UTC, &IGNORE_LOG];
 pub const DEFAULT_PARTITION: OptionSpec = OptionSpec::new(
     "partition.default-name",
     "a name of letters, digits and _",
@@ -97,6 +105,8 @@ pub struct ParquetTableOptions {
     pub page_bytes: u64,
     pub has_dictionary: bool,
     pub time_unit: Option<TimestampUnit>,
+    pub is_utc: bool,
+    pub ignores_table_log: bool,
 }
 
 impl ParquetTableOptions {
@@ -104,7 +114,6 @@ impl ParquetTableOptions {
         let own = |option: OptionSpec| option.of_format("parquet");
         FORMAT.text(options)?;
         own(INT64).get(options, |text| units::parse_boolean(text).filter(|is_int64| *is_int64))?;
-        own(UTC).read(options, units::parse_boolean)?;
         if let Some(field) = columns.fields.iter().find(|field| has_interval(&field.ty)) {
             let what = format!("option 'format': 'parquet' cannot hold column `{}` of type {}", field.name, field.ty);
             return Err(FORMAT.error(options, what));
@@ -130,6 +139,8 @@ impl ParquetTableOptions {
             codec: own(CODEC).get(options, word_in_any_case(codecs))?,
             row_group_bytes: own(BLOCK_SIZE).get(options, size)?,
             page_bytes: own(PAGE_SIZE).get(options, size)?,
+            is_utc: own(UTC).flag(options)?,
+            ignores_table_log: own(IGNORE_LOG).flag(options)?,
             has_dictionary: own(DICTIONARY).flag(options)?,
             time_unit: own(TIME_UNIT).read(options, word_in_any_case(time_units))?,
         })

@@ -27,8 +27,11 @@ fn unescape(text: &str) -> Vec<u8> {
     plain
 }
 
-/// Appends the folder of one partition column, with a slash. `null` stands for NULL; a string equal to it is escaped.
+/// Appends the folder of one partition column, with a slash. `null` stands for NULL and, as in Flink and Spark, for the empty
+/// string; a string equal to it is escaped.
 pub fn push_folder(column: &str, value: Option<&str>, null: &str, out: &mut String) {
+    let value = value.filter(|value| !value.is_empty());
+
     escape(column, column.starts_with('.'), out);
     out.push('=');
     escape(value.unwrap_or(null), value.is_some_and(|value| value == null || value == HIVE_NULL), out);
@@ -48,12 +51,16 @@ mod tests {
 
     #[test]
     fn any_value_stays_one_folder_and_reads_back() {
-        for value in [None, Some(""), Some("../../x"), Some("a=b%2F:ü\n"), Some("NONE"), Some(HIVE_NULL)] {
+        for value in [None, Some("../../x"), Some("a=b%2F:ü\n"), Some("NONE"), Some(HIVE_NULL)] {
             let mut path = "root/".to_owned();
             push_folder("site", value, "NONE", &mut path);
             assert_eq!(path.matches('/').count(), 2, "{path}");
             assert_eq!(value_in(&format!("{path}part"), "site", "NONE"), Some(value.map(|text| text.into())), "{path}");
         }
+        let mut empty = String::new();
+        push_folder("site", Some(""), "NONE", &mut empty);
+        assert_eq!(empty, "site=NONE/");
+        assert_eq!(value_in("site=/part", "site", "NONE"), Some(Some(vec![])));
         assert_eq!(value_in("day=1/site=x", "site", "NONE"), None);
     }
 }

@@ -1,20 +1,25 @@
-//! The thread that reads the row groups of one subtask. A row group belongs to a subtask by the hash of its file's name plus
-//! its number, so subtasks need no coordination, and one large file is read in parallel.
+//! The thread that reads the row groups of one subtask. A row group belongs to a subtask by its number plus the hash of
+//! its file's name, or of a monitored file's content. So subtasks need no coordination, and one large file is read in parallel.
 
 use super::conform::{conform, position};
 use super::file::ParquetFile;
 use super::partition;
+use super::prune::PartitionFilter;
 use super::store::{FileStore, StoredFile};
-use crate::error::{Error, ErrorContext, Result};
+use super::table_log::describe_table_log;
+use crate::PollResult;
+use crate::error::{Error, ErrorCode, ErrorContext, Result};
 use crate::format::{constant, parse_column};
-use crate::metrics::SourceNotice;
+use crate::metrics::{SourceNotice, StallReasons};
 use arrow_array::{ArrayRef, RecordBatch, RecordBatchOptions, UInt32Array, new_null_array};
+use ef_proto::expr::Expr;
 use ef_proto::keys::hash_bytes;
 use ef_proto::schema::{Field, Schema};
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
+use std::path::Path;
 use std::sync::Arc;
-use std::sync::mpsc::{self, Receiver, RecvTimeoutError, SyncSender};
+use std::sync::mpsc::{self, Receiver, SyncSender};
 use std::time::Duration;
 
 /// The number of rows read of a row group that has been read completely.
@@ -28,6 +33,21 @@ pub struct FileProgress {
     pub row_groups: usize,
     /// The number of rows read of each row group that has been started.
     pub rows: BTreeMap<usize, u64>,
+    /// Identifies the content of a monitored file.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub fingerprint: Option<u64>,
+}
+
+impl FileProgress {
+    fn new(file: &StoredFile, row_groups: usize) -> FileProgress {
+        FileProgress {
+            size: file.size,
+            modified_ms: file.modified_ms,
+            row_groups,
+            rows: BTreeMap::new(),
+            fingerprint: None,
+        }
+    }
 }
 
 /// The progress of all files by name.
@@ -42,6 +62,8 @@ pub enum ScanEvent {
     RowGroupEnded(usize),
     /// The file has been deleted.
     Gone(String),
+    /// [`PollResult::Idle`] or [`PollResult::Active`].
+    Idleness(PollResult),
     Notice(SourceNotice),
     /// All files that were listed have been read.
     CaughtUp,
@@ -62,6 +84,13 @@ pub struct ScanPlan {
     pub default_partition: String,
     /// The subtask's index, and the parallelism.
     pub subtask: (u32, u32),
+    /// See [`crate::Source::set_filters`].
+    pub filters: Vec<Vec<Expr>>,
+    pub is_utc: bool,
+    pub ignores_table_log: bool,
+    /// Whether a monitored file is announced one listing before it is read.
+    pub announces_files: bool,
+    pub stall_reasons: StallReasons,
 }
 
 /// Where the values of a column come from.
@@ -80,14 +109,39 @@ impl ScanPlan {
         let matches = |pattern: &glob::Pattern, name: &str| {
             std::path::Path::new(name).ancestors().any(|path| pattern.matches_path_with(path, options))
         };
-        let mut files = self.store.list("")?;
+        let listing = self.store.list_with_log("")?;
+        if !self.ignores_table_log
+            && let Some(format) = listing.table_log
+        {
+            return Err(Error::invalid(describe_table_log(&self.store.show(""), format)));
+        }
+
+        let mut files = listing.files.clone();
+        files.retain(|file| !self.store.is_directory_marker(file, &listing.files));
         files.retain(|file| self.pattern.as_ref().is_none_or(|pattern| matches(pattern, &file.name)));
         Ok(files)
     }
 
-    pub fn owns(&self, name: &str, group: usize) -> bool {
+    /// Like [`ScanPlan::list`], but a missing directory is an error. An object store has no directories.
+    pub fn list_existing(&self) -> Result<Vec<StoredFile>> {
+        if matches!(self.store, FileStore::Local(_)) && !self.store.exists("")? {
+            return Err(Error::new(
+                ErrorCode::Unavailable,
+                format!("the path '{}' does not exist", self.store.show("")),
+            ));
+        }
+        self.list()
+    }
+
+    pub fn owns(&self, name: &str, fingerprint: Option<u64>, group: usize) -> bool {
         let (index, parallelism) = self.subtask;
-        hash_bytes(name.as_bytes()).wrapping_add(group as u64) % u64::from(parallelism) == u64::from(index)
+        fingerprint.unwrap_or_else(|| hash_bytes(name.as_bytes())).wrapping_add(group as u64) % u64::from(parallelism)
+            == u64::from(index)
+    }
+
+    fn list_unread_groups(&self, name: &str, progress: &FileProgress) -> Vec<usize> {
+        let own = (0..progress.row_groups).filter(|group| self.owns(name, progress.fingerprint, *group));
+        own.filter(|group| progress.rows.get(group) != Some(&COMPLETE)).collect()
     }
 
     fn origin(&self, column: usize, file: &StoredFile, parquet: &ParquetFile<'_>) -> Result<ColumnOrigin> {
@@ -125,11 +179,19 @@ pub struct ScanThread {
     _running: SyncSender<()>,
 }
 
-struct Scan {
-    plan: Arc<ScanPlan>,
+/// Reads files on the thread.
+pub struct Scan {
+    pub plan: Arc<ScanPlan>,
     /// The only columns that are needed, if the scan just looks ahead for event times. The others are NULL.
     only: Option<Vec<usize>>,
-    progress: ScanProgress,
+    pub progress: ScanProgress,
+    /// The files of the last listing of a monitored directory.
+    pub listed: BTreeSet<String>,
+    /// The listed files that had no footer yet.
+    incomplete: BTreeMap<String, StoredFile>,
+    filter: PartitionFilter,
+    /// Whether a file has shown which columns come from folders.
+    is_filter_checked: bool,
     events: SyncSender<ScanEvent>,
 }
 
@@ -137,7 +199,17 @@ impl ScanThread {
     pub fn start(plan: Arc<ScanPlan>, progress: ScanProgress, only: Option<Vec<usize>>) -> Result<ScanThread> {
         let ((sender, events), (running, stopped)) = (mpsc::sync_channel(8), mpsc::sync_channel(0));
         let run = move || {
-            let mut scan = Scan { plan, only, progress, events: sender };
+            let filter = PartitionFilter::new(&plan.filters, &plan.schema, &plan.default_partition);
+            let mut scan = Scan {
+                plan,
+                only,
+                progress,
+                listed: BTreeSet::new(),
+                incomplete: BTreeMap::new(),
+                filter,
+                is_filter_checked: false,
+                events: sender,
+            };
             if let Err(error) = scan.run(&stopped) {
                 let _ = scan.send(ScanEvent::Failed(error));
             }
@@ -148,35 +220,77 @@ impl ScanThread {
 }
 
 impl Scan {
-    fn send(&self, event: ScanEvent) -> Result<()> {
+    pub fn send(&self, event: ScanEvent) -> Result<()> {
         self.events.send(event).unavailable(|| "the source has been closed".into())
     }
 
     fn run(&mut self, stopped: &Receiver<()>) -> Result<()> {
-        let plan = self.plan.clone();
-        let interval = match &plan.files {
+        match &self.plan.clone().files {
             Ok(files) => {
-                return files.iter().try_for_each(|file| self.file(file)).and_then(|()| self.send(ScanEvent::CaughtUp));
+                self.check_filter(files)?;
+                files.iter().try_for_each(|file| self.read_file(file))?;
+                self.send(ScanEvent::CaughtUp)
             }
-            Err(interval) => *interval,
-        };
-        loop {
-            let mut files = plan.list()?;
-            files.sort_by_key(|file| file.modified_ms);
-            let listed: BTreeSet<&String> = files.iter().map(|file| &file.name).collect();
-            for name in self.progress.keys().filter(|name| !listed.contains(name)).cloned().collect::<Vec<_>>() {
-                self.progress.remove(&name);
-                self.send(ScanEvent::Gone(name))?;
-            }
-            files.iter().try_for_each(|file| self.file(file))?;
-            self.send(ScanEvent::CaughtUp)?;
-            if stopped.recv_timeout(interval) != Err(RecvTimeoutError::Timeout) {
-                return Ok(());
-            }
+            Err(interval) => super::monitor::monitor_files(self, *interval, stopped),
         }
     }
 
-    fn file(&mut self, file: &StoredFile) -> Result<()> {
+    /// A column in a file takes precedence over a folder of its name. One file stands for all, if possible one that is needed.
+    pub fn check_filter(&mut self, files: &[StoredFile]) -> Result<()> {
+        let plan = &self.plan;
+        if self.is_filter_checked || !files.iter().any(|file| self.filter.excludes(&plan.store.show(&file.name))) {
+            return Ok(());
+        }
+
+        let sample = files.iter().find(|file| !self.filter.excludes(&plan.store.show(&file.name))).unwrap_or(&files[0]);
+        if let Some(parquet) = ParquetFile::open(&plan.store, sample)? {
+            self.filter.ignore_columns(|column| {
+                plan.metadata.iter().any(|(at, _)| *at == column)
+                    || position(parquet.fields(), &plan.schema.fields[column].name).is_some()
+            });
+            self.is_filter_checked = true;
+        }
+        Ok(())
+    }
+
+    /// The progress of a file that has not changed. A copy of a bounded input has only another modification time.
+    fn find_progress(&self, file: &StoredFile) -> Option<&FileProgress> {
+        self.progress.get(&file.name).filter(|known| {
+            known.size == file.size && (self.plan.files.is_ok() || known.modified_ms == file.modified_ms)
+        })
+    }
+
+    /// Whether this subtask has nothing to read in the file as it is.
+    pub fn has_read(&self, file: &StoredFile) -> bool {
+        self.incomplete.get(&file.name) == Some(file)
+            || self.find_progress(file).is_some_and(|known| self.plan.list_unread_groups(&file.name, known).is_empty())
+    }
+
+    pub fn forget_file(&mut self, name: String) -> Result<()> {
+        self.progress.remove(&name);
+        self.send(ScanEvent::Gone(name))
+    }
+
+    /// The progress of a new or changed file. It continues that of a file which was only touched, or renamed in its folder.
+    fn begin_file(&self, file: &StoredFile, parquet: &ParquetFile<'_>) -> Result<FileProgress> {
+        let mut progress = FileProgress::new(file, parquet.row_groups());
+        if self.plan.files.is_ok() {
+            return Ok(progress);
+        }
+
+        progress.fingerprint = Some(parquet.compute_fingerprint()?);
+        let mut equal = self.progress.iter().filter(|(_, known)| known.fingerprint == progress.fingerprint);
+        let original = equal.find(|(name, known)| {
+            let is_renamed = known.modified_ms == file.modified_ms
+                && !self.listed.contains(*name)
+                && Path::new(name).parent() == Path::new(&file.name).parent();
+            is_renamed || **name == file.name
+        });
+        progress.rows = original.map(|(_, known)| known.rows.clone()).unwrap_or_default();
+        Ok(progress)
+    }
+
+    pub fn read_file(&mut self, file: &StoredFile) -> Result<()> {
         let plan = self.plan.clone();
         let (path, is_bounded) = (plan.store.show(&file.name), plan.files.is_ok());
         let known = self.progress.get(&file.name);
@@ -185,22 +299,22 @@ impl Scan {
                 "file \"{path}\" has changed since the checkpoint; restore it, or start fresh"
             )));
         }
-        // A monitored file that was replaced is read again. A copy to another machine has only another modification time.
-        let known =
-            known.filter(|known| known.size == file.size && (is_bounded || known.modified_ms == file.modified_ms));
-        let unread = |progress: &FileProgress| -> Vec<usize> {
-            (0..progress.row_groups)
-                .filter(|group| plan.owns(&file.name, *group) && progress.rows.get(group) != Some(&COMPLETE))
-                .collect()
-        };
-        if known.is_some_and(|known| unread(known).is_empty()) {
+        if self.has_read(file) {
             return Ok(());
         }
+        if self.is_filter_checked && self.filter.excludes(&path) {
+            // The file counts as read, as it would without pruning, also for a later revision with another filter.
+            self.progress.insert(file.name.clone(), FileProgress::new(file, 0));
+            return self.send(ScanEvent::File(file.name.clone(), FileProgress::new(file, 0)));
+        }
+
         let Some(parquet) = ParquetFile::open(&plan.store, file)? else {
             let what = "it does not end with a Parquet footer, so it is truncated or in another format";
             return match is_bounded {
                 true => Err(Error::invalid(format!("file \"{path}\": {what}"))),
                 false => {
+                    self.incomplete.retain(|name, _| self.listed.contains(name));
+                    self.incomplete.insert(file.name.clone(), file.clone());
                     self.send(ScanEvent::Notice(SourceNotice { place: path, what: format!("not read yet: {what}") }))
                 }
             };
@@ -212,12 +326,11 @@ impl Scan {
                 found.join(", ")
             )));
         }
-        let (size, modified_ms, row_groups) = (file.size, file.modified_ms, parquet.row_groups());
-        let mut progress =
-            known.cloned().unwrap_or(FileProgress { size, modified_ms, row_groups, rows: BTreeMap::new() });
+
+        let mut progress = self.find_progress(file).cloned().map_or_else(|| self.begin_file(file, &parquet), Ok)?;
         self.send(ScanEvent::File(file.name.clone(), progress.clone()))?;
         let origins = self.origins(file, &parquet)?;
-        for group in unread(&progress) {
+        for group in plan.list_unread_groups(&file.name, &progress) {
             let offset = progress.rows.insert(group, COMPLETE).unwrap_or(0);
             self.row_group(&parquet, &origins, (group, offset), &path)?;
         }
@@ -260,18 +373,19 @@ impl Scan {
             let batch = batch.invalid(place)?;
             let rows = batch.num_rows();
             let column = |(origin, field): (&ColumnOrigin, &Field)| match origin {
-                ColumnOrigin::File(at) => {
-                    conform(batch.column(read.partition_point(|other| other < at)), &field.ty.to_arrow()).map_err(
-                        |what| {
-                            Error::invalid(format!(
-                                "{}: column \"{}\" is declared as {}, but {what}",
-                                place(),
-                                field.name,
-                                field.ty
-                            ))
-                        },
-                    )
-                }
+                ColumnOrigin::File(at) => conform(
+                    batch.column(read.partition_point(|other| other < at)),
+                    &field.ty.to_arrow(),
+                    self.plan.is_utc,
+                )
+                .map_err(|what| {
+                    Error::invalid(format!(
+                        "{}: column \"{}\" is declared as {}, but {what}",
+                        place(),
+                        field.name,
+                        field.ty
+                    ))
+                }),
                 ColumnOrigin::Constant(value) => {
                     arrow_select::take::take(value, &UInt32Array::from(vec![0; rows]), None).internal(place)
                 }

@@ -3,13 +3,15 @@
 use super::conform::conform;
 use super::options::{ParquetCodec, ParquetTableOptions};
 use super::partition::push_folder;
+use super::spool::{PartitionSpool, ReopenedFile};
 use super::staging::{PartId, STAGING, StagedFile, StagingArea, StagingState};
 use super::store::FileStore;
 use crate::error::{Error, ErrorContext, Result};
 use crate::format::encode::text::PlainTextFormatter;
-use crate::{CommitPermit, Sink, SinkRestore, SubtaskContext};
+use crate::{CommitPermit, RejectedRows, Sink, SinkRestore, SubtaskContext};
 use arrow_array::{RecordBatch, UInt32Array};
 use arrow_schema::SchemaRef;
+use ef_proto::connector::OnClientError;
 use ef_proto::ids::Epoch;
 use ef_proto::schema::{DataType, Field, Schema, TimestampUnit};
 use parquet::arrow::ArrowWriter;
@@ -20,8 +22,12 @@ use std::collections::BTreeMap;
 use std::fs::File;
 use std::path::PathBuf;
 
-/// Beyond this number of open files, the one that was written least recently is closed.
-const OPEN_FILES_MAX: usize = 128;
+/// The first partitions after a barrier are encoded at once. The rows of the others wait in a [`PartitionSpool`].
+const DIRECT_FILES_MAX: usize = 16;
+const SPOOL_BYTES_MAX: usize = 16 << 20;
+/// Beyond these numbers of open files, or of column chunks in their footers, files are closed before the barrier.
+const OPEN_FILES_MAX: usize = 4_096;
+const OPEN_CHUNKS_MAX: usize = 100_000;
 /// The longest name of a folder that file systems accept.
 const FOLDER_BYTES_MAX: usize = 255;
 /// The longest path of partition folders; object stores allow 1,024 bytes for the whole name.
@@ -29,10 +35,9 @@ const FOLDERS_BYTES_MAX: usize = 512;
 
 struct OpenFile {
     id: PartId,
-    writer: ArrowWriter<File>,
+    writer: ArrowWriter<ReopenedFile>,
     opened_ms: i64,
-    /// The number of the last batch with rows for this file.
-    last_batch: u64,
+    is_direct: bool,
 }
 
 /// Writes rows to Parquet files, exactly once.
@@ -52,7 +57,8 @@ pub struct ParquetSink {
     /// Files that were closed since the last barrier.
     closed: Vec<(PartId, String)>,
     state: StagingState,
-    batches: u64,
+    spool: PartitionSpool,
+    rejected: RejectedRows,
     now_ms: i64,
     bytes_written: u64,
 }
@@ -111,7 +117,8 @@ impl ParquetSink {
             next_id,
             open: BTreeMap::new(),
             closed: Vec::new(),
-            batches: 0,
+            spool: PartitionSpool::default(),
+            rejected: RejectedRows::new(OnClientError::Fail, place),
             now_ms: place.now_ms,
             bytes_written: 0,
         })
@@ -139,9 +146,10 @@ impl ParquetSink {
         let options = ArrowWriterOptions::new().with_properties(properties).with_skip_arrow_metadata(true);
         let path = self.local.join(id.staged());
         let failed = || format!("cannot create `{}`", path.display());
-        let file = File::create_new(&path).unavailable(failed)?;
-        let writer = ArrowWriter::try_new_with_options(file, self.schema.clone(), options).invalid(failed)?;
-        Ok(OpenFile { id, writer, opened_ms: self.now_ms, last_batch: 0 })
+        File::create_new(&path).unavailable(failed)?;
+        let writer = ArrowWriter::try_new_with_options(ReopenedFile(path.clone()), self.schema.clone(), options)
+            .invalid(failed)?;
+        Ok(OpenFile { id, writer, opened_ms: self.now_ms, is_direct: false })
     }
 
     fn cannot_write(&self) -> String {
@@ -163,23 +171,57 @@ impl ParquetSink {
         due.into_iter().try_for_each(|folder| self.close(folder))
     }
 
-    fn append(&mut self, folder: String, rows: &RecordBatch) -> Result<()> {
-        if !self.open.contains_key(&folder) && self.open.len() >= OPEN_FILES_MAX {
-            let idlest = self.open.iter().min_by_key(|(_, file)| file.last_batch).map(|(folder, _)| folder.clone());
-            self.close(idlest.unwrap_or_default())?;
-        }
+    fn append(&mut self, folder: String, rows: &RecordBatch, is_direct: bool) -> Result<()> {
         let mut file = self.open.remove(&folder).map_or_else(|| self.create(&folder), Ok)?;
-        file.last_batch = self.batches;
+        file.is_direct = is_direct;
+
         file.writer.write(rows).unavailable(|| self.cannot_write())?;
+        if !is_direct {
+            file.writer.flush().unavailable(|| self.cannot_write())?;
+        }
         self.open.insert(folder, file);
         Ok(())
+    }
+
+    fn append_partitions(&mut self, stored: &RecordBatch, partitions: BTreeMap<String, Vec<u32>>) -> Result<()> {
+        let mut spooled = Vec::new();
+        for (folders, rows) in partitions {
+            let is_direct = match self.open.get(&folders) {
+                Some(file) => file.is_direct,
+                None => self.open.len() < DIRECT_FILES_MAX && !self.spool.partitions.contains_key(&folders),
+            };
+            if is_direct {
+                let rows = arrow_select::take::take_record_batch(stored, &UInt32Array::from(rows));
+                self.append(folders, &rows.internal(|| "cannot select the rows of a partition".into())?, true)?;
+            } else {
+                spooled.push((folders, rows));
+            }
+        }
+
+        self.spool.add(stored, spooled);
+        if self.spool.bytes >= SPOOL_BYTES_MAX { self.write_spool() } else { Ok(()) }
+    }
+
+    /// Writes one row group for each partition in the spool.
+    fn write_spool(&mut self) -> Result<()> {
+        let spool = std::mem::take(&mut self.spool);
+        for (folders, rows) in &spool.partitions {
+            self.append(folders.clone(), &spool.gather_rows(rows)?, false)?;
+            if self.open.len() > OPEN_FILES_MAX {
+                self.close(folders.clone())?;
+            }
+        }
+
+        let row_groups = self.open.values().flat_map(|file| file.writer.flushed_row_groups());
+        let is_too_large = row_groups.map(|group| group.num_columns()).sum::<usize>() > OPEN_CHUNKS_MAX;
+        self.close_if(|_| is_too_large)
     }
 
     /// The rows of each partition, by its folders.
     fn partitions(&self, batch: &RecordBatch) -> Result<BTreeMap<String, Vec<u32>>> {
         let views = self.formatter.views(batch)?;
         let (mut partitions, mut folders, mut value) = (BTreeMap::<String, Vec<u32>>::new(), String::new(), Vec::new());
-        for row in 0..batch.num_rows() {
+        'rows: for row in 0..batch.num_rows() {
             folders.clear();
             for column in &self.options.partition_keys {
                 let (name, start) = (&self.input.fields[*column].name, folders.len());
@@ -188,10 +230,12 @@ impl ParquetSink {
                 let value = str::from_utf8(&value).ok().filter(|_| !views[*column].is_null(row));
                 push_folder(name, value, &self.options.default_partition, &mut folders);
                 if folders.len() - start > FOLDER_BYTES_MAX || folders.len() > FOLDERS_BYTES_MAX {
-                    return Err(Error::invalid(format!(
+                    let reason = format!(
                         "a value of the partition column `{name}` is too long; a folder may have {FOLDER_BYTES_MAX} bytes, and \
                          all together {FOLDERS_BYTES_MAX}"
-                    )));
+                    );
+                    self.rejected.reject_as_json(&self.input, batch, row, &reason)?;
+                    continue 'rows;
                 }
             }
             match partitions.get_mut(&folders) {
@@ -208,9 +252,8 @@ impl Sink for ParquetSink {
         if batch.num_rows() == 0 {
             return Ok(());
         }
-        self.batches += 1;
         let column = |(at, field): (&usize, &arrow_schema::FieldRef)| {
-            conform(batch.column(*at), field.data_type()).map_err(|_| {
+            conform(batch.column(*at), field.data_type(), true).map_err(|_| {
                 Error::invalid(format!(
                     "a time in column `{}` does not fit 'parquet.timestamp.time.unit'",
                     field.name()
@@ -221,13 +264,11 @@ impl Sink for ParquetSink {
         let stored = RecordBatch::try_new(self.schema.clone(), columns)
             .internal(|| "cannot select the stored columns".into())?;
         if self.options.partition_keys.is_empty() {
-            self.append(String::new(), &stored)?;
+            self.append(String::new(), &stored, true)?;
         } else {
-            for (folders, rows) in self.partitions(batch)? {
-                let rows = arrow_select::take::take_record_batch(&stored, &UInt32Array::from(rows));
-                self.append(folders, &rows.internal(|| "cannot select the rows of a partition".into())?)?;
-            }
+            self.append_partitions(&stored, self.partitions(batch)?)?;
         }
+
         // The row groups of all open files share one budget.
         let buffered = |file: &OpenFile| file.writer.memory_size() as u64;
         while self.open.values().map(buffered).sum::<u64>() > self.options.row_group_bytes {
@@ -239,6 +280,7 @@ impl Sink for ParquetSink {
     }
 
     fn prepare(&mut self, epoch: Epoch) -> Result<Vec<u8>> {
+        self.write_spool()?;
         self.close_if(|_| true)?;
         self.state.files.extend(self.closed.drain(..).map(|(id, folder)| StagedFile { id, folder, epoch: epoch.0 }));
         self.state.encode()
@@ -263,5 +305,9 @@ impl Sink for ParquetSink {
 
     fn bytes_written(&self) -> u64 {
         self.bytes_written
+    }
+
+    fn rejected(&self) -> Option<&RejectedRows> {
+        Some(&self.rejected)
     }
 }

@@ -6,7 +6,9 @@
 use super::options::ParquetTableOptions;
 use super::scan::{COMPLETE, ScanEvent, ScanPlan, ScanProgress, ScanThread};
 use super::store::{FileStore, split_glob};
+use super::table_log::{describe_table_log, find_enclosing_log};
 use crate::error::{Error, ErrorContext, Result};
+use crate::frame::END_OF_TIME;
 use crate::metrics::SourceNotice;
 use crate::{EventTimeExtractor, PartitionTimes, PollResult, Source, SourceBatch, SubtaskContext, check_version};
 use arrow_array::RecordBatch;
@@ -40,7 +42,7 @@ pub struct ParquetSource {
     rest: Option<ScanEvent>,
     rows_max: usize,
     events: VecDeque<PollResult>,
-    is_open: bool,
+    has_caught_up: bool,
     notes: Vec<SourceNotice>,
     time_columns: Vec<usize>,
     /// Ascending pairs of a number of rows and a time: until that many rows have been emitted, no later row is older.
@@ -60,7 +62,8 @@ fn merged(restored: &[Vec<u8>]) -> Result<Position> {
         for (name, progress) in position.files {
             match all.files.entry(name) {
                 Entry::Occupied(mut known)
-                    if known.get().modified_ms == progress.modified_ms || known.get().size == progress.size =>
+                    if known.get().fingerprint == progress.fingerprint
+                        && (known.get().modified_ms == progress.modified_ms || known.get().size == progress.size) =>
                 {
                     for (group, rows) in progress.rows {
                         let read = known.get_mut().rows.entry(group).or_default();
@@ -85,6 +88,7 @@ impl ParquetSource {
         restored: &[Vec<u8>],
     ) -> Result<ParquetSource> {
         let (root, pattern) = split_glob(&options.path)?;
+        let mut position = merged(restored)?;
         let mut plan = ScanPlan {
             store: FileStore::open(root, &options.store, &place.secrets)?,
             pattern,
@@ -94,8 +98,18 @@ impl ParquetSource {
             declared: declared.clone(),
             default_partition: options.default_partition,
             subtask: (place.index, place.parallelism),
+            filters: Vec::new(),
+            is_utc: options.is_utc,
+            // A job that has been reading such a table resumes.
+            ignores_table_log: options.ignores_table_log || position.files.values().any(|file| file.row_groups > 0),
+            announces_files: place.parallelism > 1 && source.watermark.is_some(),
+            stall_reasons: place.stall_reasons.clone(),
         };
-        let mut position = merged(restored)?;
+        if !plan.ignores_table_log
+            && let Some(format) = find_enclosing_log(root, |path| FileStore::open(path, &options.store, &place.secrets))
+        {
+            return Err(Error::invalid(describe_table_log(root, format)));
+        }
         if plan.files.is_ok() {
             let files = plan.list()?;
             if files.is_empty() && (plan.pattern.is_some() || !plan.store.exists("")?) {
@@ -118,7 +132,9 @@ impl ParquetSource {
             }
             plan.files = Ok(files);
         }
-        position.files.iter_mut().for_each(|(name, progress)| progress.rows.retain(|group, _| plan.owns(name, *group)));
+        position.files.iter_mut().for_each(|(name, progress)| {
+            progress.rows.retain(|group, _| plan.owns(name, progress.fingerprint, *group))
+        });
         Ok(ParquetSource {
             plan: Arc::new(plan),
             position,
@@ -127,7 +143,7 @@ impl ParquetSource {
             rest: None,
             rows_max: usize::MAX,
             events: [PollResult::Opened(0)].into(),
-            is_open: true,
+            has_caught_up: false,
             notes: Vec::new(),
             time_columns: source.watermark.as_ref().map(|watermark| watermark.expr.columns()).unwrap_or_default(),
             oldest: VecDeque::new(),
@@ -191,10 +207,6 @@ impl Source for ParquetSource {
                 return Ok(PollResult::Wait(0));
             };
             match event {
-                ScanEvent::Rows(..) if !self.is_open => {
-                    (self.rest, self.is_open) = (Some(event), true);
-                    return Ok(PollResult::Opened(0));
-                }
                 ScanEvent::Rows(group, batch) => return Ok(self.emit(group, batch)),
                 ScanEvent::File(name, progress) => {
                     self.position.files.insert(name.clone(), progress);
@@ -204,12 +216,14 @@ impl Source for ParquetSource {
                 ScanEvent::Gone(name) => drop(self.position.files.remove(&name)),
                 ScanEvent::Notice(notice) => self.notes.push(notice),
                 ScanEvent::CaughtUp if self.bounded() => self.events.extend([PollResult::Closed(0), PollResult::End]),
-                // A subtask without rows must not hold back the watermark of the others.
-                ScanEvent::CaughtUp if self.emitted == 0 && self.position.watermark.is_none() && self.is_open => {
-                    self.is_open = false;
-                    self.events.extend([PollResult::Closed(0), PollResult::Idle]);
+                ScanEvent::Idleness(change) => {
+                    let is_open = matches!(change, PollResult::Active);
+                    self.events.extend([if is_open { PollResult::Opened(0) } else { PollResult::Closed(0) }, change]);
                 }
-                ScanEvent::CaughtUp | ScanEvent::Failed(_) => return Ok(PollResult::Wait(0)),
+                ScanEvent::CaughtUp | ScanEvent::Failed(_) => {
+                    self.has_caught_up = true;
+                    return Ok(PollResult::Wait(0));
+                }
             }
         }
     }
@@ -220,6 +234,19 @@ impl Source for ParquetSource {
 
     fn bounded(&self) -> bool {
         self.plan.files.is_ok()
+    }
+
+    fn is_connected(&self) -> bool {
+        self.has_caught_up || self.bounded()
+    }
+
+    fn set_filters(&mut self, filters: Vec<Vec<ef_proto::expr::Expr>>) {
+        // The rows that a filter drops still advance the watermark of a monitored table.
+        if (self.bounded() || self.time_columns.is_empty())
+            && let Some(plan) = Arc::get_mut(&mut self.plan)
+        {
+            plan.filters = filters;
+        }
     }
 
     fn notes(&mut self) -> Vec<SourceNotice> {
@@ -256,8 +283,11 @@ impl PartitionTimes for ParquetSource {
     }
 
     fn save_watermarks(&mut self, watermarks: &[i64]) {
-        self.position.watermark =
-            watermarks.first().copied().filter(|watermark| self.is_open && *watermark != i64::MIN);
+        // The partition of an idle subtask is closed, and opens again with its last watermark.
+        let is_idle = !self.bounded() && watermarks == [END_OF_TIME];
+        if !is_idle {
+            self.position.watermark = watermarks.first().copied().filter(|watermark| *watermark != i64::MIN);
+        }
     }
 
     fn restored_watermark(&self, _lane: usize) -> Option<i64> {

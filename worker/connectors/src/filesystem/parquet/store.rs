@@ -1,6 +1,7 @@
 //! Blocking access to the files of a table, in a local directory or in an object store. Names are relative to its path.
 
 use super::options::ObjectStoreAccess;
+use super::table_log::recognize_log;
 use crate::error::{Error, ErrorCode, ErrorContext, Result};
 use crate::net::guard::AddressGuard;
 use crate::secrets::SecretResolver;
@@ -27,6 +28,14 @@ pub struct StoredFile {
     pub name: String,
     pub size: u64,
     pub modified_ms: i64,
+}
+
+/// The visible files below a folder.
+#[derive(Default)]
+pub struct FileListing {
+    pub files: Vec<StoredFile>,
+    /// The format of a table log among all files.
+    pub table_log: Option<&'static str>,
 }
 
 /// The files of a table.
@@ -88,7 +97,7 @@ fn is_hidden(name: &str) -> bool {
     name.split('/').any(|part| part.starts_with('.') || part.starts_with('_') && !part.contains('='))
 }
 
-fn walk(root: &Path, name: &str, depth: usize, found: &mut Vec<StoredFile>) -> io::Result<()> {
+fn walk(root: &Path, name: &str, depth: usize, found: &mut FileListing) -> io::Result<()> {
     let path = joined(root, name);
     let metadata = match fs::metadata(&path) {
         Err(error) if error.kind() == ErrorKind::NotFound => return Ok(()),
@@ -96,13 +105,15 @@ fn walk(root: &Path, name: &str, depth: usize, found: &mut Vec<StoredFile>) -> i
     };
     if metadata.is_file() {
         let modified_ms = metadata.mtime() * 1_000 + metadata.mtime_nsec() / 1_000_000;
-        found.push(StoredFile { name: name.into(), size: metadata.len(), modified_ms });
+        found.files.push(StoredFile { name: name.into(), size: metadata.len(), modified_ms });
     } else if metadata.is_dir() && depth < 32 {
         for entry in fs::read_dir(&path)? {
             let child =
                 entry?.file_name().into_string().map_err(|name| io::Error::other(format!("{name:?} is not UTF-8")))?;
+            let below = Path::new(name).join(&child).to_string_lossy().into_owned();
+            found.table_log = found.table_log.or_else(|| recognize_log(&below));
             if !is_hidden(&child) {
-                walk(root, &Path::new(name).join(child).to_string_lossy(), depth + 1, found)?;
+                walk(root, &below, depth + 1, found)?;
             }
         }
     }
@@ -165,7 +176,11 @@ impl FileStore {
 
     /// The files below `folder`, sorted by name, without hidden ones. The root may be a file, whose name is then empty.
     pub fn list(&self, folder: &str) -> Result<Vec<StoredFile>> {
-        let mut found = Vec::new();
+        Ok(self.list_with_log(folder)?.files)
+    }
+
+    pub fn list_with_log(&self, folder: &str) -> Result<FileListing> {
+        let mut found = FileListing::default();
         match self {
             FileStore::Local(root) => {
                 walk(root, folder, 0, &mut found).unavailable(|| format!("cannot list `{}`", self.show(folder)))?
@@ -180,8 +195,9 @@ impl FileStore {
                 }
                 for ObjectMeta { location, size, last_modified, .. } in objects {
                     let name = location.as_ref()[prefix.len()..].trim_start_matches('/');
+                    found.table_log = found.table_log.or_else(|| recognize_log(name));
                     if !is_hidden(&name[folder.len()..]) {
-                        found.push(StoredFile {
+                        found.files.push(StoredFile {
                             name: name.into(),
                             size,
                             modified_ms: last_modified.timestamp_millis(),
@@ -190,7 +206,7 @@ impl FileStore {
                 }
             }
         }
-        found.sort_by(|a, b| a.name.cmp(&b.name));
+        found.files.sort_by(|a, b| a.name.cmp(&b.name));
         Ok(found)
     }
 
@@ -203,6 +219,19 @@ impl FileStore {
                 Ok(remote.request(name, async |object| remote.root.store.head(object).await)?.is_some())
             }
         }
+    }
+
+    /// Whether an object stands for a directory, as pyarrow and Hadoop write them. The client strips its final slash.
+    pub fn is_directory_marker(&self, file: &StoredFile, sorted: &[StoredFile]) -> bool {
+        if file.size > 0 || matches!(self, FileStore::Local(_)) {
+            return false;
+        }
+
+        let folder = format!("{}/", file.name);
+        let has_files = sorted
+            .get(sorted.partition_point(|other| other.name < folder))
+            .is_some_and(|next| next.name.starts_with(&folder));
+        has_files || file.name.is_empty() && sorted.len() > 1 || !self.show(&file.name).ends_with(".parquet")
     }
 
     pub fn read_ranges(&self, name: &str, ranges: &[Range<u64>]) -> Result<Vec<Bytes>> {

@@ -3,8 +3,12 @@
 use super::layout::{CsvLayoutDetector, DELIMITERS};
 use super::record::CsvSplitResult;
 use super::{CsvDecoder, CsvFieldError};
-use crate::format::decode::{DecodeError, DecodeStopReason, FileHead, NulledFieldErrors, RowDecoder};
-use ef_proto::connector::{CsvOptions, CsvReadOptions};
+use crate::format::decode::{DecodeError, DecodeStopReason, FileHead, NulledFieldErrors, RowDecoder, line_ends};
+use crate::format::limits::{RecordExpansion, sum_widths};
+use ef_proto::connector::{CsvOptions, CsvReadOptions, OnError};
+
+/// A message with more bad rows is refused as a whole.
+const SKIPPED_MAX: usize = 1024;
 
 /// The result of reading one CSV row. On success: the number of unreadable fields set to NULL and the first error, if any.
 type CsvRowResult = std::result::Result<Option<(u64, CsvFieldError)>, CsvFieldError>;
@@ -65,6 +69,11 @@ impl CsvDecoder {
              without a header must have the table's columns in the declared order";
             return Some(Err(bad(None, reason.into())));
         }
+        let decoded_bytes = sum_widths(&self.columns).saturating_mul(line_ends(payload) as usize);
+        if let Err(excess) = RecordExpansion::default().add(decoded_bytes, payload.len()) {
+            return Some(Err(bad(None, excess.reason)));
+        }
+
         let (rows, delimiter, mut at) = (self.rows, self.marks.delimiter, found.preamble);
         let before = std::mem::replace(&mut self.layout, found.layout);
         self.follow_layout();
@@ -74,8 +83,12 @@ impl CsvDecoder {
             let decoded = self.decode(&payload[at..], true);
             at += decoded.consumed;
             nulled.add(decoded.nulled);
-            if let DecodeStopReason::Bad(error) = decoded.stop {
+            let DecodeStopReason::Bad(error) = decoded.stop else { continue };
+            if self.options.on_error == OnError::Fail || self.skipped.len() >= SKIPPED_MAX {
+                self.skipped.clear();
                 result = Err(bad(error.column, error.reason));
+            } else {
+                self.skipped.push_back(error);
             }
         }
         self.layout = before;

@@ -126,7 +126,7 @@ impl JsonRunDecoder {
 }
 
 /// The form of the first line. None unless it is one object that has each column at most once, and all needed ones.
-fn template(table: &JsonRowBuilder, input: &[u8]) -> Option<Vec<MemberTemplate>> {
+fn template(table: &mut JsonRowBuilder, input: &[u8]) -> Option<Vec<MemberTemplate>> {
     let mut cursor = JsonCursor::new(input);
     let (mut members, mut is_read) = (Vec::new(), vec![false; table.columns.len()]);
     let (mut name, mut first, mut from) = (Vec::new(), true, 0);
@@ -134,7 +134,7 @@ fn template(table: &JsonRowBuilder, input: &[u8]) -> Option<Vec<MemberTemplate>>
     (cursor.peek() == b'{').then(|| cursor.open(1))?.ok()?;
     while cursor.more(b'}', &mut first).ok()? {
         cursor.key(&mut name).ok()?;
-        let (column, start) = (table.keys.column(&name), cursor.at);
+        let (column, start) = (table.keys.record_key(&name), cursor.at);
         if column.is_some_and(|column| std::mem::replace(&mut is_read[column], true)) {
             return None;
         }

@@ -9,7 +9,10 @@ use super::super::records::{FieldParseResult, NulledFields, RecordDecoder, Recor
 use super::cursor::JsonCursor;
 use super::{JsonKeyIndex, value};
 use crate::error::{Error, Result};
+use crate::format::limits::{RecordExpansion, check_expansion, sum_widths};
+use crate::format::unmatched::report_unmatched;
 use ef_proto::connector::{CanalJsonOptions, OnError};
+use ef_proto::rpc::InputWarning;
 use ef_proto::schema::{OP_COLUMN, RowKind, Schema};
 
 type NameFilter = Box<dyn Fn(&[u8]) -> bool + Send>;
@@ -104,6 +107,7 @@ fn list_rows<'a>(input: &'a [u8], cursor: &mut JsonCursor) -> FieldParseResult<V
         let start = cursor.at;
         cursor.skip(3)?;
         rows.push(&input[start..cursor.at]);
+        check_expansion(2 * size_of_val(rows.as_slice()))?;
     }
     Ok(rows)
 }
@@ -158,6 +162,8 @@ impl RecordParser for CanalParser {
             );
         }
 
+        RecordExpansion::default().add(sum_widths(columns).saturating_mul(data.len() + event.old.len()), line.len())?;
+
         let mut added = 0;
         for (index, row) in data.into_iter().enumerate() {
             if kind == RowKind::UpdateAfter {
@@ -174,6 +180,10 @@ impl RecordParser for CanalParser {
             added += 1;
         }
         Ok(added)
+    }
+
+    fn list_warnings(&self, columns: &[DecoderColumn]) -> Vec<InputWarning> {
+        report_unmatched(columns, &self.keys)
     }
 }
 

@@ -1,6 +1,7 @@
 //! Scans JSON text: white space, digits, strings, values to be skipped. It is strict. In files a line end is not white
 //! space, so that a broken row ends with its line; in messages it is.
 
+use crate::format::limits::RecordExpansion;
 use crate::format::records::{FieldParseError, FieldParseResult, problem};
 use ef_proto::connector::NonFinitePolicy;
 use ef_scan::short_number::{HIGH, ONES, ShortJsonNumber, parse_short_number, read_word};
@@ -26,6 +27,7 @@ pub(crate) struct JsonCursor<'a> {
     /// Number of values that became NULL because they could not be read.
     pub nulled: u64,
     pub first_nulled: Option<Box<FieldParseError>>,
+    pub expansion: RecordExpansion,
 }
 
 /// Sets the highest bit of each byte that is a quote, a backslash or a control character. Bytes after the first such one
@@ -49,6 +51,7 @@ impl<'a> JsonCursor<'a> {
             has_nan_option: false,
             nulled: 0,
             first_nulled: None,
+            expansion: RecordExpansion::default(),
         }
     }
 

@@ -13,7 +13,9 @@ use super::super::records::{FieldParseResult, NulledFields, RecordDecoder, Recor
 use super::cursor::JsonCursor;
 use super::{JsonKeyIndex, connect, value};
 use crate::error::{Error, Result};
+use crate::format::unmatched::report_unmatched;
 use ef_proto::connector::{DebeziumJsonOptions, DebeziumMetadata, OnError};
+use ef_proto::rpc::InputWarning;
 use ef_proto::schema::{OP_COLUMN, RowKind, Schema};
 use metadata::EventMetadata;
 use serde_json::Value;
@@ -133,6 +135,10 @@ impl RecordParser for DebeziumParser {
         let appended = self.change(&line, columns, rows, nulled);
         self.line = line;
         appended
+    }
+
+    fn list_warnings(&self, columns: &[DecoderColumn]) -> Vec<InputWarning> {
+        report_unmatched(columns, &self.keys)
     }
 }
 

@@ -8,7 +8,7 @@ use super::super::decode::{DecodeError, DecodeProgress, DecodeStopReason, FileHe
 use super::JsonDecoder;
 use super::cursor::JsonCursor;
 use super::rows::JsonRowsLocation;
-use crate::frame::{BATCH_BYTES, BATCH_ROWS};
+use crate::frame::BATCH_ROWS;
 
 /// How the rows of a JSON file are arranged, such as one per line or as the items of an array.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -132,11 +132,12 @@ impl JsonDecoder {
                 let reason = "the file's top-level JSON array is not closed: the file may be cut off".to_owned();
                 break DecodeStopReason::Bad(DecodeError::new(start, line_ends(input), None, reason, &input[rest..]));
             }
-            if self.table.rows >= BATCH_ROWS || self.bytes + done >= BATCH_BYTES {
+            if self.table.rows >= BATCH_ROWS || self.meter.is_full(self.bytes + done, &self.table.columns) {
                 break DecodeStopReason::Full;
             }
             let rows = self.table.rows;
             cursor.nulled = 0;
+            cursor.expansion = Default::default();
             let is_value = matches!(cursor.peek(), b'{' | b'[');
             let read = match is_value {
                 true => self.rows.append(&mut self.table, &mut cursor),

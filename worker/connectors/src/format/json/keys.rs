@@ -16,6 +16,7 @@ struct Key {
     text: Box<[u8]>,
     words: [u64; 2],
     masks: [u64; 2],
+    is_seen: bool,
 }
 
 impl Key {
@@ -29,7 +30,11 @@ impl Key {
             let wide = u128::from_le_bytes(b);
             [wide as u64, (wide >> 64) as u64]
         };
-        Key { text: text.into(), words: words(bytes), masks: words(mask) }
+        Key { text: text.into(), words: words(bytes), masks: words(mask), is_seen: false }
+    }
+
+    fn name(&self) -> &[u8] {
+        &self.text[1..self.text.len() - 2]
     }
 
     #[inline(always)]
@@ -62,7 +67,6 @@ impl JsonKeyIndex {
         for name in names {
             // A name that needs escapes in JSON never matches the fast byte comparison, and is always found through the hash map.
             this.lookup.entry(name.as_bytes().into()).or_insert(this.columns);
-            this.order.push(this.columns);
             this.keys.push(Key::new(name.as_bytes()));
             this.columns += 1;
         }
@@ -72,6 +76,41 @@ impl JsonKeyIndex {
     /// The index of the column with this name.
     pub fn column(&self, name: &[u8]) -> Option<usize> {
         self.lookup.get(name).copied().filter(|index| *index < self.columns)
+    }
+
+    /// Like [`JsonKeyIndex::column`], and remembers that the input has this key.
+    #[inline]
+    pub fn record_key(&mut self, name: &[u8]) -> Option<usize> {
+        self.learn_key(name).filter(|index| *index < self.columns)
+    }
+
+    /// The index of a key among the known ones. None: it is not remembered.
+    #[inline]
+    fn learn_key(&mut self, name: &[u8]) -> Option<usize> {
+        let index = self.lookup.get(name).copied().or_else(|| self.add_key(name))?;
+        self.keys[index].is_seen = true;
+        Some(index)
+    }
+
+    #[cold]
+    fn add_key(&mut self, name: &[u8]) -> Option<usize> {
+        let index = self.keys.len();
+        if index >= self.columns + LEARNED_MAX || name.len() > LEARNED_KEY_BYTES {
+            return None;
+        }
+
+        self.lookup.insert(name.into(), index);
+        self.keys.push(Key::new(name));
+        Some(index)
+    }
+
+    /// Whether a column is filled by name, and the input has not had its key.
+    pub fn is_unmatched(&self, column: usize) -> bool {
+        column < self.columns && !self.keys[column].is_seen && !self.keys[column].name().is_empty()
+    }
+
+    pub fn list_seen(&self) -> impl Iterator<Item = &[u8]> {
+        self.keys.iter().filter(|key| key.is_seen).map(Key::name)
     }
 
     /// Reads the key at the cursor, its colon and the space after it. Returns the column's index; None if the key has
@@ -94,18 +133,12 @@ impl JsonKeyIndex {
         if cursor.peek() != b'"' {
             return Err(cursor.unexpected("a key in double quotes"));
         }
-        let name = cursor.string(&mut self.scratch)?;
+        let mut scratch = std::mem::take(&mut self.scratch);
+        let index = self.learn_key(cursor.string(&mut scratch)?);
+        self.scratch = scratch;
         cursor.colon()?;
-        let index = match self.lookup.get(name) {
-            Some(&index) => index,
-            None if self.keys.len() < self.columns + LEARNED_MAX && name.len() <= LEARNED_KEY_BYTES => {
-                let index = self.keys.len();
-                self.lookup.insert(name.into(), index);
-                self.keys.push(Key::new(name));
-                index
-            }
-            None => return Ok(None),
-        };
+
+        let Some(index) = index else { return Ok(None) };
         if position < self.order.len() {
             self.order[position] = index;
         } else if position == self.order.len() && position < self.columns + LEARNED_MAX {

@@ -24,9 +24,13 @@ mod senml;
 mod tests;
 mod value;
 
+use super::limits;
+use super::limits::BatchMeter;
+use super::unmatched::report_unmatched;
 use cursor::JsonCursor;
 pub(super) use cursor::special_bytes;
 pub(crate) use document::JsonFileLayout;
+use ef_proto::rpc::InputWarning;
 pub(crate) use keys::JsonKeyIndex;
 
 use super::column::{DecoderColumn, take_batch};
@@ -34,7 +38,7 @@ use super::decode::{self, DecodeError, DecodeProgress, DecodeStopReason, FileHea
 use super::notation::ValueNotation;
 use super::records::FieldParseResult;
 use crate::error::Result;
-use crate::frame::{BATCH_BYTES, BATCH_ROWS};
+use crate::frame::BATCH_ROWS;
 use arrow_array::RecordBatch;
 use arrow_schema::SchemaRef;
 use bulk::JsonRunDecoder;
@@ -52,6 +56,7 @@ pub struct JsonDecoder {
     runs: JsonRunDecoder,
     /// Number of input bytes that were decoded into the batch that is being built.
     bytes: usize,
+    meter: BatchMeter,
     on_error: OnError,
     non_finite: Option<NonFinitePolicy>,
     has_nan_option: bool,
@@ -73,6 +78,7 @@ impl JsonDecoder {
             columns.iter_mut().for_each(DecoderColumn::need);
         }
         let table = JsonRowBuilder {
+            row_width: limits::sum_widths(&columns),
             columns,
             keys: JsonKeyIndex::new(schema.fields.iter().map(|f| f.name.as_str())),
             items: options.items.iter().map(|name| schema.index_of(name)).collect(),
@@ -85,6 +91,7 @@ impl JsonDecoder {
             rows: JsonRowsLocation::new(options),
             runs: JsonRunDecoder::default(),
             bytes: 0,
+            meter: BatchMeter::default(),
             on_error: options.on_error,
             non_finite: options.non_finite,
             has_nan_option: format == "json",
@@ -187,6 +194,17 @@ pub(super) fn append_value(column: &mut DecoderColumn, json: &[u8]) -> FieldPars
     if cursor.at == json.len() { Ok(()) } else { Err(cursor.unexpected("nothing after the JSON value")) }
 }
 
+/// The length of the well-formed JSON value at the start of `input`.
+pub(super) fn measure_value(input: &[u8]) -> Option<usize> {
+    let mut cursor = JsonCursor {
+        multiline: true,
+        lenient: true,
+        non_finite: Some(NonFinitePolicy::Keep),
+        ..JsonCursor::new(input)
+    };
+    cursor.skip(1).ok().map(|()| cursor.at)
+}
+
 impl RowDecoder for JsonDecoder {
     fn examine(&self, head: FileHead<'_>) -> std::result::Result<Option<decode::DetectedFileFormat>, Box<DecodeError>> {
         let Some(json) = self.form_of(&head) else { return Ok(None) };
@@ -232,7 +250,7 @@ impl RowDecoder for JsonDecoder {
             if start >= end {
                 break DecodeStopReason::Input;
             }
-            if self.table.rows >= BATCH_ROWS || self.bytes + start >= BATCH_BYTES {
+            if self.table.rows >= BATCH_ROWS || self.meter.is_full(self.bytes + start, &self.table.columns) {
                 break DecodeStopReason::Full;
             }
             if self.runs.splitter.is_due() && matches!(self.rows, JsonRowsLocation::Root) {
@@ -242,6 +260,7 @@ impl RowDecoder for JsonDecoder {
             }
             let rows = self.table.rows;
             cursor.nulled = 0;
+            cursor.expansion = Default::default();
             if let Err(problem) = self.line(&mut cursor) {
                 self.table.cut(rows);
                 let after = memchr::memchr(b'\n', &input[start..end]).map_or(end, |at| start + at + 1);
@@ -289,12 +308,21 @@ impl RowDecoder for JsonDecoder {
         Ok(self.table.rows - rows)
     }
 
+    fn count_bytes(&self) -> usize {
+        limits::count_bytes(&self.table.columns)
+    }
+
+    fn list_warnings(&self) -> Vec<InputWarning> {
+        report_unmatched(&self.table.columns, &self.table.keys)
+    }
+
     fn rows(&self) -> usize {
         self.table.rows
     }
 
     fn take(&mut self) -> Result<RecordBatch> {
         self.bytes = 0;
+        self.meter = BatchMeter::default();
         take_batch(&mut self.table.columns, &self.schema, std::mem::take(&mut self.table.rows))
     }
 

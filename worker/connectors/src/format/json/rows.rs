@@ -15,6 +15,8 @@ pub(super) struct JsonRowBuilder {
     /// For rows that are JSON arrays (`'json.items'`): the column for each array position, or None if that item is not read.
     pub items: Vec<Option<usize>>,
     pub rows: usize,
+    /// The bytes that a row of NULLs takes.
+    pub row_width: usize,
     /// Buffer for unescaped strings.
     pub scratch: Vec<u8>,
 }
@@ -60,7 +62,11 @@ impl JsonRowsLocation {
     pub fn append(&self, table: &mut JsonRowBuilder, cursor: &mut JsonCursor) -> FieldParseResult<()> {
         match self {
             JsonRowsLocation::Root if !table.items.is_empty() => arrays(table, &EnclosingMembers::new(), cursor, 1),
-            JsonRowsLocation::Root => objects(cursor, 1, &mut |cursor, depth| table.object(cursor, depth)),
+            JsonRowsLocation::Root => objects(cursor, 1, &mut |cursor, depth| {
+                let start = cursor.at;
+                table.object(cursor, depth)?;
+                cursor.expansion.add(table.row_width, cursor.at - start)
+            }),
             JsonRowsLocation::Senml => {
                 let mut pack = SenmlPack::default();
                 objects(cursor, 1, &mut |cursor, depth| pack.record(table, cursor, depth))
@@ -122,7 +128,7 @@ fn behind(
         if name == key.as_bytes() {
             next = Some(at);
         }
-        outer.extend(table.keys.column(&name).map(|column| (column, at)));
+        outer.extend(table.keys.record_key(&name).map(|column| (column, at)));
     }
     let end = cursor.at;
     if key == ANY_MEMBER {
@@ -198,9 +204,11 @@ fn complete(
     let JsonRowBuilder { columns, rows, scratch, .. } = table;
     let end = cursor.at;
     for (index, column) in columns.iter_mut().enumerate().filter(|(_, column)| column.len == *rows) {
+        cursor.expansion.add(column.width, 0)?;
         if let Some((_, at)) = outer.iter().rev().find(|(of, _)| *of == index) {
             cursor.at = *at;
             value::value(column, cursor, scratch, depth).map_err(|problem| problem.within(&column.name))?;
+            cursor.expansion.add(cursor.at - at, 0)?;
         }
     }
     cursor.at = end;

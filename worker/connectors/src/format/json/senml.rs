@@ -33,6 +33,7 @@ impl SenmlPack {
         let (mut first, mut name) = (true, Vec::new());
         let mut own: [Option<&[u8]>; 5] = [None; 5];
         let (mut text, mut has_value) = (b"{".to_vec(), false);
+        let record_start = cursor.at;
         cursor.open(depth)?;
         while cursor.more(b'}', &mut first)? {
             cursor.key(&mut name)?;
@@ -70,6 +71,7 @@ impl SenmlPack {
             }
         }
         text.push(b'}');
+        cursor.expansion.add(table.row_width + text.len(), cursor.at - record_start)?;
         let mut resolved = JsonCursor {
             lenient: cursor.lenient,
             multiline: cursor.multiline,

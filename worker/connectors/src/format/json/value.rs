@@ -139,6 +139,19 @@ pub(super) fn value(
     rare(column, cursor, scratch, depth)
 }
 
+/// Reads an item of an ARRAY or a value of a MAP.
+#[inline(always)]
+fn append_item(
+    items: &mut DecoderColumn,
+    cursor: &mut JsonCursor,
+    scratch: &mut Vec<u8>,
+    depth: u32,
+) -> FieldParseResult<()> {
+    let start = cursor.at;
+    value(items, cursor, scratch, depth)?;
+    if items.width <= size_of::<i128>() { Ok(()) } else { cursor.expansion.add(items.width, cursor.at - start) }
+}
+
 #[inline(always)]
 fn whole(cursor: &mut JsonCursor) -> Option<i64> {
     cursor.short()?.to_i64()
@@ -249,7 +262,7 @@ fn exact(
                 let mut first = true;
                 while cursor.more(b']', &mut first)? {
                     let index = items.len - before;
-                    value(items, cursor, scratch, depth + 1).map_err(|problem| problem.at_index(index))?;
+                    append_item(items, cursor, scratch, depth + 1).map_err(|problem| problem.at_index(index))?;
                 }
                 offsets.push(items.len as i32);
                 column.valid();
@@ -318,7 +331,7 @@ fn map(
             }
             _ => String::new(),
         };
-        value(values, cursor, scratch, depth).map_err(|problem| problem.within(&name(keys)))?;
+        append_item(values, cursor, scratch, depth).map_err(|problem| problem.within(&name(keys)))?;
     }
     Ok(())
 }
@@ -378,7 +391,7 @@ fn large_map(
         cursor.at = key_at;
         key(keys, cursor, scratch)?;
         cursor.at = value_at;
-        value(values, cursor, scratch, depth)?;
+        append_item(values, cursor, scratch, depth)?;
     }
     cursor.at = end;
     Ok(())

@@ -4,10 +4,12 @@ use super::cell::Cell;
 use crate::error::Result;
 use crate::format::decode::{DecodeError, DecodeProgress, DecodeStopReason, NulledFieldErrors, RowDecoder};
 use crate::format::json::JsonDecoder;
+use crate::format::limits::check_expansion;
 use crate::format::records::{FieldParseResult, problem};
 use arrow_array::RecordBatch;
 use ciborium_ll::{Decoder, Header, simple, tag};
 use ef_proto::connector::{JsonOptions, OnError, TelemetryOptions, TimeParseOptions};
+use ef_proto::rpc::InputWarning;
 use ef_proto::schema::Schema;
 
 /// The deepest nesting of arrays, maps and tags, as for JSON.
@@ -92,6 +94,7 @@ impl CborConverter<'_> {
     }
 
     fn item(&mut self, header: Header, depth: u32) -> FieldParseResult<()> {
+        check_expansion(self.json.len())?;
         if depth > DEPTH_MAX {
             return Err(problem(format!("the CBOR message is nested deeper than {DEPTH_MAX} levels")));
         }
@@ -205,8 +208,17 @@ impl RowDecoder for CborDecoder {
         nulled: &mut NulledFieldErrors,
     ) -> std::result::Result<usize, Box<DecodeError>> {
         self.json.clear();
+        self.json.shrink_to(crate::frame::BATCH_BYTES);
         to_json(payload, &mut self.json).map_err(|problem| Box::new(problem.of_row(0, 0, payload)))?;
         self.decoder.decode_record(&self.json, nulled)
+    }
+
+    fn count_bytes(&self) -> usize {
+        self.decoder.count_bytes()
+    }
+
+    fn list_warnings(&self) -> Vec<InputWarning> {
+        self.decoder.list_warnings()
     }
 
     fn rows(&self) -> usize {

@@ -2,7 +2,6 @@
 
 use crate::error::{Error, Result};
 use crate::format::column::{DecoderColumn, ValueBuffers};
-use crate::format::decode::LINE_BYTES;
 use crate::format::encode::view;
 use crate::format::records::{FieldParseResult, NulledFields, problem};
 use crate::format::{json, scalar};
@@ -76,16 +75,6 @@ pub fn positions(schema: &Schema, offered: &[&str]) -> Result<Vec<usize>> {
         position_of(name, offered).ok_or_else(|| Error::invalid(format!("the format has no column `{name}`")))
     };
     schema.fields.iter().map(|field| position(&field.name)).collect()
-}
-
-/// Rejects a message whose rows would have this many `bytes`, because they repeat long names.
-pub fn check_expansion(bytes: usize) -> FieldParseResult<()> {
-    match bytes <= LINE_BYTES {
-        true => Ok(()),
-        false => {
-            Err(problem(format!("the rows of the message would repeat more than {} MiB of names", LINE_BYTES >> 20)))
-        }
-    }
 }
 
 /// Appends cells to columns, by the table's policy for values that a column cannot hold.

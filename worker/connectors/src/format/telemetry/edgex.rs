@@ -7,14 +7,19 @@ use super::cbor;
 use super::cell::{Cell, CellWriter, positions};
 use crate::error::Result;
 use crate::format::column::DecoderColumn;
+use crate::format::json::measure_value;
+use crate::format::limits::{check_expansion, sum_widths};
 use crate::format::records::{FieldParseResult, NulledFields, RecordParser, problem};
 use crate::format::scalar;
 use ef_proto::connector::telemetry::EDGEX_COLUMNS;
 use ef_proto::schema::{DataType, Schema};
 use serde_json::{Map, Value};
+use std::borrow::Cow;
 
 /// Envelope, Base64, request, event.
 const LAYERS_MAX: usize = 4;
+/// A document of this size cannot take too much memory.
+const SMALL_BYTES: usize = 64 << 10;
 
 /// Parses EdgeX messages, or files with one JSON message per line.
 pub struct EdgexParser {
@@ -30,8 +35,52 @@ fn document(bytes: &[u8]) -> FieldParseResult<Value> {
     if is_cbor {
         cbor::to_json(bytes, &mut converted)?;
     }
-    serde_json::from_slice(if is_cbor { &converted } else { bytes })
-        .map_err(|error| problem(format!("expected an EdgeX message in JSON or CBOR: {error}")))
+    let json = if is_cbor { &converted } else { bytes };
+    if json.len() > SMALL_BYTES {
+        check_expansion(estimate_tree_bytes(json))?;
+    }
+
+    serde_json::from_slice(json).map_err(|error| problem(format!("expected an EdgeX message in JSON or CBOR: {error}")))
+}
+
+/// The memory that a JSON document takes as a [`Value`], apart from its strings.
+fn estimate_tree_bytes(json: &[u8]) -> usize {
+    let mut total = 0usize;
+    let mut is_in_string = false;
+    let mut bytes = json.iter();
+    while let Some(byte) = bytes.next() {
+        match byte {
+            b'\\' => _ = bytes.next(),
+            b'"' => is_in_string = !is_in_string,
+            b'{' | b'[' if !is_in_string => total = total.saturating_add(640),
+            b',' if !is_in_string => total = total.saturating_add(96),
+            _ => {}
+        }
+    }
+    total
+}
+
+/// The JSON of an array reading. None if its items are of another kind than the column's.
+fn convert_array<'a>(text: &'a str, item_type: &str, column: &DataType) -> Option<Cow<'a, str>> {
+    let DataType::Array(item) = column else { return None };
+    let fits = match item_type {
+        _ if **item == DataType::String => true,
+        "Bool" => **item == DataType::Boolean,
+        "Float32" | "Float64" => Cell::Double(0.0).is_for(item),
+        "Object" => item.is_nested(),
+        "String" => false,
+        _ => item.is_numeric(),
+    };
+
+    // Up to version 4.0.1, EdgeX does not quote strings: `[idle, run]`.
+    if item_type == "String"
+        && let Some(items) = text.strip_prefix('[').and_then(|rest| rest.strip_suffix(']'))
+        && !items.is_empty()
+        && !(items.trim_start().starts_with('"') && measure_value(text.as_bytes()) == Some(text.len()))
+    {
+        return fits.then(|| format!("[{}]", Value::from(items).to_string().replace(", ", "\",\"")).into());
+    }
+    fits.then_some(text.into())
 }
 
 fn base64(text: &str, field: &str) -> FieldParseResult<Vec<u8>> {
@@ -64,7 +113,6 @@ fn typed<'a>(text: &'a str, value_type: &str) -> Option<Cell<'a>> {
     Some(match value_type {
         "Bool" => Cell::Boolean(text.to_ascii_lowercase().parse().ok()?),
         "Float32" | "Float64" => Cell::Double(text.parse().ok()?),
-        _ if value_type.ends_with("Array") => Cell::Json(text.as_bytes()),
         _ if value_type.starts_with("Int") => Cell::Integer(text.parse().ok()?),
         _ if value_type.starts_with("Uint") => Cell::Unsigned(text.parse().ok()?),
         _ => Cell::Text(text.as_bytes()),
@@ -92,6 +140,10 @@ impl EdgexParser {
                 &tags
             }
             "deviceName" | "profileName" | "sourceName" | "origin" if reading[name].is_null() => &event[name],
+            // An optimized event with one reading omits the name if it equals that of the source.
+            "resourceName" if reading[name].as_str().is_none_or(str::is_empty) && event["readings"][1].is_null() => {
+                &event["sourceName"]
+            }
             _ => &reading[name],
         };
         let json = if value.is_string() { String::new() } else { value.to_string() };
@@ -104,7 +156,16 @@ impl EdgexParser {
                 text.trim().parse().ok().or_else(float).map_or(Cell::Text(text.as_bytes()), Cell::Nanos)
             }
             ("value", _) if column.ty != DataType::String => {
-                match typed(text, reading["valueType"].as_str().unwrap_or_default()) {
+                let value_type = reading["valueType"].as_str().unwrap_or_default();
+                if let Some(item_type) = value_type.strip_suffix("Array") {
+                    let json = convert_array(text, item_type, &column.ty);
+                    return self.writer.put(
+                        column,
+                        json.as_ref().map_or(Cell::Null, |json| Cell::Json(json.as_bytes())),
+                        nulled,
+                    );
+                }
+                match typed(text, value_type) {
                     Some(cell) if !cell.is_for(&column.ty) => Cell::Null,
                     cell => cell.unwrap_or(Cell::Text(text.as_bytes())),
                 }
@@ -134,7 +195,7 @@ impl RecordParser for EdgexParser {
         // Each row repeats the event's names and tags.
         let repeated =
             ["id", "deviceName", "profileName", "sourceName", "origin", "tags"].map(|key| event[key].to_string().len());
-        super::cell::check_expansion(repeated.iter().sum::<usize>().saturating_mul(readings.len()))?;
+        check_expansion((repeated.iter().sum::<usize>() + sum_widths(columns)).saturating_mul(readings.len()))?;
         for (index, reading) in readings.iter().enumerate() {
             if !reading.is_object() {
                 return Err(problem("expected a reading").at_index(index).within("readings"));

@@ -46,6 +46,11 @@ impl RowDecoder for ImageDecoder {
         self.rows() >= batch_images()
     }
 
+    /// Images are not expanded, so the size of the input bounds the batch.
+    fn count_bytes(&self) -> usize {
+        0
+    }
+
     fn rows(&self) -> usize {
         self.images.len()
     }

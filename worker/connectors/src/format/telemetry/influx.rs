@@ -6,9 +6,12 @@
 use super::cell::{Cell, CellWriter};
 use crate::format::column::{DecoderColumn, ValueBuffers};
 use crate::format::json::JsonKeyIndex;
+use crate::format::limits::check_expansion;
 use crate::format::records::{FieldParseError, FieldParseResult, NulledFields, RecordParser, last_of_each, problem};
 use crate::format::scalar;
+use crate::format::unmatched::report_unmatched;
 use ef_proto::connector::EpochUnit;
+use ef_proto::rpc::InputWarning;
 use ef_proto::schema::{DataType, Schema};
 
 /// The bytes at which the scan of a name stops: separators, the backslash, and control characters.
@@ -21,6 +24,22 @@ const IS_SPECIAL: [bool; 256] = {
     table
 };
 
+/// The memory that finding repeated keys takes for each entry of a MAP.
+const MAP_ENTRY_BYTES: usize = 128;
+
+/// The nanoseconds in the unit that the parameter `precision` of InfluxDB's write API names.
+pub fn parse_precision(name: &[u8]) -> Option<i64> {
+    Some(match name {
+        b"n" | b"ns" | b"nanosecond" => 1,
+        b"u" | b"us" | b"microsecond" => 1_000,
+        b"ms" | b"millisecond" => 1_000_000,
+        b"s" | b"second" => 1_000_000_000,
+        b"m" => 60_000_000_000,
+        b"h" => 3_600_000_000_000,
+        _ => return None,
+    })
+}
+
 /// Parses the lines of a file or a message.
 pub struct LineProtocolParser {
     keys: JsonKeyIndex,
@@ -29,6 +48,8 @@ pub struct LineProtocolParser {
     /// The MAP columns `tags` and `fields`.
     maps: [Option<usize>; 2],
     precision: Option<EpochUnit>,
+    /// The nanoseconds in the unit that the current request names, which overrides the table's.
+    request_precision: Option<i64>,
     /// The time of points that have none: the arrival of their message.
     received_ms: Option<i64>,
     writer: CellWriter,
@@ -204,6 +225,7 @@ impl LineProtocolParser {
             time,
             maps,
             precision,
+            request_precision: None,
             received_ms: None,
             writer,
             scratch: Default::default(),
@@ -224,7 +246,7 @@ impl LineProtocolParser {
         loop {
             let start = cursor.at;
             let (key, cell) = pair::<ARE_FIELDS>(cursor, key, value)?;
-            if let Some(at) = self.keys.column(key) {
+            if let Some(at) = self.keys.record_key(key) {
                 if columns[at].len > row {
                     columns[at].truncate(row);
                 }
@@ -232,6 +254,7 @@ impl LineProtocolParser {
             }
             if map.is_some() {
                 entries.push((start, key.to_vec()));
+                check_expansion(entries.len() * MAP_ENTRY_BYTES)?;
             }
             if !cursor.skip(b',') {
                 break;
@@ -270,7 +293,10 @@ impl LineProtocolParser {
         let mut time = self.received_ms.map_or(Cell::Null, |ms| Cell::Nanos(ms.saturating_mul(1_000_000)));
         if cursor.skip_spaces() && !matches!(cursor.peek(), b'\r' | b'\n') {
             let start = LineCursor { ..*cursor };
-            let found = integer(cursor.word()).and_then(|time| nanos(time, self.precision));
+            let found = integer(cursor.word()).and_then(|time| match self.request_precision {
+                Some(unit) => time.checked_mul(unit),
+                None => nanos(time, self.precision),
+            });
             time = Cell::Nanos(found.ok_or_else(|| start.unexpected("a timestamp from the years 1678 to 2261"))?);
             cursor.skip_spaces();
         }
@@ -323,7 +349,13 @@ impl RecordParser for LineProtocolParser {
         Ok(row - rows)
     }
 
-    fn announce(&mut self, _topic: &[u8], received_ms: i64) {
+    fn announce(&mut self, topic: &[u8], received_ms: i64) {
         self.received_ms = Some(received_ms);
+        self.request_precision =
+            memchr::memchr(b'?', topic).and_then(|at| parse_precision(topic[at..].strip_prefix(b"?precision=")?));
+    }
+
+    fn list_warnings(&self, columns: &[DecoderColumn]) -> Vec<InputWarning> {
+        report_unmatched(columns, &self.keys)
     }
 }

@@ -20,6 +20,9 @@ use crate::error::Result;
 use ef_proto::connector::{OnError, TelemetryFormat, TelemetryOptions, TextCharset};
 use ef_proto::schema::Schema;
 
+#[cfg(feature = "http")]
+pub use influx::parse_precision;
+
 pub(super) fn decoder(schema: &Schema, options: &TelemetryOptions) -> Result<Box<dyn RowDecoder>> {
     let (on_error, charset) = (options.on_error, TextCharset::Auto);
     let writer = cell::CellWriter { is_lenient: on_error == OnError::Null };
@@ -37,9 +40,11 @@ pub(super) fn decoder(schema: &Schema, options: &TelemetryOptions) -> Result<Box
             schema,
             on_error,
         )?),
-        TelemetryFormat::Sparkplug => {
-            Box::new(RecordDecoder::new(sparkplug::SparkplugParser::new(schema, writer)?, schema, on_error)?)
-        }
+        TelemetryFormat::Sparkplug => Box::new(RecordDecoder::new(
+            sparkplug::SparkplugParser::new(schema, options.sparkplug, writer)?,
+            schema,
+            on_error,
+        )?),
         #[cfg(feature = "vision")]
         TelemetryFormat::Image => Box::new(image::ImageDecoder::new(schema, on_error)),
         #[cfg(not(feature = "vision"))]

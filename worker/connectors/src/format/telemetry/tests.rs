@@ -1,6 +1,6 @@
 //! Sample messages of each format, and the rows or errors that they give.
 
-use crate::format::{NulledFieldErrors, RowDecoder, decoder, encode, with_gzip};
+use crate::format::{MessageDecoder, NulledFieldErrors, RowDecoder, decoder, encode};
 use base64::Engine;
 use base64::prelude::BASE64_STANDARD;
 use ef_proto::connector::{OnError, TableFormat, TelemetryFormat, TelemetryOptions};
@@ -14,7 +14,7 @@ const RECEIVED_MS: i64 = 1_773_471_600_000;
 
 pub(super) struct Table {
     schema: Schema,
-    pub decoder: Box<dyn RowDecoder>,
+    pub decoder: MessageDecoder,
 }
 
 impl Table {
@@ -60,14 +60,20 @@ impl Table {
         };
         let schema = Schema::new(columns.into_iter().map(|(name, ty)| Field::new(name, ty, true)).collect());
         let pattern = "$remote_addr [$time_local] \"$request\" $status \"$agent\"".into();
-        let format = TableFormat::Telemetry(TelemetryOptions { format, on_error, epoch_unit: None, pattern });
-        Table { decoder: with_gzip(decoder(&format, &schema).unwrap(), &format, &schema), schema }
+        let format = TableFormat::Telemetry(TelemetryOptions {
+            format,
+            on_error,
+            epoch_unit: None,
+            pattern,
+            sparkplug: Default::default(),
+        });
+        Table { decoder: MessageDecoder::new(decoder(&format, &schema).unwrap(), &format, &schema), schema }
     }
 
     /// The rows of a message, each as the array of its values.
     pub fn read(&mut self, topic: &str, message: &[u8]) -> Result<Value, String> {
-        self.decoder.announce(topic.as_bytes(), RECEIVED_MS);
-        let decoded = self.decoder.decode_record(message, &mut NulledFieldErrors::default());
+        self.decoder.format.announce(topic.as_bytes(), RECEIVED_MS);
+        let decoded = self.decoder.decode_whole(message, &mut NulledFieldErrors::default());
         let (batch, mut lines) = (self.decoder.take().unwrap(), Vec::new());
         batch.columns().iter().for_each(|column| column.to_data().validate_full().unwrap());
         assert_eq!(batch.num_rows(), *decoded.as_ref().unwrap_or(&0));
@@ -235,7 +241,7 @@ fn sparkplug_births_resolve_aliases_and_signs_also_after_a_restore() {
     let born = metrics.read(DBIRTH, &sparkplug_birth());
     assert_eq!(column(born, 4), json!(["-23", "-5", "900", "[-2,1]", r#"{"columns":["a"],"rows":[[-1]]}"#]));
     let mut restored = table(TelemetryFormat::Sparkplug);
-    restored.decoder.restore(&metrics.decoder.state().unwrap()).unwrap();
+    restored.decoder.format.restore(&metrics.decoder.format.state().unwrap()).unwrap();
     let row = |name: &str, value: Value| json!(["press", "DDATA", name, "2026-03-14 07:00:00.000", value]);
     let expected = json!([row("celsius", json!("-1")), row("offset", Value::Null), row("motor/rpm", json!("-1"))]);
     assert_eq!(restored.read(DDATA, &sparkplug_data()), Ok(expected));

@@ -1,4 +1,5 @@
 //! The ingest log of an HTTP source. Each record is one chunk: the arrival time, the length of the path, the path and the body.
+//! A `?` in the path precedes the precision of a request, or the description of a polled page.
 //! Record 0 is empty; it makes the log and its id exist before the first message.
 
 use crate::ProcessingClock;
@@ -9,7 +10,7 @@ use crate::sync::lock;
 use std::hash::{BuildHasher, RandomState};
 use std::path::Path;
 use std::sync::Mutex;
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicI64, AtomicU64, Ordering};
 
 /// The number of the first record that is a message.
 pub const FIRST_MESSAGE: u64 = 1;
@@ -27,6 +28,11 @@ impl LoggedMessage<'_> {
         let (length, rest) = rest.split_first_chunk()?;
         let (path, body) = rest.split_at_checked(u32::from_le_bytes(*length) as usize)?;
         Some(LoggedMessage { received_ms: i64::from_le_bytes(*time), path, body })
+    }
+
+    /// The path itself, and what follows its `?`.
+    pub fn split_path(&self) -> (&[u8], &[u8]) {
+        memchr::memchr(b'?', self.path).map_or((self.path, &[]), |at| (&self.path[..at], &self.path[at + 1..]))
     }
 }
 
@@ -56,6 +62,10 @@ pub struct MessageLog {
     durable: AtomicU64,
     /// A message was refused for lack of space, which checkpoints may free.
     pub is_short: AtomicBool,
+    /// The webhook listens, or a poll has succeeded.
+    pub is_connected: AtomicBool,
+    /// When a webhook last had too many connections to keep another one alive.
+    pub crowded_ms: AtomicI64,
     pub id: u64,
     budget: DiskBudget,
     clock: Mutex<ProcessingClock>,
@@ -75,6 +85,8 @@ impl MessageLog {
             id: journal.id(),
             writer: Mutex::new(LogWriter { journal, counted: 0, failures: 0, is_closed: false }),
             is_short: false.into(),
+            is_connected: false.into(),
+            crowded_ms: i64::MIN.into(),
             budget,
             clock: Mutex::new(clock),
         })

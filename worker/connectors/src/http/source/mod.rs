@@ -8,6 +8,8 @@ pub mod options;
 #[cfg(feature = "http")]
 mod poll;
 #[cfg(feature = "http")]
+mod poll_state;
+#[cfg(feature = "http")]
 pub mod reader;
 #[cfg(feature = "http")]
 mod webhook;

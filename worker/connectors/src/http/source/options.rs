@@ -11,6 +11,12 @@ pub const INTERVAL: OptionSpec = OptionSpec::new(
     OptionSpec::DURATION,
     "How often a source requests its URL; if unset, it does so once and ends.",
 );
+pub const MAX_PAGES: OptionSpec = OptionSpec::new(
+    "scan.max-pages",
+    "an integer from 1 to 10000",
+    "How many pages a source reads by following the header Link; if unset, all, and more than 10000 are an error.",
+);
+pub const PAGES_MAX: usize = 10_000;
 pub const LISTEN: OptionSpec = OptionSpec::new(
     "listen",
     "an address and port like '0.0.0.0:8088'",
@@ -85,6 +91,7 @@ pub struct HttpPollOptions {
     pub request_timeout_ms: u64,
     /// `None`: one request.
     pub interval_ms: Option<u64>,
+    pub max_pages: Option<usize>,
 }
 
 impl HttpSourceOptions {
@@ -130,6 +137,8 @@ fn poll(options: &mut TableOptions) -> Result<HttpPollOptions, OptionError> {
         url,
         connect_timeout_ms: http::CONNECT.timeout_ms(options)?,
         request_timeout_ms: http::REQUEST.timeout_ms(options)?,
+        max_pages: MAX_PAGES
+            .read(options, |text| units::parse_number(text).filter(|pages| (1..=PAGES_MAX).contains(pages)))?,
         interval_ms: INTERVAL.read(options, |text| units::parse_duration_ms(text).filter(|ms| *ms > 0))?,
     })
 }

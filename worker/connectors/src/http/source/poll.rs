@@ -1,31 +1,46 @@
-//! Requests a URL, once or at an interval, and appends each response to the log.
+//! Requests a URL, once or at an interval, follows its pages, and appends each changed response to the log.
 
 use super::log::MessageLog;
-use super::options::HttpPollOptions;
+use super::options::{HttpPollOptions, PAGES_MAX};
+use super::poll_state::{PollState, PolledPage, find_next_link};
 use crate::SubtaskContext;
 use crate::error::{Error, ErrorCode, ErrorContext, Result};
 use crate::metrics::StallReporter;
 use crate::net::guard::AddressGuard;
 use crate::net::http::{self, ResponseBodyKind};
-use crate::net::request::add_headers;
+use crate::net::request::{add_headers, retry_after_ms};
+use crate::net::retry::{RetryAttempts, RetryPolicy, jitter};
+use ef_proto::keys::hash_bytes;
 use ef_proto::rpc::SubtaskStallKind;
-use reqwest::header::{ETAG, HeaderMap, IF_NONE_MATCH};
+use rand::Rng;
+use rand::rngs::SmallRng;
+use reqwest::header::{HeaderMap, IF_MODIFIED_SINCE, IF_NONE_MATCH};
 use reqwest::{Client, StatusCode, Url};
+use std::collections::HashSet;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
+
+/// How often a request is repeated if no later poll would make up for it.
+const RETRIES_MAX: u32 = 6;
+/// The longest `Retry-After` that delays the next poll.
+const PAUSE_MS_MAX: u64 = 86_400_000;
 
 /// The client of a polled URL.
 pub struct UrlPoller {
     client: Client,
     url: Url,
-    /// The table's headers, and `If-None-Match` after a response with an ETag.
     headers: HeaderMap,
     interval: Option<Duration>,
     message_bytes: usize,
     log: Arc<MessageLog>,
     failures: Arc<AtomicU64>,
     stalls: StallReporter,
+    state: PollState,
+    max_pages: Option<usize>,
+    jitter: SmallRng,
+    /// The pause that the last response has requested.
+    retry_after_ms: Option<u64>,
 }
 
 impl UrlPoller {
@@ -35,6 +50,7 @@ impl UrlPoller {
         place: &SubtaskContext,
         log: Arc<MessageLog>,
         failures: Arc<AtomicU64>,
+        state: PollState,
     ) -> Result<UrlPoller> {
         let (guard, secrets, mut headers) = (AddressGuard::of_process(), &place.secrets, HeaderMap::new());
         let url = http::address(secrets.reveal(&options.url)?.expose(), guard)
@@ -44,60 +60,149 @@ impl UrlPoller {
         let [connect, request] = [options.connect_timeout_ms, options.request_timeout_ms].map(Duration::from_millis);
         let client = http::client(guard, 1, connect, request, ca.as_ref().map(|ca| ca.expose()), &place.table)?;
         let (interval, stalls) = (options.interval_ms.map(Duration::from_millis), place.stall_reasons.reporter());
-        Ok(UrlPoller { client, url, headers, interval, message_bytes, log, failures, stalls })
+        Ok(UrlPoller {
+            client,
+            url,
+            headers,
+            interval,
+            message_bytes,
+            log,
+            failures,
+            stalls,
+            state,
+            max_pages: options.max_pages,
+            jitter: jitter(place),
+            retry_after_ms: None,
+        })
     }
 
-    /// With an interval, a failed request is reported, and the next one is sent on schedule.
+    /// With an interval, a failed poll is reported, and the next one starts on schedule.
     pub async fn run(mut self) -> Result<()> {
-        let Some(interval) = self.interval else { return self.fetch().await };
+        let Some(interval) = self.interval else { return self.fetch_pages(self.state.count_stored_pages()).await };
+
         let mut ticks = tokio::time::interval(interval);
         ticks.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Skip);
         loop {
             ticks.tick().await;
-            match self.fetch().await {
-                Ok(()) => self.stalls.clear(),
-                Err(error) => {
-                    self.failures.fetch_add(1, Ordering::Relaxed);
-                    if !self.stalls.is_met() {
-                        tracing::warn!("{error}; the request is repeated at every 'scan.interval'");
-                    }
-                    self.stalls.meets(SubtaskStallKind::Server, error.message);
-                }
+            match self.fetch_pages(0).await {
+                Ok(()) => self.log.is_connected.store(true, Ordering::Relaxed),
+                Err(error) => self.report_failure(error),
+            }
+            if let Some(pause_ms) = self.retry_after_ms.take() {
+                tokio::time::sleep(Duration::from_millis(pause_ms.min(PAUSE_MS_MAX))).await;
             }
         }
     }
 
-    async fn fetch(&mut self) -> Result<()> {
-        let host = self.url.host_str().unwrap_or_default().to_owned();
-        let failed = |error: Error| error.with_message(format!("GET from {host}: {}", error.message));
-        let response = self
-            .client
-            .get(self.url.clone())
-            .headers(self.headers.clone())
-            .send()
-            .await
-            .map_err(http::failed)
-            .map_err(failed)?;
-        let (status, tag) = (response.status(), response.headers().get(ETAG).cloned());
-        match http::body_of(status) {
-            ResponseBodyKind::Whole => {}
-            ResponseBodyKind::Empty => return Ok(()),
-            _ if status == StatusCode::NOT_MODIFIED => return Ok(()),
-            _ => {
-                let code = if http::passes(status) { ErrorCode::Unavailable } else { ErrorCode::Invalid };
-                return Err(failed(Error::new(code, format!("the status is {status}, expected 200"))));
+    fn report_failure(&self, error: Error) {
+        self.failures.fetch_add(1, Ordering::Relaxed);
+        if !self.stalls.is_met() {
+            tracing::warn!("{error}; the request is repeated");
+        }
+        self.stalls.meets(SubtaskStallKind::Server, error.message);
+    }
+
+    /// Stores the pages after the first `stored_pages`. Links may contain secrets, so they are not stored but followed again.
+    async fn fetch_pages(&mut self, stored_pages: usize) -> Result<()> {
+        let url_hash = hash_bytes(self.url.as_str().as_bytes());
+        let mut visited = HashSet::new();
+        let mut next = Some(self.url.clone());
+
+        while let Some(url) = next.take() {
+            let number = visited.len();
+            if url.origin() != self.url.origin() {
+                return Err(self.refuse_link("leads to another server"));
+            }
+            if number == PAGES_MAX || !visited.insert(hash_bytes(url.as_str().as_bytes())) {
+                return Err(self.refuse_link(&format!("has not led to an end after {number} pages")));
+            }
+
+            let Some((headers, body)) = self.fetch_with_retries(&url, number).await? else { break };
+            if self.max_pages != Some(number + 1)
+                && let Some(link) = find_next_link(&headers)
+            {
+                next = Some(url.join(link).map_err(|_| self.refuse_link("is not a URL"))?);
+            }
+
+            let mut page = PolledPage { url: url_hash, number, has_next: next.is_some(), ..PolledPage::default() };
+            page.set_validators(&headers, &body);
+            if number >= stored_pages && !self.state.is_unchanged(&page) {
+                let description = serde_json::to_string(&page).internal(|| "cannot describe a response".into())?;
+                self.log
+                    .append(&format!("?{description}"), &body)
+                    .unavailable(|| format!("a response of {} was not stored", self.host()))?;
+            }
+            self.state.record_page(page);
+        }
+
+        self.stalls.clear();
+        Ok(())
+    }
+
+    fn host(&self) -> &str {
+        self.url.host_str().unwrap_or_default()
+    }
+
+    fn refuse_link(&self, what: &str) -> Error {
+        Error::invalid(format!(
+            "GET from {}: the link to the next page {what}; 'scan.max-pages' = '1' ignores it",
+            self.host()
+        ))
+    }
+
+    async fn fetch_with_retries(&mut self, url: &Url, page: usize) -> Result<Option<(HeaderMap, Vec<u8>)>> {
+        let retries = if self.interval.is_some() && page == 0 { 0 } else { RETRIES_MAX };
+        let mut attempts = RetryAttempts::new(RetryPolicy { retries_max: Some(retries) });
+
+        loop {
+            let error = match self.fetch(url).await {
+                Ok(response) => return Ok(response),
+                Err(error) => error.with_message(format!("GET from {}: {}", self.host(), error.message)),
+            };
+            match attempts.failed(self.retry_after_ms, self.jitter.random()) {
+                Some(wait_ms) if error.code == ErrorCode::Unavailable => {
+                    self.report_failure(error);
+                    tokio::time::sleep(Duration::from_millis(wait_ms)).await;
+                }
+                _ => return Err(error),
             }
         }
-        let too_large =
-            || Error::invalid(format!("the response has more than {} bytes ('message.max-size')", self.message_bytes));
-        let body = http::body(response, self.message_bytes)
-            .await
-            .and_then(|body| body.ok_or_else(too_large))
-            .map_err(failed)?;
-        // The path is not logged, because it may contain a secret.
-        self.log.append("", &body).unavailable(|| format!("a response of {host} was not stored"))?;
-        self.headers.remove(IF_NONE_MATCH);
-        self.headers.extend(tag.map(|tag| (IF_NONE_MATCH, tag)));
-        Ok(())
+    }
+
+    /// None: the response is empty, or not modified.
+    async fn fetch(&mut self, url: &Url) -> Result<Option<(HeaderMap, Vec<u8>)>> {
+        let mut request = self.client.get(url.clone()).headers(self.headers.clone());
+        // An unchanged first page does not show that the others are unchanged.
+        let last = &self.state.last;
+        if last.number == 0 && !last.has_next && last.url == hash_bytes(url.as_str().as_bytes()) {
+            if let Some(etag) = &last.etag {
+                request = request.header(IF_NONE_MATCH, etag);
+            } else if let Some(modified) = &last.modified {
+                request = request.header(IF_MODIFIED_SINCE, modified);
+            }
+        }
+
+        self.retry_after_ms = None;
+        let response = request.send().await.map_err(http::failed)?;
+        let status = response.status();
+        match http::body_of(status) {
+            ResponseBodyKind::Whole => {}
+            ResponseBodyKind::Empty => return Ok(None),
+            _ if status == StatusCode::NOT_MODIFIED => return Ok(None),
+            _ => {
+                self.retry_after_ms = retry_after_ms(response.headers());
+                let code = if http::passes(status) { ErrorCode::Unavailable } else { ErrorCode::Invalid };
+                return Err(Error::new(code, format!("the status is {status}, expected 200")));
+            }
+        }
+
+        let headers = response.headers().clone();
+        match http::body(response, self.message_bytes).await? {
+            Some(body) => Ok(Some((headers, body))),
+            None => Err(Error::invalid(format!(
+                "the response has more than {} bytes ('message.max-size')",
+                self.message_bytes
+            ))),
+        }
     }
 }

@@ -5,10 +5,11 @@
 use super::log::{FIRST_MESSAGE, LoggedMessage, MessageLog};
 use super::options::{HttpInput, HttpPollOptions, HttpSourceOptions};
 use super::poll::UrlPoller;
-use super::webhook::Webhook;
+use super::poll_state::PollState;
+use super::webhook::{BodyFormat, KEPT_ALIVE_MAX, Webhook};
 use crate::error::{Error, ErrorCode, ErrorContext, Result};
 use crate::format::metadata::{self, DecoderColumn};
-use crate::format::{ErrorRows, NulledFieldErrors, RowDecoder};
+use crate::format::{ErrorRows, MessageDecoder, NulledFieldErrors};
 use crate::frame::{BATCH_BYTES, BATCH_ROWS};
 use crate::journal::{JournalReader, covered};
 use crate::log_takeover::{LogTakeover, adopt};
@@ -16,10 +17,11 @@ use crate::metrics::{OperatorMetrics, SourceNotice};
 use crate::{PollResult, ProcessingClock, Source, SourceBatch, SubtaskContext, check_version};
 use arrow_array::{RecordBatch, RecordBatchOptions};
 use arrow_schema::SchemaRef;
-use ef_proto::connector::OnError;
+use ef_proto::connector::{OnError, TableFormat, TelemetryFormat};
 use ef_proto::counters::Counter;
 use ef_proto::ids::Epoch;
 use ef_proto::plan;
+use ef_proto::rpc::InputWarning;
 use futures::FutureExt;
 use futures::future::BoxFuture;
 use serde::{Deserialize, Serialize};
@@ -32,6 +34,8 @@ use tokio::sync::oneshot;
 
 const VERSION: u32 = 1;
 const WAIT_MS: u64 = 5;
+/// How long too many connections are reported.
+const CROWDED_MS: u64 = 60_000;
 /// The records of at least this many completed checkpoints are kept, in case the newest one is damaged.
 const RETAINED: usize = 2;
 
@@ -40,8 +44,10 @@ struct Position {
     version: u32,
     log: u64,
     next: u64,
-    /// The one response of a bounded source has been read.
+    /// The last page of a bounded source has been read.
     is_complete: bool,
+    #[serde(default, skip_serializing_if = "PollState::is_empty")]
+    polled: PollState,
 }
 
 /// The thread that receives or fetches messages. Dropping this ends it, which releases the address and the log.
@@ -111,7 +117,10 @@ impl Source for IdleSubtask {
 struct HttpSourceReader {
     table: String,
     schema: SchemaRef,
-    decoder: Box<dyn RowDecoder>,
+    decoder: MessageDecoder,
+    /// The record of a message that is partly decoded.
+    unfinished: Option<Vec<u8>>,
+    polled: PollState,
     /// Each METADATA column's position, whether it is the path, and its values.
     metadata: Vec<(usize, bool, DecoderColumn)>,
     intake: IntakeThread,
@@ -179,26 +188,46 @@ pub fn open(
     // A bounded source that starts fresh must not take the response of an earlier run.
     let fresh = if is_bounded { log.durable() } else { covered::read(&directory, log.id).unwrap_or(0) };
     let next = own.unwrap_or(fresh).clamp(log.first().max(FIRST_MESSAGE), log.durable());
-    let is_fetched =
-        is_bounded && restored.as_ref().is_some_and(|position| position.is_complete || next < log.durable());
+
+    let polled = restored.as_ref().map(|position| position.polled.clone()).unwrap_or_default();
+    let mut stored = polled.clone();
+    if matches!(options.input, HttpInput::Poll(_)) {
+        let mut reader = JournalReader::new(directory.clone());
+        for number in next..log.durable() {
+            stored.record_message(&parse_message(&reader.chunk(number)?, number)?);
+        }
+    }
+    let has_last_page = next < log.durable() && !stored.last.has_next;
+    let is_fetched = is_bounded && restored.as_ref().is_some_and(|position| position.is_complete || has_last_page);
+
+    let (decoded, metadata) = source.decoded_and_metadata();
+    let format = source.format.as_ref().unwrap_or(&options.format);
+    let decoder = crate::format_factory::decoder(format, &decoded, place)?;
+    let body_format = BodyFormat {
+        decompresses: decoder.decompresses,
+        is_opaque: !decoder.decompresses && matches!(format, TableFormat::Raw(_)),
+        has_precision: matches!(format, TableFormat::Telemetry(telemetry) if telemetry.format == TelemetryFormat::Influx),
+    };
+
     let failures = Arc::new(AtomicU64::new(0));
     let work = match &options.input {
         HttpInput::Webhook(webhook) => {
-            Webhook::bind(webhook, options.message_bytes, &place.secrets, log.clone(), failures.clone())?
+            Webhook::bind(webhook, options.message_bytes, &place.secrets, log.clone(), failures.clone(), body_format)?
                 .serve()
                 .boxed()
         }
         HttpInput::Poll(_) if is_fetched => async { Ok(()) }.boxed(),
         HttpInput::Poll(poll) => {
-            UrlPoller::new(poll, options.message_bytes, place, log.clone(), failures.clone())?.run().boxed()
+            UrlPoller::new(poll, options.message_bytes, place, log.clone(), failures.clone(), stored)?.run().boxed()
         }
     };
-    let (decoded, metadata) = source.decoded_and_metadata();
     let column = |(at, field, key): (usize, _, String)| Ok((at, key == "path", DecoderColumn::new(&field)?));
     Ok(Box::new(HttpSourceReader {
         table: source.table.clone(),
         schema: source.physical.to_arrow(),
-        decoder: crate::format_factory::decoder(source.format.as_ref().unwrap_or(&options.format), &decoded, place)?,
+        decoder,
+        unfinished: None,
+        polled,
         metadata: metadata.into_iter().map(column).collect::<Result<_>>()?,
         intake: IntakeThread::start(work)?,
         log,
@@ -218,27 +247,32 @@ pub fn open(
     }))
 }
 
+fn parse_message(chunk: &[u8], number: u64) -> Result<LoggedMessage<'_>> {
+    LoggedMessage::read(chunk).ok_or_else(|| Error::corrupt(format!("record {number} of the ingest log is damaged")))
+}
+
 impl HttpSourceReader {
     fn read(&mut self) -> Result<SourceBatch> {
         let (mut errors, mut nulled, mut bytes) = (ErrorRows::default(), NulledFieldErrors::default(), 0);
         while self.next < self.log.durable()
-            && self.decoder.rows() + errors.len() < self.rows_max
+            && self.decoder.format.rows() + errors.len() < self.rows_max
             && bytes < BATCH_BYTES
             && !self.decoder.is_full()
         {
-            let chunk = self.reader.chunk(self.next)?;
-            let message = LoggedMessage::read(&chunk)
-                .ok_or_else(|| Error::corrupt(format!("record {} of the ingest log is damaged", self.next)))?;
-            self.decoder.announce(message.path, message.received_ms);
-            let rows = match self.decoder.decode_record(message.body, &mut nulled) {
+            let chunk = self.unfinished.take().map_or_else(|| self.reader.chunk(self.next), Ok)?;
+            let message = parse_message(&chunk, self.next)?;
+            let (path, _) = message.split_path();
+
+            self.decoder.format.announce(message.path, message.received_ms);
+            let rows = match self.decoder.decode_part(message.body, &mut nulled) {
                 Ok(rows) => rows,
-                Err(error) if error.fatal || self.decoder.on_error() == OnError::Fail => {
+                Err(error) if error.fatal || self.decoder.format.on_error() == OnError::Fail => {
                     return Err(Error::invalid(format!("table \"{}\": {error}", self.table)));
                 }
                 Err(error) => {
                     errors.push(
                         &self.table,
-                        str::from_utf8(message.path).ok().filter(|path| !path.is_empty()),
+                        str::from_utf8(path).ok().filter(|path| !path.is_empty()),
                         Some(self.next),
                         &error,
                     );
@@ -247,11 +281,18 @@ impl HttpSourceReader {
             };
             for (_, is_path, column) in &mut self.metadata {
                 (0..rows).for_each(|_| match is_path {
-                    true => metadata::text(column, Some(message.path)),
+                    true => metadata::text(column, Some(path)),
                     false => metadata::number(column, Some(message.received_ms)),
                 });
             }
-            (self.next, self.is_complete) = (self.next + 1, self.is_bounded);
+            if self.decoder.has_rest() {
+                self.unfinished = Some(chunk);
+                continue;
+            }
+
+            self.polled.record_message(&message);
+            self.next += 1;
+            self.is_complete = self.is_bounded && !self.polled.last.has_next;
             bytes += chunk.len();
         }
         let batch = self.decoder.take()?;
@@ -298,7 +339,13 @@ impl Source for HttpSourceReader {
     }
 
     fn position(&self) -> Result<Vec<u8>> {
-        let position = Position { version: VERSION, log: self.log.id, next: self.next, is_complete: self.is_complete };
+        let position = Position {
+            version: VERSION,
+            log: self.log.id,
+            next: self.next,
+            is_complete: self.is_complete,
+            polled: self.polled.clone(),
+        };
         serde_json::to_vec(&position).internal(|| "cannot encode the position of an HTTP source".into())
     }
 
@@ -348,5 +395,26 @@ impl Source for HttpSourceReader {
 
     fn notes(&mut self) -> Vec<SourceNotice> {
         std::mem::take(&mut self.notes)
+    }
+
+    fn is_connected(&self) -> bool {
+        self.is_bounded || self.log.is_connected.load(Ordering::Relaxed)
+    }
+
+    fn is_inside_message(&self) -> bool {
+        self.unfinished.is_some()
+    }
+
+    fn list_warnings(&self) -> Vec<InputWarning> {
+        let mut warnings = self.decoder.format.list_warnings();
+        if self.log.now_ms().abs_diff(self.log.crowded_ms.load(Ordering::Relaxed)) < CROWDED_MS {
+            warnings.push(InputWarning {
+                subject: format!("the webhook has more than {KEPT_ALIVE_MAX} connections"),
+                detail: "so senders must connect again for each request".into(),
+                remedy: "No request is lost. A reverse proxy can combine the connections.".into(),
+                is_urgent: false,
+            });
+        }
+        warnings
     }
 }

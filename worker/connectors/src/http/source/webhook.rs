@@ -3,16 +3,18 @@
 use super::log::MessageLog;
 use super::options::WebhookOptions;
 use crate::error::{Error, ErrorContext, Result};
+use crate::format::{GzipFault, inflate, is_gzip, parse_precision};
 use crate::secrets::SecretResolver;
 use crate::sync::lock;
 use ef_tls::Fingerprint;
 use http_body::Body;
 use hyper::body::Incoming;
 use hyper::header::{
-    ALLOW, AUTHORIZATION, CONTENT_TYPE, HeaderValue, RETRY_AFTER, WWW_AUTHENTICATE, X_CONTENT_TYPE_OPTIONS,
+    ACCEPT_ENCODING, ALLOW, AUTHORIZATION, CONNECTION, CONTENT_ENCODING, CONTENT_TYPE, HeaderMap, HeaderValue,
+    RETRY_AFTER, WWW_AUTHENTICATE, X_CONTENT_TYPE_OPTIONS,
 };
 use hyper::server::conn::http1;
-use hyper::{Method, Request, Response, StatusCode};
+use hyper::{Method, Request, Response, StatusCode, Uri};
 use hyper_util::rt::{TokioIo, TokioTimer};
 use rustls::pki_types::pem::PemObject;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer};
@@ -21,12 +23,18 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 use tokio::io::{AsyncRead, AsyncWrite};
-use tokio::sync::Semaphore;
+use tokio::sync::{Notify, OwnedSemaphorePermit, Semaphore};
 use tokio::time::timeout;
 use tokio_rustls::TlsAcceptor;
 
-/// Further connections wait in the kernel's queue.
+/// For a further connection, the oldest one is closed as soon as it is idle.
 const CONNECTIONS_MAX: usize = 256;
+/// With more connections, responses end theirs, so that all senders get their turn.
+pub const KEPT_ALIVE_MAX: usize = 192;
+/// How long a new connection waits before the next old one is closed.
+const EVICTION_WAIT: Duration = Duration::from_millis(20);
+/// A connection is not closed before it had this time for its first request.
+const EVICTION_GRACE: Duration = Duration::from_secs(1);
 /// The memory for the bodies of all requests in progress.
 const BODIES_BYTES_MAX: usize = 32 << 20;
 const HEADER_BYTES_MAX: usize = 16 << 10;
@@ -59,6 +67,18 @@ pub struct Webhook {
     bodies: Semaphore,
     log: Arc<MessageLog>,
     refused: Arc<AtomicU64>,
+    connections: Arc<Semaphore>,
+    eviction: Notify,
+    format: BodyFormat,
+}
+
+/// What the table's format makes of a request.
+#[derive(Clone, Copy)]
+pub struct BodyFormat {
+    pub decompresses: bool,
+    /// The body becomes a value as it is, in any encoding.
+    pub is_opaque: bool,
+    pub has_precision: bool,
 }
 
 type Refusal = (StatusCode, String);
@@ -83,6 +103,7 @@ impl Webhook {
         secrets: &SecretResolver,
         log: Arc<MessageLog>,
         refused: Arc<AtomicU64>,
+        format: BodyFormat,
     ) -> Result<Webhook> {
         let token = options.token.as_ref().map(|token| secrets.reveal(token)).transpose()?;
         if token.as_ref().is_some_and(|token| token.expose().trim().is_empty()) {
@@ -105,6 +126,9 @@ impl Webhook {
                 tokens: 0,
                 last_ms: i64::MIN,
             }),
+            connections: Arc::new(Semaphore::new(CONNECTIONS_MAX)),
+            eviction: Notify::new(),
+            format,
             bodies: Semaphore::new(BODIES_BYTES_MAX),
             log,
             refused,
@@ -117,13 +141,16 @@ impl Webhook {
             .try_clone()
             .and_then(tokio::net::TcpListener::from_std)
             .unavailable(|| "cannot listen".into())?;
-        let (webhook, connections) = (Arc::new(self), Arc::new(Semaphore::new(CONNECTIONS_MAX)));
-        while let Ok(permit) = connections.clone().acquire_owned().await {
+        let webhook = Arc::new(self);
+        webhook.log.is_connected.store(true, Ordering::Relaxed);
+
+        loop {
             let Ok((stream, _)) = listener.accept().await else {
                 // Such as a lack of file descriptors.
                 tokio::time::sleep(Duration::from_millis(100)).await;
                 continue;
             };
+            let permit = webhook.admit_connection().await;
             let webhook = webhook.clone();
             tokio::spawn(async move {
                 let _ = stream.set_nodelay(true);
@@ -138,7 +165,15 @@ impl Webhook {
                 drop(permit);
             });
         }
-        Ok(())
+    }
+
+    async fn admit_connection(&self) -> OwnedSemaphorePermit {
+        loop {
+            if let Ok(Ok(permit)) = timeout(EVICTION_WAIT, self.connections.clone().acquire_owned()).await {
+                return permit;
+            }
+            self.eviction.notify_one();
+        }
     }
 
     async fn connection(&self, stream: impl AsyncRead + AsyncWrite + Unpin) {
@@ -147,7 +182,17 @@ impl Webhook {
         });
         let mut server = http1::Builder::new();
         server.timer(TokioTimer::new()).header_read_timeout(TIMEOUT).max_buf_size(HEADER_BYTES_MAX);
-        let _ = server.serve_connection(TokioIo::new(stream), service).await;
+
+        let mut connection = std::pin::pin!(server.serve_connection(TokioIo::new(stream), service));
+        let evicted = async {
+            tokio::time::sleep(EVICTION_GRACE).await;
+            self.eviction.notified().await;
+        };
+        tokio::select! {
+            _ = connection.as_mut() => return,
+            () = evicted => connection.as_mut().graceful_shutdown(),
+        }
+        let _ = connection.await;
     }
 
     async fn respond(&self, request: Request<Incoming>) -> Response<String> {
@@ -155,6 +200,9 @@ impl Webhook {
         self.refused.fetch_add(u64::from(!status.is_success()), Ordering::Relaxed);
         let advice = match status {
             StatusCode::UNAUTHORIZED => Some((WWW_AUTHENTICATE, "Bearer")),
+            StatusCode::UNSUPPORTED_MEDIA_TYPE => {
+                Some((ACCEPT_ENCODING, if self.format.decompresses { "gzip" } else { "identity" }))
+            }
             StatusCode::METHOD_NOT_ALLOWED => Some((ALLOW, "POST, PUT")),
             StatusCode::TOO_MANY_REQUESTS | StatusCode::SERVICE_UNAVAILABLE => Some((RETRY_AFTER, "1")),
             _ => None,
@@ -163,6 +211,11 @@ impl Webhook {
         *response.status_mut() = status;
         let headers = [(CONTENT_TYPE, "text/plain"), (X_CONTENT_TYPE_OPTIONS, "nosniff")].into_iter().chain(advice);
         response.headers_mut().extend(headers.map(|(name, value)| (name, HeaderValue::from_static(value))));
+
+        if CONNECTIONS_MAX - self.connections.available_permits() > KEPT_ALIVE_MAX {
+            self.log.crowded_ms.store(self.log.now_ms(), Ordering::Relaxed);
+            response.headers_mut().insert(CONNECTION, HeaderValue::from_static("close"));
+        }
         response
     }
 
@@ -204,13 +257,52 @@ impl Webhook {
             timeout(TIMEOUT, async { (self.bodies.acquire_many(length as u32).await, self.body(body).await) });
         let (_memory, body) =
             received.await.map_err(|_| (StatusCode::REQUEST_TIMEOUT, "the body is incomplete\n".to_owned()))?;
-        let (log, body) = (self.log.clone(), body?);
-        let appended =
-            tokio::task::spawn_blocking(move || log.append(head.uri.path(), &body).map_err(|error| error.to_string()));
-        appended
-            .await
-            .unwrap_or_else(|error| Err(error.to_string()))
-            .map_err(|reason| (StatusCode::SERVICE_UNAVAILABLE, reason + "\n"))
+        let body = body?;
+        self.check_encoding(&head.headers)?;
+        let path = self.describe_path(&head.uri)?;
+
+        let log = self.log.clone();
+        let is_compressed = self.format.decompresses && is_gzip(&body);
+        let appended = tokio::task::spawn_blocking(move || {
+            if is_compressed {
+                check_gzip(&body)?;
+            }
+            log.append(&path, &body).map_err(refuse_for_now)
+        });
+        appended.await.map_err(refuse_for_now)?
+    }
+
+    /// Senders also put a character set into `Content-Encoding`, so only known compressions are refused.
+    fn check_encoding(&self, headers: &HeaderMap) -> std::result::Result<(), Refusal> {
+        let values = headers.get_all(CONTENT_ENCODING).iter().filter_map(|value| value.to_str().ok());
+        for coding in values.flat_map(|value| value.split(',')).map(|coding| coding.trim().to_ascii_lowercase()) {
+            let is_readable = match coding.trim_start_matches("x-") {
+                "gzip" => self.format.decompresses,
+                other => {
+                    !["deflate", "zlib", "br", "zstd", "compress", "snappy", "lz4", "bzip2", "xz"].contains(&other)
+                }
+            };
+            if !is_readable && !self.format.is_opaque {
+                return Err((
+                    StatusCode::UNSUPPORTED_MEDIA_TYPE,
+                    format!("the Content-Encoding {coding} is not supported\n"),
+                ));
+            }
+        }
+        Ok(())
+    }
+
+    /// The request's path for the log. Of its query, which may have the token, only the precision is kept.
+    fn describe_path(&self, uri: &Uri) -> std::result::Result<String, Refusal> {
+        match uri.query().unwrap_or_default().split('&').find_map(|pair| pair.strip_prefix("precision=")) {
+            Some(unit) if self.format.has_precision && !["", "auto"].contains(&unit) => {
+                match parse_precision(unit.as_bytes()) {
+                    Some(_) => Ok(format!("{}?precision={unit}", uri.path())),
+                    None => Err((StatusCode::BAD_REQUEST, "expected the precision ns, us, ms, s, m or h\n".into())),
+                }
+            }
+            _ => Ok(uri.path().into()),
+        }
     }
 
     async fn body(&self, mut body: Incoming) -> std::result::Result<Vec<u8>, Refusal> {
@@ -231,6 +323,17 @@ impl Webhook {
             format!("the body has more than {} bytes ('message.max-size')\n", self.message_bytes),
         )
     }
+}
+
+fn check_gzip(body: &[u8]) -> std::result::Result<(), Refusal> {
+    inflate(body, &mut |_| {}).map_err(|fault| match fault {
+        GzipFault::TooLong => (StatusCode::PAYLOAD_TOO_LARGE, format!("{fault}\n")),
+        GzipFault::Damaged(_) => (StatusCode::BAD_REQUEST, format!("{fault}\n")),
+    })
+}
+
+fn refuse_for_now(cause: impl std::fmt::Display) -> Refusal {
+    (StatusCode::SERVICE_UNAVAILABLE, format!("{cause}\n"))
 }
 
 #[cfg(test)]

@@ -244,3 +244,11 @@ fn metadata_columns_have_their_types() {
         Some("BIGINT (seconds) that may be NULL")
     );
 }
+
+#[test]
+fn sparkplug_gaps_are_detected_only_if_all_messages_of_a_node_arrive() {
+    let covers = |filter: &str| covers_sparkplug_nodes(&[filter.into()]);
+
+    assert!(["#", "spBv1.0/#", "spBv1.0/plant/#", "spBv1.0/plant/+/node/#"].into_iter().all(covers));
+    assert!(!["spBv1.0/plant/DDATA/#", "spBv1.0/plant/+/node", "spBv1.0/+/+/+/press"].into_iter().any(covers));
+}

@@ -1,5 +1,6 @@
 //! What the birth certificates of edge nodes and devices have declared: the names of aliases, and the data types.
 
+use super::sequence::MessageSequence;
 use crate::format::records::{FieldParseResult, problem};
 use foldhash::HashMap;
 use serde::{Deserialize, Serialize};
@@ -17,6 +18,9 @@ pub struct Birth {
     pub datatypes: HashMap<String, u32>,
     /// The metric `bdSeq` of an edge node, which identifies its session.
     pub session: Option<u64>,
+    /// Set for an edge node.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub sequence: Option<MessageSequence>,
 }
 
 impl Birth {
@@ -40,6 +44,24 @@ impl Births {
 
     pub fn get(&self, key: &str) -> Option<&Birth> {
         self.all.get(key)
+    }
+
+    /// Returns how many messages of an edge node are missing before this one. Counting begins with the node's first message.
+    pub fn advance_sequence(&mut self, node: &str, seq: u8, timestamp: Option<u64>) -> FieldParseResult<u8> {
+        let first = MessageSequence::new(seq, timestamp);
+        match self.all.get_mut(node) {
+            Some(birth) => Ok(birth.sequence.get_or_insert(first).advance(seq, timestamp)),
+            None => self.insert(node, Birth { sequence: Some(first), ..Birth::default() }).map(|()| 0),
+        }
+    }
+
+    /// Forgets the aliases of an edge node and its devices.
+    pub fn forget_aliases(&mut self, node: &str) {
+        for (key, birth) in self.all.range_mut(node.to_owned()..).take_while(|(key, _)| key.starts_with(node)) {
+            self.bytes -= birth.bytes(key);
+            birth.aliases.clear();
+            self.bytes += birth.bytes(key);
+        }
     }
 
     /// The devices of the edge node with this key.

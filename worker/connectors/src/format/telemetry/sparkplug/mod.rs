@@ -3,20 +3,25 @@
 
 mod births;
 mod payload;
+mod sequence;
 
-use super::cell::{Cell, CellWriter, check_expansion, positions};
+use super::cell::{Cell, CellWriter, positions};
 use crate::error::{ErrorContext, Result};
 use crate::format::column::DecoderColumn;
-use crate::format::records::{FieldParseResult, NulledFields, RecordParser, problem};
+use crate::format::limits::check_expansion;
+use crate::format::records::{FieldParseError, FieldParseResult, NulledFields, RecordParser, problem};
 use births::{Birth, Births};
-use ef_proto::connector::telemetry::SPARKPLUG_COLUMNS;
+use ef_proto::connector::telemetry::{SPARKPLUG_COLUMNS, SparkplugOptions};
 use ef_proto::schema::Schema;
 use payload::{DATA_TYPES, Metric, MetricValue, Payload};
+use sequence::RebirthRequests;
 
 /// The deepest nesting of templates.
 const DEPTH_MAX: usize = 16;
 /// The position of `value` in [`SPARKPLUG_COLUMNS`].
 const VALUE: usize = 9;
+/// The quality of all metrics of a sender that has died.
+const STALE_QUALITY: i64 = 500;
 
 /// Parses the messages of an MQTT source.
 pub struct SparkplugParser {
@@ -24,6 +29,9 @@ pub struct SparkplugParser {
     positions: Vec<usize>,
     writer: CellWriter,
     births: Births,
+    options: SparkplugOptions,
+    requests: RebirthRequests,
+    lost_messages: u64,
     topic: Vec<u8>,
     received_ms: i64,
     /// Buffers for the key of the sender in `births`, and for a value as JSON.
@@ -75,9 +83,11 @@ fn visit(
     for metric in metrics {
         let joined;
         let (name, mut datatype) = match metric.alias.filter(|_| metric.name.is_empty()) {
-            Some(alias) => birth.and_then(|birth| birth.aliases.get(&alias)).map(|(name, datatype)| (name.as_bytes(), *datatype)).ok_or_else(|| {
-                problem(format!("alias {alias} is in no birth that was received; request one with the command Node Control/Rebirth"))
-            })?,
+            Some(alias) => {
+                let (name, datatype) =
+                    birth.and_then(|birth| birth.aliases.get(&alias)).ok_or_else(|| describe_unknown_alias(alias))?;
+                (name.as_bytes(), *datatype)
+            }
             None if prefix.is_empty() => (metric.name, 0),
             None => {
                 joined = [prefix, metric.name].join(&b'/');
@@ -103,6 +113,15 @@ fn visit(
     Ok(())
 }
 
+#[cold]
+fn describe_unknown_alias(alias: u64) -> Box<FieldParseError> {
+    problem(format!(
+        "alias {alias} is in no birth since the sender's last death or lost message; request one with the command Node \
+         Control/Rebirth or 'sparkplug.request-rebirth' = 'true'. If aliases never change, 'sparkplug.on-gap' = 'keep-aliases' \
+         keeps them after lost messages"
+    ))
+}
+
 fn session(payload: &Payload<'_>) -> Option<u64> {
     let value = payload.metrics.iter().find(|metric| metric.name == b"bdSeq")?.value;
     if let MetricValue::Integer(session) = value { Some(session) } else { None }
@@ -125,42 +144,105 @@ fn text(text: &[u8]) -> Cell<'_> {
 }
 
 impl SparkplugParser {
-    pub fn new(schema: &Schema, writer: CellWriter) -> Result<SparkplugParser> {
+    pub fn new(schema: &Schema, options: SparkplugOptions, writer: CellWriter) -> Result<SparkplugParser> {
         let (positions, births) = (positions(schema, &SPARKPLUG_COLUMNS)?, Births::default());
         Ok(SparkplugParser {
             positions,
             writer,
             births,
+            options,
+            requests: RebirthRequests::default(),
+            lost_messages: 0,
             topic: Vec::new(),
             received_ms: 0,
             key: String::new(),
             json: Vec::new(),
         })
     }
-}
 
-impl RecordParser for SparkplugParser {
-    const LINES: std::result::Result<(), &'static str> = Err("format 'sparkplug' is for MQTT messages");
-
-    fn append(
+    fn append_message(
         &mut self,
+        topic: Topic<'_>,
         payload: &[u8],
         columns: &mut [DecoderColumn],
-        _: usize,
         nulled: &mut NulledFields,
     ) -> FieldParseResult<usize> {
-        let Some(topic) = Topic::parse(&self.topic)? else { return Ok(0) };
+        let kind = &topic.message_type[1..];
+        if kind == "CMD" && self.options.skips_commands {
+            return Ok(0);
+        }
+
         self.key.clear();
         self.key.extend([topic.group, "/", topic.node, "/", topic.device]);
-        let is_birth = topic.message_type.ends_with("BIRTH");
-        if is_birth {
+        if kind == "BIRTH" {
             // Even if this birth cannot be read, the aliases of the previous one are no longer valid.
             self.births.remove(&self.key);
         }
+
         let payload = Payload::read(payload)?;
-        if is_birth {
+        match topic.message_type {
+            "NBIRTH" => self.births.insert(&self.key, declared(&payload)?)?,
+            "NDEATH" if self.is_outdated_will(&payload) => return Ok(0),
+            _ => {}
+        }
+        if kind != "CMD" && topic.message_type != "NDEATH" {
+            self.check_sequence(topic, &payload)?;
+        }
+        if topic.message_type == "DBIRTH" {
             self.births.insert(&self.key, declared(&payload)?)?;
         }
+
+        let appended = self.append_rows(topic, &payload, columns, nulled);
+        if kind == "DEATH" {
+            self.births.remove(&self.key);
+        } else if kind == "DATA" && appended.is_err() && self.lacks_birth(&payload) {
+            self.request_rebirth(topic);
+        }
+        appended
+    }
+
+    /// Whether a death is the will of an earlier session, which the broker publishes after the edge node has reconnected.
+    fn is_outdated_will(&self, death: &Payload<'_>) -> bool {
+        let current = self.births.get(&self.key).and_then(|birth| birth.session);
+        current.zip(session(death)).is_some_and(|(current, dead)| current != dead)
+    }
+
+    /// Any lost message may have been a birth that assigned other aliases.
+    fn check_sequence(&mut self, topic: Topic<'_>, payload: &Payload<'_>) -> FieldParseResult<()> {
+        let Some(seq) = payload.seq.filter(|_| !self.options.is_partial) else { return Ok(()) };
+        let node = &self.key[..self.key.len() - topic.device.len()];
+
+        let missing = self.births.advance_sequence(node, seq as u8, payload.timestamp)?;
+        if missing == 0 {
+            return Ok(());
+        }
+
+        self.lost_messages += u64::from(missing);
+        if !self.options.keeps_aliases {
+            self.births.forget_aliases(node);
+        }
+        self.request_rebirth(topic);
+        Ok(())
+    }
+
+    fn lacks_birth(&self, payload: &Payload<'_>) -> bool {
+        let Some(birth) = self.births.get(&self.key).filter(|birth| !birth.datatypes.is_empty()) else { return true };
+        payload.metrics.iter().filter_map(|metric| metric.alias).any(|alias| !birth.aliases.contains_key(&alias))
+    }
+
+    fn request_rebirth(&mut self, topic: Topic<'_>) {
+        if self.options.requests_rebirth {
+            self.requests.add(topic.group, topic.node, self.received_ms);
+        }
+    }
+
+    fn append_rows(
+        &mut self,
+        topic: Topic<'_>,
+        payload: &Payload<'_>,
+        columns: &mut [DecoderColumn],
+        nulled: &mut NulledFields,
+    ) -> FieldParseResult<usize> {
         let birth = self.births.get(&self.key);
         let (mut rows, mut bytes) = (0, 0);
         let mut put_row = |device: &str, name: &[u8], metric: &Metric<'_>| {
@@ -189,19 +271,15 @@ impl RecordParser for SparkplugParser {
                         .filter(|it| it.is_for(&column.ty))
                         .unwrap_or(Cell::Null),
                     10 => Cell::Boolean(metric.is_historical),
-                    _ => Cell::Boolean(metric.is_transient),
+                    11 => Cell::Boolean(metric.is_transient),
+                    _ if topic.message_type.ends_with("DEATH") => Cell::Integer(STALE_QUALITY),
+                    _ => Cell::Integer(metric.find_quality()?.into()),
                 };
                 self.writer.put(column, cell, nulled)?;
             }
             Ok(())
         };
         match topic.message_type {
-            // The will of an earlier session, which the broker publishes after the edge node has reconnected.
-            "NDEATH"
-                if birth
-                    .and_then(|birth| birth.session)
-                    .zip(session(&payload))
-                    .is_some_and(|(now, dead)| now != dead) => {}
             "NDEATH" => {
                 // The payload of a will dates from the start of its session.
                 let death = Metric { timestamp: Some(self.received_ms as u64), ..Metric::default() };
@@ -222,6 +300,32 @@ impl RecordParser for SparkplugParser {
             })?,
         }
         Ok(rows)
+    }
+}
+
+impl RecordParser for SparkplugParser {
+    const LINES: std::result::Result<(), &'static str> = Err("format 'sparkplug' is for MQTT messages");
+
+    fn append(
+        &mut self,
+        payload: &[u8],
+        columns: &mut [DecoderColumn],
+        _: usize,
+        nulled: &mut NulledFields,
+    ) -> FieldParseResult<usize> {
+        let name = std::mem::take(&mut self.topic);
+        let appended = Topic::parse(&name)
+            .and_then(|topic| topic.map_or(Ok(0), |topic| self.append_message(topic, payload, columns, nulled)));
+        self.topic = name;
+        appended
+    }
+
+    fn count_lost_messages(&self) -> u64 {
+        self.lost_messages
+    }
+
+    fn take_request(&mut self) -> Option<(String, Vec<u8>)> {
+        self.requests.take(self.received_ms)
     }
 
     fn announce(&mut self, topic: &[u8], received_ms: i64) {

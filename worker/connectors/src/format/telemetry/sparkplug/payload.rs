@@ -1,5 +1,6 @@
 //! Reads the protobuf payload of Sparkplug B, and interprets a metric's value by its data type.
 
+use crate::format::limits::check_expansion;
 use crate::format::protobuf::wire::{FIXED32, FIXED64, ProtobufWireReader, SPAN, VARINT};
 use crate::format::records::{FieldParseResult, problem};
 use crate::format::telemetry::cell::Cell;
@@ -44,11 +45,14 @@ pub const DATA_TYPES: [&str; 35] = [
 ];
 const FLOAT: u32 = 9;
 const DOUBLE: u32 = 10;
-const BOOLEAN: u32 = 11;
+pub const BOOLEAN: u32 = 11;
 const STRING: u32 = 12;
 const DATE_TIME: u32 = 13;
 /// The number of an array type minus that of its items' type.
 const ARRAY_OFFSET: u32 = 21;
+
+const BAD_QUALITY: i32 = 0;
+const GOOD_QUALITY: i32 = 192;
 
 /// The value of a protobuf field.
 #[derive(Clone, Copy)]
@@ -171,6 +175,7 @@ fn write_array(bytes: &[u8], item_type: u32, json: &mut Vec<u8>) -> FieldParseRe
             let count = Some(u32::from_le_bytes(*count) as usize)
                 .filter(|count| count.div_ceil(8) <= bits.len())
                 .ok_or_else(malformed)?;
+            check_expansion(count.saturating_mul("false,".len()))?;
             write_list((0..count).map(|at| Cell::Boolean(bits[at / 8] & (0x80 >> (at % 8)) != 0)), json);
             return Ok(());
         }
@@ -193,6 +198,9 @@ fn write_array(bytes: &[u8], item_type: u32, json: &mut Vec<u8>) -> FieldParseRe
 /// Writes `{"columns":[…],"rows":[[…],…]}`.
 #[cold]
 fn write_data_set(bytes: &[u8], json: &mut Vec<u8>) -> FieldParseResult<()> {
+    // Two bytes may be a cell.
+    check_expansion(bytes.len() / 2 * size_of::<Cell>())?;
+
     let (mut names, mut types, mut rows) = (Vec::new(), Vec::new(), Vec::new());
     fields(bytes, |field, value| {
         match (field, value) {
@@ -242,9 +250,36 @@ pub struct Metric<'a> {
     pub is_historical: bool,
     pub is_transient: bool,
     pub value: MetricValue<'a>,
+    /// The encoded property set.
+    pub properties: &'a [u8],
 }
 
 impl<'a> Metric<'a> {
+    /// The property `Quality`, which the specification requires unless the value is good.
+    pub fn find_quality(&self) -> FieldParseResult<i32> {
+        let mut position = None;
+        let mut keys = 0..;
+        fields(self.properties, |field, value| {
+            if let (1, WireValue::Bytes(key)) = (field, value) {
+                position = keys.next().filter(|_| key.eq_ignore_ascii_case(b"Quality")).or(position);
+            }
+            Ok(())
+        })?;
+
+        let mut quality = if position.is_some() { BAD_QUALITY } else { GOOD_QUALITY };
+        let mut values = 0..;
+        fields(self.properties, |field, value| match (field, value) {
+            (2, WireValue::Bytes(property)) if values.next() == position => fields(property, |field, value| {
+                if let (3 | 4, WireValue::Number(code)) = (field, value) {
+                    quality = code as i32;
+                }
+                Ok(())
+            }),
+            _ => Ok(()),
+        })?;
+        Ok(quality)
+    }
+
     #[inline(always)]
     fn read(bytes: &'a [u8]) -> FieldParseResult<Metric<'a>> {
         let (mut metric, mut is_null) = (Metric::default(), false);
@@ -257,6 +292,7 @@ impl<'a> Metric<'a> {
                 (5, WireValue::Number(flag)) => metric.is_historical = flag != 0,
                 (6, WireValue::Number(flag)) => metric.is_transient = flag != 0,
                 (7, WireValue::Number(flag)) => is_null = flag != 0,
+                (9, WireValue::Bytes(properties)) => metric.properties = properties,
                 (10..=18, _) => metric.value = MetricValue::of(field - 9, value).unwrap_or_default(),
                 _ => {}
             }
@@ -280,7 +316,10 @@ impl<'a> Payload<'a> {
         fields(bytes, |field, value| {
             match (field, value) {
                 (1, WireValue::Number(time)) => payload.timestamp = Some(time),
-                (2, WireValue::Bytes(metric)) => payload.metrics.push(Metric::read(metric)?),
+                (2, WireValue::Bytes(metric)) => {
+                    payload.metrics.push(Metric::read(metric)?);
+                    check_expansion(2 * size_of_val(payload.metrics.as_slice()))?;
+                }
                 (3, WireValue::Number(seq)) => payload.seq = Some(seq),
                 _ => {}
             }

@@ -5,6 +5,7 @@
 //! to that value. A row that got its value from a sequence is never missed: its transaction held a lock on the table or
 //! on the sequence before a larger value existed.
 
+use super::newest::NEWEST_ROWS_MAX;
 use super::order::{ScanDeclaration, may_grow};
 use super::pages::{ScanBound, TableReader};
 use super::position::{ScanAnchor, ScanPage, ScanPosition, ScanStep, StorageFiles};
@@ -146,6 +147,8 @@ impl FollowingScan {
         let checked = self.check_reset(position, &files).await?;
         // More rows with the same value may follow, unless the column is unique or a delay gives them time.
         let inclusive = self.reader.table.is_unique(&self.reader.order[..1]) || self.settings.delay_ms > 0;
+        // The newest rows must not overtake lower ones that are still uncommitted.
+        let open_value = if !inclusive && self.writers().await?.is_empty() { newest.clone() } else { None };
         let candidate = match pending
             .as_ref()
             .filter(|earlier| !files.has_changed_since(&earlier.files) && checked.after == position.after)
@@ -160,7 +163,21 @@ impl FollowingScan {
             _ => None,
         };
         let wait_ms = if pending.is_some() { 0 } else { self.settings.interval_ms.unwrap_or(LOOK_MS) };
-        let page = (checked != *position).then(|| ScanPage { rows: vec![], position: checked });
+
+        let mut page = ScanPage { rows: vec![], position: checked };
+        if pending.is_none()
+            && let Some(value) = open_value
+        {
+            match self.reader.read_newest(&page.position, value).await? {
+                Some(newest) => page = newest,
+                None => self.notices.push(format!(
+                    "more than {NEWEST_ROWS_MAX} rows have the highest `{}`; they wait for a higher value",
+                    self.reader.order[0].name
+                )),
+            }
+        }
+
+        let page = Some(page).filter(|page| page.position != *position);
         Ok(ScanStep { page, wait_ms, ..ScanStep::default() })
     }
 
@@ -181,7 +198,7 @@ impl FollowingScan {
             *pending = None;
             return Ok(ScanStep::default());
         }
-        if !page.rows.is_empty() {
+        if page.position.after != position.after {
             let value = page.position.after[0].clone();
             page.position.anchor = Some(ScanAnchor { value, version: String::new(), files: files.clone() });
         }
@@ -246,7 +263,7 @@ impl FollowingScan {
             (ResetVerdict::Yes, OnScanReset::Continue) => self.notices.push(format!("{what}; they are skipped")),
             (ResetVerdict::Yes, OnScanReset::Restart) => {
                 self.notices.push(format!("{what}; the table is read again from its first row"));
-                (position.after, position.anchor) = (Vec::new(), None);
+                position = ScanPosition { after: Vec::new(), anchor: None, delivered: Default::default(), ..position };
             }
         }
         Ok(position)

@@ -5,6 +5,7 @@
 //! when the values of a followed column have gone back. `snapshot` reads a small table whole whenever it has changed.
 
 mod follow;
+mod newest;
 mod once;
 mod order;
 mod pages;

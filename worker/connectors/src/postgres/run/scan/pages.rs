@@ -1,5 +1,6 @@
 //! The queries that read a table in the order of some columns, and continue after a position.
 
+use super::newest::{DeliveredRows, NEWEST_ROWS_MAX};
 use super::order::ScanDeclaration;
 use super::position::{ScanPage, ScanPosition};
 use crate::error::{Error, Result};
@@ -8,6 +9,7 @@ use crate::postgres::run::catalog::{DatabaseColumn, DatabaseTable, SEQUENCES, SO
 use crate::postgres::run::session::{CallResult, PostgresCallError, PostgresSession};
 use crate::postgres::run::types::{TransferDirection, check};
 use crate::postgres::run::values::{from_text, json_row};
+use ef_proto::keys::{combine, hash_bytes};
 
 /// Maximum size of a page. Rows that are equal in all ordering columns must be read in one page.
 const ROWS_MAX: usize = 1_000_000;
@@ -25,6 +27,8 @@ pub struct TableReader {
     /// The FROM and WHERE clauses for all rows to be read. More conditions may follow with AND.
     pub rows: String,
     pub fetch_rows: usize,
+    /// See [`DeliveredRows`].
+    selection: Option<u64>,
 }
 
 /// The value of the scan column up to which rows of a PostgreSQL table may be read now.
@@ -68,7 +72,8 @@ impl TableReader {
         let mut fields = declared.fields.clone();
         fields.sort_by(|a, b| a.name.cmp(&b.name));
         let (row, rows) = (json_row(&table, &fields)?, format!("FROM {} t WHERE {range}", table.name));
-        Ok(TableReader { session, table, serial, order, row, rows, fetch_rows: settings.fetch_rows })
+        let selection = declared.primary_key.is_empty().then(|| hash_bytes(row.as_bytes()));
+        Ok(TableReader { selection, session, table, serial, order, row, rows, fetch_rows: settings.fetch_rows })
     }
 
     /// SQL for the ordering columns, each followed by `suffix`.
@@ -156,7 +161,41 @@ impl TableReader {
             if let Some(last) = found[..whole].last() {
                 position.after = (1..=width).map(|at| last.get(at)).collect();
             }
-            return Ok(ScanPage { rows: found[..whole].iter().map(|row| row.get(0)).collect(), position });
+            return Ok(ScanPage { rows: self.skip_delivered(&found[..whole], &mut position.delivered), position });
         }
+    }
+
+    /// Reads the new rows that have the highest value, without advancing the position. None: there are too many.
+    pub async fn read_newest(&self, position: &ScanPosition, value: String) -> CallResult<Option<ScanPage>> {
+        let bound = ScanBound { value, inclusive: true };
+        let (rows, values) = self.between(&position.after, &bound);
+        let select = format!(
+            "SELECT {}, {} {rows} ORDER BY {} LIMIT {}",
+            self.row,
+            self.ordering("::text"),
+            self.ordering(""),
+            NEWEST_ROWS_MAX + 1
+        );
+
+        let found = self.session.read(&select, &values).await?;
+        if found.len() > NEWEST_ROWS_MAX {
+            return Ok(None);
+        }
+
+        let mut position = self.named(position);
+        let rows = self.skip_delivered(&found, &mut position.delivered);
+        position.delivered = DeliveredRows::new(found.iter().map(|row| self.hash_row(row)).collect(), self.selection);
+        Ok(Some(ScanPage { rows, position }))
+    }
+
+    fn skip_delivered(&self, found: &[tokio_postgres::Row], delivered: &mut DeliveredRows) -> Vec<String> {
+        let new =
+            found.iter().filter(|row| delivered.is_empty() || !delivered.take(self.hash_row(row), self.selection));
+        new.map(|row| row.get(0)).collect()
+    }
+
+    fn hash_row(&self, row: &tokio_postgres::Row) -> (u64, u64) {
+        let hash_column = |at: usize| hash_bytes(row.get::<_, Option<&str>>(at).unwrap_or_default().as_bytes());
+        ((1..=self.order.len()).map(hash_column).fold(0, combine), hash_column(0))
     }
 }

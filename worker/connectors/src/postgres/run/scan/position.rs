@@ -1,5 +1,6 @@
 //! The read position that checkpoints store, and what a step of a scan returns.
 
+use super::newest::DeliveredRows;
 use serde::{Deserialize, Serialize};
 use std::collections::HashMap;
 
@@ -23,6 +24,8 @@ pub struct ScanPosition {
     /// The state of a followed table when it was last polled.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub anchor: Option<ScanAnchor>,
+    #[serde(default, skip_serializing_if = "DeliveredRows::is_empty")]
+    pub delivered: DeliveredRows,
 }
 
 /// The rows that were read by a cursor. A new cursor skips as many, and checks that they are the same.
@@ -110,6 +113,6 @@ pub struct ScanStep {
 impl ScanPosition {
     /// Whether the rows must continue in the order in which they have begun.
     pub fn has_begun(&self) -> bool {
-        !self.after.is_empty() || self.until.is_some() || self.cursor.is_some()
+        !self.after.is_empty() || self.until.is_some() || self.cursor.is_some() || !self.delivered.is_empty()
     }
 }

@@ -1,0 +1,86 @@
+//! Lists a monitored directory at an interval, and has the scan read its new files.
+
+use super::scan::{Scan, ScanEvent};
+use super::store::StoredFile;
+use crate::error::{ErrorCode, Result};
+use crate::filesystem::handover::{NewestFile, WatermarkHandover};
+use ef_proto::rpc::SubtaskStallKind;
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::mpsc::{Receiver, RecvTimeoutError};
+use std::time::Duration;
+
+/// This many deleted files are remembered, in case they return. Files that have disappeared together, perhaps with their disk,
+/// are all remembered or all forgotten.
+const GONE_MAX: usize = 256;
+
+/// Runs until `stopped` is closed.
+pub fn monitor_files(scan: &mut Scan, interval: Duration, stopped: &Receiver<()>) -> Result<()> {
+    let plan = scan.plan.clone();
+    let stall = plan.stall_reasons.reporter();
+    let mut handover = WatermarkHandover::default();
+    let mut gone = GoneFiles::default();
+    let mut announced: Option<BTreeSet<String>> = None;
+
+    loop {
+        let listed = plan.list_existing();
+        if let Err(error) = &listed
+            && error.code == ErrorCode::Unavailable
+        {
+            if !stall.is_met() {
+                tracing::warn!("{error}");
+            }
+            stall.meets(SubtaskStallKind::Server, &error.message);
+        } else {
+            stall.clear();
+            let mut files = listed?;
+            files.sort_by_key(|file| file.modified_ms);
+            scan.listed = files.iter().map(|file| file.name.clone()).collect();
+            scan.check_filter(&files)?;
+
+            let changed: Vec<&StoredFile> = files.iter().filter(|file| !scan.has_read(file)).collect();
+            if let Some(change) = handover.step(!changed.is_empty(), find_newest(scan, &files)) {
+                scan.send(ScanEvent::Idleness(change))?;
+            }
+            for file in changed.iter().filter(|file| announced.as_ref().is_none_or(|names| names.contains(&file.name)))
+            {
+                scan.read_file(file)?;
+            }
+            if plan.announces_files {
+                announced = Some(changed.iter().map(|file| file.name.clone()).collect());
+            }
+
+            for name in gone.expire(scan.progress.keys().filter(|name| !scan.listed.contains(*name))) {
+                scan.forget_file(name)?;
+            }
+            scan.send(ScanEvent::CaughtUp)?;
+        }
+
+        if stopped.recv_timeout(interval) != Err(RecvTimeoutError::Timeout) {
+            return Ok(());
+        }
+    }
+}
+
+/// Who has the last row group of `files`, which are sorted by time.
+fn find_newest(scan: &Scan, files: &[StoredFile]) -> NewestFile {
+    NewestFile::new(files.iter().rev().find_map(|file| {
+        let progress = scan.progress.get(&file.name)?;
+        Some(scan.plan.owns(&file.name, progress.fingerprint, progress.row_groups.checked_sub(1)?))
+    }))
+}
+
+/// For each deleted file, the number of listings that have missed it.
+#[derive(Default)]
+struct GoneFiles(BTreeMap<String, u64>);
+
+impl GoneFiles {
+    /// Takes the files that a listing lacks, and returns those to forget.
+    fn expire<'a>(&mut self, missing: impl Iterator<Item = &'a String>) -> Vec<String> {
+        self.0 = missing.map(|name| (name.clone(), self.0.get(name).map_or(1, |misses| misses + 1))).collect();
+
+        let mut ages: Vec<u64> = self.0.values().copied().collect();
+        ages.sort_unstable();
+        let oldest_kept = ages.get(GONE_MAX).copied().unwrap_or(u64::MAX);
+        self.0.iter().filter(|(_, misses)| **misses > oldest_kept).map(|(name, _)| name.clone()).collect()
+    }
+}
