@@ -80,15 +80,15 @@ impl FrameDecoder {
                 Some(status) if status.code().is_none() => {
                     return Err(unavailable(format!("ffmpeg has died ({status})")));
                 }
-                Some(status)
-                    if !status.success() && find_version(limit).is_some_and(|version| version < VERSION_MIN) =>
-                {
-                    return Err(Error::invalid(format!("ffmpeg is too old; {INSTALL_HINT}")));
+                status => {
+                    if status.is_some_and(|status| !status.success()) {
+                        check_version(limit)?;
+                    }
+                    if self.kind == CameraKind::File {
+                        return Err(Error::invalid(self.complaint().unwrap_or_else(|| "ffmpeg has failed".into())));
+                    }
+                    self.complaint().unwrap_or_else(|| "its stream has ended".into())
                 }
-                _ if self.kind == CameraKind::File => {
-                    return Err(Error::invalid(self.complaint().unwrap_or_else(|| "ffmpeg has failed".into())));
-                }
-                _ => self.complaint().unwrap_or_else(|| "its stream has ended".into()),
             },
             Err(error) if error.kind() == ErrorKind::TimedOut => {
                 format!("no frame has arrived for {} s", wait_ms / 1000)
@@ -170,6 +170,13 @@ fn build_command() -> Command {
     let mut command = Command::new(std::env::var_os(VARIABLE).unwrap_or_else(|| "ffmpeg".into()));
     command.env_clear().envs(passed);
     command
+}
+
+fn check_version(limit: ReadLimit<'_>) -> Result<()> {
+    match find_version(limit).filter(|version| *version < VERSION_MIN) {
+        Some((major, minor)) => Err(Error::invalid(format!("ffmpeg {major}.{minor} is too old; {INSTALL_HINT}"))),
+        None => Ok(()),
+    }
 }
 
 /// The major and minor version of ffmpeg. None for a build without a release number.
