@@ -1,9 +1,11 @@
 //! Images, cameras and tracks. The references in `../shared/data/vision` were computed with onnxruntime, LiteRT, OpenCV and
 //! another implementation of ByteTrack.
 
+mod ffmpeg;
 pub mod images;
 pub mod live;
 mod planning;
+mod retention;
 pub mod videos;
 
 use ef_tests::prerequisite::fail_as_missing;

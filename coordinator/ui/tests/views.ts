@@ -83,6 +83,7 @@ export async function keepsVariables(stage: Stage): Promise<void> {
   await stage.use("button", "Show what would change");
   await stage.use("button", "Replace");
   await stage.sees("SQL, revision 2");
+  await stage.sees(/Guarantees from end to end.*Weakest link.*To strengthen it.*at-least-once\s*sink /);
   await page.locator(".listing .cm-lineNumbers").getByText("2", { exact: true }).waitFor();
   await page.locator(".listing .cm-line span", { hasText: /^SELECT$/ }).waitFor();
   await stage.use("link", "Edit");

@@ -2,6 +2,7 @@
 
 pub mod bridge;
 pub mod elasticsearch;
+pub mod guarantees;
 pub mod influxdb;
 pub mod kafka_gate;
 pub mod kafka_sink;
@@ -16,4 +17,5 @@ pub mod rejected_rows;
 pub mod schema_registry;
 pub mod server_gates;
 pub mod sparkplug;
+pub mod unmatched_columns;
 pub mod web_tls;

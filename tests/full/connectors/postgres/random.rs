@@ -92,8 +92,6 @@ fn copy(schema: &RandomSchema, direct: &PostgresDatabase, used: &PostgresDatabas
     let refused = direct.ask(&format!("SELECT n FROM src WHERE {REFUSED}"));
     let refused: BTreeSet<String> = refused.lines().map(str::to_owned).collect();
     if schema.is_followed {
-        // Where the scan column is not unique, its highest value is read once a higher one appears.
-        direct.ask(&schema.insert(ROWS..ROWS + 1));
         until_answer(&mut running, direct, &differences, "");
         running.until(|| reported(work.path()) == refused).expect("the refused rows are reported");
         running.signal(libc::SIGINT);

@@ -75,7 +75,7 @@ fn table_is_followed_by_its_time_and_never_by_its_device() {
     let mut running = start(work.path(), &copying(postgres, "t", &columns("device, ts"), FOLLOWS));
     for hour in 0..3 {
         add(hour);
-        until_answer(&mut running, postgres, COPIED, &(3 * hour).to_string());
+        until_answer(&mut running, postgres, COPIED, &(3 * (hour + 1)).to_string());
     }
     drop(running);
     assert_fails(&run(&copying(postgres, "t", &columns("name"), FOLLOWS)), &["'scan.column' is missing"]);
@@ -85,6 +85,35 @@ fn table_is_followed_by_its_time_and_never_by_its_device() {
         table(postgres, "t", &(columns("device, ts") + ", WATERMARK FOR ts AS ts"), ", 'scan.fetch-size' = '1'");
     let counts = "SELECT COUNT(*) AS n FROM TUMBLE(TABLE t, DESCRIPTOR(ts), INTERVAL '1' HOUR) GROUP BY window_start, window_end;";
     assert_eq!(run(&(timed + counts)).success().stdout, "{\"n\":3}\n".repeat(3));
+}
+
+#[test]
+fn newest_rows_of_a_column_that_is_not_unique_are_read_once_despite_kills() {
+    let postgres = &PostgresDatabase::create("newest");
+    postgres.ask(
+        "CREATE TABLE parent (id bigint PRIMARY KEY, batch int NOT NULL); CREATE TABLE child () INHERITS (parent);
+         CREATE TABLE keyed (id bigint PRIMARY KEY, batch int NOT NULL); CREATE TABLE keyless (id bigint, batch int NOT NULL)",
+    );
+
+    // Each step inserts rows of (id, batch): with the highest value so far, with a higher one, or both.
+    for (followed, written, columns, scan_column, steps) in [
+        ("parent", "child", KEYED, "id", ["(1, 0), (2, 0)", "(3, 0)", "(4, 0), (5, 0)", "(6, 0)"]),
+        ("keyed", "keyed", KEYED, "batch", ["(5, 1), (6, 2)", "(4, 2)", "(3, 2)", "(2, 2), (1, 3)"]),
+        ("keyless", "keyless", "id BIGINT", "batch", ["(5, 1), (5, 1)", "(5, 1)", "(4, 1), (5, 2)", "(1, 3)"]),
+    ] {
+        let work = tempfile::tempdir().expect("a temporary directory");
+        let sql = copying(postgres, followed, columns, &format!("{FOLLOWS}, 'scan.column' = '{scan_column}'"));
+
+        for steps_before_kill in steps.chunks(2) {
+            let mut running = start(work.path(), &sql);
+            for rows in steps_before_kill {
+                postgres.ask(&format!("INSERT INTO {written} VALUES {rows}"));
+                let expected = postgres.ask(&format!("SELECT id FROM {followed} ORDER BY 1"));
+                until_answer(&mut running, postgres, "SELECT id FROM copied ORDER BY 1", &expected);
+            }
+            running.signal(libc::SIGKILL);
+        }
+    }
 }
 
 #[test]
@@ -161,10 +190,9 @@ fn altered_identity_column_is_no_reset_but_a_restart_in_the_middle_of_a_poll_is(
         let add = |rows: u32| format!("INSERT INTO {written} SELECT FROM generate_series(1, {rows})");
         postgres.ask(&add(10));
         let mut running = start(work.path(), &copying(postgres, followed, KEYED, FOLLOWS));
-        // Through a view, the last row waits for a larger value.
         let has_read = |id: u32| format!("SELECT max(id) >= {id} FROM copied");
-        until_answer(&mut running, postgres, &has_read(9), "t");
-        for (change, id) in harmless.iter().zip([19, 29]) {
+        until_answer(&mut running, postgres, &has_read(10), "t");
+        for (change, id) in harmless.iter().zip([20, 30]) {
             postgres.ask(change);
             postgres.ask(&add(10));
             until_answer(&mut running, postgres, &has_read(id), "t");
