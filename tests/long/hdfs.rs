@@ -1,8 +1,9 @@
-//! Checkpoints and savepoints in a real HDFS.
+//! Checkpoints, savepoints and Parquet tables in a real HDFS.
 
 use ef_proto::checkpoint::StateFile;
 use ef_proto::error::ErrorCode;
 use ef_store::{CreateOutcome, RetryBudget, StoreLocation, StoreOptions, StoreRoot};
+use ef_tests::EfctlRun;
 use ef_tests::fleet::ServeProcess;
 use ef_tests::numbered::{self, NumberFeeder};
 use ef_tests::servers::hdfs::HdfsCluster;
@@ -77,4 +78,24 @@ fn job_survives_kills_of_itself_and_of_the_name_node() {
     feeder.stop();
     assert!(wait::until(PATIENCE, || feeder.published() >= feeder.written()), "{}", serve.tail());
     feeder.check();
+}
+
+#[test]
+fn parquet_table_is_written_twice_and_read_back() {
+    let hdfs = HdfsCluster::start();
+    let work = tempfile::tempdir().expect("a temporary directory");
+    let table = format!(
+        "CREATE TABLE t (n INT, site STRING) PARTITIONED BY (site)
+         WITH ('connector' = 'filesystem', 'format' = 'parquet', 'path' = '{}');",
+        hdfs.url("table")
+    );
+    let run = |statement: &str| EfctlRun::sql(work.path(), &format!("{table} {statement};")).done().success();
+
+    run("INSERT INTO t VALUES (1, 'a'), (2, 'b:c')");
+    run("INSERT INTO t VALUES (3, 'a')");
+
+    let printed = run("SELECT * FROM t").stdout;
+    let mut rows: Vec<&str> = printed.lines().collect();
+    rows.sort_unstable();
+    assert_eq!(rows, [r#"{"n":1,"site":"a"}"#, r#"{"n":2,"site":"b:c"}"#, r#"{"n":3,"site":"a"}"#]);
 }
