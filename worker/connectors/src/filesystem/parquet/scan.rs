@@ -110,15 +110,17 @@ impl ScanPlan {
             std::path::Path::new(name).ancestors().any(|path| pattern.matches_path_with(path, options))
         };
         let listing = self.store.list_with_log("")?;
-        if !self.ignores_table_log
-            && let Some(format) = listing.table_log
-        {
-            return Err(Error::invalid(describe_table_log(&self.store.show(""), format)));
-        }
-
         let mut files = listing.files.clone();
         files.retain(|file| !self.store.is_directory_marker(file, &listing.files));
         files.retain(|file| self.pattern.as_ref().is_none_or(|pattern| matches(pattern, &file.name)));
+
+        let is_selected =
+            |root: &str| root.is_empty() || files.iter().any(|file| Path::new(&file.name).starts_with(root));
+        if !self.ignores_table_log
+            && let Some((root, format)) = listing.table_logs.iter().find(|(root, _)| is_selected(root.as_str()))
+        {
+            return Err(Error::invalid(describe_table_log(&self.store.show(root), format)));
+        }
         Ok(files)
     }
 

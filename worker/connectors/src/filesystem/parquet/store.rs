@@ -13,6 +13,7 @@ use ef_store::{CreateOutcome, RetryBudget, StoreLocation, StoreOptions, StoreRoo
 use futures::TryStreamExt;
 use object_store::path::Path as ObjectPath;
 use object_store::{ObjectMeta, ObjectStoreExt};
+use std::collections::BTreeMap;
 use std::fs;
 use std::io::{self, ErrorKind};
 use std::net::ToSocketAddrs;
@@ -34,8 +35,8 @@ pub struct StoredFile {
 #[derive(Default)]
 pub struct FileListing {
     pub files: Vec<StoredFile>,
-    /// The format of a table log among all files.
-    pub table_log: Option<&'static str>,
+    /// The formats of the tables that have a log, by their root folders.
+    pub table_logs: BTreeMap<String, &'static str>,
 }
 
 /// The files of a table.
@@ -111,7 +112,7 @@ fn walk(root: &Path, name: &str, depth: usize, found: &mut FileListing) -> io::R
             let child =
                 entry?.file_name().into_string().map_err(|name| io::Error::other(format!("{name:?} is not UTF-8")))?;
             let below = Path::new(name).join(&child).to_string_lossy().into_owned();
-            found.table_log = found.table_log.or_else(|| recognize_log(&below));
+            found.table_logs.extend(recognize_log(&below));
             if !is_hidden(&child) {
                 walk(root, &below, depth + 1, found)?;
             }
@@ -195,7 +196,7 @@ impl FileStore {
                 }
                 for ObjectMeta { location, size, last_modified, .. } in objects {
                     let name = location.as_ref()[prefix.len()..].trim_start_matches('/');
-                    found.table_log = found.table_log.or_else(|| recognize_log(name));
+                    found.table_logs.extend(recognize_log(name));
                     if !is_hidden(&name[folder.len()..]) {
                         found.files.push(StoredFile {
                             name: name.into(),

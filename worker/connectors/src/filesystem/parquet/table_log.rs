@@ -11,10 +11,11 @@ const LOGS: [(&str, &str); 4] = [
     ("metadata", "Iceberg"),
 ];
 
-/// The format of the table that a file or folder with this path belongs to.
-pub fn recognize_log(path: &str) -> Option<&'static str> {
+/// The root and the format of the table whose log has a file or folder with this path.
+pub fn recognize_log(path: &str) -> Option<(String, &'static str)> {
     let (folder, format) = LOGS.into_iter().find(|(folder, _)| path.split('/').any(|part| part == *folder))?;
-    (folder != "metadata" || path.ends_with(".metadata.json")).then_some(format)
+    let root: Vec<&str> = path.split('/').take_while(|part| *part != folder).collect();
+    (folder != "metadata" || path.ends_with(".metadata.json")).then(|| (root.join("/"), format))
 }
 
 /// The format of the table of which `path` is a partition, or the folder of data.
@@ -32,7 +33,7 @@ pub fn find_enclosing_log(path: &str, open: impl Fn(&str) -> Result<FileStore>) 
 
     // The job may lack the permission to look there.
     let store = open(root).ok()?;
-    LOGS.iter().find_map(|(folder, _)| store.list_with_log(folder).ok()?.table_log)
+    LOGS.iter().find_map(|(folder, _)| store.list_with_log(folder).ok()?.table_logs.remove(""))
 }
 
 pub fn describe_table_log(path: &str, format: &str) -> String {
