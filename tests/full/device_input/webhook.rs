@@ -1,12 +1,12 @@
 //! A webhook refuses a body that it cannot decompress, and serves more senders than it keeps connections.
 
-use super::job::{WebhookJob, assert_rows, compress_text, send_post, stop_job};
+use super::job::{WebhookJob, assert_rows, compress_text, read_head, send_post, stop_job};
 use ef_tests::ctl::EfctlClient;
 use ef_tests::process::TestHost;
 use ef_tests::servers::ports;
 use ef_tests::wait::{self, PATIENCE};
 use serde_json::json;
-use std::io::ErrorKind;
+use std::io::Write;
 use std::net::TcpStream;
 
 const SENDERS: usize = 300;
@@ -51,17 +51,16 @@ fn all_keep_alive_senders_are_served_and_their_number_is_reported() {
 }
 
 #[test]
-fn silent_connections_are_closed_for_a_sender() {
+fn silent_connections_are_closed_for_a_sender_but_a_request_in_progress_is_not() {
     let job = WebhookJob::new("n BIGINT", "'format' = 'influx'");
     let _running = job.start(&[]);
-    let silent: Vec<_> = (0..SENDERS).map(|_| job.open_connection()).collect();
+    let mut slow = job.open_connection();
+    slow.write_all(b"POST / HTTP/1.1\r\nHost: localhost\r\nContent-Length: 6\r\n\r\nm n").expect("it is open");
+    let _silent: Vec<_> = (0..SENDERS).map(|_| job.open_connection()).collect();
 
     job.deliver_text("m n=1i");
 
-    // If the sender had waited for their timeout, the connections would have ended together.
-    let open = silent.iter().filter(|stream| {
-        stream.set_nonblocking(true).expect("a socket");
-        stream.peek(&mut [0]).is_err_and(|error| error.kind() == ErrorKind::WouldBlock)
-    });
-    assert!((SENDERS * 2 / 3..SENDERS).contains(&open.count()));
+    // If that sender had waited for the timeout of the silent connections, the older request would have timed out too.
+    slow.write_all(b"=2i").expect("it is open");
+    assert_eq!(read_head(&slow)[0], "HTTP/1.1 204 No Content");
 }
