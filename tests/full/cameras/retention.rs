@@ -1,4 +1,4 @@
-//! `'sink.max-age'` deletes only the images that its table has written, unless `'sink.retention-scope'` says otherwise.
+//! `'sink.max-age'` deletes only the images that its table has written, unless `'sink.retention-scope'` is `'directory'`.
 
 use super::{pattern, workspace};
 use ef_tests::{EfctlRun, RunningEfctl};

@@ -1,4 +1,4 @@
-//! The list of the images that a table has published, so that retention deletes no others. It has one line of JSON for each, which
+//! Lists the images that a table has published, so that retention deletes no others. It has one line of JSON for each, which
 //! is durable before the image is published. A lock on its directory orders all processes that use it.
 
 use serde::{Deserialize, Serialize};
@@ -20,6 +20,11 @@ pub struct PublishedImage {
 impl PublishedImage {
     pub fn new(name: PathBuf, file: &fs::Metadata) -> PublishedImage {
         PublishedImage { modified_ms: file.mtime() * 1_000 + file.mtime_nsec() / 1_000_000, name, bytes: file.len() }
+    }
+
+    /// Whether the file is still this image. A backup may keep only the whole seconds of its time.
+    pub fn matches(&self, file: &fs::Metadata) -> bool {
+        file.len() == self.bytes && file.mtime() == self.modified_ms.div_euclid(1_000)
     }
 }
 
