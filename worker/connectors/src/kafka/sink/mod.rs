@@ -179,7 +179,10 @@ pub fn sink(
             job: place.job.clone(),
             topic: options.topic.clone(),
             inherited: false,
-            rules: TransactionSlot::new(None, options.marker_lost, fresh.budget, bugs),
+            // After a restore from a backup, even a new id may have been used before.
+            rules: TransactionSlot::new(None, options.marker_lost, fresh.budget, bugs)
+                .restored_from(permitted, restore.permit.is_some().then_some(permitted))
+                .allow_rewind(options.allow_rewind),
             segments: VecDeque::new(),
             tolerance: fresh.tolerance,
         });
@@ -295,13 +298,13 @@ fn owned(
     let permitted = restore.permit.as_ref().map_or(0, |permit| permit.epoch().0);
     let mut slots = Vec::new();
     for (number, state) in inheritance(restore, place)?.into_iter().enumerate() {
-        let unchecked = (!options.allow_rewind).then(|| state.unchecked.unwrap_or(permitted));
+        let unchecked = state.unchecked.or(Some(permitted));
         // A transactional id from another job, subtask or topic only finishes its restored rows, and gets no new ones.
         let inherited = state.job != place.job || state.subtask != place.index || state.topic != options.topic;
         let SlotState { id, subtask, job, topic, committed, segments, unchecked: _, next_bytes } = state;
         let committed = committed.map(|whole| CommitPosition::from_stored(whole, next_bytes));
         let rules = TransactionSlot::new(committed, options.marker_lost, fresh.budget, fresh.bugs);
-        let rules = rules.restored_from(permitted, unchecked);
+        let rules = rules.restored_from(permitted, unchecked).allow_rewind(options.allow_rewind);
         let (segments_left, tolerance) = (VecDeque::new(), fresh.tolerance);
         let mut slot = OwnedSlot { inherited, rules, segments: segments_left, id, subtask, job, topic, tolerance };
         let directory = directory.join(format!("restored-{number}"));

@@ -122,6 +122,7 @@ pub struct TransactionSlot {
     settled: bool,
     /// The epoch of the restored checkpoint, until it has been compared with the sink's progress as recorded in Kafka.
     unchecked: Option<u64>,
+    allows_rewind: bool,
     on_lost: MarkerLostPolicy,
     /// Rows up to this epoch may be in Kafka already, sent by another producer.
     sent: Option<u64>,
@@ -148,6 +149,7 @@ impl TransactionSlot {
             reached: committed,
             settled: false,
             unchecked: None,
+            allows_rewind: false,
             on_lost,
             sent: None,
             budget,
@@ -163,6 +165,11 @@ impl TransactionSlot {
     pub fn restored_from(mut self, epoch: u64, unchecked: Option<u64>) -> TransactionSlot {
         (self.sent, self.unchecked) = (Some(epoch), unchecked);
         self
+    }
+
+    /// Makes the slot ignore a marker that is newer than the restored checkpoint, instead of failing.
+    pub fn allow_rewind(self, allows_rewind: bool) -> TransactionSlot {
+        TransactionSlot { allows_rewind, ..self }
     }
 
     /// The restored epoch that has yet to be compared with the sink's progress marker in Kafka. It is stored in the
@@ -277,6 +284,7 @@ impl TransactionSlot {
             (Action::ReadMarker, Event::Marker(found)) => self.marker(found, now_ms),
             (Action::Commit { skip, .. }, Event::Committed { upto, took_ms, twice }) => {
                 self.attempts = 0;
+                self.unchecked = None;
                 if twice {
                     self.phase = Phase::Cold;
                 }
@@ -306,12 +314,20 @@ impl TransactionSlot {
             return SlotOutcome::Nothing;
         }
         // If the progress recorded in Kafka names an epoch that is still pending here, this job wrote it after the
-        // checkpoint. It is then no sign of a restore to an outdated checkpoint.
-        let ours = |found: CommitPosition| self.pending.iter().any(|(epoch, _)| *epoch == found.epoch);
+        // checkpoint. It is then no sign of a restore to an outdated checkpoint. But a job that is restored from a backup
+        // uses epoch numbers again, so an epoch that it cannot have sent yet does not count.
+        let ours = |found: CommitPosition| {
+            Some(found.epoch) <= self.sent && self.pending.iter().any(|(epoch, _)| *epoch == found.epoch)
+        };
         if let (Some(found), Some(restored)) = (found, self.unchecked)
             && found.epoch > restored
             && !ours(found)
         {
+            if self.allows_rewind {
+                // The marker covers only the restored rows. It stays unchecked until a transaction has replaced it.
+                return self.stored(CommitPosition::whole(restored));
+            }
+
             (self.phase, self.settled) = (Phase::Cold, false);
             return SlotOutcome::Rewound { restored, found };
         }

@@ -498,3 +498,20 @@ fn rewind_before_the_marker_is_refused_until_an_older_marker_was_seen() {
         assert_eq!(slot.step(Action::ReadMarker, Event::Marker(Some(six)), 0), SlotOutcome::Stored(six));
     }
 }
+
+#[test]
+fn marker_from_before_a_restored_backup_drops_no_new_rows() {
+    for allows_rewind in [false, true] {
+        let slot = TransactionSlot::new(None, MarkerLostPolicy::Fail, budget(), Bugs::default());
+        let mut slot = slot.restored_from(5, Some(5)).allow_rewind(allows_rewind);
+        (5..=9).for_each(|epoch| slot.add(epoch, 1));
+        let found = CommitPosition::whole(8);
+
+        slot.step(Action::Fence, Event::Fenced, 0);
+        let outcome = slot.step(Action::ReadMarker, Event::Marker(Some(found)), 0);
+
+        assert_eq!(outcome == SlotOutcome::Rewound { restored: 5, found }, !allows_rewind);
+        assert_eq!(slot.oldest(), Some(if allows_rewind { 6 } else { 5 }));
+        assert_eq!(slot.unchecked(), Some(5));
+    }
+}
