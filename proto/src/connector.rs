@@ -39,7 +39,7 @@ mod time_parsing;
 pub mod units;
 pub use bridge::{
     BRIDGE_MESSAGE_BYTES_MAX, BridgeGapPolicy, BridgeReaders, BridgeRowTime, BridgeSinkOptions, BridgeSourceOptions,
-    LOG_SIZE_ACCEPTED, UplinkOptions, parse_log_bytes,
+    LOG_SIZE_ACCEPTED, OFFLINE_SIZE, UplinkOptions, parse_log_bytes,
 };
 pub use broadcast::{BROADCAST, BroadcastOptions, COPY_BYTES_MAX, TableCompletion};
 pub use canal::CanalJsonOptions;

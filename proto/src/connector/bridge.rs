@@ -11,7 +11,7 @@ const LOG_BYTES_MIN: u64 = 4 << 20;
 
 const RATE_MIN: u64 = 1 << 10;
 
-pub(super) const OFFLINE_SIZE: OptionSpec = OptionSpec::new(
+pub const OFFLINE_SIZE: OptionSpec = OptionSpec::new(
     "offline.max-size",
     LOG_SIZE_ACCEPTED,
     "Disk space at a site for rows that are buffered for sending to the parent coordinator.",

@@ -98,7 +98,7 @@ impl KafkaSourceOptions {
 
     /// Updates the positions of the record key's columns after unused columns were pruned. If no key column is left,
     /// the key is not decoded.
-    pub(super) fn prune(&mut self, keep: &[usize]) {
+    pub fn prune(&mut self, keep: &[usize]) {
         let Some(key) = &mut self.key else { return };
         let to = |column: &usize| keep.binary_search(column).ok();
         key.columns = key.columns.iter().filter_map(to).collect();

@@ -165,4 +165,19 @@ oneof!(TableFormat in format {
     canal_json: CanalJson, avro: Avro, avro_confluent: AvroConfluent, telemetry: Telemetry, debezium_avro: DebeziumAvro,
 });
 frozen!(TelemetryOptions as Telemetry { format: known, on_error: known, epoch_unit: optional(known), pattern });
-message!(kind: TableFormat => Format { kind: oneof });
+
+impl From<&TableFormat> for wire::Format {
+    fn from(format: &TableFormat) -> wire::Format {
+        let kind: Option<wire::format::Kind> = Some(format.into());
+        let newer = newer_options::beside(format, TableFormat::try_from(kind.clone()));
+        wire::Format { kind, newer }
+    }
+}
+
+impl TryFrom<wire::Format> for TableFormat {
+    type Error = WireError;
+
+    fn try_from(format: wire::Format) -> Result<TableFormat, WireError> {
+        newer_options::with(TableFormat::try_from(format.kind)?, &format.newer)
+    }
+}

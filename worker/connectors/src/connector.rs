@@ -208,7 +208,7 @@ pub trait Connector: Sync {
         false
     }
 
-    fn describe_source(&self, _: &SourceConnector) -> TableTraits {
+    fn describe_source(&self, _: &SourceConnector, _format: Option<&str>) -> TableTraits {
         self.info().derive_source_traits()
     }
 

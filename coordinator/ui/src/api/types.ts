@@ -265,6 +265,7 @@ export interface JobDescription {
   backlog: Backlog | null;
   slowest: SlowestTask | null;
   vars: Record<string, string>;
+  guarantees: PathGuarantee[];
 }
 
 export interface JobEvent {
@@ -465,6 +466,14 @@ export interface Part {
   version: string;
   continued: Record<string, number>;
   columns: Record<string, string>;
+}
+
+export interface PathGuarantee {
+  source: string;
+  sink: string;
+  guarantee: string;
+  weakest_link: string;
+  remedy: string;
 }
 
 export interface Replacement {

@@ -42,7 +42,7 @@ impl Connector for BridgeConnector {
         Ok(PlannedSink::Typed(SinkConnector::Bridge(parse_sink_options(options)?), None))
     }
 
-    fn describe_source(&self, _: &SourceConnector) -> TableTraits {
+    fn describe_source(&self, _: &SourceConnector, _: Option<&str>) -> TableTraits {
         TableTraits { needs_idle_checkpoints: true, ..INFO.derive_source_traits() }
     }
 

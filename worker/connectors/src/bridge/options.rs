@@ -94,8 +94,8 @@ mod tests {
         let sink = parse_sink_options(&mut given).expect("accepted");
         assert_eq!((sink.site.as_str(), sink.log_bytes), ("plant-a/line-3", BridgeSinkOptions::LOG_BYTES));
         given.finish().expect("nothing is left");
-        for option in [LOG_SIZE, OFFLINE_SIZE] {
-            assert_eq!(option.default.and_then(log_bytes), Some(BridgeSinkOptions::LOG_BYTES), "{}", option.name);
+        for option in [LOG_SIZE, ef_proto::connector::OFFLINE_SIZE] {
+            assert_eq!(option.default.and_then(parse_log_bytes), Some(BridgeSinkOptions::LOG_BYTES), "{}", option.name);
         }
         let mut given = options(&[("stream", "readings"), ("listen", "[::1]:7080"), ("on-gap", "continue")]);
         let source = parse_source_options(&mut given).expect("accepted");

@@ -84,7 +84,7 @@ impl Connector for CameraConnector {
         }
     }
 
-    fn describe_source(&self, source: &SourceConnector) -> TableTraits {
+    fn describe_source(&self, source: &SourceConnector, _: Option<&str>) -> TableTraits {
         INFO.derive_traits(if source.is_bounded() { &RECORDED } else { &LIVE })
     }
 

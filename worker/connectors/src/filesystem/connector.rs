@@ -79,7 +79,7 @@ impl Connector for FilesystemConnector {
         find_by_format(format).is_some_and(|connector| connector.rejects_rows(format))
     }
 
-    fn describe_source(&self, source: &SourceConnector) -> TableTraits {
+    fn describe_source(&self, source: &SourceConnector, _: Option<&str>) -> TableTraits {
         let features =
             if let SourceConnector::Described(files) = source { list_features(&files.connector) } else { &[] };
         TableTraits { features, ..INFO.derive_source_traits() }

@@ -95,9 +95,9 @@ impl FileSourceFixture {
     }
 }
 
-/// Whether all monitored files belong to other subtasks. Only then may a subtask report that it is idle.
-fn has_no_share(source: &FilesystemSource) -> bool {
-    !source.bounded() && source.place.parallelism > 1 && source.inputs.is_empty()
+/// Only a subtask that shares a monitored directory with others may report that it is idle.
+fn may_be_idle(source: &FilesystemSource) -> bool {
+    !source.bounded() && source.place.parallelism > 1
 }
 
 /// Reads up to `batches` batches. Returns the first column's values with their partition, and the outcome (`Ok(true)`
@@ -108,8 +108,14 @@ pub(super) fn run(source: &mut FilesystemSource, batches: usize) -> (Vec<(usize,
         match source.poll(&watermarks) {
             Err(error) => return (rows, Err(error)),
             Ok(PollResult::End) => return (rows, Ok(true)),
-            Ok(PollResult::Idle) if has_no_share(source) => {}
-            Ok(PollResult::Idle | PollResult::Apart | PollResult::Watermark(..) | PollResult::Quiet(_)) => {
+            Ok(PollResult::Idle | PollResult::Active) if may_be_idle(source) => {}
+            Ok(
+                PollResult::Idle
+                | PollResult::Active
+                | PollResult::Apart
+                | PollResult::Watermark(..)
+                | PollResult::Quiet(_),
+            ) => {
                 panic!("files are not waited for")
             }
             Ok(PollResult::Wait(_)) => return (rows, Ok(false)),
@@ -522,7 +528,7 @@ fn monitoring_reads_new_files_and_lines_and_closes_idle_partitions() {
                 PollResult::Opened(partition) => opened.push(partition),
                 PollResult::Closed(partition) => closed.push(partition),
                 PollResult::Batch(b) => rows.extend(b.batch.column(0).as_primitive::<Int64Type>().values()),
-                PollResult::Idle if has_no_share(source) => {}
+                PollResult::Idle | PollResult::Active if may_be_idle(source) => {}
                 other => panic!("a monitoring source never ends: {other:?}"),
             }
         }

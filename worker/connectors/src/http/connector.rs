@@ -98,7 +98,7 @@ impl Connector for HttpConnector {
         true
     }
 
-    fn describe_source(&self, source: &SourceConnector) -> TableTraits {
+    fn describe_source(&self, source: &SourceConnector, _: Option<&str>) -> TableTraits {
         let guarantee = if is_webhook(source) {
             &WEBHOOK
         } else if source.is_bounded() {

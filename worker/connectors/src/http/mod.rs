@@ -11,7 +11,7 @@ mod options;
 #[cfg(feature = "http")]
 mod post;
 #[cfg(feature = "http")]
-mod sink;
+pub(crate) mod sink;
 mod sink_options;
 mod source;
 #[cfg(all(test, feature = "http"))]

@@ -76,7 +76,7 @@ impl Connector for KafkaConnector {
         true
     }
 
-    fn describe_source(&self, _: &SourceConnector) -> TableTraits {
+    fn describe_source(&self, _: &SourceConnector, _: Option<&str>) -> TableTraits {
         TableTraits { needs_idle_checkpoints: true, ..INFO.derive_source_traits() }
     }
 

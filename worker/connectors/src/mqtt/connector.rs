@@ -27,6 +27,8 @@ const SHARED: Guarantee = Guarantee::source(
 )
 .with_remedy("publish and subscribe with `'qos' = '2'`");
 const QOS_0: Guarantee = Guarantee::source(SinkGuarantee::None, "QoS 0").with_remedy("set `'qos' = '1'` or `'2'`");
+const SPARKPLUG: Guarantee =
+    Guarantee::source(SinkGuarantee::None, "Sparkplug nodes publish with QoS 0; gaps are counted");
 
 const INFO: ConnectorInfo = ConnectorInfo {
     options: OPTIONS,
@@ -38,6 +40,7 @@ const INFO: ConnectorInfo = ConnectorInfo {
         &QOS_2,
         &SHARED,
         &QOS_0,
+        &SPARKPLUG,
         &Guarantee::sink(SinkGuarantee::AtLeastOnce, "QoS 1 or 2"),
         &Guarantee::sink(SinkGuarantee::None, "QoS 0").with_remedy("set `'qos' = '1'`"),
     ],
@@ -81,10 +84,11 @@ impl Connector for MqttConnector {
         true
     }
 
-    fn describe_source(&self, source: &SourceConnector) -> TableTraits {
+    fn describe_source(&self, source: &SourceConnector, format: Option<&str>) -> TableTraits {
         let SourceConnector::Mqtt(mqtt) = source else { return INFO.derive_source_traits() };
 
         let guarantee = match mqtt.qos {
+            _ if format == Some("sparkplug") => &SPARKPLUG,
             0 => &QOS_0,
             2 => &QOS_2,
             _ if mqtt.group.is_some() => &SHARED,

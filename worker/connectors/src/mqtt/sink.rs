@@ -36,6 +36,7 @@ pub struct MqttSinkWriter {
     topic: Vec<Piece>,
     properties: Vec<u8>,
     encoder: Box<dyn RowEncoder>,
+    is_csv: bool,
     outgoing: Arc<SharedPublishState>,
     rejected: RejectedRows,
     thread: Option<JoinHandle<()>>,
@@ -73,6 +74,7 @@ impl MqttSinkWriter {
             topic: pieces,
             properties,
             encoder: crate::format_factory::encoder(format, schema, changelog, place)?,
+            is_csv: format.name() == "csv",
             outgoing,
             rejected,
             thread: Some(thread),
@@ -98,10 +100,14 @@ impl MqttSinkWriter {
     /// Encodes a row. None: MQTT cannot represent it, and it is rejected.
     fn message(&mut self, batch: &RecordBatch, row: usize) -> Result<Option<PublishPacket>> {
         self.payload.clear();
-        self.encoder.encode(&batch.slice(row, 1), &mut self.payload)?;
-        if self.payload.last() == Some(&b'\n') {
+        if self.is_csv {
+            // As a line, a row without values differs from an empty message.
+            self.encoder.encode(&batch.slice(row, 1), &mut self.payload)?;
             self.payload.pop();
+        } else {
+            self.encoder.write(&batch.slice(row, 1), &mut self.payload, &mut |_| {})?;
         }
+
         match self.packet(batch, row) {
             Ok(packet) => Ok(Some(packet)),
             Err(why) => self.rejected.reject(&self.payload, &format!("{}: {why}", self.name)).map(|()| None),

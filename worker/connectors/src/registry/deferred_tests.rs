@@ -3,6 +3,7 @@
 use ef_proto::connector::lookup::LookupOptions;
 use ef_proto::connector::{CommonTableOptions, DeferredOptions, OptionError};
 use ef_proto::schema::{DataType, Field, Schema};
+use ef_proto::secret::TemplateReference;
 use std::collections::BTreeMap;
 
 /// Whether a test's table is used as a source, a sink or a lookup table.
@@ -190,7 +191,7 @@ fn filled(used: Used, given: &mut DeferredOptions, value: &str) -> Result<String
         }
         Used::LookedUp => {
             let ((connector, options), left) = given.sample(|given, options| {
-                Ok((given.parse_lookup(options)?.0, LookupOptions::parse(options, 100, 1_000)?))
+                Ok((crate::parse_lookup(given, options)?.0, LookupOptions::parse(options, 100, 1_000)?))
             })?;
             (format!("{:?}", given.lookup((&connector, &options), &values, crate::parse_lookup)?), left)
         }

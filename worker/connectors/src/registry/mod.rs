@@ -56,7 +56,8 @@ pub fn time_zone_option(name: &str) -> Option<&'static str> {
 pub fn describe_table(kind: &OperatorKind) -> Option<TableTraits> {
     match kind {
         OperatorKind::Source(source) => {
-            Some(find_connector(source.connector.name()).ok()?.describe_source(&source.connector))
+            let format = source.format.as_ref().map(|format| format.name());
+            Some(find_connector(source.connector.name()).ok()?.describe_source(&source.connector, format))
         }
         OperatorKind::Sink(sink) => Some(find_connector(sink.connector.name()).ok()?.describe_sink(&sink.connector)),
         _ => None,

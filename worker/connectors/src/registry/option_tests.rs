@@ -1,6 +1,6 @@
 //! Checks that the listed options are exactly those that the parsers read.
 
-use super::FORMATS;
+use crate::FORMATS;
 use crate::connector::{ConnectorInfo, TableUse};
 use crate::{parse_lookup, parse_sink, parse_source};
 use ef_proto::connector::lookup::LookupOptions;

@@ -115,15 +115,11 @@ fn an_error_names_the_key_what_was_found_and_what_would_be_accepted() {
     let fs = [("connector", "filesystem"), ("path", "x"), ("format", "csv")];
     let with = |key, value| [&fs[..], &[(key, value)]].concat();
     for (pairs, key, message) in [
-        (
-            vec![],
-            "connector",
-            "table `t`: option 'connector' is missing, expected 'filesystem', 'kafka', 'upsert-kafka', 'mqtt', 'bridge', 'datagen' or 'nexmark' (for a table that is read)",
-        ),
+        (vec![], "connector", "table `t`: option 'connector' is missing, expected SOURCES (for a table that is read)"),
         (
             vec![("connector", "pulsar")],
             "connector",
-            "table `t`: option 'connector': found 'pulsar', expected 'filesystem', 'kafka', 'upsert-kafka', 'mqtt', 'bridge', 'datagen' or 'nexmark' (for a table that is read)",
+            "table `t`: option 'connector': found 'pulsar', expected SOURCES (for a table that is read)",
         ),
         (
             vec![("connector", "filesystem"), ("format", "csv")],
@@ -176,8 +172,12 @@ fn an_error_names_the_key_what_was_found_and_what_would_be_accepted() {
             "table `t`: connector 'nexmark' has no column `id`, expected `event_type`, `person`, `auction`, `bid`",
         ),
     ] {
+        let mut names: Vec<_> = crate::names(crate::TableUse::Read).collect();
+        let last = names.pop().expect("there are sources");
+        let message = message.replace("SOURCES", &format!("'{}' or '{last}'", names.join("', '")));
+
         let error = source(&pairs).expect_err("not acceptable");
-        assert_eq!((error.key.as_str(), error.message.as_str()), (key, message));
+        assert_eq!((error.key.as_str(), error.message), (key, message));
     }
 }
 

@@ -112,12 +112,13 @@ impl<'a> Builder<'a> {
     pub(super) fn awaits_table_load(&self, join: &PlanOperator) -> bool {
         let mut table_edges = self.plan.inputs_of(join.id).filter(|edge| join.kind.shared_input() == Some(edge.input));
 
-        !join.kind.joins_copy() && table_edges.any(|edge| {
-            let upstream = self.plan.list_sources_of(edge.from).map(|(id, _)| id).chain([edge.from]);
-            upstream.filter_map(|id| self.plan.operator(id)).any(
+        !join.kind.joins_copy()
+            && table_edges.any(|edge| {
+                let upstream = self.plan.list_sources_of(edge.from).map(|(id, _)| id).chain([edge.from]);
+                upstream.filter_map(|id| self.plan.operator(id)).any(
                 |op| matches!(&op.kind, OperatorKind::Source(source) if self.begin_table_load(op, source).is_some()),
             )
-        })
+            })
     }
 
     pub(super) fn source(

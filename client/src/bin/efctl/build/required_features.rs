@@ -1,10 +1,10 @@
 //! Finds the cargo features that the runtime executable of a standalone binary must have to run a plan.
 
-use ef_proto::connector::{ConnectorSpec, SinkConnector, SinkSpec, SourceConnector, SourceSpec, TableFormat};
+use ef_proto::connector::TableFormat;
 use ef_proto::features::Feature;
 use ef_proto::function::Builtin;
 use ef_proto::placement::Tier;
-use ef_proto::plan::{Learn, LearningAlgorithm, ModelSpec, OperatorKind, Plan, PlanOperator, Score, Sink, Source};
+use ef_proto::plan::{Learn, LearningAlgorithm, ModelSpec, OperatorKind, Plan, PlanOperator, Score};
 use ef_proto::zone::ZoneRules;
 use ef_worker::connector::{describe_table, find_connector};
 use ef_worker::expr::feature_of;

@@ -338,7 +338,12 @@ impl RandomPlanGenerator {
                 table_pattern: self.option(RandomPlanGenerator::text),
             }),
             8 => TableFormat::Telemetry(TelemetryOptions {
-                sparkplug: Default::default(),
+                sparkplug: crate::connector::telemetry::SparkplugOptions {
+                    skips_commands: self.flag(),
+                    keeps_aliases: self.flag(),
+                    requests_rebirth: self.flag(),
+                    is_partial: false,
+                },
                 format: self.any(),
                 on_error: self.any(),
                 epoch_unit: self.option(RandomPlanGenerator::any),

@@ -6,7 +6,7 @@ use crate::Sink;
 use crate::connector::{Connector, TableDeclaration};
 use crate::delivery::testing::{open, schema};
 use crate::elasticsearch::ElasticsearchConnector;
-use crate::http::HttpSinkBuffer;
+use crate::http::sink::HttpSinkBuffer;
 use crate::http::testing::{self, MockResponse, service};
 use crate::influxdb::InfluxDbConnector;
 use crate::rejected::tests::{place_with_error_table, taken};

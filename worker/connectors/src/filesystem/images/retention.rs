@@ -93,7 +93,7 @@ impl RetentionLimits {
         let entries = images.len();
         images.retain(|image| {
             let file = self.directory.join(&image.name).symlink_metadata();
-            file.is_ok_and(|file| PublishedImage::new(image.name.clone(), &file) == *image)
+            file.is_ok_and(|file| image.matches(&file))
         });
         images.sort_unstable();
         images.dedup();

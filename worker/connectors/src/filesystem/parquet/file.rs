@@ -117,6 +117,10 @@ impl<'a> ParquetFile<'a> {
         self.metadata.metadata().num_row_groups()
     }
 
+    pub fn count_rows(&self, group: usize) -> u64 {
+        self.metadata.metadata().row_group(group).num_rows().max(0) as u64
+    }
+
     /// Reads a row group from the row `offset` on. The batches have the top-level columns `columns`, in the file's order.
     pub fn read(&self, group: usize, offset: u64, columns: &[usize]) -> Result<ParquetRecordBatchReader> {
         let place = || format!("file \"{}\", row group {group}", self.store.show(&self.file.name));

@@ -17,6 +17,8 @@ mod partition;
 #[cfg(feature = "parquet")]
 mod prune;
 #[cfg(feature = "parquet")]
+mod row_group;
+#[cfg(feature = "parquet")]
 mod scan;
 #[cfg(feature = "parquet")]
 mod sink;

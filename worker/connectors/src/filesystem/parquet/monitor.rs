@@ -35,7 +35,7 @@ pub fn monitor_files(scan: &mut Scan, interval: Duration, stopped: &Receiver<()>
             let mut files = listed?;
             files.sort_by_key(|file| file.modified_ms);
             scan.listed = files.iter().map(|file| file.name.clone()).collect();
-            scan.check_filter(&files)?;
+            scan.check_filter(&files);
 
             let changed: Vec<&StoredFile> = files.iter().filter(|file| !scan.has_read(file)).collect();
             if let Some(change) = handover.step(!changed.is_empty(), find_newest(scan, &files)) {

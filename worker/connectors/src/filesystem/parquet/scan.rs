@@ -1,20 +1,21 @@
 //! The thread that reads the row groups of one subtask. A row group belongs to a subtask by its number plus the hash of
 //! its file's name, or of a monitored file's content. So subtasks need no coordination, and one large file is read in parallel.
 
-use super::conform::{conform, position};
+use super::conform::position;
 use super::file::ParquetFile;
 use super::partition;
 use super::prune::PartitionFilter;
+use super::row_group::RowGroupReader;
 use super::store::{FileStore, StoredFile};
 use super::table_log::describe_table_log;
 use crate::PollResult;
 use crate::error::{Error, ErrorCode, ErrorContext, Result};
-use crate::format::{constant, parse_column};
+use crate::format::{DecodeError, ErrorRows, constant, parse_column};
 use crate::metrics::{SourceNotice, StallReasons};
-use arrow_array::{ArrayRef, RecordBatch, RecordBatchOptions, UInt32Array, new_null_array};
+use arrow_array::{ArrayRef, RecordBatch};
 use ef_proto::expr::Expr;
 use ef_proto::keys::hash_bytes;
-use ef_proto::schema::{Field, Schema};
+use ef_proto::schema::Schema;
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
@@ -24,6 +25,7 @@ use std::time::Duration;
 
 /// The number of rows read of a row group that has been read completely.
 pub const COMPLETE: u64 = u64::MAX;
+const NO_FOOTER: &str = "it does not end with a Parquet footer, so it is truncated or in another format";
 
 /// How far one version of a file has been read.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -59,6 +61,9 @@ pub enum ScanEvent {
     File(String, FileProgress),
     /// The next rows of a row group.
     Rows(usize, RecordBatch),
+    /// This many next rows of a row group cannot be read, with a row for the error table.
+    RejectedRows(usize, u64, Option<RecordBatch>),
+    RejectedFile(String, FileProgress, Option<RecordBatch>),
     RowGroupEnded(usize),
     /// The file has been deleted.
     Gone(String),
@@ -72,6 +77,9 @@ pub enum ScanEvent {
 
 /// The files and the columns that a scan reads.
 pub struct ScanPlan {
+    pub table: String,
+    /// Whether the table has an error table.
+    pub keeps_errors: bool,
     pub store: FileStore,
     pub pattern: Option<glob::Pattern>,
     /// The files of a bounded source, or how often to list them.
@@ -94,7 +102,7 @@ pub struct ScanPlan {
 }
 
 /// Where the values of a column come from.
-enum ColumnOrigin {
+pub enum ColumnOrigin {
     /// A top-level column of the file.
     File(usize),
     /// The one value of a partition folder or of METADATA.
@@ -185,11 +193,11 @@ pub struct ScanThread {
 pub struct Scan {
     pub plan: Arc<ScanPlan>,
     /// The only columns that are needed, if the scan just looks ahead for event times. The others are NULL.
-    only: Option<Vec<usize>>,
+    pub only: Option<Vec<usize>>,
     pub progress: ScanProgress,
     /// The files of the last listing of a monitored directory.
     pub listed: BTreeSet<String>,
-    /// The listed files that had no footer yet.
+    /// The listed files that had no footer yet, or that another subtask rejects.
     incomplete: BTreeMap<String, StoredFile>,
     filter: PartitionFilter,
     /// Whether a file has shown which columns come from folders.
@@ -229,7 +237,7 @@ impl Scan {
     fn run(&mut self, stopped: &Receiver<()>) -> Result<()> {
         match &self.plan.clone().files {
             Ok(files) => {
-                self.check_filter(files)?;
+                self.check_filter(files);
                 files.iter().try_for_each(|file| self.read_file(file))?;
                 self.send(ScanEvent::CaughtUp)
             }
@@ -238,21 +246,21 @@ impl Scan {
     }
 
     /// A column in a file takes precedence over a folder of its name. One file stands for all, if possible one that is needed.
-    pub fn check_filter(&mut self, files: &[StoredFile]) -> Result<()> {
+    pub fn check_filter(&mut self, files: &[StoredFile]) {
         let plan = &self.plan;
         if self.is_filter_checked || !files.iter().any(|file| self.filter.excludes(&plan.store.show(&file.name))) {
-            return Ok(());
+            return;
         }
 
         let sample = files.iter().find(|file| !self.filter.excludes(&plan.store.show(&file.name))).unwrap_or(&files[0]);
-        if let Some(parquet) = ParquetFile::open(&plan.store, sample)? {
+        // A file that cannot be opened is reported when it is read.
+        if let Ok(Some(parquet)) = ParquetFile::open(&plan.store, sample) {
             self.filter.ignore_columns(|column| {
                 plan.metadata.iter().any(|(at, _)| *at == column)
                     || position(parquet.fields(), &plan.schema.fields[column].name).is_some()
             });
             self.is_filter_checked = true;
         }
-        Ok(())
     }
 
     /// The progress of a file that has not changed. A copy of a bounded input has only another modification time.
@@ -310,17 +318,39 @@ impl Scan {
             return self.send(ScanEvent::File(file.name.clone(), FileProgress::new(file, 0)));
         }
 
-        let Some(parquet) = ParquetFile::open(&plan.store, file)? else {
-            let what = "it does not end with a Parquet footer, so it is truncated or in another format";
-            return match is_bounded {
-                true => Err(Error::invalid(format!("file \"{path}\": {what}"))),
-                false => {
-                    self.incomplete.retain(|name, _| self.listed.contains(name));
-                    self.incomplete.insert(file.name.clone(), file.clone());
-                    self.send(ScanEvent::Notice(SourceNotice { place: path, what: format!("not read yet: {what}") }))
-                }
-            };
+        let (parquet, origins) = match self.open_file(&plan, file) {
+            Ok(Some(opened)) => opened,
+            Ok(None) => {
+                self.skip_until_changed(file);
+                return self
+                    .send(ScanEvent::Notice(SourceNotice { place: path, what: format!("not read yet: {NO_FOOTER}") }));
+            }
+            Err(error) => return self.reject_file(file, error),
         };
+
+        let mut progress = self.find_progress(file).cloned().map_or_else(|| self.begin_file(file, &parquet), Ok)?;
+        self.send(ScanEvent::File(file.name.clone(), progress.clone()))?;
+        for group in plan.list_unread_groups(&file.name, &progress) {
+            let offset = progress.rows.insert(group, COMPLETE).unwrap_or(0);
+            RowGroupReader::new(self, &origins, &path, group, offset).read(&parquet)?;
+        }
+        self.progress.insert(file.name.clone(), progress);
+        Ok(())
+    }
+
+    /// None: a monitored file is still being written.
+    fn open_file<'a>(
+        &self,
+        plan: &'a ScanPlan,
+        file: &'a StoredFile,
+    ) -> Result<Option<(ParquetFile<'a>, Vec<ColumnOrigin>)>> {
+        let path = plan.store.show(&file.name);
+        let parquet = match ParquetFile::open(&plan.store, file)? {
+            Some(parquet) => parquet,
+            None if plan.files.is_ok() => return Err(Error::invalid(format!("file \"{path}\": {NO_FOOTER}"))),
+            None => return Ok(None),
+        };
+
         if !plan.declared.fields.iter().any(|field| position(parquet.fields(), &field.name).is_some()) {
             let found: Vec<&str> = parquet.fields().iter().take(50).map(|field| field.name().as_str()).collect();
             return Err(Error::invalid(format!(
@@ -329,15 +359,8 @@ impl Scan {
             )));
         }
 
-        let mut progress = self.find_progress(file).cloned().map_or_else(|| self.begin_file(file, &parquet), Ok)?;
-        self.send(ScanEvent::File(file.name.clone(), progress.clone()))?;
         let origins = self.origins(file, &parquet)?;
-        for group in plan.list_unread_groups(&file.name, &progress) {
-            let offset = progress.rows.insert(group, COMPLETE).unwrap_or(0);
-            self.row_group(&parquet, &origins, (group, offset), &path)?;
-        }
-        self.progress.insert(file.name.clone(), progress);
-        Ok(())
+        Ok(Some((parquet, origins)))
     }
 
     fn origins(&self, file: &StoredFile, parquet: &ParquetFile<'_>) -> Result<Vec<ColumnOrigin>> {
@@ -353,53 +376,31 @@ impl Scan {
         Ok(origins)
     }
 
-    fn row_group(
-        &self,
-        parquet: &ParquetFile<'_>,
-        origins: &[ColumnOrigin],
-        (group, offset): (usize, u64),
-        path: &str,
-    ) -> Result<()> {
-        let read =
-            origins.iter().filter_map(|origin| if let ColumnOrigin::File(at) = origin { Some(*at) } else { None });
-        let read: Vec<usize> = read.collect::<BTreeSet<_>>().into_iter().collect();
-        let place = || format!("file \"{path}\", row group {group}");
-        let fields = self
-            .plan
-            .schema
-            .fields
-            .iter()
-            .map(|field| Field { nullable: field.nullable || self.only.is_some(), ..field.clone() });
-        let schema = Schema::new(fields.collect()).to_arrow();
-        for batch in parquet.read(group, offset, &read)? {
-            let batch = batch.invalid(place)?;
-            let rows = batch.num_rows();
-            let column = |(origin, field): (&ColumnOrigin, &Field)| match origin {
-                ColumnOrigin::File(at) => conform(
-                    batch.column(read.partition_point(|other| other < at)),
-                    &field.ty.to_arrow(),
-                    self.plan.is_utc,
-                )
-                .map_err(|what| {
-                    Error::invalid(format!(
-                        "{}: column \"{}\" is declared as {}, but {what}",
-                        place(),
-                        field.name,
-                        field.ty
-                    ))
-                }),
-                ColumnOrigin::Constant(value) => {
-                    arrow_select::take::take(value, &UInt32Array::from(vec![0; rows]), None).internal(place)
-                }
-                ColumnOrigin::Absent => Ok(new_null_array(&field.ty.to_arrow(), rows)),
-            };
-            let columns = origins.iter().zip(&self.plan.schema.fields).map(column).collect::<Result<_>>()?;
-            let options = RecordBatchOptions::new().with_row_count(Some(rows));
-            self.send(ScanEvent::Rows(
-                group,
-                RecordBatch::try_new_with_options(schema.clone(), columns, &options).invalid(place)?,
-            ))?;
+    /// Makes a row of the error table, or returns the error if there is no such table or the input is not at fault.
+    pub fn describe_rejection(&self, path: &str, error: Error) -> Result<Option<RecordBatch>> {
+        if !self.plan.keeps_errors || error.code != ErrorCode::Invalid {
+            return Err(error);
         }
-        self.send(ScanEvent::RowGroupEnded(group))
+
+        let mut errors = ErrorRows::default();
+        errors.push(&self.plan.table, Some(path), None, &DecodeError::new(0, 0, None, error.message, b""));
+        errors.take()
+    }
+
+    /// One subtask reports a file that cannot be opened, and records it as read.
+    fn reject_file(&mut self, file: &StoredFile, error: Error) -> Result<()> {
+        let errors = self.describe_rejection(&self.plan.store.show(&file.name), error)?;
+        if !self.plan.owns(&file.name, None, 0) {
+            self.skip_until_changed(file);
+            return Ok(());
+        }
+
+        self.progress.insert(file.name.clone(), FileProgress::new(file, 0));
+        self.send(ScanEvent::RejectedFile(file.name.clone(), FileProgress::new(file, 0), errors))
+    }
+
+    fn skip_until_changed(&mut self, file: &StoredFile) {
+        self.incomplete.retain(|name, _| self.listed.contains(name));
+        self.incomplete.insert(file.name.clone(), file.clone());
     }
 }

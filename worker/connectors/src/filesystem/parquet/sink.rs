@@ -83,8 +83,8 @@ impl ParquetSink {
         place: &SubtaskContext,
         restore: &SinkRestore<'_>,
     ) -> Result<ParquetSink> {
-        let area_at = |path: &str| StagingArea::open(FileStore::open(path, &options.store, &place.secrets)?);
-        let store = FileStore::open(&options.path, &options.store, &place.secrets)?;
+        let area_at = |path: &str| StagingArea::open(FileStore::open(path, &options.store, place)?);
+        let store = FileStore::open(&options.path, &options.store, place)?;
         let local = if let FileStore::Local(root) = &store { root.clone() } else { place.scratch.clone() };
         ef_store::create_directory(&local.join(STAGING))
             .invalid(|| format!("cannot create the directory `{}`", local.display()))?;

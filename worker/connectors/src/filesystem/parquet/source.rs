@@ -90,7 +90,9 @@ impl ParquetSource {
         let (root, pattern) = split_glob(&options.path)?;
         let mut position = merged(restored)?;
         let mut plan = ScanPlan {
-            store: FileStore::open(root, &options.store, &place.secrets)?,
+            store: FileStore::open(root, &options.store, place)?,
+            table: source.table.clone(),
+            keeps_errors: place.keeps_errors,
             pattern,
             files: options.monitor_interval_ms.map(Duration::from_millis).map_or(Ok(Vec::new()), Err),
             schema: source.physical.clone(),
@@ -106,7 +108,7 @@ impl ParquetSource {
             stall_reasons: place.stall_reasons.clone(),
         };
         if !plan.ignores_table_log
-            && let Some(format) = find_enclosing_log(root, |path| FileStore::open(path, &options.store, &place.secrets))
+            && let Some(format) = find_enclosing_log(root, |path| FileStore::open(path, &options.store, place))
         {
             return Err(Error::invalid(describe_table_log(root, format)));
         }
@@ -175,6 +177,11 @@ impl ParquetSource {
         }
     }
 
+    fn emit_errors(&self, errors: Option<RecordBatch>) -> PollResult {
+        let batch = RecordBatch::new_empty(self.plan.schema.to_arrow());
+        PollResult::Batch(SourceBatch { lane: 0, batch, errors, field_errors: 0, field_error: None, bytes: 0 })
+    }
+
     fn emit(&mut self, group: usize, mut batch: RecordBatch) -> PollResult {
         if batch.num_rows() > self.rows_max {
             self.rest = Some(ScanEvent::Rows(group, batch.slice(self.rows_max, batch.num_rows() - self.rows_max)));
@@ -211,6 +218,15 @@ impl Source for ParquetSource {
                 ScanEvent::File(name, progress) => {
                     self.position.files.insert(name.clone(), progress);
                     self.file = name;
+                }
+                ScanEvent::RejectedRows(group, rows, errors) => {
+                    self.advance(group, rows);
+                    self.emitted = self.emitted.saturating_add(rows);
+                    return Ok(self.emit_errors(errors));
+                }
+                ScanEvent::RejectedFile(name, progress, errors) => {
+                    self.position.files.insert(name, progress);
+                    return Ok(self.emit_errors(errors));
                 }
                 ScanEvent::RowGroupEnded(group) => self.advance(group, COMPLETE),
                 ScanEvent::Gone(name) => drop(self.position.files.remove(&name)),
@@ -268,6 +284,7 @@ impl PartitionTimes for ParquetSource {
                     self.oldest.push_back((self.scanned, oldest));
                 }
             }
+            Some(ScanEvent::RejectedRows(_, rows, _)) => self.scanned = self.scanned.saturating_add(rows),
             Some(ScanEvent::CaughtUp) => self.thread = None,
             _ => {}
         }

@@ -2,11 +2,13 @@
 
 use super::options::ObjectStoreAccess;
 use super::table_log::recognize_log;
+use crate::SubtaskContext;
 use crate::error::{Error, ErrorCode, ErrorContext, Result};
+use crate::metrics::StallReasons;
 use crate::net::guard::AddressGuard;
-use crate::secrets::SecretResolver;
 use bytes::Bytes;
 use ef_proto::checkpoint::StateFile;
+use ef_proto::rpc::SubtaskStallKind;
 use ef_proto::secret::SecretTemplate;
 use ef_store::options::{CredentialSource, ResolvedSecret};
 use ef_store::{CreateOutcome, RetryBudget, StoreLocation, StoreOptions, StoreRoot};
@@ -51,6 +53,7 @@ pub struct RemoteFiles {
     shown: String,
     runtime: tokio::runtime::Runtime,
     cancelled: Arc<Notify>,
+    stall_reasons: StallReasons,
 }
 
 impl RemoteFiles {
@@ -58,9 +61,25 @@ impl RemoteFiles {
         self.runtime.block_on(async {
             tokio::select! {
                 result = request => result,
+                never = self.report_outage() => match never {},
                 () = self.cancelled.notified() => Err(Error::new(ErrorCode::Unavailable, "the task was cancelled")),
             }
         })
+    }
+
+    /// Reports the errors that the client retries, until the request ends.
+    async fn report_outage(&self) -> std::convert::Infallible {
+        let stall = self.stall_reasons.reporter();
+        loop {
+            tokio::time::sleep(std::time::Duration::from_secs(1)).await;
+            let Some(error) = self.root.last_error() else { continue };
+
+            let what = format!("cannot access `{}`: {error}", self.shown);
+            if !stall.is_met() {
+                tracing::warn!("{what}; the request is repeated");
+            }
+            stall.meets(SubtaskStallKind::Server, &what);
+        }
     }
 
     /// Sends a request about an object. Returns `None` if the object does not exist.
@@ -137,14 +156,14 @@ pub fn split_glob(path: &str) -> Result<(&str, Option<glob::Pattern>)> {
 }
 
 impl FileStore {
-    pub fn open(path: &str, access: &ObjectStoreAccess, secrets: &SecretResolver) -> Result<FileStore> {
+    pub fn open(path: &str, access: &ObjectStoreAccess, place: &SubtaskContext) -> Result<FileStore> {
         let location = StoreLocation::parse(path)?;
         if let StoreLocation::Directory(directory) = location {
             return Ok(FileStore::Local(directory));
         }
         access.endpoint.as_deref().map(admit).transpose()?;
         let reveal = |template: &SecretTemplate| -> Result<CredentialSource> {
-            Ok(CredentialSource::Resolved(ResolvedSecret(secrets.reveal(template)?.expose().into())))
+            Ok(CredentialSource::Resolved(ResolvedSecret(place.secrets.reveal(template)?.expose().into())))
         };
         let options = StoreOptions {
             endpoint: access.endpoint.clone(),
@@ -158,7 +177,13 @@ impl FileStore {
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
         let runtime = runtime.unavailable(|| "cannot start the object store's client".into())?;
         let root = runtime.block_on(async { StoreRoot::open(&location, &options, RetryBudget::Full) })?;
-        Ok(FileStore::Remote(RemoteFiles { root, shown: location.to_string(), runtime, cancelled: Arc::default() }))
+        Ok(FileStore::Remote(RemoteFiles {
+            root,
+            shown: location.to_string(),
+            runtime,
+            cancelled: Arc::default(),
+            stall_reasons: place.stall_reasons.clone(),
+        }))
     }
 
     /// A function that makes the current or next request to an object store fail.

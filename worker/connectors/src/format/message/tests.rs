@@ -1,3 +1,5 @@
+//! Tests of how messages are decoded.
+
 use super::*;
 use arrow_array::cast::AsArray;
 use arrow_array::types::Int64Type;

@@ -1,6 +1,6 @@
 //! Sample messages of each format, and the rows or errors that they give.
 
-use crate::format::{MessageDecoder, NulledFieldErrors, RowDecoder, decoder, encode};
+use crate::format::{MessageDecoder, NulledFieldErrors, decoder, encode};
 use base64::Engine;
 use base64::prelude::BASE64_STANDARD;
 use ef_proto::connector::{OnError, TableFormat, TelemetryFormat, TelemetryOptions};

@@ -145,9 +145,9 @@ fn filters_covered_by_others_are_removed() {
     let filters = |topic: &str| source(&[("topic", topic)]).expect("well-formed");
     assert_eq!(filters("plants/#; plants/+/temperature").filters, ["plants/#"]);
     let table = filters("a/+/c; a/b/+; x");
-    assert!(table.has_overlap() && !filters("a/+; b/+").has_overlap());
+    assert!(has_overlap(&table) && !has_overlap(&filters("a/+; b/+")));
     assert_eq!(
-        [table.first_match("a/b/c"), table.first_match("a/b/d"), table.first_match("b")],
+        [find_first_match(&table, "a/b/c"), find_first_match(&table, "a/b/d"), find_first_match(&table, "b")],
         [Some(0), Some(1), None]
     );
 }

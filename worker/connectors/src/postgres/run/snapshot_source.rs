@@ -79,7 +79,7 @@ impl SnapshotSource {
         let (kinds, rows): (Vec<i8>, Vec<&str>) =
             changes(&self.rows, &next).map(|(kind, row)| (kind as i8, row)).unzip();
         let bytes = rows.iter().map(|row| row.len() as u64).sum();
-        let mut columns = batch(self.decoder.as_mut(), &rows, &self.table)?.columns().to_vec();
+        let mut columns = batch(self.decoder.as_mut(), &rows, &self.table, None)?.columns().to_vec();
         columns.push(Arc::new(Int8Array::from(kinds)));
         let failed = || format!("cannot encode the rows of table `{}`", self.table);
         let batch = RecordBatch::try_new(self.schema.clone(), columns).internal(failed)?;

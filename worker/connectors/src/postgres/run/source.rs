@@ -6,7 +6,7 @@ use super::scan::{ScanDeclaration, ScanEvent, ScanPosition, ScanThread, TableSca
 use crate::connector::OpenContext;
 use crate::error::{Error, ErrorContext, Result};
 use crate::format::decode::{DecodeProgress, DecodeStopReason};
-use crate::format::{RowDecoder, decoder};
+use crate::format::{ErrorRows, RowDecoder, decoder};
 use crate::metrics::SourceNotice;
 use crate::net::retry::jitter;
 use crate::postgres::options::PostgresSettings;
@@ -25,6 +25,7 @@ const ANY_VALUE: &str = "a column declared as STRING reads any `numeric`, date o
 pub struct PostgresSource {
     table: String,
     bounded: bool,
+    keeps_errors: bool,
     decoder: Box<dyn RowDecoder>,
     position: ScanPosition,
     phase: Phase,
@@ -63,7 +64,15 @@ impl PostgresSource {
             Phase::Unopened(scan(settings, opening, source, source.physical.fields.clone(), position.clone())?)
         };
         let decoder = decoder(&TableFormat::Json(JsonOptions::default()), &source.physical)?;
-        Ok(PostgresSource { table: source.table.clone(), bounded, decoder, position, phase, notices: Vec::new() })
+        Ok(PostgresSource {
+            table: source.table.clone(),
+            bounded,
+            keeps_errors: place.keeps_errors,
+            decoder,
+            position,
+            phase,
+            notices: Vec::new(),
+        })
     }
 }
 
@@ -93,8 +102,14 @@ pub(super) fn scan(
     scanner.start(&source.table)
 }
 
-/// Decodes rows, which are JSON objects, into one batch, because they share one position.
-pub(super) fn batch(decoder: &mut dyn RowDecoder, rows: &[impl AsRef<str>], table: &str) -> Result<RecordBatch> {
+/// Decodes rows, which are JSON objects, into one batch, because they share one position. Without `errors`, a row that cannot be
+/// decoded is an error.
+pub(super) fn batch(
+    decoder: &mut dyn RowDecoder,
+    rows: &[impl AsRef<str>],
+    table: &str,
+    mut errors: Option<&mut ErrorRows>,
+) -> Result<RecordBatch> {
     let mut batches = Vec::new();
     for row in rows.iter().map(AsRef::as_ref) {
         // A column of type json may contain line breaks, which the decoder must not see.
@@ -106,6 +121,11 @@ pub(super) fn batch(decoder: &mut dyn RowDecoder, rows: &[impl AsRef<str>], tabl
                 DecodeStopReason::Input => break,
                 DecodeStopReason::Full => batches.push(decoder.take()?),
                 DecodeStopReason::Bad(error) => {
+                    if let Some(errors) = &mut errors {
+                        errors.push(table, None, None, &error);
+                        break;
+                    }
+
                     let row: String = row.chars().take(200).collect();
                     return Err(Error::invalid(format!("table `{table}`: {error}, in the row {row}; {ANY_VALUE}")));
                 }
@@ -154,14 +174,16 @@ impl Source for PostgresSource {
                         return Ok(PollResult::Wait(5));
                     }
                 };
-                let batch = batch(self.decoder.as_mut(), &page.rows, &self.table)?;
+                let mut errors = ErrorRows::default();
+                let batch =
+                    batch(self.decoder.as_mut(), &page.rows, &self.table, self.keeps_errors.then_some(&mut errors))?;
                 self.phase = if page.position.ended { Phase::Closed } else { Phase::Running(reading) };
                 let bytes = page.rows.iter().map(|row| row.len() as u64).sum();
                 self.position = page.position;
                 Ok(PollResult::Batch(SourceBatch {
                     lane: 0,
                     batch,
-                    errors: None,
+                    errors: errors.take()?,
                     field_errors: 0,
                     field_error: None,
                     bytes,

@@ -1,7 +1,7 @@
 //! Tests of the Redis sink's options.
 
 use super::*;
-use ef_proto::connector::SinkConnector;
+use ef_proto::connector::{RedisServerOptions, SinkConnector};
 use ef_proto::schema::{DataType, Field};
 use ef_proto::secret::SecretTemplate;
 

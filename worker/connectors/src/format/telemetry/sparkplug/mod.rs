@@ -106,6 +106,9 @@ fn visit(
             for member in &mut members {
                 member.timestamp = member.timestamp.or(metric.timestamp);
                 member.is_historical |= metric.is_historical;
+                if member.find_quality()? == payload::GOOD_QUALITY {
+                    member.properties = metric.properties;
+                }
             }
             visit(&members, (name, depth + 1), birth, each)?;
         }

@@ -52,7 +52,7 @@ const DATE_TIME: u32 = 13;
 const ARRAY_OFFSET: u32 = 21;
 
 const BAD_QUALITY: i32 = 0;
-const GOOD_QUALITY: i32 = 192;
+pub const GOOD_QUALITY: i32 = 192;
 
 /// The value of a protobuf field.
 #[derive(Clone, Copy)]
