@@ -95,6 +95,7 @@ if includes test-full; then
 	need mosquitto_pub mosquitto-clients
 	need systemd-analyze systemd
 	need valgrind valgrind
+	need avro python3-avro
 	duckdb="$HOME/.cache/edgeflow/duckdb"
 	if lacks duckdb && [ ! -x "$duckdb/duckdb_cli/duckdb" ]; then need pip3 python3-pip; fi
 	if lacks mosquitto; then servers="$servers mosquitto"; fi

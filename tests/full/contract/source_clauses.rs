@@ -1,0 +1,242 @@
+//! The clauses for sources.
+
+use super::Clause;
+use super::job::{ContractJob, ERROR_TABLE, check_present, check_unique, declare_result, format_time, read_objects};
+use anyhow::{Result, bail, ensure};
+use ef_proto::connector::SinkGuarantee;
+use ef_tests::wait;
+use std::ops::Range;
+use std::path::Path;
+use std::time::Duration;
+
+pub const ALL: &[Clause] =
+    &[Clause::Recovery, Clause::Watermark, Clause::Unreachable, Clause::Unchanged, Clause::Poison];
+
+/// Bytes that no format decodes to a row with an id.
+pub const POISON: &str = "{\"id\": \u{0}[[[\n";
+
+/// Longer than a broadcast join waits for a table that is connected but silent.
+const UNREACHABLE_TIME: Duration = Duration::from_secs(7);
+
+const PRIMARY_KEY: &str = ", PRIMARY KEY (id) NOT ENFORCED";
+
+/// The other side of a source with the columns `id BIGINT` and `ts TIMESTAMP(3)`.
+pub trait TestInput {
+    /// The options of a table that reads from the first row and never ends.
+    fn format_options(&self) -> String;
+
+    /// Stores rows, and returns when they are acknowledged. The job has been started, but may not be connected yet.
+    fn append(&mut self, ids: Range<i64>) -> Result<()>;
+
+    /// Stores a message that cannot be decoded.
+    fn append_poison(&mut self) -> Result<()> {
+        bail!("the fixture stores no bad messages")
+    }
+
+    fn disconnect(&mut self) -> Result<()> {
+        bail!("the fixture cannot be disconnected")
+    }
+
+    /// Makes the input look new without changing it: updates modification times, or resets connections.
+    fn touch(&mut self) -> Result<()> {
+        Ok(())
+    }
+
+    /// Whether the input keeps the rows that a job has read.
+    fn is_replayable(&self) -> bool {
+        true
+    }
+
+    /// Whether the table is a changelog, which needs a PRIMARY KEY.
+    fn is_updating(&self) -> bool {
+        false
+    }
+}
+
+/// A row as a line of JSON.
+pub fn encode_row(id: i64) -> String {
+    format!("{{\"id\":{id},\"ts\":\"{}\"}}\n", format_time(id))
+}
+
+pub fn check(clause: Clause, directory: &Path, input: &mut dyn TestInput) -> Result<()> {
+    match clause {
+        Clause::Recovery => check_recovery(directory, input),
+        Clause::Watermark => check_watermark(directory, input),
+        Clause::Unreachable => check_unreachable(directory, input),
+        Clause::Unchanged => check_unchanged(directory, input),
+        Clause::Poison => check_poison(directory, input),
+        _ => bail!("not a clause for sources"),
+    }
+}
+
+fn declare_input(input: &dyn TestInput, constraints: &str, options: &str) -> String {
+    let key = if input.is_updating() && constraints != PRIMARY_KEY { PRIMARY_KEY } else { "" };
+    format!(
+        "CREATE TABLE input (id BIGINT, ts TIMESTAMP(3) {constraints} {key}) WITH ({} {options});",
+        input.format_options()
+    )
+}
+
+fn create_copy_job(directory: &Path, tables: &str) -> ContractJob {
+    ContractJob::new(directory, &format!("{tables} {} SELECT * FROM input;", declare_result("debezium-json")))
+}
+
+fn read_ids(directory: &Path) -> Vec<i64> {
+    read_objects(&directory.join("out")).iter().filter_map(|change| change["after"]["id"].as_i64()).collect()
+}
+
+fn deliver_rows(job: &mut ContractJob, directory: &Path, input: &mut dyn TestInput, ids: Range<i64>) -> Result<()> {
+    input.append(ids.clone()).map_err(|error| error.context(job.read_log()))?;
+    job.await_ok(|| check_present(&read_ids(directory), ids.clone()))
+}
+
+fn check_recovery(directory: &Path, input: &mut dyn TestInput) -> Result<()> {
+    let mut job = create_copy_job(directory, &declare_input(input, "", ""));
+    let guarantee = job.find_declared_guarantee()?;
+
+    job.start(1)?;
+    deliver_rows(&mut job, directory, input, 0..10)?;
+    job.kill();
+    job.back_up(&["state", "out"]);
+
+    job.start(3)?;
+    deliver_rows(&mut job, directory, input, 10..20)?;
+    input.append(20..30)?;
+
+    job.start(2)?;
+    deliver_rows(&mut job, directory, input, 30..40)?;
+    if guarantee != SinkGuarantee::None {
+        job.await_ok(|| check_present(&read_ids(directory), 0..40))?;
+    }
+    job.stop()?;
+    check_unique(&read_ids(directory), guarantee)?;
+
+    job.restore(&["state", "out"])?;
+    job.start(2)?;
+    deliver_rows(&mut job, directory, input, 40..50)?;
+    if input.is_replayable() {
+        job.await_ok(|| check_present(&read_ids(directory), 0..50))?;
+    }
+    job.stop()?;
+    check_unique(&read_ids(directory), guarantee)
+}
+
+fn create_window_job(directory: &Path, table: &str) -> ContractJob {
+    let query = "SELECT COUNT(*) AS n FROM TUMBLE(TABLE input, DESCRIPTOR(ts), INTERVAL '1' SECOND) GROUP BY window_start, window_end";
+    ContractJob::new(directory, &format!("{table} {} {query};", declare_result("json")))
+}
+
+fn check_watermark(directory: &Path, input: &mut dyn TestInput) -> Result<()> {
+    let mut job = create_window_job(directory, &declare_input(input, ", WATERMARK FOR ts AS ts", ""));
+    job.start(4)?;
+
+    for second in 0..6 {
+        input.append(second * 10..second * 10 + 10)?;
+    }
+
+    job.await_ok(|| {
+        let counts: Vec<_> = read_objects(&directory.join("out")).iter().map(|row| row["n"].clone()).collect();
+        ensure!(counts == [10; 5], "five windows of ten rows are complete, but these fired: {counts:?}");
+        Ok(())
+    })
+}
+
+/// The job may fail or wait. It must not finish, and a join must not conclude that its row has no match.
+fn check_unreachable(directory: &Path, input: &mut dyn TestInput) -> Result<()> {
+    input.disconnect()?;
+
+    let mut copy = create_copy_job(&directory.join("copy"), &declare_input(input, "", ""));
+    let sql = format!(
+        "{} CREATE TABLE probes (n BIGINT, proc AS PROCTIME()) WITH ('connector' = 'datagen', 'rows-per-second' = '5');
+         SELECT n, id FROM probes LEFT JOIN input FOR SYSTEM_TIME AS OF probes.proc ON n = id;",
+        declare_input(input, PRIMARY_KEY, "")
+    );
+    let mut join = ContractJob::new(&directory.join("join"), &sql);
+    copy.start(1)?;
+    join.start(1)?;
+
+    copy.await_report()?;
+    wait::until(UNREACHABLE_TIME, || join.process().ended());
+
+    ensure!(!copy.process().ended() || !copy.await_end()?, "the job finished without its input");
+    ensure!(join.process().printed().is_empty(), "the join took the table as empty");
+    Ok(())
+}
+
+fn check_unchanged(directory: &Path, input: &mut dyn TestInput) -> Result<()> {
+    let mut job = create_copy_job(directory, &declare_input(input, "", ""));
+    job.start(1)?;
+    deliver_rows(&mut job, directory, input, 0..10)?;
+
+    input.touch()?;
+    wait::lasting(Duration::from_secs(1));
+    job.stop()?;
+
+    job.start(1)?;
+    wait::lasting(Duration::from_secs(1));
+    deliver_rows(&mut job, directory, input, 10..11)?;
+    job.stop()?;
+    check_unique(&read_ids(directory), SinkGuarantee::ExactlyOnce)
+}
+
+/// The message is stored before the table has an error table. Adding one must be enough to get past it.
+fn check_poison(directory: &Path, input: &mut dyn TestInput) -> Result<()> {
+    let mut strict = create_copy_job(directory, &declare_input(input, "", ""));
+    strict.start(1)?;
+    deliver_rows(&mut strict, directory, input, 0..10)?;
+    input.append_poison()?;
+    wait::until(Duration::from_secs(2), || strict.process().ended());
+    strict.kill();
+
+    let mut job =
+        create_copy_job(directory, &format!("{ERROR_TABLE} {}", declare_input(input, "", ", 'error.table' = 'bad'")));
+    job.start(1)?;
+    deliver_rows(&mut job, directory, input, 20..30)
+}
+
+/// Compares a disturbed run of a generator with an undisturbed run of one subtask.
+pub fn check_generator(clause: Clause, directory: &Path, declare: fn(&Path, bool) -> String) -> Result<()> {
+    let create_job = match clause {
+        Clause::Recovery => create_copy_job,
+        Clause::Watermark => create_window_job,
+        _ => bail!("the clause needs an exemption"),
+    };
+    let read_lines = |directory: &Path| {
+        let mut lines: Vec<_> = read_objects(&directory.join("out")).iter().map(ToString::to_string).collect();
+        lines.sort();
+        lines
+    };
+    let await_more = |job: &mut ContractJob, count: usize| {
+        job.await_ok(|| {
+            ensure!(read_lines(directory).len() > count, "no further rows arrive");
+            Ok(())
+        })
+    };
+
+    let mut reference = create_job(&directory.join("reference"), &declare(directory, false));
+    reference.start(1)?;
+    ensure!(reference.await_end()?, "{}", reference.read_log());
+    let expected = read_lines(&directory.join("reference"));
+
+    let mut job = create_job(directory, &declare(directory, true));
+    job.start(4)?;
+    await_more(&mut job, 0)?;
+
+    if clause == Clause::Recovery {
+        job.kill();
+        job.back_up(&["state", "out"]);
+        let count = read_lines(directory).len();
+
+        job.start(1)?;
+        await_more(&mut job, count)?;
+        job.restore(&["state", "out"])?;
+        job.start(2)?;
+    } else {
+        ensure!(read_lines(directory).len() < expected.len(), "no window fired before the input ended");
+    }
+
+    ensure!(job.await_end()?, "{}", job.read_log());
+    let found = read_lines(directory);
+    ensure!(found == expected, "the {} rows differ from the {} of an undisturbed run", found.len(), expected.len());
+    Ok(())
+}
