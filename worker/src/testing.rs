@@ -6,5 +6,5 @@ pub use shared::{ReservedPort, count_seeds};
 #[path = "../../proto/tls/src/testing.rs"]
 #[expect(dead_code, reason = "a worker's tests replace no root")]
 mod members;
-#[path = "../connectors/src/testing.rs"]
+#[path = "../connectors/src/testing/shared.rs"]
 mod shared;

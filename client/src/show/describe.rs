@@ -279,6 +279,7 @@ Tasks:
     #[test]
     fn job_description_shows_all_fields() {
         let description = JobDescription {
+            guarantees: Vec::new(),
             vars: Default::default(),
             job: Some(Job {
                 id: "pumps-1".into(),
