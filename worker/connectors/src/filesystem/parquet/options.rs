@@ -31,8 +31,7 @@ const UTC: OptionSpec = OptionSpec::new(
     "utc-timezone",
     OptionSpec::FLAG,
     "With false, an instant that is read as a TIMESTAMP is converted to the worker's time zone, as in Flink.",
-)
-.or("true");
+);
 const IGNORE_LOG: OptionSpec = OptionSpec::new(
     "ignore-table-log",
     OptionSpec::FLAG,
@@ -139,7 +138,7 @@ impl ParquetTableOptions {
             codec: own(CODEC).get(options, word_in_any_case(codecs))?,
             row_group_bytes: own(BLOCK_SIZE).get(options, size)?,
             page_bytes: own(PAGE_SIZE).get(options, size)?,
-            is_utc: own(UTC).flag(options)?,
+            is_utc: own(UTC).read(options, units::parse_boolean)?.unwrap_or(true),
             ignores_table_log: own(IGNORE_LOG).flag(options)?,
             has_dictionary: own(DICTIONARY).flag(options)?,
             time_unit: own(TIME_UNIT).read(options, word_in_any_case(time_units))?,
