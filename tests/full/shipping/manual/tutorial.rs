@@ -61,11 +61,13 @@ fn quote_tutorial(start: &str, end: &str) -> String {
 /// Starts publishing equal readings with the tutorial's `mosquitto_pub` options.
 fn publish_readings(work: &Path, broker: &MosquittoServer, time: &str, count: usize) -> TestProcess {
     let reading = format!(r#"{{"pump":"p1","ts":"2026-03-14 {time}","celsius":70}}"#);
+    std::fs::write(work.join("readings"), format!("{reading}\n").repeat(count)).expect("the directory is writable");
 
-    let mut publisher = command("mosquitto_pub", work);
+    // With `--repeat`, the publisher would spin while it waits for each acknowledgment, and starve on a busy machine.
+    let mut publisher = command("sh", work);
+    publisher.args(["-c", "exec mosquitto_pub -l \"$@\" <readings", "sh"]);
     publisher.args(["-h", "127.0.0.1", "-p", &broker.port().to_string(), "--nodelay"]);
     publisher.args(quote_tutorial("mosquitto_pub -p \"$1\" ", " -m").split(' '));
-    publisher.args(["-m", &reading, "--repeat", &count.to_string()]);
     TestProcess::start("publisher", publisher, work).expect("mosquitto_pub starts")
 }
 
