@@ -61,7 +61,7 @@ pub fn monitor_files(scan: &mut Scan, interval: Duration, stopped: &Receiver<()>
     }
 }
 
-/// Who has the last row group of `files`, which are sorted by time.
+/// Finds whether this subtask owns the last row group of `files`, which are sorted by time.
 fn find_newest(scan: &Scan, files: &[StoredFile]) -> NewestFile {
     NewestFile::new(files.iter().rev().find_map(|file| {
         let progress = scan.progress.get(&file.name)?;

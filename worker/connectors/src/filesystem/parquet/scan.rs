@@ -155,7 +155,8 @@ impl ScanPlan {
     }
 
     fn origin(&self, column: usize, file: &StoredFile, parquet: &ParquetFile<'_>) -> Result<ColumnOrigin> {
-        let (field, path) = (&self.schema.fields[column], self.store.show(&file.name));
+        let field = &self.schema.fields[column];
+        let path = self.store.show(&file.name);
         if let Some((_, key)) = self.metadata.iter().find(|(at, _)| *at == column) {
             let text = match key.as_str() {
                 "file.path" => path.clone(),
@@ -207,7 +208,8 @@ pub struct Scan {
 
 impl ScanThread {
     pub fn start(plan: Arc<ScanPlan>, progress: ScanProgress, only: Option<Vec<usize>>) -> Result<ScanThread> {
-        let ((sender, events), (running, stopped)) = (mpsc::sync_channel(8), mpsc::sync_channel(0));
+        let (sender, events) = mpsc::sync_channel(8);
+        let (running, stopped) = mpsc::sync_channel(0);
         let run = move || {
             let filter = PartitionFilter::new(&plan.filters, &plan.schema, &plan.default_partition);
             let mut scan = Scan {
@@ -302,7 +304,8 @@ impl Scan {
 
     pub fn read_file(&mut self, file: &StoredFile) -> Result<()> {
         let plan = self.plan.clone();
-        let (path, is_bounded) = (plan.store.show(&file.name), plan.files.is_ok());
+        let path = plan.store.show(&file.name);
+        let is_bounded = plan.files.is_ok();
         let known = self.progress.get(&file.name);
         if is_bounded && known.is_some_and(|known| known.size != file.size) {
             return Err(Error::invalid(format!(

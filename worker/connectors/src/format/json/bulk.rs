@@ -134,7 +134,8 @@ fn template(table: &mut JsonRowBuilder, input: &[u8]) -> Option<Vec<MemberTempla
     (cursor.peek() == b'{').then(|| cursor.open(1))?.ok()?;
     while cursor.more(b'}', &mut first).ok()? {
         cursor.key(&mut name).ok()?;
-        let (column, start) = (table.keys.record_key(&name), cursor.at);
+        let column = table.keys.record_key(&name);
+        let start = cursor.at;
         if column.is_some_and(|column| std::mem::replace(&mut is_read[column], true)) {
             return None;
         }

@@ -52,14 +52,17 @@ impl UrlPoller {
         failures: Arc<AtomicU64>,
         state: PollState,
     ) -> Result<UrlPoller> {
-        let (guard, secrets, mut headers) = (AddressGuard::of_process(), &place.secrets, HeaderMap::new());
+        let guard = AddressGuard::of_process();
+        let secrets = &place.secrets;
+        let mut headers = HeaderMap::new();
         let url = http::address(secrets.reveal(&options.url)?.expose(), guard)
             .map_err(|what| Error::invalid(format!("option 'url': {what}")))?;
         add_headers(&mut headers, &options.headers, secrets, |what| Error::invalid(what))?;
         let ca = options.ca.as_ref().map(|ca| secrets.reveal(ca)).transpose()?;
         let [connect, request] = [options.connect_timeout_ms, options.request_timeout_ms].map(Duration::from_millis);
         let client = http::client(guard, 1, connect, request, ca.as_ref().map(|ca| ca.expose()), &place.table)?;
-        let (interval, stalls) = (options.interval_ms.map(Duration::from_millis), place.stall_reasons.reporter());
+        let interval = options.interval_ms.map(Duration::from_millis);
+        let stalls = place.stall_reasons.reporter();
         Ok(UrlPoller {
             client,
             url,
