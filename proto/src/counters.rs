@@ -73,6 +73,10 @@ counters! {
     UnmatchedRetractions, "unmatched_retractions", Rows, Loss, "Retractions of rows that an operator did not have.";
     UnscoredRows, "unscored_rows", Rows, Notice, "Rows with NULL outputs, because an input was NULL, or their model had no version or failed.";
     UnlearnedRows, "unlearned_rows", Rows, Notice, "Rows not used for learning, because of an unknown class or category, a NULL input or an invalid value.";
+    OutlierRows, "outlier_rows", Rows, Notice, "Rows not used for learning, because they are gross outliers or come from an outlying site.";
+    WarmUpRows, "warm_up_rows", Rows, Notice, "Rows with NULL outputs, because their detector was in its warm-up.";
+    UnreadableImages, "unreadable_images", Count, Loss, "Calls of image functions that gave NULL, because the image could not be read.";
+    FlatImages, "flat_images", Count, Notice, "Images with almost no contrast; for 16-bit images, set 'image.range' or use IMAGE_RANGE.";
     AheadRows, "ahead_rows", Rows, Notice, "Rows too far in the future to advance event time.";
     TimeJumps, "time_jumps", Count, Notice, "Values of sensors that were not carried across a jump of event time by years.";
     Duplicates, "duplicates", Rows, Notice, "Messages skipped as duplicates of an earlier key, and rows that a restored site sent again.";

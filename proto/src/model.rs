@@ -11,6 +11,9 @@ use std::fmt;
 /// The alias of the model version that jobs use by default. A successful rollout moves it to the new version.
 pub const CHAMPION: &str = "champion";
 
+/// The alias of the newest federated version, which the sites validate before it is promoted.
+pub const NEWEST_LEARNED: &str = "newest-learned";
+
 /// For model rollouts, keys and sites are hashed into this many buckets. A percentage is expressed as a number of buckets.
 pub const BUCKETS: u32 = 10_000;
 

@@ -217,7 +217,7 @@ pub enum SubtaskStallKind {
     Camera,
 }
 
-/// A problem of a source's input that neither stalls the job nor shows in its counters.
+/// A problem of a source's input, or of a learner, that neither stalls the job nor shows in its counters.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct InputWarning {
     /// States the problem, and identifies it among those of the table.

@@ -64,13 +64,15 @@ pub fn user(used: &ModelUse) -> String {
 
 /// The part of a description that the registry stores. `waits` is what the rollout is waiting for.
 fn stored(model: &ModelDescription, waits: &str, now_ms: u64) -> DescriptionBuilder {
-    let (mut page, ModelState { aliases, rollout, learned, learner_paused, .. }) =
+    let (mut page, ModelState { aliases, rollout, learned, learner_paused, held_back, .. }) =
         (DescriptionBuilder::default(), state(model));
     let champion = model.versions.iter().find(|version| aliases.get(CHAMPION) == Some(&version.number));
+    let verdict = format!("version {learned} is held back: {held_back}");
     let learner = match (learned, learner_paused) {
         (0, _) => "",
         (_, true) => "only registers new model versions, without rolling them out, until the next promotion",
-        (_, false) => "publishes its versions",
+        (_, false) if held_back.is_empty() => "publishes its versions",
+        (_, false) => &verdict,
     };
     let text = |text: &str| or_nothing(&human::line(text));
     page.fields([

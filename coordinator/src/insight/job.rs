@@ -30,6 +30,8 @@ pub struct JobDiagnosisInput<'a> {
     pub losses: Vec<(Counter, u64, Option<&'a str>)>,
     /// The lasting problems of the job's inputs, each with its table.
     pub input_warnings: Vec<(&'a str, &'a InputWarning)>,
+    /// The current problems of the job's learners, each with its remedy on a second line.
+    pub model_warnings: Vec<String>,
     /// The sites whose clocks are far in the past, each with its event time when that was detected.
     pub slow_clocks: Vec<(&'a str, i64)>,
     /// The sites that have recently gone back to an older state.
@@ -53,6 +55,7 @@ pub fn findings(mut facts: JobDiagnosisInput<'_>) -> Vec<Finding> {
     found.extend(facts.waits.filter(|_| !is_explained).map(|kind| waits(&facts, kind)));
     found.extend(facts.slow_clocks.iter().map(|(site, time_ms)| slow_clock(facts.job, site, *time_ms)));
     found.extend(facts.input_warnings.iter().map(|(table, warning)| describe_input(facts.job, table, warning)));
+    found.extend(facts.model_warnings.iter().map(|warning| describe_learner(facts.job, warning)));
     found.extend(facts.losses.iter().map(|(counter, sum, first)| loss(facts.job, *counter, *sum, *first)));
     found.extend(facts.restored_sites.iter().map(|site| describe_restored_site(facts.job, site)));
     found.extend(facts.autoscale.take());
@@ -235,6 +238,11 @@ fn describe_input(job: FindingSubject<'_>, table: &str, warning: &InputWarning) 
     let severity = if warning.is_urgent { FindingSeverity::Warning } else { FindingSeverity::Notice };
     let text = format!("Table `{table}`: {}, {}.", warning.subject, warning.detail);
     job.finds(severity, "input", text, &warning.remedy, &[format!("efctl describe job {}", job.id)])
+}
+
+fn describe_learner(job: FindingSubject<'_>, warning: &str) -> Finding {
+    let (text, remedy) = warning.rsplit_once('\n').unwrap_or((warning, ""));
+    job.finds(FindingSeverity::Warning, "learner", text.into(), remedy, &["efctl model list".into()])
 }
 
 fn loss(job: FindingSubject<'_>, counter: Counter, sum: u64, first: Option<&str>) -> Finding {

@@ -512,7 +512,7 @@ fn without_drift(state: &SiteState) -> SiteState {
 /// Returns a site's status without the counters that change with every row, so that they do not trigger a report to the
 /// parent. Messages about lost rows are kept, because a new one should trigger a report.
 fn without_numbers(state: &SiteState) -> SiteState {
-    let said = |losses: &Losses| Losses { said: losses.said.clone(), ..Losses::default() };
+    let said = |losses: &Losses| losses.with_counts(&Default::default());
     let job = |job: &SiteJob| {
         let counted = Some(job.counted.as_ref().map(said).unwrap_or_default());
         SiteJob { backlog: None, losses: None, counted, kept: None, holdings: None, ..job.clone() }
@@ -531,7 +531,7 @@ fn with_jobs(state: &SiteState, job: impl Fn(&SiteJob) -> SiteJob) -> SiteState 
 /// The lost rows counted here since this site's leader started. The parent accumulates them.
 fn counted(job: &Job) -> Losses {
     let (all, kept) = (job.losses.clone().unwrap_or_default(), job.kept_losses.clone().unwrap_or_default());
-    Losses { said: all.said.clone(), ..Losses::new(&all.counts().with(&kept.counts(), u64::saturating_sub)) }
+    all.with_counts(&all.counts().with(&kept.counts(), u64::saturating_sub))
 }
 
 #[cfg(test)]

@@ -2,7 +2,7 @@
 
 use crate::{Result, rollout};
 use ef_proto::error::{Error, ErrorCode};
-use ef_proto::model::{CHAMPION, check_name};
+use ef_proto::model::{CHAMPION, NEWEST_LEARNED, check_name};
 use ef_proto::plan::{PublishAction, PublishPolicy};
 use ef_proto::wire::generated::control::{ChangeModelRequest, ModelChange, ModelState, Rollout, RolloutPlan};
 
@@ -18,6 +18,16 @@ pub struct ModelChangeBuilder {
     pub at_ms: u64,
     /// The model's state before the change.
     pub state: ModelState,
+}
+
+/// What the promotion gate has found for a learned version.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum GateVerdict {
+    Passed,
+    /// The sites have not validated the version yet.
+    Pending,
+    /// The version is held back for this reason.
+    Failed(String),
 }
 
 pub fn champion(state: &ModelState) -> Option<u32> {
@@ -77,6 +87,7 @@ impl ModelChangeBuilder {
         message.extend(before.map(|before| format!(" instead of version {before}")));
         if alias == CHAMPION {
             state.learner_paused = false;
+            state.held_back.clear();
             state.earlier.extend(before);
             state.earlier.drain(..state.earlier.len().saturating_sub(EARLIER_MAX));
             let ended = state.rollout.take().filter(|rollout| rollout.candidate != version);
@@ -126,6 +137,28 @@ impl ModelChangeBuilder {
         Ok(self.entry("ROLLOUT", message))
     }
 
+    /// Builds the entry for what the promotion gate has found. Returns `None` if the log already covers it.
+    pub fn apply_verdict(mut self, version: u32, publish: &PublishPolicy, verdict: &GateVerdict) -> Result<Option<ModelChange>> {
+        // The verdict of sites takes a while, in which a user may promote a version.
+        if version <= self.state.learned || champion(&self.state) >= Some(version) {
+            return Ok(None);
+        }
+
+        match verdict {
+            GateVerdict::Passed => self.learned(version, publish),
+            GateVerdict::Pending if self.state.aliases.get(NEWEST_LEARNED) >= Some(&version) => Ok(None),
+            GateVerdict::Pending => {
+                self.state.aliases.insert(NEWEST_LEARNED.into(), version);
+                Ok(Some(self.entry("REGISTER", format!("version {version} is registered, and the sites validate it"))))
+            }
+            GateVerdict::Failed(reason) => {
+                self.state.learned = version;
+                self.state.held_back.clone_from(reason);
+                Ok(Some(self.entry("REGISTER", format!("version {version} is held back: {reason}"))))
+            }
+        }
+    }
+
     /// Builds the change log entry for a model version that a job has learned. Returns `None` if the log already covers
     /// that version. A rollout in progress is never interrupted, a user's rollback is never overruled, and a model's
     /// first version needs no rollout.
@@ -134,6 +167,7 @@ impl ModelChangeBuilder {
             return Ok(None);
         }
         self.state.learned = version;
+        self.state.held_back.clear();
         let entry = match (champion(&self.state), &self.state.rollout, publish.action) {
             (Some(champion), _, PublishAction::Promote | PublishAction::Rollout)
                 if self.state.learner_paused && champion != version =>

@@ -3,7 +3,7 @@
 #[cfg(test)]
 mod tests;
 
-use crate::changes::{ModelChangeBuilder, champion};
+use crate::changes::{GateVerdict, ModelChangeBuilder, champion};
 use crate::{Result, signature};
 use bytes::Bytes;
 use ef_proto::error::{Error, ErrorCode};
@@ -221,6 +221,7 @@ impl ModelRegistry {
         version: ModelVersion,
         bytes: Bytes,
         publish: &PublishPolicy,
+        verdict: &GateVerdict,
         now_ms: u64,
     ) -> Result<u32> {
         let model = version.model.clone();
@@ -228,7 +229,7 @@ impl ModelRegistry {
             Some(known) => known,
             None => self.add(version, bytes).await?,
         };
-        self.append(&model, &version.by, now_ms, |next| next.learned(version.number, publish)).await?;
+        self.append(&model, &version.by, now_ms, |next| next.apply_verdict(version.number, publish, verdict)).await?;
         Ok(version.number)
     }
 

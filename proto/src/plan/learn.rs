@@ -3,7 +3,7 @@
 use super::explain::{column_names, lasting};
 use super::validate::column;
 use super::*;
-use crate::model::ModelReference;
+use crate::model::{ModelReference, NEWEST_LEARNED};
 
 /// The operator for `ML_LEARN`, which trains a model row by row. It emits the input columns, then the prediction that
 /// the model made before it learned from the row.
@@ -27,6 +27,9 @@ pub struct Learn {
     /// The BOOLEAN column that starts a new warm-up of a baseline.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub reset: Option<usize>,
+    /// The STRING column with the site of each row, if the learner compares sites.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub site: Option<usize>,
     /// Set if the operator is one half of a federated learner, and then it has other output columns.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub federation: Option<Federation>,
@@ -41,7 +44,7 @@ pub struct Federation {
     pub site: String,
     /// A site sends no summary of fewer rows.
     pub min_rows: u64,
-    /// The version at which the sites compute a Newton step.
+    /// The champion. Without a promotion gate, the sites compute their Newton step at it.
     pub reference: ModelReference,
 }
 
@@ -58,6 +61,12 @@ impl Learn {
     /// The settings of a federated learner, if this is its half at the sites.
     pub fn at_sites(&self) -> Option<&Federation> {
         self.federation.as_ref().filter(|federation| !federation.merges)
+    }
+
+    /// The version that this half of a federated learner validates, and at which it computes its Newton step.
+    pub fn validated_version(&self) -> Option<ModelReference> {
+        let model = self.at_sites().filter(|_| self.learner.has_gate())?.reference.model.clone();
+        Some(ModelReference { model, alias: NEWEST_LEARNED.into(), version: 0, optional: true })
     }
 
     fn name(&self) -> &'static str {
@@ -151,6 +160,9 @@ impl DescribeOperator for Learn {
         self.time.map(|time| column(input, time, "time")).transpose()?;
         if self.reset.is_some_and(|reset| column(input, reset, "reset") != Ok(&DataType::Boolean)) {
             return Err("the reset column is not BOOLEAN".into());
+        }
+        if self.site.is_some_and(|site| column(input, site, "site") != Ok(&DataType::String)) {
+            return Err("the site column is not STRING".into());
         }
         if self.label.is_some() != self.learner.algorithm.needs_label() {
             return Err("a supervised algorithm must have a label column, and any other must have none".into());

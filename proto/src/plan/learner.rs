@@ -58,6 +58,12 @@ pub struct LearnerConfig {
     pub anomalies: Option<AnomalySettings>,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub policy: Option<PolicySettings>,
+    /// Gross outliers and outlying sites are learned like all others.
+    #[serde(default, skip_serializing_if = "is_false")]
+    pub learns_outliers: bool,
+    /// Versions are promoted without validation.
+    #[serde(default, skip_serializing_if = "is_false")]
+    pub skips_gate: bool,
 }
 
 /// How a learner turns one input into columns of numbers. A number has neither field set.
@@ -189,6 +195,11 @@ impl LearnerConfig {
     /// Whether each version is fitted to a training window, instead of continuing the previous one row by row.
     pub fn has_window(&self) -> bool {
         self.algorithm.needs_window() || self.window_ms.is_some()
+    }
+
+    /// Whether a version must pass the promotion gate.
+    pub fn has_gate(&self) -> bool {
+        self.algorithm.needs_label() && !self.skips_gate
     }
 
     pub fn is_classifier(&self) -> bool {

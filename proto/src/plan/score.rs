@@ -219,6 +219,12 @@ impl Plan {
     pub fn references(&self) -> Vec<ModelReference> {
         let mut all: Vec<ModelReference> =
             self.operators.iter().filter_map(|op| op.kind.about().reference()).cloned().collect();
+        for operator in &self.operators {
+            if let OperatorKind::Learn(learn) = &operator.kind {
+                all.extend(learn.validated_version());
+            }
+        }
+
         all.sort();
         all.dedup_by_key(|reference| reference.to_string());
         all

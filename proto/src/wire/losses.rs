@@ -27,7 +27,12 @@ impl Losses {
     pub fn add(&mut self, more: &Losses) {
         let mut counts = self.counts();
         counts.add(&more.counts());
-        *self = Losses { said: std::mem::take(&mut self.said), ..Losses::new(&counts) };
+        *self = self.with_counts(&counts);
+    }
+
+    /// The same messages with other counts.
+    pub fn with_counts(&self, counts: &CounterValues) -> Losses {
+        Losses { said: self.said.clone(), model_warnings: self.model_warnings.clone(), ..Losses::new(counts) }
     }
 
     /// The counters that have dedicated protobuf fields instead of entries in the map of counters. Older versions write

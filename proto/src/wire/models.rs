@@ -35,6 +35,7 @@ message!(Learn {
     publish: optional(nested),
     time: optional(narrow),
     reset: optional(narrow),
+    site: optional(narrow),
     federation: optional(nested),
 });
 message!(Federation { merges, site, min_rows, reference: required });
@@ -55,6 +56,8 @@ message!(LearnerConfig as Learner {
     has_distance,
     anomalies: optional(nested),
     policy: optional(nested),
+    learns_outliers,
+    skips_gate,
 });
 message!(InputEncoding { categories, length });
 message!(AnomalySettings { threshold, warm_up_rows, adapt: known });

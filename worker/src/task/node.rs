@@ -434,7 +434,7 @@ impl TaskNode {
                 published
             }
             OperatorOrSink::Operator(operator) => match operator.publisher() {
-                Some(publisher) => publisher.published(),
+                Some(publisher) => publisher.published().inspect(|_| operator.count(&self.outputs.metrics)),
                 None => return Ok(None),
             },
         };

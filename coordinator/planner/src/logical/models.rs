@@ -115,12 +115,12 @@ impl TableOperator for LearnTableFunction {
 
     fn make(&self, mut args: Vec<usize>, ttl_ms: Option<u64>) -> OperatorKind {
         let mut keys = args.split_off(self.learn.model.inputs.len());
-        let [label, time, reset] =
-            [self.learn.label, self.learn.time, self.learn.reset].map(|it| it.map(|_| keys.remove(0)));
+        let [label, time, reset, site] =
+            [self.learn.label, self.learn.time, self.learn.reset, self.learn.site].map(|it| it.map(|_| keys.remove(0)));
         // Without PARTITION BY keys the operator has a single state for all rows, which must not expire, so the state
         // TTL does not apply.
         let ttl_ms = ttl_ms.filter(|_| !keys.is_empty());
-        OperatorKind::Learn(Learn { args, label, time, reset, keys, ttl_ms, ..self.learn.clone() })
+        OperatorKind::Learn(Learn { args, label, time, reset, site, keys, ttl_ms, ..self.learn.clone() })
     }
 
     fn federated_scoring(&self, args: &[usize]) -> Option<Score> {

@@ -79,6 +79,7 @@ impl LeaderCore {
                 .filter(|_| !job.state.has_ended())
                 .map(|run| run.list_input_warnings())
                 .unwrap_or_default(),
+            model_warnings: self.list_model_warnings(job, || true),
             slow_clocks,
             restored_sites: restored_sites.into_iter().take(SITE_FINDINGS_MAX).collect(),
             sites,

@@ -7,6 +7,7 @@
 //! State that a new revision drops is reported in the same way.
 
 use super::LeaderCore;
+use super::model_warnings::has_residency_rules;
 use super::run::JobExecution;
 use crate::manifests::savepoint;
 use crate::meta::{JobRecord, JobState, MetaCommand};
@@ -192,7 +193,8 @@ impl LeaderCore {
         let is_silent = |(name, _): &(&str, Option<&SiteJob>)| self.sites.reported(name).is_empty();
         let is_known =
             run.is_some_and(JobExecution::all_have_reported) && !(self.sites_may_dial() && parts.iter().any(is_silent));
-        (Losses { said, ..Losses::new(&all) }, is_known.then(|| Losses::new(&kept)))
+        let model_warnings = self.list_model_warnings(job, || !has_residency_rules(job));
+        (Losses { said, model_warnings, ..Losses::new(&all) }, is_known.then(|| Losses::new(&kept)))
     }
 }
 
@@ -214,7 +216,7 @@ pub(super) fn add_up(before: &[SiteJob], now: &mut [SiteJob]) {
         let mut sum = counts(old.losses.as_ref());
         sum.add(&counts(old.counted.as_ref()).with(&counted.counts(), counted_since));
         sum.add(&counts(old.kept.as_ref()).with(&counts(job.kept.as_ref()), kept_since));
-        job.losses = Some(Losses { said: counted.said.clone(), ..Losses::new(&sum) });
+        job.losses = Some(counted.with_counts(&sum));
     }
 }
 

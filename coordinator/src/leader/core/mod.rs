@@ -21,6 +21,7 @@ mod insight_queries;
 mod losses;
 mod management;
 mod measure;
+mod model_warnings;
 mod models;
 mod observe;
 mod overview;

@@ -192,7 +192,7 @@ impl ModelVersionPublisher {
                     reason = "if the published version starts a rollout, the rollout is timed from now"
                 )]
                 let now = std::time::SystemTime::now().duration_since(std::time::UNIX_EPOCH).unwrap_or_default();
-                match registry.publish(version.clone(), file.clone(), &publish, now.as_millis() as u64).await {
+                match registry.publish(version.clone(), file.clone(), &publish, &ef_registry::changes::GateVerdict::Passed, now.as_millis() as u64).await {
                     Err(error) if error.code == ErrorCode::Unavailable => {
                         server.meets(
                             SubtaskStallKind::Server,

@@ -15,6 +15,7 @@ impl TaskNode {
         self.call(now_ms, |operator, scope| operator.on_end(scope))?;
         if let OperatorOrSink::Operator(operator) = &self.body {
             count_dropped(operator.as_ref(), &self.outputs.metrics);
+            operator.count(&self.outputs.metrics);
         }
         self.over = self.outputs.metrics.watermark_ms.load(Ordering::Relaxed) == END_OF_TIME;
         if let OperatorOrSink::Sink(sink) = &mut self.body {

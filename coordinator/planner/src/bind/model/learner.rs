@@ -89,6 +89,10 @@ const FEDERATED: OptionSpec =
     OptionSpec::new("federated", OptionSpec::FLAG, "Sites send sums instead of rows.").or("false");
 const FEDERATED_ROWS: OptionSpec =
     OptionSpec::new("federated.min-rows", "an integer greater than 1", "A site sends no sums of fewer rows.").or("100");
+const OUTLIERS: OptionSpec =
+    OptionSpec::new("outliers", "'skip' or 'learn'", "Whether gross outliers and outlying sites are learned.").or("skip");
+const GATE: OptionSpec =
+    OptionSpec::new("publish.gate", OptionSpec::FLAG, "A version is validated before it is promoted.").or("true");
 
 #[cfg(test)]
 pub const OPTIONS: &[&OptionSpec] = &[
@@ -114,6 +118,8 @@ pub const OPTIONS: &[&OptionSpec] = &[
     &EXPLORE,
     &FEDERATED,
     &FEDERATED_ROWS,
+    &OUTLIERS,
+    &GATE,
 ];
 
 pub fn training(
@@ -137,9 +143,11 @@ pub fn training(
     }
     let federated_rows = federated_rows(algorithm, options)?;
     let is_federated = federated_rows.is_some();
+    learner.learns_outliers = OUTLIERS.choice(options, [("skip", false), ("learn", true)])?;
     if algorithm == QLearning {
         q_learning(&mut learner, model, options)?;
     } else {
+        learner.skips_gate = algorithm.needs_label() && !GATE.flag(options)?;
         learner.encodings = learner_inputs::encodings(model, options)?;
         window(&mut learner, model, federated_rows, options)?;
         hyperparameters(&mut learner, is_federated, options)?;
@@ -241,7 +249,10 @@ fn hyperparameters(
         learner.classes = CLASSES.get(options, |text| learner_inputs::distinct(text, 2, CLASSES_MAX))?;
         match (learner.classes.len(), algorithm) {
             (2, _) => learner.positive_weight = WEIGHT.get(options, positive)?,
-            (_, Softmax | NaiveBayes | Auto) => {}
+            (_, BoostedTrees) if is_federated => {
+                return Err(CLASSES.error(options, "federated trees support only two classes; use 'naive-bayes' for more"));
+            }
+            (_, Softmax | NaiveBayes | Auto | BoostedTrees) => {}
             _ => {
                 return Err(CLASSES
                     .error(options, "this algorithm supports only two classes; use 'softmax-regression' for more"));

@@ -83,6 +83,7 @@ impl RandomPlanGenerator {
                     publish,
                     time,
                     reset,
+                    site: time.xor(reset),
                     federation,
                 })
             }
@@ -108,6 +109,8 @@ impl RandomPlanGenerator {
                 length: g.bits() as u32,
             }),
             has_distance: self.flag(),
+            learns_outliers: self.flag(),
+            skips_gate: self.flag(),
             anomalies: self.option(|g| AnomalySettings {
                 threshold: g.float(),
                 warm_up_rows: g.number(),

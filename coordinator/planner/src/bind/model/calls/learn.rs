@@ -9,6 +9,8 @@ use ef_proto::plan::{Federation, Learn, LearnerConfig, LearningAlgorithm};
 use ef_proto::schema::DataType;
 use std::sync::Arc;
 
+const SETTINGS: [&str; 2] = ["reset", "site"];
+
 impl ModelFunctionCall<'_> {
     fn refuse<T>(&self, message: String, hint: &str) -> Result<T> {
         Err(self.error(message, self.call.span).hint(hint))
@@ -23,6 +25,7 @@ impl ModelFunctionCall<'_> {
         };
         let (inputs, keys) = (self.inputs(&declared.model)?, self.keys()?);
         let (label, reset) = (self.label(&training)?, self.reset(&training)?);
+        let site = self.find_site_column(&training, !keys.is_empty())?;
         if !keys.is_empty() {
             self.check_keyed(&training)?;
         }
@@ -46,9 +49,10 @@ impl ModelFunctionCall<'_> {
             publish: publish.filter(|_| keys.is_empty()),
             time: is_given(&time),
             reset: is_given(&reset),
+            site: is_given(&site),
             federation,
         };
-        let wanted = inputs.into_iter().chain(label).chain(time).chain(reset).chain(keys).collect();
+        let wanted = inputs.into_iter().chain(label).chain(time).chain(reset).chain(site).chain(keys).collect();
         self.node(Arc::new(LearnTableFunction { learn, slow_ms: scoring.score.slow_ms }), wanted)
     }
 
@@ -78,7 +82,7 @@ impl ModelFunctionCall<'_> {
     }
 
     fn reset(&self, TrainingSpec { learner, federated_rows, .. }: &TrainingSpec) -> Result<Option<ColumnArgument>> {
-        let [Some(name)] = self.config(["reset"])? else { return Ok(None) };
+        let [Some(name), _] = self.config(SETTINGS)? else { return Ok(None) };
         if learner.algorithm != LearningAlgorithm::Mahalanobis || learner.has_window() || federated_rows.is_some() {
             let hint = "accepted: 'algorithm' = 'mahalanobis', without 'window.time' or 'federated'";
             return self.refuse("the setting 'reset' needs a model with a warm-up".into(), hint);
@@ -86,6 +90,21 @@ impl ModelFunctionCall<'_> {
         match self.column(&Ident::new(name.trim())).map_err(|error| error.or_at(self.config.1))? {
             (column, DataType::Boolean) => Ok(Some((column, None))),
             (_, ty) => self.refuse(format!("the reset column `{name}` is {ty}"), "accepted: BOOLEAN"),
+        }
+    }
+
+    fn find_site_column(&self, training: &TrainingSpec, has_keys: bool) -> Result<Option<ColumnArgument>> {
+        let [_, Some(name)] = self.config(SETTINGS)? else { return Ok(None) };
+
+        let is_central = training.publish.is_some() && training.federated_rows.is_none() && !has_keys;
+        if !is_central || training.model.takes_image() || training.learner.learns_outliers {
+            let hint = "accepted: a model of numbers that publishes versions, without PARTITION BY, 'federated' or 'outliers' = 'learn'";
+            return self.refuse("the setting 'site' has no effect on this model".into(), hint);
+        }
+
+        match self.column(&Ident::new(name.trim())).map_err(|error| error.or_at(self.config.1))? {
+            (column, DataType::String) => Ok(Some((column, None))),
+            (_, ty) => self.refuse(format!("the site column `{name}` is {ty}"), "accepted: STRING"),
         }
     }
 
