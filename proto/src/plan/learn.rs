@@ -198,6 +198,9 @@ impl DescribeOperator for Learn {
         if let Some(PolicySettings { actions, lowest, counts, .. }) = &self.learner.policy {
             text += &format!(" table {actions} {lowest:?} {counts:?}");
         }
+        if let Some(rows) = self.learner.smoothing_rows {
+            text += &format!(" means of {rows}");
+        }
         if self.learner.window_ms.is_some() {
             text += " by time";
         }

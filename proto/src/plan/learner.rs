@@ -21,6 +21,8 @@ pub enum LearningAlgorithm {
     /// Compares several algorithms on the training window, and publishes the best.
     Auto,
     QLearning,
+    ControlChart,
+    Novelty,
 }
 
 /// A learning algorithm with its hyperparameters.
@@ -64,6 +66,15 @@ pub struct LearnerConfig {
     /// Versions are promoted without validation.
     #[serde(default, skip_serializing_if = "is_false")]
     pub skips_gate: bool,
+    /// The rows of a control chart's moving mean.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub smoothing_rows: Option<u64>,
+    /// The rows after which a monitor forgets; see [`LearningAlgorithm::is_monitor`].
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub memory_rows: Option<u64>,
+    /// If set, a monitor flags only the first row of an event, which ends after this many normal rows.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub quiet_rows: Option<u64>,
 }
 
 /// How a learner turns one input into columns of numbers. A number has neither field set.
@@ -80,7 +91,7 @@ pub struct InputEncoding {
 pub struct AnomalySettings {
     /// A row with a higher score is unusual.
     pub threshold: f64,
-    /// The rows that a Mahalanobis baseline learns before it scores any.
+    /// The rows that a detector learns before it scores any.
     pub warm_up_rows: u64,
     pub adapt: BaselineAdaptation,
 }
@@ -146,7 +157,7 @@ impl PatchMemorySettings {
 
 impl LearningAlgorithm {
     /// All learning algorithms, each with its name in the option `'algorithm'`.
-    pub const ALL: [(&str, LearningAlgorithm); 12] = [
+    pub const ALL: [(&str, LearningAlgorithm); 14] = [
         ("linear-regression", LearningAlgorithm::Linear),
         ("logistic-regression", LearningAlgorithm::Logistic),
         ("softmax-regression", LearningAlgorithm::Softmax),
@@ -159,11 +170,18 @@ impl LearningAlgorithm {
         ("standard-scaler", LearningAlgorithm::StandardScaler),
         ("auto", LearningAlgorithm::Auto),
         ("q-learning", LearningAlgorithm::QLearning),
+        ("control-chart", LearningAlgorithm::ControlChart),
+        ("novelty", LearningAlgorithm::Novelty),
     ];
 
     pub const fn needs_label(self) -> bool {
         use LearningAlgorithm::*;
-        !matches!(self, KMeans | PatchMemory | Mahalanobis | IsolationForest | StandardScaler)
+        !matches!(self, KMeans | PatchMemory | Mahalanobis | IsolationForest | StandardScaler | ControlChart | Novelty)
+    }
+
+    /// Whether the algorithm scores each input against the earlier rows of its key. It then publishes no versions.
+    pub const fn is_monitor(self) -> bool {
+        matches!(self, LearningAlgorithm::ControlChart | LearningAlgorithm::Novelty)
     }
 
     /// Whether the algorithm cannot learn row by row, and is fitted to a training window.
@@ -182,7 +200,9 @@ impl LearnerConfig {
         match self.algorithm {
             LearningAlgorithm::KMeans if self.has_distance => &["label", "distance"],
             LearningAlgorithm::KMeans => &["label"],
-            LearningAlgorithm::Mahalanobis => &["unusual", "score", "cause"],
+            LearningAlgorithm::Mahalanobis | LearningAlgorithm::ControlChart | LearningAlgorithm::Novelty => {
+                &["unusual", "score", "cause"]
+            }
             LearningAlgorithm::IsolationForest => &["unusual", "score"],
             LearningAlgorithm::StandardScaler => &["scaled"],
             LearningAlgorithm::QLearning => &["action", "value"],

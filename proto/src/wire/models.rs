@@ -16,7 +16,7 @@ mod wire {
 }
 
 enumeration!(LearningAlgorithm as Algorithm: Linear, Logistic, Softmax, NaiveBayes, KMeans, BoostedTrees, PatchMemory,
-    Mahalanobis, IsolationForest, StandardScaler, Auto, QLearning);
+    Mahalanobis, IsolationForest, StandardScaler, Auto, QLearning, ControlChart, Novelty);
 enumeration!(BaselineAdaptation: Never, Normal, Always);
 enumeration!(ChangeDetectorKind as Detector: Adwin, PageHinkley);
 enumeration!(PublishAction: Promote, Rollout, Register);
@@ -58,6 +58,9 @@ message!(LearnerConfig as Learner {
     policy: optional(nested),
     learns_outliers,
     skips_gate,
+    smoothing_rows,
+    memory_rows,
+    quiet_rows,
 });
 message!(InputEncoding { categories, length });
 message!(AnomalySettings { threshold, warm_up_rows, adapt: known });

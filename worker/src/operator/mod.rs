@@ -83,7 +83,7 @@ use deduplicate::DeduplicateOperator;
 use group_aggregate::GroupAggregateOperator;
 use interval_join::IntervalJoinOperator;
 use join::RegularJoinOperator;
-use learn::{LearnOperator, QLearningOperator, SiteMergeOperator};
+use learn::{LearnOperator, MonitorOperator, QLearningOperator, SiteMergeOperator};
 use over::{NonTimeOverOperator, OverWindowOperator};
 use pattern::MatchRecognizeOperator;
 use predict::PredictOperator;
@@ -205,6 +205,9 @@ pub fn build(
         }
         OperatorKind::Learn(spec) if spec.learner.algorithm == ef_proto::plan::LearningAlgorithm::QLearning => {
             Box::new(QLearningOperator::new(spec, input(0)?, output, max_parallelism)?)
+        }
+        OperatorKind::Learn(spec) if spec.learner.algorithm.is_monitor() => {
+            Box::new(MonitorOperator::new(spec, input(0)?, output, max_parallelism)?)
         }
         OperatorKind::Learn(spec) => Box::new(LearnOperator::new(spec, None, (input(0)?, output), max_parallelism)?),
         OperatorKind::Change(spec) => Box::new(ChangeDetectionOperator::new(spec, input(0)?, output, max_parallelism)?),

@@ -145,7 +145,10 @@ impl Binder<'_> {
                     }
                     return Err(PlannerError::new(format!("model `{}` already exists", name.text), name.span));
                 }
-                catalog.models.insert(name.text.clone(), Arc::new(model::create(self.models, &statement)?));
+
+                let declared = model::create(self.models, &statement)?;
+                self.bound.notices.extend(model::learner::warn_of_fixed_baseline(&statement, &declared));
+                catalog.models.insert(name.text.clone(), Arc::new(declared));
             }
             StatementKind::CreateFunction { name, source, unless_exists } => {
                 let key = name.text.to_lowercase();

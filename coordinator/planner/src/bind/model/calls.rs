@@ -167,6 +167,10 @@ impl ModelFunctionCall<'_> {
     }
 
     fn predict(&self, declared: &CatalogModel) -> Result<LogicalPlan> {
+        if declared.training.as_ref().is_some_and(|training| training.learner.algorithm.is_monitor()) {
+            let message = format!("model `{}` has no versions: its scores depend on earlier rows", declared.model.name);
+            return Err(self.error(message, self.call.span).hint("accepted: ML_LEARN, or 'algorithm' = 'mahalanobis'"));
+        }
         if declared.training.as_ref().is_some_and(|training| training.publish.is_none()) {
             let message =
                 format!("model `{}` has no versions: its tables stay in the job's state", declared.model.name);

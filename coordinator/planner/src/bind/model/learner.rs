@@ -3,7 +3,8 @@
 use super::{learner_inputs, learner_outputs, publishing};
 use crate::bind::settings::{count, length_ms};
 use crate::contract::inspector::ModelInspector;
-use crate::logical::models::TrainingSpec;
+use crate::logical::models::{CatalogModel, TrainingSpec};
+use crate::statement::tree::CreateModel;
 use ef_proto::connector::{OptionError, OptionSpec, TableOptions};
 use ef_proto::plan::LearningAlgorithm::{self, *};
 use ef_proto::plan::{AnomalySettings, BaselineAdaptation, LearnerConfig, ModelSpec, PolicySettings};
@@ -25,8 +26,15 @@ const BAYES_COLUMNS_MAX: usize = 512;
 /// The most values in the table of Q-learning.
 const TABLE_VALUES_MAX: u64 = 1 << 16;
 
-const ALGORITHMS: &str = "'mahalanobis', 'isolation-forest', 'auto', 'boosted-trees', 'naive-bayes', 'linear-regression', \
-    'logistic-regression', 'softmax-regression', 'k-means', 'standard-scaler', 'q-learning' or 'patch-memory'";
+/// The most numbers that a monitor holds for one key during its warm-up.
+const WARM_UP_VALUES_MAX: u64 = 1 << 20;
+
+/// A monitor's warm-up has at least this many moving means, so that some can be held back.
+const WARM_UP_MEANS_MIN: u64 = 3;
+
+const ALGORITHMS: &str = "'control-chart', 'novelty', 'mahalanobis', 'isolation-forest', 'auto', 'boosted-trees', \
+    'naive-bayes', 'linear-regression', 'logistic-regression', 'softmax-regression', 'k-means', 'standard-scaler', \
+    'q-learning' or 'patch-memory'";
 const FRACTION: &str = "a number from 0 to 1";
 const POSITIVE: &str = "a number greater than 0";
 const NOT_NEGATIVE: &str = "a number of 0 or more";
@@ -80,6 +88,15 @@ const WARM_UP: OptionSpec =
 const ADAPT: OptionSpec =
     OptionSpec::new("adapt", "'never', 'normal' or 'always'", "The rows that a baseline learns after its warm-up.")
         .or("never");
+const SMOOTHING: OptionSpec =
+    OptionSpec::new("smoothing.rows", "a number from 1 to 1000", "The rows of a control chart's moving mean.").or("5");
+const MEMORY: OptionSpec =
+    OptionSpec::new("memory.rows", "an integer of 100 or more", "The rows after which a detector forgets.").or("1000");
+const QUIET: OptionSpec = OptionSpec::new(
+    "quiet.rows",
+    OptionSpec::COUNT,
+    "The normal rows that end an event. Only its first row is flagged.",
+);
 const ACTIONS: OptionSpec =
     OptionSpec::new("actions", "a number from 2 to 256", "The number of actions of Q-learning.").required();
 const DISCOUNT: OptionSpec =
@@ -90,7 +107,8 @@ const FEDERATED: OptionSpec =
 const FEDERATED_ROWS: OptionSpec =
     OptionSpec::new("federated.min-rows", "an integer greater than 1", "A site sends no sums of fewer rows.").or("100");
 const OUTLIERS: OptionSpec =
-    OptionSpec::new("outliers", "'skip' or 'learn'", "Whether gross outliers and outlying sites are learned.").or("skip");
+    OptionSpec::new("outliers", "'skip' or 'learn'", "Whether gross outliers and outlying sites are learned.")
+        .or("skip");
 const GATE: OptionSpec =
     OptionSpec::new("publish.gate", OptionSpec::FLAG, "A version is validated before it is promoted.").or("true");
 
@@ -113,6 +131,9 @@ pub const OPTIONS: &[&OptionSpec] = &[
     &THRESHOLD,
     &WARM_UP,
     &ADAPT,
+    &SMOOTHING,
+    &MEMORY,
+    &QUIET,
     &ACTIONS,
     &DISCOUNT,
     &EXPLORE,
@@ -146,6 +167,10 @@ pub fn training(
     learner.learns_outliers = OUTLIERS.choice(options, [("skip", false), ("learn", true)])?;
     if algorithm == QLearning {
         q_learning(&mut learner, model, options)?;
+    } else if algorithm.is_monitor() {
+        learner.encodings = learner_inputs::encodings(model, options)?;
+        read_monitor_options(&mut learner, model, options)?;
+        check_size(&learner, model, is_federated).map_err(|what| options.error("", what))?;
     } else {
         learner.skips_gate = algorithm.needs_label() && !GATE.flag(options)?;
         learner.encodings = learner_inputs::encodings(model, options)?;
@@ -156,8 +181,25 @@ pub fn training(
     learner.has_distance =
         algorithm == KMeans && model.outputs.fields.iter().any(|it| learner_outputs::is_float(&it.ty));
     let bindings = learner_outputs::bindings(model, &learner).map_err(|what| options.error("", what))?;
-    let publish = (algorithm != QLearning).then(|| publishing::policy(options, &learner, is_federated)).transpose()?;
+    let has_versions = algorithm != QLearning && !algorithm.is_monitor();
+    let publish = has_versions.then(|| publishing::policy(options, &learner, is_federated)).transpose()?;
     Ok(TrainingSpec { learner, model: ModelSpec { bindings, ..model.clone() }, publish, federated_rows })
+}
+
+/// A notice for a `mahalanobis` baseline that never adapts only because that is the default.
+pub fn warn_of_fixed_baseline(statement: &CreateModel, declared: &CatalogModel) -> Option<String> {
+    let training = declared.training.as_ref()?;
+    if training.learner.anomalies?.adapt != BaselineAdaptation::Never || statement.options.values.contains_key("adapt")
+    {
+        return None;
+    }
+
+    let adapt = if training.federated_rows.is_some() { "always" } else { "normal" };
+    Some(format!(
+        "model `{}` has no 'adapt', so its baseline is fixed after the warm-up, and an input that drifts raises a lasting \
+         alarm; set 'adapt' = '{adapt}', or 'never' to keep this",
+        statement.name.text
+    ))
 }
 
 /// `'federated.min-rows'`, if the model is federated.
@@ -243,14 +285,16 @@ fn hyperparameters(
         }
         StandardScaler => learner.scales = true,
         Mahalanobis | IsolationForest => learner.anomalies = Some(anomalies(learner, is_federated, options)?),
-        NaiveBayes | PatchMemory | QLearning => {}
+        NaiveBayes | PatchMemory | QLearning | ControlChart | Novelty => {}
     }
     if classifies {
         learner.classes = CLASSES.get(options, |text| learner_inputs::distinct(text, 2, CLASSES_MAX))?;
         match (learner.classes.len(), algorithm) {
             (2, _) => learner.positive_weight = WEIGHT.get(options, positive)?,
             (_, BoostedTrees) if is_federated => {
-                return Err(CLASSES.error(options, "federated trees support only two classes; use 'naive-bayes' for more"));
+                return Err(
+                    CLASSES.error(options, "federated trees support only two classes; use 'naive-bayes' for more")
+                );
             }
             (_, Softmax | NaiveBayes | Auto | BoostedTrees) => {}
             _ => {
@@ -282,6 +326,58 @@ fn anomalies(
         return Err(ADAPT.error(options, "a federated baseline accepts 'adapt' = 'never' or 'always'"));
     }
     Ok(AnomalySettings { threshold, warm_up_rows: WARM_UP.get(options, count)?, adapt })
+}
+
+fn read_monitor_options(
+    learner: &mut LearnerConfig,
+    model: &ModelSpec,
+    options: &mut TableOptions,
+) -> Result<(), OptionError> {
+    use BaselineAdaptation::*;
+
+    let is_chart = learner.algorithm == ControlChart;
+    let anomalies = if is_chart {
+        learner.smoothing_rows = Some(SMOOTHING.get(options, |text| count(text).filter(|rows| *rows <= 1000))?);
+        AnomalySettings {
+            threshold: THRESHOLD.or("5").get(options, number(|n| n > 0.0))?,
+            warm_up_rows: WARM_UP.or("400").get(options, count)?,
+            adapt: ADAPT
+                .or("normal")
+                .accepting("'normal' or 'never'")
+                .choice(options, [("normal", Normal), ("never", Never)])?,
+        }
+    } else {
+        AnomalySettings {
+            threshold: THRESHOLD.or("1.05").accepting("a number greater than 1").get(options, number(|n| n > 1.0))?,
+            warm_up_rows: WARM_UP.or("150").get(options, count)?,
+            adapt: Always,
+        }
+    };
+    if anomalies.adapt == Never && MEMORY.peek(options).is_some() {
+        return Err(MEMORY.error(options, "'memory.rows' has no effect with 'adapt' = 'never'; remove one of them"));
+    }
+
+    let memory = if is_chart { MEMORY } else { MEMORY.or("8000") };
+    learner.memory_rows = Some(memory.get(options, |text| count(text).filter(|rows| *rows >= 100))?);
+    learner.quiet_rows = QUIET.given(options, count)?;
+    learner.anomalies = Some(anomalies);
+
+    check_monitor_warm_up(learner, model, anomalies.warm_up_rows).map_err(|what| WARM_UP.error(options, what))
+}
+
+fn check_monitor_warm_up(learner: &LearnerConfig, model: &ModelSpec, rows: u64) -> Result<(), String> {
+    let rows_min = WARM_UP_MEANS_MIN * learner.smoothing_rows.unwrap_or(1);
+    if rows < rows_min {
+        let reason = learner.smoothing_rows.map(|rows| format!(" for 'smoothing.rows' = '{rows}'")).unwrap_or_default();
+        return Err(format!("'warm-up.rows' is {rows}, but must be at least {rows_min}{reason}"));
+    }
+
+    let columns = learner.columns(model.inputs.len());
+    let rows_max = WARM_UP_VALUES_MAX / columns.max(1) as u64;
+    if rows > rows_max {
+        return Err(format!("'warm-up.rows' is {rows}, but at most {rows_max} rows of {columns} numbers are accepted"));
+    }
+    Ok(())
 }
 
 fn q_learning(learner: &mut LearnerConfig, model: &ModelSpec, options: &mut TableOptions) -> Result<(), OptionError> {
@@ -319,8 +415,10 @@ fn check_size(learner: &LearnerConfig, model: &ModelSpec, is_federated: bool) ->
         ));
     }
     match learner.anomalies.map(|it| it.warm_up_rows).filter(|rows| (1..=columns as u64).contains(rows)) {
-        Some(rows) => Err(format!("'warm-up.rows' is {rows}, but must exceed the {columns} numbers in a row")),
-        None => Ok(()),
+        Some(rows) if learner.algorithm == Mahalanobis => {
+            Err(format!("'warm-up.rows' is {rows}, but must exceed the {columns} numbers in a row"))
+        }
+        _ => Ok(()),
     }
 }
 

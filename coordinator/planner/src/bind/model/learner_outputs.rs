@@ -11,7 +11,9 @@ pub fn is_float(ty: &DataType) -> bool {
 pub fn bindings(model: &ModelSpec, learner: &LearnerConfig) -> Result<Vec<String>, String> {
     use {DataType::*, LearningAlgorithm::*};
     let accepted = match learner.algorithm {
-        Mahalanobis => "BOOLEAN for whether the row is unusual, DOUBLE for its score, or STRING for the cause",
+        Mahalanobis | ControlChart | Novelty => {
+            "BOOLEAN for whether the row is unusual, DOUBLE for its score, or STRING for the cause"
+        }
         IsolationForest => "BOOLEAN for whether the row is unusual, or DOUBLE for its score",
         StandardScaler => "ARRAY<DOUBLE> for the scaled inputs",
         KMeans => "BIGINT for the cluster (or BOOLEAN for one of two), or DOUBLE for the distance from its centre",
@@ -20,9 +22,9 @@ pub fn bindings(model: &ModelSpec, learner: &LearnerConfig) -> Result<Vec<String
     };
     let has_two = learner.policy.as_ref().map_or(learner.classes.len(), |policy| policy.actions as usize) == 2;
     let output = |ty: &DataType| match (learner.algorithm, ty) {
-        (Mahalanobis | IsolationForest, Boolean) => Some("unusual"),
-        (Mahalanobis | IsolationForest, Float32 | Float64) => Some("score"),
-        (Mahalanobis, String) => Some("cause"),
+        (Mahalanobis | IsolationForest | ControlChart | Novelty, Boolean) => Some("unusual"),
+        (Mahalanobis | IsolationForest | ControlChart | Novelty, Float32 | Float64) => Some("score"),
+        (Mahalanobis | ControlChart | Novelty, String) => Some("cause"),
         (StandardScaler, Array(item)) if is_float(item) => Some("scaled"),
         (KMeans | QLearning, Boolean) if !has_two => None,
         (KMeans, Boolean | Int32 | Int64) => Some("label"),

@@ -111,6 +111,9 @@ impl RandomPlanGenerator {
             has_distance: self.flag(),
             learns_outliers: self.flag(),
             skips_gate: self.flag(),
+            smoothing_rows: self.option(RandomPlanGenerator::number),
+            memory_rows: self.option(RandomPlanGenerator::number),
+            quiet_rows: self.option(RandomPlanGenerator::number),
             anomalies: self.option(|g| AnomalySettings {
                 threshold: g.float(),
                 warm_up_rows: g.number(),

@@ -83,8 +83,9 @@ impl ModelFunctionCall<'_> {
 
     fn reset(&self, TrainingSpec { learner, federated_rows, .. }: &TrainingSpec) -> Result<Option<ColumnArgument>> {
         let [Some(name), _] = self.config(SETTINGS)? else { return Ok(None) };
-        if learner.algorithm != LearningAlgorithm::Mahalanobis || learner.has_window() || federated_rows.is_some() {
-            let hint = "accepted: 'algorithm' = 'mahalanobis', without 'window.time' or 'federated'";
+        let has_warm_up = learner.algorithm == LearningAlgorithm::Mahalanobis || learner.algorithm.is_monitor();
+        if !has_warm_up || learner.has_window() || federated_rows.is_some() {
+            let hint = "accepted: 'algorithm' = 'control-chart', 'novelty', or 'mahalanobis' without 'window.time' or 'federated'";
             return self.refuse("the setting 'reset' needs a model with a warm-up".into(), hint);
         }
         match self.column(&Ident::new(name.trim())).map_err(|error| error.or_at(self.config.1))? {
