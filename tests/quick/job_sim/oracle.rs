@@ -278,6 +278,9 @@ pub fn apply_step(step: Step, mut rows: Vec<Row>, mut right: Vec<Row>, sources: 
         Step::Outputs(learner @ (Learner::Baseline | Learner::FixedBaseline)) => {
             map_groups(rows, |row| row.k, |rows| learners::score_against_baseline(rows, learner == Learner::Baseline))
         }
+        Step::Outputs(learner @ (Learner::ControlChart | Learner::Novelty)) => {
+            map_groups(rows, |row| row.k, |rows| learners::score_with_monitor(rows, learner == Learner::Novelty))
+        }
         Step::Outputs(Learner::Classifier) => map_groups(rows, |row| row.k, learners::classify),
         Step::Outputs(Learner::Policy) => map_groups(rows, |row| row.k, learners::learn_action_values),
         Step::Outputs(Learner::ProposalCount) => learners::count_proposals(&rows),

@@ -62,6 +62,8 @@ pub enum Learner {
     ProposalCount,
     /// A baseline that is final after its warm-up.
     FixedBaseline,
+    ControlChart,
+    Novelty,
     /// A logistic regression over a category and an array.
     Classifier,
     PageHinkley,

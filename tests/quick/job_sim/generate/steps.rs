@@ -48,6 +48,8 @@ impl Generator {
             Learner::ProposalCount,
             Learner::FixedBaseline,
             Learner::Classifier,
+            Learner::ControlChart,
+            Learner::Novelty,
         ]);
         let grid = self.pick_grid();
         let window = self.pick(&[grid, grid, grid, Windows::Session]);

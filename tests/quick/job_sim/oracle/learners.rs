@@ -2,6 +2,7 @@
 
 use super::{LONG_WINDOW_MS, STEP_MS, time};
 use crate::query::{Row, Training};
+use ef_worker::learn::monitor::{Monitor, MonitorKind, MonitorSettings};
 use std::collections::BTreeSet;
 
 /// Predicts `v` from `v` modulo 3 before learning it, with the default rates of learning.md. Rows with 5 have no label.
@@ -34,6 +35,32 @@ pub fn score_against_baseline(rows: &[Row], adapts: bool) -> Vec<Row> {
         let variance = learned.iter().map(|value| (value - mean).powi(2)).sum::<f64>() / count;
         learned.extend((adapts || count < 3.0).then_some(v as f64));
         (count >= 3.0).then(|| ((v as f64 - mean).abs() / (variance * RIDGE).sqrt().max(1e-9)).min(1e3))
+    };
+    rows.iter().map(|row| Row { x: row.v.and_then(&mut learn), ..row.clone() }).collect()
+}
+
+/// Passes one key's rows through the worker's own detector, so this checks the operator and its state, not the arithmetic.
+/// For `novelty`, a row with 7 begins a new warm-up.
+pub fn score_with_monitor(rows: &[Row], is_novelty: bool) -> Vec<Row> {
+    let settings = MonitorSettings {
+        kind: if is_novelty { MonitorKind::Novelty } else { MonitorKind::ControlChart },
+        threshold: 1.05,
+        warm_up_rows: if is_novelty { 3 } else { 6 },
+        smoothing_rows: 2,
+        memory_rows: 100,
+        quiet_rows: 2,
+        adapts: true,
+        skips_outliers: true,
+        is_category: vec![false],
+    };
+
+    let mut monitor = Monitor::default();
+    let mut learn = |v: i64| {
+        if is_novelty && v == 7 {
+            monitor = Monitor::default();
+        }
+        let verdict = monitor.observe_row(&settings, &[v as f64], &mut 0)?;
+        Some(verdict.score.min(1e3) + 10.0 * f64::from(verdict.raises_alarm))
     };
     rows.iter().map(|row| Row { x: row.v.and_then(&mut learn), ..row.clone() }).collect()
 }

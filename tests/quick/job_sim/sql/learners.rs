@@ -23,6 +23,15 @@ pub fn declare_model(step: Step) -> Option<String> {
         Step::Outputs(Learner::FixedBaseline) => {
             ("fixed INPUT (v DOUBLE) OUTPUT (score DOUBLE)", "'mahalanobis', 'warm-up.rows' = '3'")
         }
+        Step::Outputs(Learner::ControlChart) => (
+            "chart INPUT (v DOUBLE) OUTPUT (alarm BOOLEAN, score DOUBLE)",
+            "'control-chart', 'warm-up.rows' = '6', 'smoothing.rows' = '2', 'threshold' = '1.05', 'memory.rows' = '100', \
+             'quiet.rows' = '2'",
+        ),
+        Step::Outputs(Learner::Novelty) => (
+            "novel INPUT (v DOUBLE) OUTPUT (alarm BOOLEAN, score DOUBLE)",
+            "'novelty', 'warm-up.rows' = '3', 'memory.rows' = '100', 'quiet.rows' = '2'",
+        ),
         Step::Outputs(Learner::Classifier) => (
             "classes INPUT (kind STRING, pair ARRAY<DOUBLE>) OUTPUT (alerted BOOLEAN, probability DOUBLE)",
             "'logistic-regression', 'scale' = 'none', 'categories.kind' = '0, 1', 'input.length' = '2'",
@@ -66,6 +75,14 @@ pub fn write_select(step: Step, input: &str) -> String {
         Step::Outputs(Learner::Baseline) => format!(
             "SELECT id, k, v, LEAST(score, 1e3) AS x, ts \
              FROM ML_LEARN(TABLE {input} PARTITION BY k, MODEL baseline, DESCRIPTOR(v), MAP['reset', 'serviced'])"
+        ),
+        Step::Outputs(Learner::ControlChart) => format!(
+            "SELECT id, k, v, LEAST(score, 1e3) + IF(alarm, 10, 0) AS x, ts \
+             FROM ML_LEARN(TABLE {input} PARTITION BY k, MODEL chart, DESCRIPTOR(v))"
+        ),
+        Step::Outputs(Learner::Novelty) => format!(
+            "SELECT id, k, v, LEAST(score, 1e3) + IF(alarm, 10, 0) AS x, ts \
+             FROM ML_LEARN(TABLE {input} PARTITION BY k, MODEL novel, DESCRIPTOR(v), MAP['reset', 'serviced'])"
         ),
         Step::Outputs(Learner::PageHinkley) => format!(
             "SELECT id, k, CAST(changed AS INT) AS v, x, ts \
