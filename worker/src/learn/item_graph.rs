@@ -1,8 +1,8 @@
 //! An item-to-item recommender: how often each item was clicked, and how often two items were clicked by the same customer.
 //!
 //! A click adds 1 to n(item), and to c(item, j) and c(j, item) for each j of the customer's latest items. The score of an
-//! item k is the sum of c(j, k) / √(n(j) n(k)) over these j. Items are numbered, and a number is reused after its item has
-//! been dropped.
+//! item k is the sum of c(j, k) / √(n(j) n(k)) over these j, where each n counts as at least [`CLICKS_FLOOR`]. Items are
+//! numbered, and a number is reused after its item has been dropped.
 
 use ef_proto::plan::RecommenderSettings;
 use std::cmp::Reverse;
@@ -11,6 +11,10 @@ use std::sync::Arc;
 
 /// A count is dropped when halving takes it below this.
 const COUNT_MIN: f32 = 1.0 / 16.0;
+
+/// An item with fewer clicks is scored as if it had this many. Otherwise two items that only one customer has clicked would be a
+/// perfect match, and such pairs would fill the proposals of a large catalogue. `benches/recommendations.py` measures the effect.
+const CLICKS_FLOOR: f32 = 20.0;
 
 /// The memory of an item besides its key and its neighbours.
 const ITEM_BYTES: usize = 200;
@@ -46,7 +50,7 @@ pub struct ItemGraph {
     free: BTreeSet<u32>,
     /// The items by their clicks, most first, and then by key. The bits of a positive float sort like it.
     popular: BTreeSet<(Reverse<u32>, Arc<[u8]>, u32)>,
-    /// `1 / √clicks` of each item. Like `scores`, it is one block longer, so that each item is in a whole block.
+    /// The norm of each item. Like `scores`, it is one block longer, so that each item is in a whole block.
     norms: Vec<f32>,
     /// The generation of each number. A copy, so that checking a long history stays in the cache.
     generations: Vec<u32>,
@@ -64,7 +68,7 @@ impl ItemGraph {
             numbers: live().map(|(number, item)| (item.key.clone(), number)).collect(),
             free: (0..).zip(&items).filter(|(_, item)| item.key.is_empty()).map(|(number, _)| number).collect(),
             popular: live().map(|(number, item)| item.rank(number)).collect(),
-            norms: items.iter().map(|item| item.clicks.sqrt().recip()).chain([0.0; BLOCK]).collect(),
+            norms: items.iter().map(ItemCounts::compute_norm).chain([0.0; BLOCK]).collect(),
             generations: items.iter().map(|item| item.generation).collect(),
             scores: vec![0.0; items.len() + BLOCK],
             bytes: items.iter().map(|item| ITEM_BYTES + item.key.len() + 8 * item.neighbours.capacity()).sum(),
@@ -170,7 +174,7 @@ impl ItemGraph {
         self.popular.remove(&item.rank(number));
         (item.clicks, item.is_dirty) = (item.clicks + 1.0, true);
         self.popular.insert(item.rank(number));
-        self.norms[number as usize] = item.clicks.sqrt().recip();
+        self.norms[number as usize] = item.compute_norm();
         let latest = self.latest(history);
         // Reading the lists in order loads them much faster than the searches in them would.
         let cache_lines = latest.iter().flat_map(|other| self.items[*other].neighbours.iter().step_by(8));
@@ -196,13 +200,20 @@ impl ItemGraph {
         let (items, scores, norms) = (&self.items, &mut self.scores[..], &self.norms[..]);
         latest.iter().for_each(|number| add_scores(scores, &items[*number].neighbours, norms[*number]));
         let (count, key) = (self.settings.count as usize, |number: usize| &*items[number].key);
-        let (mut best, mut least) = (Vec::<(f32, usize)>::with_capacity(count + 1), f32::MIN_POSITIVE);
+        let mut best = Vec::<(u64, usize)>::with_capacity(count + 1);
+        let mut least = f32::MIN_POSITIVE;
         let mut offer = |score: f32, number: usize| {
-            let is_ahead = |(other, by): &&(f32, usize)| *other < score || *other == score && key(*by) > key(number);
-            best.insert(best.len() - best.iter().rev().take_while(is_ahead).count(), (score, number));
-            best.truncate(count);
-            best.get(count - 1).map_or(f32::MIN_POSITIVE, |(score, _)| *score)
+            // Rare items often have equal scores. Their clicks then decide, and last their keys.
+            let rank = u64::from(score.to_bits()) << 32 | u64::from(items[number].clicks.to_bits());
+            let is_ahead = |(other, by): &&(u64, usize)| *other < rank || *other == rank && key(*by) > key(number);
+            let position = best.len() - best.iter().rev().take_while(is_ahead).count();
+            if position < count {
+                best.insert(position, (rank, number));
+                best.truncate(count);
+            }
+            best.get(count - 1).map_or(f32::MIN_POSITIVE, |(rank, _)| f32::from_bits((rank >> 32) as u32))
         };
+
         // The scores are read and cleared in one pass: over all items if they are few, which vectorizes, or else over the
         // neighbours.
         if scores.len() < DENSE_FACTOR * latest.iter().map(|number| items[*number].neighbours.len()).sum::<usize>() {
@@ -259,6 +270,11 @@ fn add_scores(scores: &mut [f32], neighbours: &[(u32, f32)], norm: f32) {
 }
 
 impl ItemCounts {
+    /// The item's factor `1 / √n` in a score.
+    fn compute_norm(&self) -> f32 {
+        self.clicks.max(CLICKS_FLOOR).sqrt().recip()
+    }
+
     fn rank(&self, number: u32) -> (Reverse<u32>, Arc<[u8]>, u32) {
         (Reverse(self.clicks.to_bits()), self.key.clone(), number)
     }

@@ -23,13 +23,13 @@ fn click(graph: &mut ItemGraph, history: &mut Vec<u64>, item: usize) -> Vec<usiz
 #[test]
 fn proposals_equal_a_recomputation() {
     const ITEMS: usize = 30;
-    for seed in 0..20 {
+    for seed in 0..10 {
         let (mut graph, mut random) = (ItemGraph::new(UNLIMITED, Vec::new(), 0), SeededRandom(seed));
         let (mut clicks, mut pairs) = ([0f64; ITEMS], [[0f64; ITEMS]; ITEMS]);
-        let mut customers = vec![(Vec::new(), Vec::<usize>::new()); 25];
-        for _ in 0..400 {
+        let mut customers = vec![(Vec::new(), Vec::<usize>::new()); 60];
+        for _ in 0..800 {
             let ((history, had), item) =
-                (&mut customers[random.below(25)], random.below(ITEMS).min(random.below(ITEMS)));
+                (&mut customers[random.below(60)], random.below(ITEMS).min(random.below(ITEMS)));
             let proposed = click(&mut graph, history, item);
             if !had.contains(&item) {
                 clicks[item] += 1.0;
@@ -40,24 +40,51 @@ fn proposals_equal_a_recomputation() {
                 had.push(item);
             }
             let score = |k: usize| {
-                had.iter().rev().take(3).map(|j| pairs[*j][k] / (clicks[*j] * clicks[k]).sqrt()).sum::<f64>()
+                had.iter()
+                    .rev()
+                    .take(3)
+                    .map(|j| pairs[*j][k] / (clicks[*j].max(20.0) * clicks[k].max(20.0)).sqrt())
+                    .sum::<f64>()
             };
-            let rank = |k: &usize| (-score(*k), if score(*k) > 0.0 { 0.0 } else { -clicks[*k] }, *k);
+            let rank = |k: &usize| (-score(*k), -clicks[*k], *k);
             let mut expected: Vec<usize> = (0..ITEMS).filter(|k| clicks[*k] > 0.0 && !had.contains(k)).collect();
             expected.sort_by(|one, other| rank(one).partial_cmp(&rank(other)).unwrap());
             expected.truncate(5);
             // Equal scores from different terms may be rounded differently.
-            let terms = |k: usize| (clicks[k], Vec::from_iter(had.iter().rev().take(3).map(|j| pairs[*j][k])));
+            let terms =
+                |k: usize| (clicks[k].max(20.0), Vec::from_iter(had.iter().rev().take(3).map(|j| pairs[*j][k])));
             let agrees = |(a, b): (&usize, &usize)| {
                 a == b || score(*a) > 0.0 && (score(*a) - score(*b)).abs() < 1e-6 && !had.contains(a)
             };
-            let keeps_ties = proposed.windows(2).all(|it| terms(it[0]) != terms(it[1]) || it[0] < it[1]);
+            let keeps_ties = proposed.windows(2).all(|it| terms(it[0]) != terms(it[1]) || rank(&it[0]) < rank(&it[1]));
             assert!(
                 proposed.len() == expected.len() && proposed.iter().zip(&expected).all(agrees) && keeps_ties,
                 "{proposed:?}, {expected:?}"
             );
         }
     }
+}
+
+#[test]
+fn single_shared_customer_does_not_outrank_a_bestseller() {
+    const TENT: usize = 0;
+    const ODDITY: usize = 1;
+    const BREAD: usize = 2;
+    const PEGS: usize = 3;
+
+    let mut graph = ItemGraph::new(UNLIMITED, Vec::new(), 0);
+    let baskets: [(&[usize], usize); 4] =
+        [(&[TENT, ODDITY], 1), (&[TENT, BREAD], 8), (&[TENT, PEGS], 5), (&[BREAD], 92)];
+    for (basket, customers) in baskets {
+        for mut history in vec![Vec::new(); customers] {
+            for item in basket {
+                click(&mut graph, &mut history, *item);
+            }
+        }
+    }
+
+    // The scores are proportional to 5 / √20, 8 / √100 and 1 / √20.
+    assert_eq!(click(&mut graph, &mut Vec::new(), TENT), [PEGS, BREAD, ODDITY]);
 }
 
 #[test]
