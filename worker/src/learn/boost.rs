@@ -1,5 +1,8 @@
 //! Gradient-boosted trees, fitted to a window of rows with the `perpetual` crate (cargo feature `boosting`).
 
+#[cfg(feature = "boosting")]
+mod multiclass;
+
 use super::labels;
 use crate::error::{Error, Result};
 use crate::model::{ModelRunner, OnnxGraphWriter, Tensor, TensorValues, TreeNode};
@@ -13,7 +16,7 @@ const HELD_OUT: usize = 5;
 /// manifest. A node takes about 32 bytes.
 pub const NODES_MAX: usize = 40_000;
 
-/// Predicts for each row of a matrix the probabilities of both classes, or the regression value.
+/// Predicts for each row of a matrix the probability of each class, or the regression value.
 pub fn predict(trees: &ModelRunner, values: Vec<f32>, inputs: usize) -> Result<Vec<f64>> {
     let outputs = trees.run(Tensor::new(vec![values.len() / inputs, inputs], TensorValues::Float32(values)))?;
     Ok(outputs.last().and_then(|scores| scores.values.float64()).unwrap_or_default().into_owned())
@@ -25,8 +28,8 @@ pub fn fit(learner: &LearnerConfig, rows: &[f32], inputs: usize, old: Option<&Mo
     let old = old.filter(|_| learner.only_better);
     let held_out = if old.is_some() { rows.len() / (inputs + 1) / HELD_OUT } else { 0 };
     let (fitted, newest) = rows.split_at(rows.len() - held_out * (inputs + 1));
-    let Some((trees, base)) = grow(learner, fitted, inputs, NODES_MAX)? else { return Ok(None) };
-    let file = write(learner, &trees, base, inputs);
+    let Some(file) = fit_graph(learner, fitted, inputs)? else { return Ok(None) };
+
     let is_worse = match old.filter(|_| held_out > 0) {
         Some(old) => {
             mean_loss(&ModelRunner::of_learner(&file, inputs)?, newest, inputs)? >= mean_loss(old, newest, inputs)?
@@ -36,10 +39,20 @@ pub fn fit(learner: &LearnerConfig, rows: &[f32], inputs: usize, old: Option<&Mo
     Ok((!is_worse).then_some(file))
 }
 
+fn fit_graph(learner: &LearnerConfig, rows: &[f32], inputs: usize) -> Result<Option<Vec<u8>>> {
+    #[cfg(feature = "boosting")]
+    if learner.classes.len() > 2 {
+        return multiclass::fit_classes(learner, rows, inputs);
+    }
+
+    Ok(grow(learner, rows, inputs, NODES_MAX)?.map(|(trees, base)| write(learner, &trees, base, inputs)))
+}
+
 /// Trees, and the base score to which their leaves are added.
 pub type BoostedTrees = (Vec<Vec<TreeNode>>, f64);
 
 /// Fits trees, and returns the first ones that have at most `nodes_max` nodes together. None if all rows have the same label.
+/// The labels of a classifier must be 0 or 1.
 pub fn grow(learner: &LearnerConfig, rows: &[f32], inputs: usize, nodes_max: usize) -> Result<Option<BoostedTrees>> {
     let targets: Vec<f64> = rows.chunks_exact(inputs + 1).map(|row| f64::from(row[inputs])).collect();
     if targets.iter().all(|target| Some(target) == targets.first()) {
@@ -64,6 +77,7 @@ pub fn truncate(trees: &mut Vec<Vec<TreeNode>>, nodes_max: usize) {
     });
 }
 
+/// Returns the ONNX file of a regression, or of a classifier with two classes.
 pub fn write(learner: &LearnerConfig, trees: &[Vec<TreeNode>], base: f64, inputs: usize) -> Vec<u8> {
     let (mut writer, constant) = (OnnxGraphWriter::new(learner.algorithm.name(), inputs), [vec![TreeNode::Leaf(0.0)]]);
     writer.trees(if trees.is_empty() { &constant } else { trees }, base);
@@ -111,6 +125,12 @@ pub(super) mod library {
     const MEMORY_GB: f32 = 0.125;
     const TREES_MAX: usize = 500;
 
+    /// More than two classes share this many trees, but each may have [`CLASS_TREES_MIN`].
+    const SHARED_TREES: usize = 2000;
+
+    /// The trees that a class needs at the budget 1. With a budget that is higher by 1, a tree takes a tenth of the step.
+    const CLASS_TREES_MIN: usize = 32;
+
     /// Fits a booster. `columns` holds the inputs in column-major order.
     pub fn booster(learner: &LearnerConfig, columns: &[f64], targets: &[f64]) -> Result<PerpetualBooster> {
         let mut booster = PerpetualBooster::default();
@@ -118,6 +138,15 @@ pub(super) mod library {
         config.objective = if learner.classes.is_empty() { Objective::SquaredLoss } else { Objective::LogLoss };
         (config.budget, config.num_threads) = (learner.budget as f32, Some(1));
         (config.memory_limit, config.iteration_limit) = (Some(MEMORY_GB), Some(TREES_MAX));
+
+        if learner.classes.len() > 2 {
+            let trees_max = (SHARED_TREES / learner.classes.len()).clamp(CLASS_TREES_MIN, TREES_MAX);
+            config.iteration_limit = Some(trees_max);
+            config.budget = config.budget.min(1.0 + (trees_max as f32 / CLASS_TREES_MIN as f32).log10());
+            // Weights would inflate the probabilities of rare classes.
+            config.auto_class_weights = false;
+        }
+
         let weights: Vec<f64> = targets.iter().map(|target| crate::learn::weight(learner, *target)).collect();
         let weights = Some(&weights[..]).filter(|_| learner.positive_weight != 1.0);
         let matrix = Matrix::new(columns, targets.len(), columns.len() / targets.len());

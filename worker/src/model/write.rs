@@ -250,22 +250,36 @@ impl OnnxGraphWriter {
 
     /// Appends a tree ensemble with one output column: the sum of `base` and the trees.
     pub fn trees(&mut self, trees: &[Vec<TreeNode>], base: f64) {
-        let (mut nodes, mut weights) = (Vec::new(), Vec::new());
-        for (tree, id, node) in
-            (0..).zip(trees).flat_map(|(tree, all)| (0..).zip(all).map(move |(id, it)| (tree, id, it)))
-        {
-            nodes.push(match *node {
-                TreeNode::Leaf(weight) => {
-                    weights.push(LeafWeight { tree, node: id, target: 0, weight });
-                    EnsembleNode { tree, id, ..EnsembleNode::default() }
-                }
-                TreeNode::Branch { feature, threshold, yes, no, missing_is_yes } => {
-                    let ([feature, yes, no], threshold) = ([feature, yes, no].map(|it| it as u32), threshold.into());
-                    EnsembleNode { tree, id, is_branch: true, feature, threshold, yes, no, missing_is_yes }
-                }
-            });
+        self.append_tree_columns(&[trees], &[base]);
+    }
+
+    /// Appends a tree ensemble in which each output column is the sum of its own base and trees.
+    pub fn append_tree_columns(&mut self, columns: &[&[Vec<TreeNode>]], bases: &[f64]) {
+        let mut nodes = Vec::new();
+        let mut weights = Vec::new();
+        let trees = (0..).zip(columns).flat_map(|(target, trees)| trees.iter().map(move |tree| (target, tree)));
+
+        for (tree, (target, tree_nodes)) in (0..).zip(trees) {
+            for (id, node) in (0..).zip(tree_nodes) {
+                nodes.push(match *node {
+                    TreeNode::Leaf(weight) => {
+                        weights.push(LeafWeight { tree, node: id, target, weight });
+                        EnsembleNode { tree, id, ..EnsembleNode::default() }
+                    }
+                    TreeNode::Branch { feature, threshold, yes, no, missing_is_yes } => EnsembleNode {
+                        tree,
+                        id,
+                        is_branch: true,
+                        feature: feature as u32,
+                        threshold: threshold.into(),
+                        yes: yes as u32,
+                        no: no as u32,
+                        missing_is_yes,
+                    },
+                });
+            }
         }
-        self.ensemble("BRANCH_LT", &nodes, &weights, &[base]);
+        self.ensemble("BRANCH_LT", &nodes, &weights, bases);
     }
 
     /// Appends a tree ensemble with one output column for each value of `base`. All branches compare by `mode`. For a matrix of
