@@ -165,7 +165,10 @@ impl Agent {
                 .any(|it| line.target.starts_with(it));
             let message = match may_quote_rows || is_harmless {
                 true => printable(&line.message),
-                false => format!("a message of `{}` is withheld, because a job has 'residency.columns'", line.target),
+                false => format!(
+                    "a message of `{}` is withheld, because a job has images or 'residency.columns'",
+                    line.target
+                ),
             };
             spool.add(SiteLogLine { site: self.site.clone(), at_ms: now, level: line.level.to_string(), message });
         }

@@ -87,7 +87,7 @@ const RESIDENCY_ROWS: OptionSpec = OptionSpec::new(
 const RESIDENCY_IMAGES: OptionSpec = OptionSpec::new(
     "residency.images",
     "'stay', 'blurred' or 'any'",
-    "Whether the images of a camera or of the format image may leave the table's tier: never, only through IMAGE_BLUR, or always.",
+    "Whether the table's images may leave its tier: never, only through IMAGE_BLUR, or always.",
 )
 .or("stay");
 const MAX_HOLD: OptionSpec = OptionSpec::new(

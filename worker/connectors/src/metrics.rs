@@ -6,15 +6,18 @@ mod tap;
 mod task;
 #[cfg(feature = "vision")]
 mod thumbnails;
+mod withheld;
 mod work;
 
 pub use stall_reasons::{StallReasons, StallReporter};
 pub use tap::SampleTap;
 pub use task::{TaskClock, TaskThreadGuard, checkpoint_passed, runs_task, steady_ms, waits};
+pub use withheld::WithheldMessages;
 pub use work::WorkClock;
 
 use crate::sync::lock;
 use ef_proto::counters::{Counter, CounterValues};
+use ef_proto::features::Feature;
 use ef_proto::ids::{DeploymentId, SubtaskId};
 use ef_proto::rpc::{CopyStatus, InputWarning, LaggingSite, LateRow, SinkBacklog, SiteAbsence, SubtaskLoad};
 use std::sync::atomic::{AtomicBool, AtomicI64, AtomicU64, Ordering};
@@ -55,6 +58,8 @@ pub struct OperatorMetrics {
     pub time: TaskClock,
     pub work: WorkClock,
     pub tap: SampleTap,
+    /// Set if the operator's messages must not leave this machine.
+    pub withheld: OnceLock<WithheldMessages>,
     /// The library and device that run the operator's model.
     runtime: Mutex<String>,
 }
@@ -175,7 +180,7 @@ impl LabelledMetrics {
     /// The counters as they are sent to the coordinator.
     pub fn load(&self, deployment: &DeploymentId) -> SubtaskLoad {
         let watermark_ms = self.metrics.watermark_ms.load(Ordering::Relaxed);
-        SubtaskLoad {
+        let mut load = SubtaskLoad {
             deployment: deployment.clone(),
             subtask: self.subtask,
             counts: self.metrics.counts(),
@@ -193,6 +198,16 @@ impl LabelledMetrics {
             copy: *lock(&self.metrics.copy),
             runtime: lock(&self.metrics.runtime).clone(),
             clock_lead_ms: None,
+        };
+
+        if Feature::Site.is_built()
+            && let Some(withheld) = self.metrics.withheld.get()
+        {
+            withheld.replace_in_load(&mut load);
+            if !matches!(self.role, OperatorRole::Source { .. }) {
+                withheld.replace_in_stall(&mut load);
+            }
         }
+        load
     }
 }

@@ -16,7 +16,7 @@ use crate::config::{self, WorkerConfig};
 use crate::connector::{BridgeRegistry, SubtaskContext};
 use crate::error::{Error, ErrorCode, ErrorKind, Result};
 use crate::exchange::{GateRegistration, KeyGroupPartitioner, NetworkExchange, OutputChannel, RemoteSendQueue};
-use crate::metrics::{LabelledMetrics, OperatorMetrics, OperatorRole, StallReasons, runs_task};
+use crate::metrics::{LabelledMetrics, OperatorMetrics, OperatorRole, StallReasons, WithheldMessages, runs_task};
 use crate::module::LoadedModules;
 use crate::operator::BatchBudget;
 use crate::state::{DownloadedState, JobStateCopies, StateStoreFactory, StoreRoot, download, tempdir};
@@ -292,6 +292,7 @@ impl<'a> Builder<'a> {
             let metrics = self.metered.iter().find(|of| of.subtask == root).map(|of| of.metrics.clone());
             let metrics = metrics.unwrap_or_else(OperatorMetrics::new);
             let (first, priority) = (metrics.clone(), self.priority);
+            let private_operators = self.list_private_operators();
             let run = move || {
                 crate::resources::prioritize_thread(priority);
                 let _inside = span.entered();
@@ -302,6 +303,12 @@ impl<'a> Builder<'a> {
                 // A send error is ignored: it means that the receiver of task events has already stopped.
                 if let TaskExit::Failed(operator, mut error) = exit {
                     error.message = hidden.hide(&error.message);
+                    // A panic is attributed to the task's first operator, whichever has caused it.
+                    let is_private = private_operators.contains(&operator)
+                        || error.code == ErrorCode::Internal && !private_operators.is_empty();
+                    if Feature::Site.is_built() && is_private && error.kind != Some(ErrorKind::DiskFull) {
+                        WithheldMessages::new(&operator.to_string()).replace_message(&mut error.message);
+                    }
                     let _ = events.blocking_send(TaskToAgentEvent::Failed { operator, error });
                 }
             };
@@ -368,6 +375,14 @@ impl<'a> Builder<'a> {
         }
     }
 
+    /// The operators whose error messages must not leave this machine.
+    fn list_private_operators(&self) -> Vec<OperatorId> {
+        if !Feature::Site.is_built() {
+            return Vec::new();
+        }
+        self.plan.operators.iter().map(|op| op.id).filter(|id| self.plan.has_withheld_errors(*id)).collect()
+    }
+
     /// Creates an empty list of stall reasons, in which a subtask later records why it makes no progress.
     fn no_stall_reasons(&self) -> StallReasons {
         StallReasons::new(self.with.clock.clone(), self.values.hidden())
@@ -382,10 +397,14 @@ impl<'a> Builder<'a> {
             OperatorKind::Sink(sink) => OperatorRole::Sink { table: sink.table.clone() },
             _ => OperatorRole::Operator,
         };
+        if Feature::Site.is_built() && self.plan.has_withheld_errors(op.id) {
+            metrics.withheld.get_or_init(|| WithheldMessages::new(&op.name));
+        }
         if CLUSTER && let Some((_, changelog)) = op.kind.sampled() {
             let is_query = matches!(&op.kind, OperatorKind::Sink(sink) if sink.connector == SinkConnector::Stdout);
             let is_previewed = self.with.id.job.is_preview() && matches!(role, OperatorRole::Sink { .. });
             metrics.tap.attach(&op.schema, changelog, is_query || is_previewed);
+            metrics.tap.withhold_columns(self.plan.list_withheld_columns(op.id));
             let mut image_sources = self.plan.operators.iter().filter(|op| op.kind.reads_images()).peekable();
             if image_sources.peek().is_some() && op.schema.fields.iter().any(|field| field.ty == DataType::Bytes) {
                 // A table keeps its tier only if the coordinator is not at its site.

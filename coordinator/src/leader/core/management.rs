@@ -14,6 +14,12 @@ use std::collections::BTreeSet;
 const UPGRADE_EVERY_MS: u64 = 500;
 
 impl LeaderCore {
+    /// Whether the errors of a job may quote an image that must stay here.
+    fn has_withheld_errors(&self) -> bool {
+        let mut plans = self.meta.jobs.values().filter_map(|job| self.plan_of(job).ok());
+        plans.any(|plan| plan.operators.iter().any(|operator| plan.has_withheld_errors(operator.id)))
+    }
+
     pub(super) fn management_request(
         &mut self,
         id: RequestId,
@@ -52,7 +58,7 @@ impl LeaderCore {
                     let before = job.before.as_ref().and_then(|before| before.text.as_ref());
                     [&job.sql].into_iter().chain(job.vars.values()).chain(before.map(|text| &text.sql))
                 });
-                let found = { revisions }.any(has_rules);
+                let found = { revisions }.any(has_rules) || self.has_withheld_errors();
                 self.reply(id, Ok(LeaderResponse::HasResidencyRules(found)));
                 return Ok(());
             }

@@ -5,7 +5,7 @@
 
 use crate::format::encode::lines;
 use crate::sync::lock;
-use arrow_array::RecordBatch;
+use arrow_array::{RecordBatch, new_null_array};
 use ef_proto::features::CLUSTER;
 use ef_proto::rpc::RowSample;
 use ef_proto::schema::Schema;
@@ -43,6 +43,8 @@ struct Table {
     passed: u64,
     /// For a table with images: whether the sample shows them.
     shows_images: Option<bool>,
+    /// The columns that are NULL in the sample, because they depend on images that must stay on this machine.
+    withheld_columns: Vec<usize>,
 }
 
 impl SampleTap {
@@ -62,6 +64,7 @@ impl SampleTap {
             newest_rows: 0,
             passed: 0,
             shows_images: None,
+            withheld_columns: Vec::new(),
         }));
         self.is_open.store(always, Ordering::Relaxed);
     }
@@ -71,6 +74,12 @@ impl SampleTap {
         if let Some(table) = lock(&self.table).as_mut() {
             (table.shows_images, table.rows_max, table.first_wanted) =
                 (Some(shows_images), IMAGE_ROWS, table.first_wanted.min(IMAGE_ROWS));
+        }
+    }
+
+    pub fn withhold_columns(&self, columns: Vec<usize>) {
+        if let Some(table) = lock(&self.table).as_mut() {
+            table.withheld_columns = columns;
         }
     }
 
@@ -149,8 +158,22 @@ impl Table {
         if let Some(oldest) = self.newest.front_mut() {
             *oldest = oldest.slice(excess, oldest.num_rows() - excess);
         }
-        self.first.drain(..).chain(self.newest.drain(..)).collect()
+        let batches = self.first.drain(..).chain(self.newest.drain(..));
+        batches.map(|batch| clear_columns(batch, &self.withheld_columns)).collect()
     }
+}
+
+fn clear_columns(batch: RecordBatch, cleared: &[usize]) -> RecordBatch {
+    if !CLUSTER || cleared.is_empty() {
+        return batch;
+    }
+
+    let columns = batch.columns().iter().enumerate().map(|(index, column)| {
+        let shown =
+            if cleared.contains(&index) { new_null_array(column.data_type(), column.len()) } else { column.clone() };
+        (batch.schema_ref().field(index).name(), shown)
+    });
+    RecordBatch::try_from_iter(columns).expect("the lengths are unchanged")
 }
 
 #[cfg(test)]
@@ -184,6 +207,16 @@ mod tests {
             offer(&tap, 0..3);
             assert_eq!(tap.take(15), sample(0..2, 1), "the third row has no room");
         }
+    }
+
+    #[test]
+    fn withheld_column_is_null() {
+        let tap = SampleTap::default();
+        tap.attach(&schema(), false, true);
+        tap.withhold_columns(vec![0]);
+
+        offer(&tap, 7..8);
+        assert_eq!(tap.take(100).expect("attached").rows, [r#"{"n":null}"#]);
     }
 
     #[test]

@@ -16,6 +16,7 @@ pub fn with_thumbnails(row: &RecordBatch, schema: &Schema, shows_images: bool) -
     let detections = schema.fields.iter().rposition(|field| field.ty.is_detections());
     let objects = detections.and_then(|at| DetectionsReader::new(row.column(at)).get(0)).unwrap_or_default();
     let thumbnail = |bytes: &[u8]| {
+        let _permit = ef_columns::images::reserve_pixels(bytes);
         let mut canvas = Canvas::new(RgbImage::decode(bytes).ok()?.thumbnail(SIDE));
         objects.iter().for_each(|object| canvas.object(object));
         Some(canvas.finish().encode(ImageKind::Jpeg, QUALITY))
