@@ -91,23 +91,32 @@ impl DeploymentModels {
             }
             OperatorKind::Bins(spec) => Box::new(DriftBinsOperator::new(spec, versions()?, &op.schema)),
             OperatorKind::Guard(spec) => Box::new(ModelGuardOperator::new(spec, versions()?, index)),
+            #[cfg(feature = "vision")]
+            OperatorKind::Learn(spec @ plan::Learn { publish: Some(publish), .. })
+                if spec.learner.algorithm == plan::LearningAlgorithm::PatchMemory =>
+            {
+                use crate::operator::learn::PatchMemoryOperator;
+
+                let publisher =
+                    ModelVersionPublisher::new(self.registry.clone(), spec, publish, (&plan.name, job, op.id), server);
+                PatchMemoryOperator::create(spec, publisher, bridges, &op.schema, plan.max_parallelism)?
+            }
+            #[cfg(not(feature = "vision"))]
+            OperatorKind::Learn(spec) if spec.model.takes_image() => {
+                return Err(Error::not_built("'patch-memory' (cargo feature `vision`)"));
+            }
             OperatorKind::Learn(spec) if let Some(federation) = spec.at_sites() => {
                 Box::new(SiteSumsOperator::new(spec, federation, versions()?, plan.max_parallelism)?)
             }
             OperatorKind::Learn(spec @ plan::Learn { publish: Some(publish), .. }) => {
                 let publisher =
-                    ModelVersionPublisher::new(self.registry.clone(), publish, (&plan.name, job, op.id), server);
+                    ModelVersionPublisher::new(self.registry.clone(), spec, publish, (&plan.name, job, op.id), server);
                 if spec.federation.is_some() {
                     return Ok(Box::new(SiteMergeOperator::new(
                         spec,
                         Some((publisher, bridges.clone())),
                         plan.max_parallelism,
                     )?));
-                }
-                #[cfg(feature = "vision")]
-                if spec.learner.algorithm == plan::LearningAlgorithm::PatchMemory {
-                    use crate::operator::learn::PatchMemoryOperator;
-                    return Ok(Box::new(PatchMemoryOperator::new(spec, publisher, &op.schema, plan.max_parallelism)?));
                 }
                 Box::new(LearnOperator::new(spec, Some(publisher), (input, &op.schema), plan.max_parallelism)?)
             }

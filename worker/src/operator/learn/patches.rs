@@ -1,25 +1,47 @@
 //! `ML_LEARN` with `'algorithm' = 'patch-memory'`: each image is first scored with the newest version, and then sampled.
 //!
+//! At a site whose images must stay, the operator only samples, and emits the vectors that it chooses for [`merge`].
+//!
 //! State: one `KeyedEntryState` entry, a protobuf-encoded `PatchMemoryState`, and the blob of the [`ModelVersionPublisher`].
 
+mod merge;
+
 use super::publisher::ModelVersionPublisher;
+use crate::connector::BridgeRegistry;
 use crate::error::{Error, ErrorContext, Result};
 use crate::frame::END_OF_TIME;
 use crate::keys::RowSelection;
 use crate::learn::publish_trigger::PublishTrigger;
 use crate::metrics::OperatorMetrics;
-use crate::model::{ImportedModel, PatchBackbone, Tensor, TensorValues, bound_columns, each_image};
+use crate::model::{ImportedModel, PatchBackbone, Tensor, TensorValues, bound_columns};
 use crate::operator::keyed::{KeyedEntryState, KeyedStateEntry};
 use crate::operator::state::AnyKeyedState;
 use crate::operator::{CheckpointPublisher, OperatorContext, StreamOperator};
 use crate::state::KeyedStateStore;
-use arrow_array::RecordBatch;
+use arrow_array::{ArrayRef, BinaryArray, Int64Array, RecordBatch, StringArray};
 use arrow_schema::SchemaRef;
 use ef_proto::counters::Counter;
 use ef_proto::plan::{self, ModelSpec, PatchMemorySettings};
 use ef_proto::schema::Schema;
 use ef_vision::{PatchSample, farthest_patch};
+use merge::PatchMergeOperator;
 use prost::Message;
+use std::sync::Arc;
+
+/// The most values that a site sends at once: 16 MiB.
+const SENT_VALUES_MAX: usize = 1 << 22;
+
+/// What a site sends of its images.
+#[derive(Clone, PartialEq, Message)]
+struct SiteVectors {
+    /// The digest of the backbone.
+    #[prost(string, tag = "1")]
+    backbone: String,
+    #[prost(uint64, tag = "2")]
+    images: u64,
+    #[prost(float, repeated, tag = "3")]
+    values: Vec<f32>,
+}
 
 #[derive(Clone, PartialEq, Message)]
 struct PatchMemoryState {
@@ -79,29 +101,58 @@ pub struct PatchMemoryOperator {
     has_logged: bool,
 }
 
+fn load_backbone(plan: &plan::Learn) -> Result<PatchBackbone> {
+    let path = PatchMemorySettings::parse(&plan.model.name, &plan.model.steps)?.backbone;
+    let file = ImportedModel::of_plan(&ModelSpec { path: path.clone(), ..plan.model.clone() })?.onnx;
+    PatchBackbone::new(&plan.model, file).invalid(|| format!("backbone `{path}`"))
+}
+
+/// Chooses a site's vectors, and returns them as one row of [`plan::Federation::summary`].
+fn summarize_sample(state: &mut PatchMemoryState, backbone: &PatchBackbone, digest: &str, site: &str) -> Vec<ArrayRef> {
+    let count = backbone.settings.memory_vectors.min(SENT_VALUES_MAX.div_ceil(backbone.length));
+    let memory = state.with_sample(|sample| sample.memory(backbone.length, count));
+
+    // A small sample is in the order of the patches, from which an image could be put together.
+    let mut vectors: Vec<&[f32]> = memory.chunks_exact(backbone.length).collect();
+    vectors.sort_by(|a, b| a.iter().map(|value| value.to_bits()).cmp(b.iter().map(|value| value.to_bits())));
+    vectors.dedup();
+
+    let sent = SiteVectors { backbone: digest.into(), images: state.trigger.rows, values: vectors.concat() };
+    vec![
+        Arc::new(StringArray::from_iter_values([site])),
+        Arc::new(Int64Array::from(vec![0])),
+        Arc::new(Int64Array::from(vec![sent.images as i64])),
+        Arc::new(BinaryArray::from_iter_values([sent.encode_to_vec()])),
+    ]
+}
+
 impl PatchMemoryOperator {
-    pub fn new(
+    /// Creates the whole learner, or the half of it that `plan` describes.
+    pub fn create(
         plan: &plan::Learn,
         publisher: ModelVersionPublisher,
+        bridges: &BridgeRegistry,
         output: &Schema,
         max_parallelism: u16,
-    ) -> Result<Self> {
-        let path = PatchMemorySettings::parse(&plan.model.name, &plan.model.steps)?.backbone;
-        let file = ImportedModel::of_plan(&ModelSpec { path: path.clone(), ..plan.model.clone() })?.onnx;
-        Ok(PatchMemoryOperator {
+    ) -> Result<Box<dyn StreamOperator>> {
+        if plan.federation.as_ref().is_some_and(|federation| federation.merges) {
+            return Ok(Box::new(PatchMergeOperator::new(plan, publisher, bridges.clone(), max_parallelism)?));
+        }
+
+        Ok(Box::new(PatchMemoryOperator {
             plan: plan.clone(),
-            backbone: PatchBackbone::new(&plan.model, file).invalid(|| format!("backbone `{path}`"))?,
+            backbone: load_backbone(plan)?,
             state: KeyedEntryState::new(Vec::new(), max_parallelism, None)?,
             publisher,
             schema: output.to_arrow(),
             unlearned: 0,
             has_logged: false,
-        })
+        }))
     }
 
     /// Creates a version if one is due. `is_last`: the input has ended.
     fn make_version(&mut self, is_last: bool, scope: &mut OperatorContext<'_>) -> Result<()> {
-        let PatchMemoryOperator { plan, backbone, state, publisher, .. } = self;
+        let PatchMemoryOperator { plan, backbone, state, publisher, schema, .. } = self;
         let Some(publish) = plan.publish.as_ref().filter(|_| is_last || publisher.has_capacity()) else {
             return Ok(());
         };
@@ -109,7 +160,15 @@ impl PatchMemoryOperator {
         let trigger = &state.entry(slot).trigger;
         let why =
             trigger.due(publish, scope.now_ms).or((is_last && trigger.has_news()).then_some("its input has ended"));
-        if let Some(why) = why.map(str::to_owned) {
+        if why.is_some()
+            && let Some(federation) = plan.at_sites()
+        {
+            let columns = state.change(slot, |state| {
+                state.trigger.make(&[], scope.now_ms);
+                summarize_sample(state, backbone, &plan.model.digest, &federation.site)
+            });
+            scope.emit(schema, columns, "a site's vectors")?;
+        } else if let Some(why) = why.map(str::to_owned) {
             let (file, statistics) = state.change(slot, |state| {
                 state.memory =
                     state.with_sample(|sample| sample.memory(backbone.length, backbone.settings.memory_vectors));
@@ -128,7 +187,7 @@ impl StreamOperator for PatchMemoryOperator {
         state.tick(scope.now_ms);
         let slot = state.find(&[], RowSelection::All(1), scope.store)?[0];
         let memory = &state.entry(slot).memory;
-        let described = each_image(batch.column(plan.args[0]), |image| {
+        let described = backbone.model.map_images(batch.column(plan.args[0]), |image| {
             let patches = backbone.patches(image)?;
             Ok(((!memory.is_empty()).then(|| farthest_patch(&patches, memory, backbone.length)), patches))
         });
@@ -150,6 +209,10 @@ impl StreamOperator for PatchMemoryOperator {
             });
         }
         state.settle();
+        if plan.at_sites().is_some() {
+            return Ok(());
+        }
+
         let values =
             |at: usize| TensorValues::Float32(scores.iter().map(|row| row.map_or(0.0, |row| row[at])).collect());
         let (tensors, valid) =
@@ -185,7 +248,7 @@ impl StreamOperator for PatchMemoryOperator {
     }
 
     fn publisher(&mut self) -> Option<&mut dyn CheckpointPublisher> {
-        Some(&mut self.publisher)
+        if self.plan.at_sites().is_some() { None } else { Some(&mut self.publisher) }
     }
 
     fn count(&self, metrics: &OperatorMetrics) {

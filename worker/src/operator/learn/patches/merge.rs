@@ -1,0 +1,202 @@
+//! The half of a patch memory in the top tier, if its images stay at the sites. It keeps the newest vectors of each site, and
+//! publishes a memory that is chosen from all of them. An offline site counts with what it sent last, until it is deleted.
+//!
+//! State: one `KeyedEntryState` entry, a protobuf-encoded `PatchMergeState`, and the blob of the [`ModelVersionPublisher`].
+
+use super::{SiteVectors, load_backbone};
+use crate::connector::BridgeRegistry;
+use crate::error::{Error, ErrorContext, Result};
+use crate::frame::END_OF_TIME;
+use crate::keys::RowSelection;
+use crate::learn::publish_trigger::VersionStatistics;
+use crate::metrics::OperatorMetrics;
+use crate::model::PatchBackbone;
+use crate::operator::keyed::{KeyedEntryState, KeyedStateEntry};
+use crate::operator::learn::publisher::ModelVersionPublisher;
+use crate::operator::state::AnyKeyedState;
+use crate::operator::{CheckpointPublisher, OperatorContext, StreamOperator};
+use crate::state::KeyedStateStore;
+use arrow_array::RecordBatch;
+use arrow_array::cast::AsArray;
+use ef_proto::counters::Counter;
+use ef_proto::plan;
+use ef_vision::PatchSample;
+use prost::Message;
+use std::collections::BTreeMap;
+
+#[derive(Clone, PartialEq, Message)]
+struct PatchMergeState {
+    #[prost(btree_map = "string, message", tag = "1")]
+    sites: BTreeMap<String, SiteVectors>,
+    /// Whether the vectors have changed since the last version.
+    #[prost(bool, tag = "2")]
+    has_news: bool,
+    /// The time of the last version.
+    #[prost(int64, tag = "3")]
+    made_ms: i64,
+}
+
+impl KeyedStateEntry for PatchMergeState {
+    const OWNER: &'static str = "an ML_LEARN";
+
+    fn put(&self, out: &mut Vec<u8>) {
+        self.encode(out).expect("a vector grows");
+    }
+
+    fn get(bytes: &mut &[u8]) -> Result<PatchMergeState> {
+        PatchMergeState::decode(bytes).corrupt(|| "cannot decode the sites' vectors of a patch memory".into())
+    }
+
+    fn is_empty(&self) -> bool {
+        self.sites.is_empty()
+    }
+
+    fn heap_bytes(&self) -> usize {
+        self.sites.iter().map(|(site, vectors)| site.len() + 4 * vectors.values.len()).sum()
+    }
+
+    fn due_ms(&self) -> Option<i64> {
+        None
+    }
+}
+
+/// The operator that merges the vectors of all sites into the versions of a patch memory.
+pub struct PatchMergeOperator {
+    plan: plan::Learn,
+    backbone: PatchBackbone,
+    state: KeyedEntryState<PatchMergeState>,
+    publisher: ModelVersionPublisher,
+    bridges: BridgeRegistry,
+    refused: u64,
+}
+
+impl PatchMergeOperator {
+    pub fn new(
+        plan: &plan::Learn,
+        publisher: ModelVersionPublisher,
+        bridges: BridgeRegistry,
+        max_parallelism: u16,
+    ) -> Result<Self> {
+        let backbone = load_backbone(plan)?;
+        let state = KeyedEntryState::new(Vec::new(), max_parallelism, None)?;
+        Ok(PatchMergeOperator { plan: plan.clone(), backbone, state, publisher, bridges, refused: 0 })
+    }
+
+    fn decode_vectors(&self, bytes: &[u8]) -> Option<SiteVectors> {
+        let vectors = SiteVectors::decode(bytes).ok()?;
+        let is_valid = vectors.backbone == self.plan.model.digest
+            && !vectors.values.is_empty()
+            && vectors.values.len().is_multiple_of(self.backbone.length)
+            && vectors.values.iter().all(|value| value.is_finite());
+        is_valid.then_some(vectors)
+    }
+
+    /// Creates a version if one is due. `is_last`: the input has ended.
+    fn make_version(&mut self, is_last: bool, context: &mut OperatorContext<'_>) -> Result<()> {
+        self.state.tick(context.now_ms);
+        let slot = self.state.find(&[], RowSelection::All(1), context.store)?[0];
+        if self.state.entry(slot).sites.keys().any(|site| self.bridges.is_deleted(site)) {
+            self.state.change(slot, |state| {
+                state.sites.retain(|site, _| !self.bridges.is_deleted(site));
+                state.has_news = !state.sites.is_empty();
+            });
+        }
+
+        let state = self.state.entry(slot);
+        let interval_ms = self.plan.publish.as_ref().map_or(0, |publish| publish.interval_ms);
+        let is_due =
+            self.publisher.has_capacity() && context.now_ms >= state.made_ms.saturating_add_unsigned(interval_ms);
+        if state.has_news && (is_due || is_last) {
+            let values = state.sites.values().flat_map(|site| site.values.iter().copied()).collect();
+            let memory = choose_vectors(values, self.backbone.length, self.backbone.settings.memory_vectors);
+            let file = self.backbone.version(&memory).map_err(Error::invalid)?;
+
+            let sites = state.sites.len();
+            let rows = state.sites.values().map(|site| site.images).fold(0, u64::saturating_add);
+            let statistics = VersionStatistics { rows, sites: Some(sites), ..VersionStatistics::default() };
+            let reason = format!("the vectors of {sites} {}", if sites == 1 { "site" } else { "sites" });
+            self.publisher.add(&self.plan, file, statistics, &reason, context.now_ms)?;
+
+            self.state.change(slot, |state| {
+                state.has_news = false;
+                state.made_ms = context.now_ms;
+            });
+        }
+        self.state.settle();
+        Ok(())
+    }
+}
+
+fn choose_vectors(values: Vec<f32>, length: usize, count: usize) -> Vec<f32> {
+    PatchSample { values, seen: 0 }.memory(length, count)
+}
+
+impl StreamOperator for PatchMergeOperator {
+    fn on_batch(&mut self, _input: usize, batch: RecordBatch, context: &mut OperatorContext<'_>) -> Result<()> {
+        self.state.tick(context.now_ms);
+        let slot = self.state.find(&[], RowSelection::All(1), context.store)?[0];
+
+        for (site, bytes) in batch.column(0).as_string::<i32>().iter().zip(batch.column(3).as_binary::<i32>()) {
+            let site = site.unwrap_or_default();
+            let Some(vectors) = self.decode_vectors(bytes.unwrap_or_default()) else {
+                self.refused += 1;
+                let model = &self.plan.model.name;
+                tracing::warn!(
+                    "model `{model}` does not use the vectors of site '{site}': they do not fit its backbone"
+                );
+                continue;
+            };
+            self.state.change(slot, |state| {
+                // Until a version knows a new site, all of its parts may look defective. So that version is due at once.
+                if state.sites.insert(site.into(), vectors).is_none() {
+                    state.made_ms = 0;
+                }
+                state.has_news = true;
+            });
+        }
+
+        // The sites share `'sample.vectors'` equally.
+        self.state.change(slot, |state| {
+            let share = self.backbone.settings.sample_vectors.div_ceil(state.sites.len().max(1));
+            for site in state.sites.values_mut() {
+                site.values = choose_vectors(std::mem::take(&mut site.values), self.backbone.length, share);
+            }
+        });
+        self.state.settle();
+        Ok(())
+    }
+
+    fn on_watermark(&mut self, watermark: i64, context: &mut OperatorContext<'_>) -> Result<()> {
+        if watermark == END_OF_TIME { self.make_version(true, context) } else { Ok(()) }
+    }
+
+    fn before_barrier(&mut self, context: &mut OperatorContext<'_>) -> Result<()> {
+        self.make_version(false, context)
+    }
+
+    fn snapshot(&mut self, store: &mut dyn KeyedStateStore) -> Result<Vec<u8>> {
+        self.state.write(store)?;
+        Ok(ModelVersionPublisher::NOTHING.to_vec())
+    }
+
+    fn restore(&mut self, store: &mut dyn KeyedStateStore, blobs: &[Vec<u8>]) -> Result<()> {
+        self.publisher.restore(blobs)?;
+        self.state.restore(store, blobs.is_empty())
+    }
+
+    fn keyed(&self) -> Option<&dyn AnyKeyedState> {
+        Some(&self.state)
+    }
+
+    fn keyed_mut(&mut self) -> Option<&mut dyn AnyKeyedState> {
+        Some(&mut self.state)
+    }
+
+    fn publisher(&mut self) -> Option<&mut dyn CheckpointPublisher> {
+        Some(&mut self.publisher)
+    }
+
+    fn count(&self, metrics: &OperatorMetrics) {
+        metrics.set(Counter::UnlearnedRows, self.refused);
+    }
+}
