@@ -61,7 +61,7 @@ use tokio::sync::{mpsc, oneshot, watch};
 use tokio::task::JoinHandle;
 
 #[cfg(feature = "small")]
-pub use planning::{Files, cloud_operators, plan, plan_editions, plan_with_models};
+pub use planning::{Files, cloud_operators, plan, plan_editions, plan_for_resumption, plan_with_models};
 pub use ports::{Listen, Ports};
 pub(crate) use versions::Version;
 

@@ -90,6 +90,28 @@ pub fn plan_editions(
     Ok(([newest].into_iter().chain(earlier).collect(), Files { notices, ..unpoisoned(models.0.into_inner()) }))
 }
 
+/// Plans SQL that only earlier releases accept. The plan resumes from their state, and otherwise fails with `refusal`.
+#[doc(hidden)]
+pub fn plan_for_resumption(
+    sql: &str,
+    vars: &BTreeMap<String, String>,
+    name: &str,
+    parallelism: Option<u32>,
+    refusal: &str,
+) -> Option<Plan> {
+    let mut plans = PlannerEdition::EARLIER.into_iter().filter_map(|edition| {
+        let options = PlanOptions { name: name.into(), parallelism, edition, ..PlanOptions::default() };
+        let planned = planner::plan_part(sql, vars, options, &RecordingInspector::default()).ok()?;
+        // Like those of the earlier releases, its checkpoints have no description. So it can resume again.
+        Some(Plan { state_description: String::new(), ..planned.plan })
+    });
+
+    let mut plan = plans.next()?;
+    plan.earlier = plans.collect();
+    plan.config.insert(super::start::REFUSAL.into(), refusal.into());
+    Some(plan)
+}
+
 /// The ids of the operators that run in the cloud of a fleet that has sites in `tier`.
 #[doc(hidden)]
 pub fn cloud_operators(sql: &str, vars: &BTreeMap<String, String>, tier: Tier) -> Result<Vec<OperatorId>, String> {

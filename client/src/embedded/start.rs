@@ -17,6 +17,9 @@ use ef_proto::state_transfer::plan_state_transfer;
 use ef_store::{RetryBudget, StoreOptions, StoreRoot};
 use std::sync::Arc;
 
+/// A plan option with the error for SQL that may only resume from the state of an earlier release.
+pub const REFUSAL: &str = "job.refusal";
+
 /// The starting point of a run: the job's checkpoint store, and the checkpoint to restore, if any.
 pub struct Start {
     pub manifests: Arc<ManifestStore>,
@@ -57,6 +60,17 @@ impl Start {
             let (root, manifest) = savepoint::load(path, &options).await?;
             manifests.import(&root, &manifest).await?;
             restore = Some(Manifest { terminal: false, ..manifest });
+        }
+
+        if cfg!(feature = "small")
+            && let Some(refusal) = plan.config.remove(REFUSAL)
+        {
+            if restore.as_ref().is_none_or(|manifest| !manifest.state_description.is_empty()) {
+                return Err(Error::invalid(refusal));
+            }
+            tell(format!(
+                "the job resumes from an earlier version of EdgeFlow, but a new job would be refused: {refusal}"
+            ));
         }
 
         let completed = manifests.list().await?;

@@ -74,21 +74,23 @@ impl PlanInput {
             let has = |op: &PlanOperator| !matters(op) || planned.plan.operator(op.id).is_some();
             [0, bridges::fingerprint(&planned.bridges)].contains(&streams) && plan.operators.iter().all(has)
         };
-        // Look for the version of the planning rules that reproduces the job's plan. Ignore errors: SQL that this
-        // release rejects is rejected under all versions of the rules.
+        // Look for the version of the planning rules that reproduces the job's plan. Ignore errors: they recur when
+        // the caller plans the SQL.
         let _ = text.date(&PlanOptions { cut, ..PlanOptions::default() }, fits).await;
         Ok(text)
     }
 
     /// Selects the newest version of the planning rules whose plan satisfies `fits`. Returns whether there is one.
     async fn date(&mut self, options: &PlanOptions, fits: impl Fn(&PlannedJob) -> bool) -> Result<bool> {
-        let (planned, first) = (self.plan(options.clone()).await?, self.edition);
-        if fits(&planned) {
-            return Ok(true);
+        let first = self.edition;
+        let planned = self.plan(options.clone()).await;
+        match &planned {
+            Ok(planned) if fits(planned) => return Ok(true),
+            Ok(planned) if !planned.is_corrected => return Ok(false),
+            // Newer rules may refuse a job that is already running.
+            _ => {}
         }
-        if !planned.is_corrected {
-            return Ok(false);
-        }
+
         for edition in PlannerEdition::EARLIER {
             self.edition = edition;
             if self.plan(options.clone()).await.is_ok_and(|planned| fits(&planned)) {
@@ -96,7 +98,19 @@ impl PlanInput {
             }
         }
         self.edition = first;
-        Ok(false)
+        planned.map(|_| false)
+    }
+
+    /// Changed SQL keeps the planning rules of its job, but must not do what the newest rules refuse.
+    async fn check_revision(&self, old: &PlanInput, options: &PlanOptions) -> Result<()> {
+        let is_changed = self.sql != old.sql || self.vars != old.vars;
+        if is_changed
+            && self.edition != PlannerEdition::default()
+            && options.cut.as_ref().is_none_or(JobPartSpec::is_top)
+        {
+            self.plan_in_edition(options.clone(), PlannerEdition::default()).await?;
+        }
+        Ok(())
     }
 
     /// Selects the newest version of the planning rules that restores all of a savepoint, preferably with its guards.
@@ -113,8 +127,11 @@ impl PlanInput {
     }
 
     async fn plan(&self, options: PlanOptions) -> Result<PlannedJob> {
-        let options = serde_json::to_string(&PlanOptions { edition: self.edition, ..options })
-            .expect("plain data always serializes");
+        self.plan_in_edition(options, self.edition).await
+    }
+
+    async fn plan_in_edition(&self, options: PlanOptions, edition: PlannerEdition) -> Result<PlannedJob> {
+        let options = serde_json::to_string(&PlanOptions { edition, ..options }).expect("plain data always serializes");
         let (sql, vars, models) = (self.sql.clone(), self.vars.clone(), self.models.clone());
         self.planner.plan(PlanRequest { sql, vars, models, options }).await
     }
@@ -165,6 +182,9 @@ pub async fn submit(
     };
     options.cut = division.as_ref().map(|division| division.cut.clone());
     let mut made = text.plan(options.clone()).await?;
+    if CLUSTER && let Some(old) = &old {
+        text.check_revision(old, &options).await?;
+    }
     if CLUSTER && job.is_preview() {
         preview::harmless(&mut made)?;
     }
@@ -378,6 +398,9 @@ pub async fn replace(
     let cut = division.as_ref().map(|division| division.cut.clone());
     let mut options = PlanOptions { name: job.name.clone(), parallelism, cut, ..PlanOptions::default() };
     let mut made = text.plan(options.clone()).await?;
+    if CLUSTER {
+        text.check_revision(&before, &options).await?;
+    }
     let part = tier_split::part(&text, division.as_ref(), request.part.as_ref(), &mut made).await?;
     let old = Plan::decode(&job.plan)?;
     let heirs = state_transfer::heirs(&before, Some(&old), &options, &made).await;

@@ -29,15 +29,6 @@ enum ExplainOutputFormat {
     Dot,
 }
 
-/// Returns the job's SQL and its plan. The planner's notices are printed to stderr.
-pub fn plan(job: &JobArgs) -> Result<(String, Plan), Exit> {
-    let SqlFile { sql, name } = job.read().map_err(Exit::Usage)?;
-    let planned = embedded::plan_with_models(&sql, &job.vars(), &name, job.parallelism);
-    let (plan, found) = planned.map_err(Exit::Usage)?;
-    found.notices.iter().for_each(tell);
-    Ok((sql, plan))
-}
-
 pub async fn ask(args: ExplainArgs, session: &mut CliSession) -> Result<(), Exit> {
     let SqlFile { sql, name } = args.job.read().map_err(Exit::Usage)?;
     let submit::PreparedSubmission { sql, name, models, .. } = submit::plan(sql, name, None, &args.job)?;

@@ -1,14 +1,14 @@
 //! `efctl run FILE`: plan, run, checkpoint, resume, in this process.
 
 use super::Exit;
-use super::explain;
 use super::job::JobArgs;
 use ef_client::cli::live;
 use ef_client::cli::run::Flags;
 use ef_client::embedded::{self, Ports};
+use ef_client::output::tell;
 use ef_client::service;
 use ef_logs::LogFlags;
-use ef_proto::plan::IGNORE_UNCLAIMED_STATE;
+use ef_proto::plan::{IGNORE_UNCLAIMED_STATE, Plan};
 use std::net::{Ipv4Addr, SocketAddr};
 use tracing_subscriber::prelude::*;
 
@@ -36,7 +36,7 @@ pub struct RunArgs {
 }
 
 pub fn run(args: RunArgs) -> Result<(), Exit> {
-    let (sql, mut plan) = explain::plan(&args.job)?;
+    let (sql, mut plan) = plan_job(&args)?;
     if args.allow_non_restored_state {
         plan.config.insert(IGNORE_UNCLAIMED_STATE.into(), "true".into());
     }
@@ -49,6 +49,26 @@ pub fn run(args: RunArgs) -> Result<(), Exit> {
     let ports = grpc.map(|grpc| Ports { grpc, http, insecure });
     let ended = live::shown(!args.run.quiet, |watch| embedded::run_in(options, labels, ports, &sql, watch));
     args.run.finish(ended)
+}
+
+/// A job of an earlier release resumes even if its SQL is now refused.
+fn plan_job(args: &RunArgs) -> Result<(String, Plan), Exit> {
+    let job = &args.job;
+    let file = job.read().map_err(Exit::Usage)?;
+    let may_resume = args.run.state_dir.is_some() && !args.run.fresh || args.run.restore.is_some();
+
+    let plan = match embedded::plan_with_models(&file.sql, &job.vars(), &file.name, job.parallelism) {
+        Ok((plan, files)) => {
+            files.notices.iter().for_each(tell);
+            plan
+        }
+        Err(refusal) if may_resume => {
+            embedded::plan_for_resumption(&file.sql, &job.vars(), &file.name, job.parallelism, &refusal)
+                .ok_or(Exit::Usage(refusal))?
+        }
+        Err(refusal) => return Err(Exit::Usage(refusal)),
+    };
+    Ok((file.sql, plan))
 }
 
 /// Logs warnings to stderr. `RUST_LOG` overrides the level.

@@ -53,6 +53,8 @@ pub enum PlannerEdition {
     /// - A filter before a `SESSION` without `GROUP BY` removes rows before they extend a session.
     /// - A window aggregate whose calls share an expression still assigns the rows to slices itself.
     /// - A GROUP BY above a temporal join or an UNNEST has exactly the written keys, also if it reads another GROUP BY.
+    /// - Images in any format stay in their tier, and so does whatever depends on their content. A patch memory over them
+    ///   learns at the sites, and they are deduplicated there.
     #[default]
     Fourth,
 }

@@ -21,6 +21,27 @@ pub struct PlanOptions {
     /// The version of the planner's translation rules. A job that resumes from state is planned with the version that
     /// wrote the state, so that its operator ids stay the same.
     pub edition: PlannerEdition,
+    /// Whether a coordinator plans the job for its workers. Otherwise it runs in one process, or is only checked.
+    #[serde(skip)]
+    pub is_for_cluster: bool,
+}
+
+impl PlanOptions {
+    /// Whether sites run the operators of this tier.
+    pub fn has_sites(&self, tier: Tier) -> bool {
+        self.cut.as_ref().and_then(|cut| cut.tiers.split_last()).is_some_and(|(_, lower)| lower.contains(&tier))
+    }
+
+    /// Whether workers run the operators of this tier for a coordinator in a higher one.
+    pub fn has_remote_workers(&self, tier: Tier) -> bool {
+        let top = self.cut.as_ref().and_then(|cut| cut.tiers.last()).unwrap_or(&Tier::Cloud);
+        self.is_for_cluster && tier < *top && !self.has_sites(tier)
+    }
+
+    /// Whether the errors of this tier's operators reach a higher tier.
+    pub fn reports_upwards(&self, tier: Tier) -> bool {
+        self.has_sites(tier) || self.has_remote_workers(tier)
+    }
 }
 
 /// Selects which operators to plan when a job is divided among tiers: those that run in one tier, at one site.

@@ -24,6 +24,7 @@ use ef_proto::placement::Tier;
 use ef_proto::plan::{Guard, OperatorKind, Plan};
 use graph::{OperatorGraph, id, labels, narrow, time_zone};
 use place::cut;
+use place::images::adapt;
 use relation::RelationLowering;
 use relation::side_outputs::SideOutputs;
 use relation::sink::SinkLowering;
@@ -87,6 +88,7 @@ pub fn lower(bound: BoundScript, options: &PlanOptions) -> Result<LoweredPlan, P
     declared.extend(places);
     let sinks = sinks.finish(&bound.catalog, &settings, &mut graph)?;
     declared.extend(sinks.iter().map(|(node, common)| (*node, common.constraint.clone())));
+    adapt::move_operators(&mut graph, &mut declared, &bound.catalog, settings.tier, options)?;
     statements.resize(graph.nodes.len(), SqlSpan::UNKNOWN);
     if let Some(zone) = &bound.catalog.zone {
         time_zone::localize(&mut graph, zone)?;
@@ -96,6 +98,7 @@ pub fn lower(bound: BoundScript, options: &PlanOptions) -> Result<LoweredPlan, P
     let given = std::mem::take(&mut graph.given);
     let nulls = bound.config.get("table.exec.sink.not-null-enforcer");
     let placement = place::PlacementInput {
+        options,
         catalog: &bound.catalog,
         tables: &declared,
         site_keys: &sources.site_keys(),
@@ -108,6 +111,7 @@ pub fn lower(bound: BoundScript, options: &PlanOptions) -> Result<LoweredPlan, P
         inserts: &bound.inserts,
         statements: &statements,
     };
+    let withheld = adapt::list_withheld_reports(&graph, &ids, &placement)?;
     let mut part = cut::part(graph, ids.clone(), &placement, options.cut.as_ref())?;
     narrow::narrow(&mut part.graph);
     let mut overrides = options.overrides.clone();
@@ -139,6 +143,7 @@ pub fn lower(bound: BoundScript, options: &PlanOptions) -> Result<LoweredPlan, P
         earlier: Vec::new(),
         state_description: String::new(),
     };
+    withheld.iter().for_each(|reports| reports.add_to(&mut plan));
     if plan.operators.iter().any(|operator| is_too_deep(&operator.kind)) {
         return Err(limits::too_deep(SqlSpan::UNKNOWN));
     }

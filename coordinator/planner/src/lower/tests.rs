@@ -6,6 +6,7 @@ mod formats;
 mod given;
 mod heirs;
 mod ids;
+mod images;
 mod parallelism;
 mod regional;
 mod rejected_rows;

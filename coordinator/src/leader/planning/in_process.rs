@@ -12,6 +12,7 @@ use std::collections::BTreeMap;
 pub async fn plan_here(PlanRequest { sql, vars, models, options }: PlanRequest) -> Result<PlannedJob, Error> {
     let options = serde_json::from_str(&options)
         .map_err(|e| Error::invalid(format!("the planner's options cannot be parsed: {e}")))?;
+    let options = planner::PlanOptions { is_for_cluster: true, ..options };
     let work = move || planner::plan_part(&sql, &vars, options, &SubmittedFiles(models)).map_err(Error::from);
     tokio::task::spawn_blocking(work).await.map_err(|e| Error::new(ErrorCode::Internal, format!("planning: {e}")))?
 }

@@ -17,6 +17,7 @@ pub mod time_zone;
 pub mod upsert;
 mod wording;
 
+use crate::contract::edition::{PlannerEdition, since};
 use crate::text::error::{PlannerError, internal};
 use columns::{identity, insertion};
 use ef_proto::connector::DeferredOptions;
@@ -121,8 +122,11 @@ impl OperatorGraph {
         found
     }
 
-    /// Whether a source of images or a `TRACK` is upstream of the node.
+    /// Whether a source of images or a `TRACK` is upstream of the node, or an image model if the node still has BYTES.
     pub fn follows_images_or_tracks(&self, node: NodeId) -> bool {
+        let has_bytes = self.nodes[node.0].schema.fields.iter().any(|field| field.ty == DataType::Bytes);
+        let mut follows_image_model = false;
+
         let mut is_upstream = vec![false; node.0 + 1];
         is_upstream[node.0] = true;
         while let Some(is_last_upstream) = is_upstream.pop() {
@@ -134,8 +138,9 @@ impl OperatorGraph {
                 return true;
             }
             node.inputs.iter().flatten().for_each(|port| is_upstream[port.node.0] = true);
+            follows_image_model |= find_image_argument(&node.kind).is_some();
         }
-        false
+        has_bytes && follows_image_model && since(PlannerEdition::Fourth)
     }
 
     /// Records a connector's raw table options, if workers must parse them again after filling in site labels or secrets.
@@ -240,5 +245,15 @@ impl OperatorGraph {
         project.push(op);
         let kind = OperatorKind::Calc(Calc { filter: None, project });
         vec![self.add(kind, vec![ports], schema.clone(), true)]
+    }
+}
+
+/// The input column that an operator passes to an image model.
+pub fn find_image_argument(kind: &OperatorKind) -> Option<usize> {
+    match kind {
+        OperatorKind::Predict(predict) if predict.model.takes_image() => predict.args.first().copied(),
+        OperatorKind::Score(score) if score.model.takes_image() => score.args.first().copied(),
+        OperatorKind::Learn(learn) if learn.model.takes_image() => learn.args.first().copied(),
+        _ => None,
     }
 }

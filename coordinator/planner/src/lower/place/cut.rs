@@ -8,7 +8,7 @@ use super::broadcast::{self, BroadcastTable};
 use super::intermediate::TieredCopies;
 use super::placed::PlacedGraph;
 use super::{
-    OperatorPlacement, PlacementInput, feeds, is_changelog_adapter, places, residency, row_time, tiers,
+    OperatorPlacement, PlacementInput, feeds, images, is_changelog_adapter, places, residency, row_time, tiers,
     unchecked_places, uplink,
 };
 use crate::contract::options::JobPartSpec;
@@ -49,7 +49,7 @@ pub fn part(
 ) -> Result<JobPartGraph, PlannerError> {
     let Some(cut) = cut.filter(|cut| !cut.tiers.is_empty()) else {
         residency::check(&graph, placement, None)?;
-        super::images::check(&graph, placement, None)?;
+        images::check::check_job(&graph, placement, None)?;
         return Ok(whole(graph, ids, placement));
     };
     broadcast::choose_copies(&mut graph, placement, &cut.tiers)?;
@@ -89,14 +89,14 @@ fn divided(
         places = super::places(&graph, placement, &cut.tiers, limits)?;
     }
     residency::check(&graph, placement, Some((&places, cut)))?;
-    super::images::check(&graph, placement, Some((&places, cut)))?;
+    let counted = images::check::check_job(&graph, placement, Some((&places, cut)))?;
     let is_divided = places.iter().any(|place| place.level < top);
     if !is_divided && cut.is_top() {
         return Ok(whole(graph, ids, placement));
     }
     let merge_level = cut.tiers.iter().position(|tier| Some(*tier) == placement.merge_tier);
     let PlacedGraph { graph, ids, places, moved: placed } =
-        PlacedGraph::new(graph, ids, places, cut.slices, merge_level);
+        PlacedGraph::new(graph, ids, places, cut.slices, merge_level, &counted);
     let levels: BTreeSet<usize> = places.iter().map(|place| place.level).chain([top]).collect();
     let meanings = meaning::meanings(&graph, &ids);
     let ends = sink_targets::tables(&graph);
@@ -381,7 +381,9 @@ impl JobPartBuilder<'_> {
                 OperatorKind::WindowAggregate(window) if window.phase == AggregationPhase::Slices => {
                     what = "slices of "
                 }
-                OperatorKind::Learn(learn) if learn.at_sites().is_some() => what = "sums of ",
+                OperatorKind::Learn(learn) if learn.at_sites().is_some() => {
+                    what = if learn.model.takes_image() { "vectors of " } else { "sums of " }
+                }
                 _ => {}
             }
             from.extend(node.streams());

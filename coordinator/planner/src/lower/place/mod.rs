@@ -18,6 +18,7 @@ pub mod uplink;
 
 use super::graph::{GraphNode, NodeId, OperatorGraph, OutputPort};
 use crate::bind::bound::BoundInsert;
+use crate::contract::options::PlanOptions;
 use crate::logical::catalog::SqlCatalog;
 use crate::text::error::{PlannerError, SqlSpan};
 use ef_proto::connector::DataResidency;
@@ -42,6 +43,7 @@ pub type LevelLimit = Option<usize>;
 /// Everything in the SQL that restricts where operators run.
 #[derive(Clone, Copy)]
 pub struct PlacementInput<'a> {
+    pub options: &'a PlanOptions,
     pub catalog: &'a SqlCatalog,
     /// The placement of the tables that operators read, write and look up.
     pub tables: &'a BTreeMap<NodeId, PlacementConstraint>,

@@ -1,11 +1,15 @@
 //! A job's operators with their ids and placements.
 
 use super::OperatorPlacement;
+use super::images::check::CountedImages;
+use crate::lower::graph::columns::identity;
 use crate::lower::graph::phases::{merging, split, splits};
 use crate::lower::graph::{GraphNode, NodeId, OperatorGraph, OutputPort, id};
+use ef_proto::expr::{Expr, LiteralValue, UnaryOp};
 use ef_proto::ids::OperatorId;
 use ef_proto::placement::SiteSelector;
-use ef_proto::plan::{AggregationPhase, OperatorKind};
+use ef_proto::plan::{AggregationPhase, Calc, OperatorKind};
+use ef_proto::schema::DataType;
 
 /// A job's operators with their ids and placements.
 #[derive(Default)]
@@ -27,10 +31,17 @@ impl PlacedGraph {
         places: Vec<OperatorPlacement>,
         slices: bool,
         merge_level: Option<usize>,
+        counted: &CountedImages,
     ) -> PlacedGraph {
         let mut placed = PlacedGraph::default();
         for ((mut node, id), place) in graph.nodes.into_iter().zip(ids).zip(places) {
             node.inputs.iter_mut().flatten().for_each(|port| port.node = placed.moved[port.node.0]);
+            if let Some(columns) = counted.get(&NodeId(placed.moved.len())) {
+                for (number, port) in node.inputs[0].iter_mut().enumerate() {
+                    *port = placed.empty_columns(*port, columns, id::derived(id, &format!("counted {number}")));
+                }
+            }
+
             let crosses = node.inputs.iter().flatten().any(|port| placed.places[port.node.0] != place);
             if let OperatorKind::WindowAggregate(aggregate) = &node.kind
                 && slices
@@ -75,6 +86,32 @@ impl PlacedGraph {
             placed.moved.push(at);
         }
         placed
+    }
+
+    /// Adds a projection beside `port` that keeps of these STRING or BYTES columns only whether they are NULL.
+    fn empty_columns(&mut self, port: OutputPort, columns: &[usize], id: OperatorId) -> OutputPort {
+        let place = self.places[port.node.0].clone();
+        // The copies of an aggregate in several tiers share it.
+        if let Some(shared) = (0..self.ids.len()).find(|at| self.ids[*at] == id && self.places[*at] == place) {
+            return OutputPort::main(shared);
+        }
+
+        let schema = self.graph.schema(port);
+        let mut project = identity(&schema);
+        for column in columns {
+            let ty = schema.fields[*column].ty.clone();
+            let empty = if ty == DataType::Bytes {
+                LiteralValue::Bytes(Vec::new())
+            } else {
+                LiteralValue::String(String::new())
+            };
+            let has_value = Expr::unary(UnaryOp::IsNotNull, schema.column(*column), DataType::Boolean);
+            project[*column] = Expr::case(vec![(has_value, Expr::literal(empty, ty.clone()))], None, ty);
+        }
+
+        let kind = OperatorKind::Calc(Calc { filter: None, project });
+        let node = GraphNode { kind, inputs: vec![vec![port]], schema, changelog: false };
+        OutputPort::main(self.push(node, id, place).0)
     }
 
     fn push(&mut self, node: GraphNode, id: OperatorId, place: OperatorPlacement) -> NodeId {

@@ -206,7 +206,10 @@ impl ResidencyChecker<'_> {
                 };
                 calc.project.iter().map(|expr| self.made(expr, &input, &names).map(moved)).collect()
             }
-            kind @ OperatorKind::Learn(learn) if let Some(federation) = learn.at_sites() => {
+            kind @ OperatorKind::Learn(learn)
+                if let Some(federation) = learn.at_sites()
+                    && !learn.model.takes_image() =>
+            {
                 let input = self.input(node, 0);
                 let least = |kept: &RestrictedValue| self.residency(kept.source)?.min_rows;
                 let learned = learn.args.iter().chain(&learn.label).filter_map(|column| input[*column].as_ref());
@@ -329,6 +332,9 @@ impl ResidencyChecker<'_> {
             }
             (Some(count), None) if !gathers => {
                 format!("accepted: 'residency.min-rows' = '10' in table `{name}`, with HAVING {count} >= 10")
+            }
+            _ if matches!(kind, OperatorKind::Learn(learn) if learn.model.takes_image()) => {
+                "accepted: 'residency.images' instead of 'residency.columns', which lets vectors leave".into()
             }
             (_, Some(least)) if matches!(kind, OperatorKind::Learn(learn) if learn.federation.as_ref().is_some_and(|it| it.merges)) =>
             {

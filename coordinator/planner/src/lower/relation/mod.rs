@@ -4,7 +4,7 @@
 pub mod aggregate;
 pub mod changelog;
 pub mod expr;
-mod federated;
+pub mod federated;
 pub mod join;
 pub mod numbering;
 pub mod over;

@@ -1,0 +1,155 @@
+//! Adapts a job to images that must stay: a patch memory learns at the sites, a broadcast join runs where the images are, and
+//! workers withhold the samples and error messages that could show one.
+
+use super::operators::{list_key_columns, list_stored_columns};
+use super::tables::{JobImages, name_table};
+use super::value::{Dependency, Derivation, ValueLineage};
+use crate::contract::edition::{PlannerEdition, since};
+use crate::contract::options::PlanOptions;
+use crate::logical::catalog::SqlCatalog;
+use crate::lower::graph::columns::column_of;
+use crate::lower::graph::{NodeId, OperatorGraph, find_image_argument};
+use crate::lower::place::{PlacementInput, tiers};
+use crate::lower::relation::federated;
+use crate::text::error::PlannerError;
+use ef_proto::expr::Expr;
+use ef_proto::ids::OperatorId;
+use ef_proto::placement::{PlacementConstraint, Tier};
+use ef_proto::plan::{Federation, Learn, OperatorKind, Plan, Score};
+use std::collections::BTreeMap;
+
+/// Moves the work on images to their tier. `constraints` has the placement of the job's tables.
+pub fn move_operators(
+    graph: &mut OperatorGraph,
+    constraints: &mut BTreeMap<NodeId, PlacementConstraint>,
+    catalog: &SqlCatalog,
+    job_tier: Option<Tier>,
+    options: &PlanOptions,
+) -> Result<(), PlannerError> {
+    let Some(images) = JobImages::find(graph, catalog, job_tier)? else { return Ok(()) };
+
+    let mut learners = Vec::new();
+    for (index, node) in graph.nodes.iter().enumerate().filter(|(_, node)| !node.inputs.is_empty()) {
+        let Some(tier) = images.find_private_tier(images.lineage.read_input(node, 0).list_values()) else { continue };
+        match &node.kind {
+            OperatorKind::Learn(learn)
+                if learn.model.takes_image() && options.has_sites(tier) && since(PlannerEdition::Fourth) =>
+            {
+                learners.push((index, learn.clone()));
+            }
+            kind if kind.shared_input().is_some() && options.has_remote_workers(tier) => {
+                let stream = tiers::constraints(graph, constraints, job_tier).swap_remove(node.inputs[0][0].node.0);
+                constraints.insert(NodeId(index), stream);
+            }
+            _ => {}
+        }
+    }
+
+    let site = options.cut.as_ref().map_or("", |cut| &cut.site);
+    for (index, learn) in learners {
+        federate_learner(graph, index, learn, catalog, site);
+    }
+    Ok(())
+}
+
+/// Replaces a learner by the scoring with its newest version, and adds a branch in which the sites send it vectors.
+fn federate_learner(graph: &mut OperatorGraph, index: usize, learn: Learn, catalog: &SqlCatalog, site: &str) {
+    let Some(scoring) = catalog.models.get(&learn.model.name).and_then(|model| model.scoring.as_ref()) else { return };
+    let mut score = Score {
+        metadata: vec![String::new(); learn.model.outputs.len()],
+        args: learn.args.clone(),
+        split_keys: learn.args.clone(),
+        ..scoring.score.clone()
+    };
+    score.model.bindings.clone_from(&learn.model.bindings);
+
+    let federation = Federation { merges: false, site: String::new(), min_rows: 1, reference: score.reference.clone() };
+    let rows = graph.nodes[index].inputs[0].clone();
+    graph.nodes[index].kind = OperatorKind::Score(score);
+    federated::add_learner(graph, Learn { federation: Some(federation), ..learn }, rows, site);
+}
+
+/// What the workers of one operator must not report.
+pub struct WithheldReports {
+    operator: OperatorId,
+    has_private_errors: bool,
+    sampled_columns: Vec<usize>,
+}
+
+impl WithheldReports {
+    pub fn add_to(&self, plan: &mut Plan) {
+        if plan.operator(self.operator).is_none() {
+            return;
+        }
+
+        if self.has_private_errors {
+            plan.withhold_errors(self.operator);
+        }
+        if !self.sampled_columns.is_empty() {
+            plan.withhold_columns(self.operator, &self.sampled_columns);
+        }
+    }
+}
+
+pub fn list_withheld_reports(
+    graph: &OperatorGraph,
+    ids: &[OperatorId],
+    placement: &PlacementInput,
+) -> Result<Vec<WithheldReports>, PlannerError> {
+    let options = placement.options;
+    let Some(images) = JobImages::find(graph, placement.catalog, placement.job)? else { return Ok(Vec::new()) };
+
+    let mut reports = Vec::new();
+    for (index, node) in graph.nodes.iter().enumerate() {
+        let quoted_tier = images.find_private_tier(&list_quoted_values(&images, index));
+        let has_private_errors = quoted_tier.is_some_and(|tier| options.reports_upwards(tier));
+
+        // A site's samples go only to its own coordinator.
+        let mut sampled_columns = Vec::new();
+        for (column, value) in images.lineage.outputs[index].columns.iter().enumerate() {
+            let is_private =
+                images.find_private_tier(&value.dependencies).is_some_and(|tier| options.has_remote_workers(tier));
+            if is_private && node.kind.sampled().is_some() {
+                sampled_columns.push(column);
+            }
+        }
+        reports.push(WithheldReports { operator: ids[index], has_private_errors, sampled_columns });
+    }
+    Ok(reports)
+}
+
+/// The values that an operator's error messages may quote.
+fn list_quoted_values(images: &JobImages, index: usize) -> Vec<Dependency> {
+    let node = &images.lineage.graph.nodes[index];
+    let inputs = images.lineage.read_inputs(node);
+    let record = ValueLineage::read_part(name_table(&node.kind).unwrap_or_default(), Vec::new());
+
+    let quoted: Vec<&ValueLineage> = match &node.kind {
+        OperatorKind::Source(source) if node.kind.reads_images() => {
+            let exprs = source.project.iter().chain(source.watermark.iter().map(|watermark| &watermark.expr));
+            let image_columns = source.physical.len() - source.metadata.len();
+            if list_operands(exprs).any(|column| column < image_columns) { vec![&record] } else { Vec::new() }
+        }
+        OperatorKind::Source(_) => vec![&record],
+        OperatorKind::Calc(calc) => {
+            let operands = list_operands(calc.project.iter().chain(&calc.filter));
+            operands.filter_map(|column| inputs[0].columns.get(column)).collect()
+        }
+        OperatorKind::LookupJoin(join) => {
+            let operands = list_key_columns(join).chain(list_operands(join.filter.iter()));
+            operands.filter_map(|column| inputs[0].columns.get(column)).chain([&record]).collect()
+        }
+        kind if let Some((keys, calls)) = kind.grouped() => {
+            list_stored_columns(keys, calls).into_iter().map(|column| &inputs[0].columns[column]).collect()
+        }
+        OperatorKind::Track(_) | OperatorKind::Unnest(_) => Vec::new(),
+        kind if find_image_argument(kind).is_some() => Vec::new(),
+        _ => inputs.iter().flat_map(|input| &input.columns).collect(),
+    };
+    quoted.into_iter().flat_map(|value| value.derive(Derivation::Piece)).collect()
+}
+
+/// The columns that expressions compute with, rather than pass on.
+fn list_operands<'a>(exprs: impl Iterator<Item = &'a Expr>) -> impl Iterator<Item = usize> {
+    exprs.filter(|expr| column_of(expr).is_none()).flat_map(Expr::columns)
+}

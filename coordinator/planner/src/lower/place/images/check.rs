@@ -1,0 +1,290 @@
+//! Refuses a job whose images could leave their tier or enter its state, and a `'residency.images'` without effect.
+
+use super::operators::{RowLineage, list_key_columns, list_stored_columns};
+use super::tables::{ImageTable, JobImages, OPTION, name_table};
+use super::value::{Blurring, Dependency, Derivation, ValueLineage};
+use crate::contract::edition::{PlannerEdition, since};
+use crate::contract::options::JobPartSpec;
+use crate::lower::graph::{GraphNode, NodeId, OperatorGraph, OutputPort, phases};
+use crate::lower::place::{OperatorPlacement, PlacementInput, feeds, tiers};
+use crate::text::error::PlannerError;
+use ef_proto::connector::{ImageResidency, SinkConnector};
+use ef_proto::placement::{PlacementConstraint, Tier};
+use ef_proto::plan::{EdgeOutput, OperatorKind, TimeDomain};
+use ef_proto::schema::DataType;
+use std::collections::BTreeMap;
+
+/// For each aggregate in a higher tier, the input columns with images that it only counts. They must be emptied before they
+/// are sent.
+pub type CountedImages = BTreeMap<NodeId, Vec<usize>>;
+
+/// `divided` holds the placement of the operators if sites run parts of the job.
+pub fn check_job(
+    graph: &OperatorGraph,
+    placement: &PlacementInput,
+    divided: Option<(&[OperatorPlacement], &JobPartSpec)>,
+) -> Result<CountedImages, PlannerError> {
+    let mut counted = CountedImages::new();
+    let Some(images) = JobImages::find(graph, placement.catalog, placement.job)? else { return Ok(counted) };
+    let constraints = tiers::constraints(graph, placement.tables, placement.job);
+    let checker = ImageChecker { graph, placement, divided, images, constraints };
+
+    for (index, node) in graph.nodes.iter().enumerate() {
+        checker.check_state(index, node)?;
+
+        let emptied = checker.list_counted_images(index, node);
+        for port in feeds(graph, node) {
+            checker.check_edge(port, index, &emptied)?;
+        }
+        if !emptied.is_empty() {
+            counted.insert(NodeId(index), emptied);
+        }
+    }
+
+    for table in checker.images.tables.values().filter(|table| table.has_explicit_rule()) {
+        checker.check_effect(table)?;
+    }
+    Ok(counted)
+}
+
+struct ImageChecker<'a> {
+    graph: &'a OperatorGraph,
+    placement: &'a PlacementInput<'a>,
+    divided: Option<(&'a [OperatorPlacement], &'a JobPartSpec)>,
+    images: JobImages<'a>,
+    /// The workers that run each operator, unless sites do.
+    constraints: Vec<PlacementConstraint>,
+}
+
+impl ImageChecker<'_> {
+    /// The tiers at both ends of an edge that leaves a site.
+    fn find_crossing(&self, port: OutputPort, reader: usize) -> Option<(Tier, Tier)> {
+        let (places, cut) = self.divided?;
+        let from = &places[port.node.0];
+        (*from != places[reader]).then(|| (cut.tiers[from.level], cut.tiers[places[reader].level]))
+    }
+
+    /// Whether sites send only the partial results of this operator.
+    fn is_split(&self, node: &GraphNode) -> bool {
+        self.divided.is_some_and(|(_, cut)| cut.slices)
+            && matches!(&node.kind, OperatorKind::WindowAggregate(window) if phases::splits(window))
+    }
+
+    fn list_counted_images(&self, index: usize, node: &GraphNode) -> Vec<usize> {
+        let Some((keys, calls)) = node.kind.grouped() else { return Vec::new() };
+        let has_late_rows = matches!(&node.kind, OperatorKind::WindowAggregate(window) if window.late_output);
+        let ports = &node.inputs[0];
+        let crosses = ports.iter().any(|port| self.find_crossing(*port, index).is_some());
+        if !crosses || has_late_rows || self.is_split(node) || self.graph.nodes[ports[0].node.0].changelog {
+            return Vec::new();
+        }
+
+        let stored = list_stored_columns(keys, calls);
+        let schema = self.graph.schema(ports[0]);
+        let mut counted = Vec::new();
+        for (column, value) in self.images.lineage.read_input(node, 0).columns.iter().enumerate() {
+            if matches!(schema.fields[column].ty, DataType::Bytes | DataType::String)
+                && !stored.contains(&column)
+                && self.images.find_private_tier(&value.dependencies).is_some()
+                && since(PlannerEdition::Fourth)
+            {
+                counted.push(column);
+            }
+        }
+        counted
+    }
+
+    fn trace_sent_rows(&self, port: OutputPort, reader: usize, emptied: &[usize]) -> RowLineage {
+        let node = &self.graph.nodes[reader];
+        let mut rows = self.images.lineage.read_port(port);
+
+        let counted = match node.kind.grouped() {
+            Some((keys, calls)) if self.is_split(node) && self.find_crossing(port, reader).is_some() => {
+                let stored = list_stored_columns(keys, calls);
+                (0..rows.columns.len()).filter(|column| !stored.contains(column)).collect()
+            }
+            _ => emptied.to_vec(),
+        };
+        for column in counted {
+            let value = &mut rows.columns[column];
+            *value = ValueLineage::new(value.id, value.measure(Derivation::Cropped));
+        }
+        rows
+    }
+
+    fn check_edge(&self, port: OutputPort, reader: usize, emptied: &[usize]) -> Result<(), PlannerError> {
+        let kind = &self.graph.nodes[reader].kind;
+        let rows = self.trace_sent_rows(port, reader, emptied);
+        let table_tier = name_table(kind).and_then(|name| self.images.tables.get(name)).and_then(|table| table.tier);
+
+        for dependency in rows.list_values().chain(&rows.conditions) {
+            let Some(table) = self.images.find_private_table(dependency) else { continue };
+            let reaches_table = match kind {
+                OperatorKind::LookupJoin(join) => {
+                    list_key_columns(join).any(|key| rows.columns[key].dependencies.contains(dependency))
+                }
+                _ => matches!(kind, OperatorKind::Sink(_)),
+            };
+            let reader_tier = if self.is_read_by_remote_workers(table) {
+                self.constraints[reader].tier
+            } else if reaches_table {
+                table_tier.or(self.placement.job)
+            } else {
+                None
+            };
+
+            let crossing = self.find_crossing(port, reader);
+            let what =
+                name_table(kind).map_or_else(|| kind.about().facts().sql.into(), |name| format!("table `{name}`"));
+            let route = match crossing.or(table.tier.zip(reader_tier).filter(|(from, to)| to > from)) {
+                Some((from, to)) => format!("tier {from} for {what} at tier {to}"),
+                None if is_bridge_sink(kind) && (table.has_explicit_rule() || table.tier.is_some()) => {
+                    format!("their site through the bridge of {what}")
+                }
+                None => continue,
+            };
+
+            let is_refused_in_all_editions = crossing.is_some()
+                && table.reads_images
+                && dependency.derivation < Derivation::Influence
+                && (table.rule == ImageResidency::Stay || dependency.blurring == Blurring::None);
+            if is_refused_in_all_editions || since(PlannerEdition::Fourth) {
+                return Err(self.describe_leak(table, dependency, port, reader, &route));
+            }
+        }
+        Ok(())
+    }
+
+    fn is_read_by_remote_workers(&self, table: &ImageTable) -> bool {
+        table.tier.is_some_and(|tier| self.placement.options.has_remote_workers(tier))
+    }
+
+    fn describe_leak(
+        &self,
+        table: &ImageTable,
+        dependency: &Dependency,
+        port: OutputPort,
+        reader: usize,
+        route: &str,
+    ) -> PlannerError {
+        let name = &table.declared.name;
+        let kind = &self.graph.nodes[reader].kind;
+        let is_error_row =
+            self.graph.nodes[port.node.0].streams().chain([&port]).any(|port| port.output == EdgeOutput::Errors);
+        let column = dependency.part.path.first().map_or("", String::as_str);
+        let local_table = table.tier.map_or("a table at the site".into(), |tier| format!("a table at tier {tier}"));
+
+        let (cause, remedy) = if is_error_row {
+            ("a bad row and its error may quote one".into(), format!("{local_table}, or one without `raw` and `error`"))
+        } else if dependency.derivation == Derivation::Influence {
+            (
+                format!("a value or a condition depends on the content of column `{column}`"),
+                "the outputs of image models, and the count, size or digest of whole images".into(),
+            )
+        } else if table.rule == ImageResidency::Blurred && dependency.blurring == Blurring::Unproven {
+            (
+                "the objects of IMAGE_BLUR are not what a model has detected in that very image".into(),
+                "IMAGE_BLUR(image, objects) with the input and the unchanged output of one ML_PREDICT, and IMAGE_CROP after that".into(),
+            )
+        } else {
+            let remedy = match kind {
+                OperatorKind::WindowAggregate(window) if window.late_output => {
+                    "no 'late.table', because late rows have all columns".into()
+                }
+                OperatorKind::Learn(_) | OperatorKind::GroupAggregate(_) => "an input without the images".into(),
+                _ if kind.has_state() => {
+                    "METADATA `site` among the keys, so that the operator runs at the sites".into()
+                }
+                _ if table.rule == ImageResidency::Blurred => "IMAGE_BLUR(image, objects)".into(),
+                _ => format!("{local_table}, or IMAGE_BLUR(image, objects) with '{OPTION}' = 'blurred'"),
+            };
+            (format!("they are in column `{column}`"), remedy)
+        };
+
+        let option = if is_error_row { "error.table" } else { OPTION };
+        PlannerError::new(
+            format!("images of table `{name}` would leave {route}: {cause}"),
+            self.placement.statements[reader],
+        )
+        .or_at(table.declared.place_of(option))
+        .hint(format!("accepted: {remedy}; '{OPTION}' = 'any' in table `{name}` lets all images leave"))
+    }
+
+    fn check_state(&self, index: usize, node: &GraphNode) -> Result<(), PlannerError> {
+        for dependency in self.list_stored_values(node).iter().flat_map(|value| &value.dependencies) {
+            let Some(table) = self.images.find_table(dependency) else { continue };
+            let name = &table.declared.name;
+
+            let hint = if table.reads_images && dependency.derivation < Derivation::Influence {
+                match node.kind {
+                    OperatorKind::TopN(_) => {
+                        "accepted: the first row of each key in the order of a column AS PROCTIME(), which stores only the key"
+                    }
+                    _ => {
+                        "accepted: write the images to a table with 'format' = 'image', and keep only their names or numbers here"
+                    }
+                }
+            } else if self.is_read_by_remote_workers(table)
+                && self.images.find_private_table(dependency).is_some()
+                && since(PlannerEdition::Fourth)
+            {
+                "accepted: a connected site in the table's tier, which keeps its own checkpoints, or 'residency.images' = 'any'"
+            } else {
+                continue;
+            };
+
+            let message = format!("{} would keep images of table `{name}` in its state", node.kind.about().facts().sql);
+            return Err(PlannerError::new(message, self.placement.statements[index]).hint(hint));
+        }
+        Ok(())
+    }
+
+    fn list_stored_values(&self, node: &GraphNode) -> Vec<ValueLineage> {
+        let mut inputs = self.images.lineage.read_inputs(node);
+        let columns = match &node.kind {
+            OperatorKind::Track(track) => track.keys.clone(),
+            OperatorKind::Crossings(crossings) => crossings.keys.clone(),
+            OperatorKind::Learn(learn) => learn.keys.clone(),
+            OperatorKind::Change(change) => change.keys.clone(),
+            OperatorKind::TopN(first) if first.inserts && first.time == Some(TimeDomain::Processing) => {
+                first.keys.clone()
+            }
+            kind if let Some((keys, calls)) = kind.grouped() => list_stored_columns(keys, calls),
+            kind if let Some(table) = kind.shared_input() => return inputs.swap_remove(table).columns,
+            kind if kind.has_state() => return inputs.into_iter().flat_map(|input| input.columns).collect(),
+            _ => Vec::new(),
+        };
+        columns.into_iter().map(|column| inputs[0].columns[column].clone()).collect()
+    }
+
+    fn check_effect(&self, table: &ImageTable) -> Result<(), PlannerError> {
+        // Without tiers, all of a job runs where its images are.
+        let has_tiers = self.divided.is_some_and(|(_, cut)| cut.tiers.len() > 1)
+            || self.images.tables.values().any(|table| table.tier.is_some());
+        let has_bridge = self.graph.nodes.iter().any(|node| is_bridge_sink(&node.kind));
+
+        let (cause, remedy) = if !table.is_read {
+            ("the job only writes this table", "the option in the table that the images are read from")
+        } else if table.images.is_empty() {
+            (
+                "the table has no BYTES column, and no column feeds an image model or function",
+                "a BYTES column, which may be computed, like `image AS UNBASE64(picture)`",
+            )
+        } else if has_tiers && !has_bridge && table.tier.is_none_or(|tier| tier == Tier::Cloud) {
+            ("the table is read in the top tier", "a 'tier' below the cloud, such as 'gateway'")
+        } else {
+            return Ok(());
+        };
+        if !since(PlannerEdition::Fourth) {
+            return Ok(());
+        }
+
+        let message = format!("table `{}`: '{OPTION}' has no effect, because {cause}", table.declared.name);
+        Err(PlannerError::new(message, table.declared.place_of(OPTION))
+            .hint(format!("accepted: {remedy}; or remove the option")))
+    }
+}
+
+fn is_bridge_sink(kind: &OperatorKind) -> bool {
+    matches!(kind, OperatorKind::Sink(sink) if matches!(sink.connector, SinkConnector::Bridge(_)))
+}

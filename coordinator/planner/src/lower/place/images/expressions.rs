@@ -1,0 +1,220 @@
+//! Follows values through expressions. A function that is not listed here, such as a user's own, may reveal any piece of its
+//! arguments.
+
+use super::value::Derivation::{Cropped, Exact, Influence, Piece, Whole};
+use super::value::{Blurring, Dependency, Derivation, RecordPart, ValueId, ValueLineage};
+use ef_proto::expr::{BinaryOp, Expr, ExprKind, LiteralValue, UnaryOp};
+use ef_proto::function::{Builtin, Family, module};
+use ef_proto::schema::DataType;
+use std::collections::BTreeSet;
+use std::mem::discriminant;
+
+const DIGESTS: [&str; 8] = ["md5", "ef_sha1", "sha224", "sha256", "sha384", "sha512", "ef_sha2", "ef_hash_code"];
+
+/// The longest header before an encoded image, such as `data:image/jpeg;base64,`.
+const HEADER_CHARS_MAX: i64 = 64;
+
+/// Computes the lineage of expressions, and records what they use as images.
+#[derive(Default)]
+pub struct ExpressionTracer {
+    /// The parts of tables that reach an image function or an image model.
+    pub images: BTreeSet<RecordPart>,
+    unique_ids: u64,
+}
+
+impl ExpressionTracer {
+    /// Returns an id that no other value has.
+    pub fn create_id(&mut self) -> ValueId {
+        self.unique_ids += 1;
+        ValueId::new(self.unique_ids)
+    }
+
+    pub fn trace_all(&mut self, exprs: &[Expr], columns: &[ValueLineage]) -> Vec<ValueLineage> {
+        exprs.iter().map(|expr| self.trace(expr, columns)).collect()
+    }
+
+    pub fn trace(&mut self, expr: &Expr, columns: &[ValueLineage]) -> ValueLineage {
+        let values: Vec<ValueLineage> = expr.children().into_iter().map(|child| self.trace(child, columns)).collect();
+        let id = self.identify_result(expr, &values);
+
+        let result = match &expr.kind {
+            // Only the row kind has no lineage.
+            ExprKind::Column(column) => columns.get(*column).cloned().unwrap_or_default(),
+            ExprKind::Cast { input, .. } if input.ty == expr.ty => values[0].clone(),
+            ExprKind::Field { index, .. } if *index < values[0].fields.len() => values[0].fields[*index].clone(),
+            ExprKind::Call { function, args } => match Builtin::by_name(function) {
+                Some(builtin) if takes_image(builtin) => self.trace_image_call(builtin, id, &values),
+                Some(Builtin::MakeRow) => {
+                    let row = ValueLineage::new(id, derive_all(&values, Whole));
+                    let fields = values.into_iter().map(|field| ValueLineage { fields: Vec::new(), ..field });
+                    ValueLineage { fields: fields.collect(), ..row }
+                }
+                _ => ValueLineage::new(id, trace_call(function, args, &values)),
+            },
+            _ => ValueLineage::new(id, trace_operation(expr, &values)),
+        };
+        result.with_type(&expr.ty)
+    }
+
+    fn identify_result(&mut self, expr: &Expr, operands: &[ValueLineage]) -> ValueId {
+        let operation = match &expr.kind {
+            ExprKind::Call { function, args } => {
+                let may_vary = args.is_empty() || function.contains("rand") || module::of_reference(function).is_some();
+                if may_vary {
+                    return self.create_id();
+                }
+                ValueId::new(function)
+            }
+            ExprKind::Literal(value) => ValueId::new(value),
+            ExprKind::Cast { safe: flag, .. } | ExprKind::InList { negated: flag, .. } => ValueId::new(flag),
+            ExprKind::Unary { op, .. } => ValueId::new(op),
+            ExprKind::Binary { op, .. } => ValueId::new(op),
+            ExprKind::Like { escape, negated, case_insensitive, .. } => {
+                ValueId::new((escape, negated, case_insensitive))
+            }
+            ExprKind::Field { index, .. } => ValueId::new(index),
+            ExprKind::Column(_) | ExprKind::Case { .. } => ValueId::default(),
+        };
+
+        let operands: Vec<ValueId> = operands.iter().map(|operand| operand.id).collect();
+        ValueId::new((discriminant(&expr.kind), operation, &expr.ty, operands))
+    }
+
+    fn trace_image_call(&mut self, function: Builtin, id: ValueId, args: &[ValueLineage]) -> ValueLineage {
+        let image = &args[0];
+        self.images.extend(image.list_contents());
+
+        let mut dependencies = match function {
+            Builtin::ImageWidth | Builtin::ImageHeight => image.measure(Piece),
+            Builtin::ImageCrop => image.derive(Cropped),
+            _ => image.derive(Whole),
+        };
+        if function == Builtin::ImageBlur {
+            let is_proven = [Some(image.id), Some(image.original)].contains(&args[1].detected_in);
+            let blurring = if is_proven { Blurring::Proven } else { Blurring::Unproven };
+            for dependency in dependencies.iter_mut().filter(|dependency| dependency.derivation < Influence) {
+                dependency.blurring = dependency.blurring.max(blurring);
+            }
+        }
+        dependencies.extend(derive_all(&args[1..], Influence));
+
+        let mut result = ValueLineage::new(id, dependencies);
+        if matches!(function, Builtin::ImageJpeg | Builtin::ImageRange | Builtin::ImageDraw | Builtin::ImageBlur) {
+            result.original = image.original;
+        }
+        if function == Builtin::ImageJpeg && args.len() == 1 {
+            result.id = image.id;
+        }
+        result
+    }
+}
+
+fn takes_image(function: Builtin) -> bool {
+    function.family() == Family::Images && function != Builtin::ToGround
+}
+
+pub fn calls_image_function(expr: &Expr) -> bool {
+    matches!(&expr.kind, ExprKind::Call { function, .. } if Builtin::by_name(function).is_some_and(takes_image))
+        || expr.children().into_iter().any(calls_image_function)
+}
+
+fn derive_all(values: &[ValueLineage], derivation: Derivation) -> Vec<Dependency> {
+    values.iter().flat_map(|value| value.derive(derivation)).collect()
+}
+
+fn trace_operation(expr: &Expr, operands: &[ValueLineage]) -> Vec<Dependency> {
+    match &expr.kind {
+        ExprKind::Cast { input, .. } => operands[0].derive(if input.ty.is_nested() { Whole } else { Exact }),
+        ExprKind::Field { index, .. } => operands[0].select_path(&[index.to_string()], Whole),
+        ExprKind::Case { .. } => derive_all(operands, Exact),
+        ExprKind::Unary { op: UnaryOp::IsNull | UnaryOp::IsNotNull, .. } => operands[0].measure(Cropped),
+        ExprKind::Binary { op: BinaryOp::Concat, .. } => derive_all(operands, Whole),
+        ExprKind::Binary { op: BinaryOp::Eq | BinaryOp::NotEq, right, .. }
+            if matches!(right.kind, ExprKind::Literal(_)) =>
+        {
+            operands[0].measure(Whole)
+        }
+        ExprKind::Like { pattern, .. } if read_string(pattern).is_some_and(is_prefix_pattern) => {
+            operands[0].measure(Whole)
+        }
+        _ => derive_all(operands, Piece),
+    }
+}
+
+fn trace_call(function: &str, args: &[Expr], values: &[ValueLineage]) -> Vec<Dependency> {
+    use Builtin::*;
+
+    let Some((first, others)) = values.split_first() else { return Vec::new() };
+    let constant = args.get(1).and_then(read_string);
+
+    let mut dependencies = match Builtin::by_name(function) {
+        _ if DIGESTS.contains(&function) => first.measure(Whole),
+        _ if function == "coalesce" => return derive_all(values, Exact),
+        _ if function == "nullif" && constant.is_some() => first.derive(Exact),
+        Some(MakeArray) => return derive_all(values, Exact),
+        Some(Concat | ConcatWs) => return derive_all(values, Whole),
+        Some(OctetLength | CharLength | Cardinality | IsJson | JsonExists) => first.measure(Cropped),
+        Some(Encode | Decode | Element) => first.derive(Exact),
+        Some(ToBase64 | FromBase64 | Unbase64 | Hex | Unhex | FromHex) => first.derive(Whole),
+        Some(ElementAt) if matches!(args[0].ty, DataType::Array(_)) => first.derive(Exact),
+        Some(ElementAt) => match constant {
+            Some(key) => first.select_path(&[key.into()], Whole),
+            None => first.derive(Whole),
+        },
+        Some(JsonValue | JsonQuery | JsonItems) => match constant.and_then(parse_json_path) {
+            Some(path) => first.select_path(&path, Piece),
+            None => first.derive(Piece),
+        },
+        // These remove the header of a data URL.
+        Some(SplitIndex | Replace | RegexpReplace) if constant.is_some_and(is_header_end) => first.derive(Whole),
+        Some(Substring) if args.len() == 2 && is_header_length(&args[1]) => first.derive(Whole),
+        _ if function == "strpos" && constant.is_some_and(is_header_end) => first.measure(Whole),
+        _ => return derive_all(values, Piece),
+    };
+    dependencies.extend(derive_all(others, Influence));
+    dependencies
+}
+
+fn read_string(expr: &Expr) -> Option<&str> {
+    match &expr.kind {
+        ExprKind::Literal(LiteralValue::String(string)) => Some(string),
+        _ => None,
+    }
+}
+
+fn is_prefix_pattern(pattern: &str) -> bool {
+    !pattern.trim_end_matches('%').contains(['%', '_'])
+}
+
+fn is_header_end(string: &str) -> bool {
+    string == "," || string.ends_with("base64,")
+}
+
+fn is_header_length(expr: &Expr) -> bool {
+    match &expr.kind {
+        ExprKind::Literal(LiteralValue::Int(length)) => (0..=HEADER_CHARS_MAX).contains(length),
+        ExprKind::Cast { input, .. } => is_header_length(input),
+        ExprKind::Binary { op: BinaryOp::Add, left, right } => is_header_length(left) && is_header_length(right),
+        ExprKind::Call { function, args } => function == "strpos" && read_string(&args[1]).is_some_and(is_header_end),
+        _ => false,
+    }
+}
+
+/// The keys of a path like `$.frames[0].image`. None if it has a wildcard for keys, quotes or a filter.
+fn parse_json_path(path: &str) -> Option<Vec<String>> {
+    let steps = path.trim_start_matches("lax ").trim_start_matches("strict ").strip_prefix('$')?;
+
+    let mut keys = Vec::new();
+    for (position, step) in steps.split('.').enumerate() {
+        let (key, indexes) = step.split_once('[').unwrap_or((step, ""));
+        let is_plain = key.chars().all(|character| character.is_alphanumeric() || "_-".contains(character))
+            && indexes.chars().all(|character| character.is_ascii_digit() || "[]".contains(character));
+        if !is_plain || key.is_empty() != (position == 0) {
+            return None;
+        }
+        if position > 0 {
+            keys.push(key.to_owned());
+        }
+    }
+    Some(keys)
+}

@@ -1,0 +1,296 @@
+//! Follows values through a job's operators, and into their side outputs.
+
+use super::expressions::ExpressionTracer;
+use super::value::Derivation::{Cropped, Exact, Influence, Piece, Whole};
+use super::value::{Dependency, ValueId, ValueLineage};
+use crate::lower::graph::{GraphNode, OperatorGraph, OutputPort, find_image_argument};
+use crate::text::error::PlannerError;
+use ef_proto::plan::{
+    AggregateCall, AggregateFunction, ArrayAggregate, Calc, ColumnOrigin, EdgeOutput, InputDistribution, LookupJoin,
+    LookupKeyValue, OperatorKind, PatternItemKind, Source, error_schema,
+};
+use ef_proto::schema::{DataType, Schema};
+use std::collections::BTreeSet;
+
+/// The origin of the rows of one output.
+#[derive(Clone, Debug, Default)]
+pub struct RowLineage {
+    pub columns: Vec<ValueLineage>,
+    /// What decides whether a row exists. `WHERE byte = n` would turn `n` into a copy of the byte.
+    pub conditions: BTreeSet<Dependency>,
+}
+
+impl RowLineage {
+    pub fn list_values(&self) -> impl Iterator<Item = &Dependency> {
+        self.columns.iter().flat_map(|column| &column.dependencies)
+    }
+}
+
+/// The origin of the rows of each operator.
+pub struct JobLineage<'a> {
+    pub graph: &'a OperatorGraph,
+    pub tracer: ExpressionTracer,
+    pub outputs: Vec<RowLineage>,
+}
+
+impl<'a> JobLineage<'a> {
+    pub fn trace(graph: &'a OperatorGraph) -> Result<JobLineage<'a>, PlannerError> {
+        let mut lineage = JobLineage { graph, tracer: ExpressionTracer::default(), outputs: Vec::new() };
+        for node in &graph.nodes {
+            let output = lineage.trace_node(node)?;
+            lineage.outputs.push(output);
+        }
+        Ok(lineage)
+    }
+
+    pub fn read_port(&self, port: OutputPort) -> RowLineage {
+        let node = &self.graph.nodes[port.node.0];
+        match port.output {
+            EdgeOutput::Main => self.outputs[port.node.0].clone(),
+            EdgeOutput::Late => self.read_input(node, 0),
+            EdgeOutput::Errors => self.trace_errors(node),
+        }
+    }
+
+    pub fn read_input(&self, node: &GraphNode, input: usize) -> RowLineage {
+        let mut branches: Vec<RowLineage> = node.inputs[input].iter().map(|port| self.read_port(*port)).collect();
+        if branches.len() == 1 {
+            return branches.remove(0);
+        }
+
+        let mut merged = RowLineage::default();
+        for column in 0..branches.iter().map(|branch| branch.columns.len()).max().unwrap_or(0) {
+            let values: Vec<_> = branches.iter().filter_map(|branch| branch.columns.get(column)).collect();
+            merged.columns.push(ValueLineage::merge_branches(&values));
+        }
+        merged.conditions.extend(branches.into_iter().flat_map(|branch| branch.conditions));
+        merged
+    }
+
+    pub fn read_inputs(&self, node: &GraphNode) -> Vec<RowLineage> {
+        (0..node.inputs.len()).map(|input| self.read_input(node, input)).collect()
+    }
+
+    /// A bad row and its error may quote all of the record, including columns that the job does not read.
+    fn trace_errors(&self, node: &GraphNode) -> RowLineage {
+        let inputs = self.read_inputs(node);
+        let quoted = match &node.kind {
+            // The format `image` leaves a bad image out of its bad row.
+            OperatorKind::Source(_) if node.kind.reads_images() => Vec::new(),
+            OperatorKind::Source(source) => ValueLineage::read_part(&source.table, Vec::new()).derive(Piece),
+            _ => inputs.iter().flat_map(|input| &input.columns).flat_map(|column| column.derive(Piece)).collect(),
+        };
+
+        let mut columns = Vec::new();
+        for field in error_schema().fields {
+            let dependencies = if field.name == "raw" || field.name == "error" { quoted.clone() } else { Vec::new() };
+            columns.push(ValueLineage::new(ValueId::new(field.name), dependencies));
+        }
+        RowLineage { columns, conditions: inputs.into_iter().flat_map(|input| input.conditions).collect() }
+    }
+
+    fn trace_node(&mut self, node: &GraphNode) -> Result<RowLineage, PlannerError> {
+        let mut inputs = self.read_inputs(node);
+        if let Some(right) = inputs.get_mut(1) {
+            let row = self.tracer.create_id();
+            right.columns.iter_mut().for_each(|column| column.move_to_row(row));
+        }
+
+        let mut output = match &node.kind {
+            OperatorKind::Source(source) => self.trace_source(source),
+            OperatorKind::Calc(calc) => self.trace_calc(calc, &inputs[0].columns),
+            OperatorKind::LookupJoin(join) => self.trace_lookup(join, &inputs[0].columns),
+            OperatorKind::Unnest(unnest) => {
+                let array = &inputs[0].columns[unnest.column];
+                let items = self.trace_items(node, array, unnest.column);
+                let columns = [&inputs[0].columns[..unnest.column], &items].concat();
+                RowLineage { columns, conditions: array.measure(Cropped).into_iter().collect() }
+            }
+            OperatorKind::ArrayAggregate(aggregate) => self.trace_array_aggregate(node, aggregate, &inputs[0].columns),
+            _ => RowLineage {
+                columns: self.trace_columns(node, &inputs)?,
+                conditions: self.trace_conditions(node, &inputs),
+            },
+        };
+
+        // An item's number and the row kind remain.
+        while output.columns.len() < node.schema.len() {
+            output.columns.push(ValueLineage::new(self.tracer.create_id(), []));
+        }
+        output.conditions.extend(inputs.into_iter().flat_map(|input| input.conditions));
+        Ok(output)
+    }
+
+    fn trace_source(&mut self, source: &Source) -> RowLineage {
+        let physical = read_columns(&source.table, &source.physical);
+        let watermark = source.watermark.as_ref().map(|watermark| self.tracer.trace(&watermark.expr, &physical));
+
+        let columns = self.tracer.trace_all(&source.project, &physical);
+        RowLineage { columns, conditions: watermark.unwrap_or_default().dependencies }
+    }
+
+    fn trace_calc(&mut self, calc: &Calc, input: &[ValueLineage]) -> RowLineage {
+        let filter = calc.filter.as_ref().map(|filter| self.tracer.trace(filter, input));
+        let columns = self.tracer.trace_all(&calc.project, input);
+        RowLineage { columns, conditions: filter.unwrap_or_default().dependencies }
+    }
+
+    fn trace_lookup(&mut self, join: &LookupJoin, input: &[ValueLineage]) -> RowLineage {
+        let mut columns = input[..input.len() - usize::from(join.takes_changelog())].to_vec();
+        let row = self.tracer.create_id();
+        for mut found in read_columns(&join.table, &join.right) {
+            found.move_to_row(row);
+            columns.push(found);
+        }
+
+        let filter = join.filter.as_ref().map(|filter| self.tracer.trace(filter, &columns));
+        let mut conditions = filter.unwrap_or_default().dependencies;
+        conditions.extend(list_key_columns(join).flat_map(|key| input[key].derive(Influence)));
+        RowLineage { columns, conditions }
+    }
+
+    /// The columns of the items of `array`, which is the input column `column`.
+    fn trace_items(&mut self, node: &GraphNode, array: &ValueLineage, column: usize) -> Vec<ValueLineage> {
+        let items = match &self.graph.schema(node.inputs[0][0]).fields[column].ty {
+            DataType::Array(item) if let DataType::Row(fields) = item.as_ref() => {
+                let fields = fields.iter().enumerate();
+                fields
+                    .map(|(index, field)| (array.select_path(&[index.to_string()], Whole), field.ty.clone()))
+                    .collect()
+            }
+            DataType::Array(item) => vec![(array.derive(Exact), (**item).clone())],
+            DataType::Map(key, value) => [key, value].map(|ty| (array.derive(Whole), (**ty).clone())).into(),
+            _ => Vec::new(),
+        };
+
+        items.into_iter().map(|(item, ty)| ValueLineage::new(self.tracer.create_id(), item).with_type(&ty)).collect()
+    }
+
+    fn trace_array_aggregate(
+        &mut self,
+        node: &GraphNode,
+        aggregate: &ArrayAggregate,
+        input: &[ValueLineage],
+    ) -> RowLineage {
+        let array = aggregate.array_column(input.len());
+        let items = self.trace_items(node, &input[array], array);
+        let arguments = self.trace_calc(&aggregate.items, &[&input[aggregate.passed..array], &items].concat());
+
+        let mut columns = input[..aggregate.passed].to_vec();
+        for call in &aggregate.aggregates {
+            let mut result = self.trace_aggregate(call, &arguments.columns);
+            result.dependencies.extend(arguments.conditions.clone());
+            result.dependencies.extend(input[array].measure(Cropped));
+            columns.push(result);
+        }
+        RowLineage { columns, conditions: BTreeSet::new() }
+    }
+
+    fn trace_aggregate(&mut self, call: &AggregateCall, input: &[ValueLineage]) -> ValueLineage {
+        let mut dependencies = match call.arg {
+            Some(arg) if call.function == AggregateFunction::Count => input[arg].measure(Cropped),
+            Some(arg) => input[arg].derive(if call.own.is_some() { Piece } else { Whole }),
+            None => Vec::new(),
+        };
+        dependencies.extend(call.filter.iter().flat_map(|filter| input[*filter].derive(Influence)));
+
+        ValueLineage::new(self.tracer.create_id(), dependencies).with_type(&call.ty)
+    }
+
+    /// The output of an operator that describes the origins of its columns itself.
+    fn trace_columns(&mut self, node: &GraphNode, inputs: &[RowLineage]) -> Result<Vec<ValueLineage>, PlannerError> {
+        let first = &inputs[0].columns;
+        let image = find_image_argument(&node.kind).map(|column| &first[column]);
+        self.tracer.images.extend(image.into_iter().flat_map(ValueLineage::list_contents));
+
+        let mut columns = Vec::new();
+        for column in self.graph.columns(node)? {
+            let id = self.tracer.create_id();
+            columns.push(match (column.origin, image) {
+                (ColumnOrigin::Input(input, at) | ColumnOrigin::Outer(input, at), _) => {
+                    inputs[input].columns[at].clone()
+                }
+                (ColumnOrigin::Made(..), Some(image)) => {
+                    ValueLineage { detected_in: Some(image.id), ..ValueLineage::new(id, []) }
+                }
+                (ColumnOrigin::Made(from, _), None) => {
+                    let derivation = match node.kind {
+                        OperatorKind::Predict(_) | OperatorKind::Score(_) | OperatorKind::Learn(_) => Influence,
+                        _ => Piece,
+                    };
+                    ValueLineage::new(id, from.iter().flat_map(|at| first[*at].derive(derivation)))
+                        .with_type(&column.ty)
+                }
+            });
+        }
+
+        if let Some((keys, calls)) = node.kind.grouped() {
+            for (column, call) in columns[keys.len()..].iter_mut().zip(calls) {
+                *column = self.trace_aggregate(call, first);
+            }
+        }
+        // A generated row may combine the values of several input rows.
+        if node.kind.fills_gaps() {
+            columns.iter_mut().for_each(|column| column.move_to_row(self.tracer.create_id()));
+        }
+        Ok(columns)
+    }
+
+    fn trace_conditions(&mut self, node: &GraphNode, inputs: &[RowLineage]) -> BTreeSet<Dependency> {
+        let mut conditions = BTreeSet::new();
+        if find_image_argument(&node.kind).is_some() {
+            return conditions;
+        }
+
+        // Any number may be a time, a rank or a filter for the operator.
+        for (input, requirement) in inputs.iter().zip(node.kind.about().facts().inputs) {
+            conditions.extend(input.columns.iter().flat_map(|column| column.measure(Piece)));
+            if let InputDistribution::ByKey(keys) = requirement.rows {
+                conditions.extend(keys.iter().flat_map(|key| input.columns[*key].measure(Whole)));
+            }
+        }
+
+        let compared: Vec<(usize, usize)> = match &node.kind {
+            OperatorKind::TopN(top) if top.time.is_none() => top.order.iter().map(|order| (0, order.column)).collect(),
+            OperatorKind::Match(pattern) => pattern.columns().map(|column| (0, column)).collect(),
+            kind => kind.pairs().iter().flat_map(|(left, right)| [(0, *left), (1, *right)]).collect(),
+        };
+        conditions
+            .extend(compared.iter().flat_map(|(input, column)| inputs[*input].columns[*column].derive(Influence)));
+
+        let mut operands = inputs[0].columns.clone();
+        if let Some(right) = inputs.get(1) {
+            let has_row_kind = self.graph.nodes[node.inputs[0][0].node.0].changelog;
+            operands.truncate(operands.len() - usize::from(has_row_kind));
+            operands.extend_from_slice(&right.columns);
+        } else if let OperatorKind::Match(pattern) = &node.kind {
+            let items = pattern.items.iter().map(|item| match &item.kind {
+                PatternItemKind::First(picked) | PatternItemKind::Last(picked) => operands[picked.column].clone(),
+                PatternItemKind::Aggregate(call) => self.trace_aggregate(call, &operands),
+            });
+            operands = items.collect();
+        }
+
+        for expr in node.kind.clone().about_mut().expressions() {
+            conditions.extend(self.tracer.trace(expr, &operands).derive(Influence));
+        }
+        conditions
+    }
+}
+
+pub fn read_columns(table: &str, schema: &Schema) -> Vec<ValueLineage> {
+    schema.fields.iter().map(|field| ValueLineage::read_part(table, vec![field.name.clone()])).collect()
+}
+
+pub fn list_key_columns(join: &LookupJoin) -> impl Iterator<Item = usize> {
+    join.keys.iter().filter_map(|key| match key.value {
+        LookupKeyValue::Column(column) => Some(column),
+        LookupKeyValue::Constant(_) => None,
+    })
+}
+
+/// The input columns of an aggregate that it does more with than count.
+pub fn list_stored_columns(keys: &[usize], calls: &[AggregateCall]) -> Vec<usize> {
+    let stored = calls.iter().filter(|call| call.function != AggregateFunction::Count || call.distinct);
+    keys.iter().copied().chain(stored.filter_map(|call| call.arg)).collect()
+}
