@@ -47,11 +47,20 @@ impl OnnxGraphBuilder {
     }
 
     pub fn file(self, inputs: usize) -> Vec<u8> {
-        let matrix = |name: &str, columns: usize| {
-            let shape = [bytes(1, bytes(2, "N")), bytes(1, number(1, columns))].concat();
-            [bytes(1, name), bytes(2, bytes(1, [number(1, 1), bytes(2, shape)].concat()))].concat()
-        };
-        let graph = [self.0, bytes(2, "test"), bytes(11, matrix("x", inputs)), bytes(12, matrix("y", 1))].concat();
+        self.encode_model([inputs, 1].map(|columns| [bytes(1, bytes(2, "N")), bytes(1, number(1, columns))].concat()))
+    }
+
+    /// The file of a graph whose `x` and `y` have these shapes.
+    pub fn encode_with_shapes(self, input: &[usize], output: &[usize]) -> Vec<u8> {
+        self.encode_model(
+            [input, output].map(|shape| shape.iter().flat_map(|length| bytes(1, number(1, *length))).collect()),
+        )
+    }
+
+    fn encode_model(self, [input, output]: [Vec<u8>; 2]) -> Vec<u8> {
+        let tensor =
+            |name: &str, shape| [bytes(1, name), bytes(2, bytes(1, [number(1, 1), bytes(2, shape)].concat()))].concat();
+        let graph = [self.0, bytes(2, "test"), bytes(11, tensor("x", input)), bytes(12, tensor("y", output))].concat();
         [number(1, 8), bytes(7, graph), bytes(8, number(2, 17))].concat()
     }
 }
