@@ -25,7 +25,7 @@ pub const DEVICE: OptionSpec = OptionSpec::new(
 .or("cpu");
 pub const PRESET: OptionSpec = OptionSpec::new(
     "preset",
-    "'yolox', 'yolov5', 'yolov8', 'ssd', 'detr' or 'imagenet'",
+    "'yolox', 'yolov5', 'yolov8', 'yolo26', 'ssd', 'detr' or 'imagenet'",
     "The model's family, which sets the defaults of image.… and detect.decode.",
 );
 pub const FIT: OptionSpec = OptionSpec::new(
@@ -46,14 +46,19 @@ const SIZE: OptionSpec = OptionSpec::new(
     "a width and height like '640x480'",
     "The size of the input, if the graph leaves it open.",
 );
+const RANGE: OptionSpec = OptionSpec::new(
+    "image.range",
+    "'auto', or two rising numbers like '0,1023'",
+    "The values for black and white in images with more than 8 bits.",
+);
 const DECODE: OptionSpec = OptionSpec::new(
     "detect.decode",
-    "'yolox', 'yolov5', 'yolov8', 'ssd', 'detr' or 'classes'",
+    "'yolox', 'yolov5', 'yolov8', 'yolo26', 'ssd', 'detr' or 'classes'",
     "The layout of the graph's outputs.",
 );
 pub const LABELS: OptionSpec = OptionSpec::new(
     "detect.labels",
-    "names separated by commas or line ends",
+    "names separated by commas or line ends, or 'metadata'",
     "The name of each class; if unset, its number.",
 );
 const KEEP: OptionSpec =
@@ -91,20 +96,21 @@ pub const LABELS_FILE: OptionSpec =
 
 /// The options that describe the graph.
 pub const GRAPH_OPTIONS: &[&OptionSpec] =
-    &[&PRESET, &FIT, &CHANNELS, &SCALE, &MEAN, &STD, &FILTER, &SIZE, &DECODE, &LABELS];
+    &[&PRESET, &FIT, &CHANNELS, &SCALE, &MEAN, &STD, &FILTER, &SIZE, &RANGE, &DECODE, &LABELS];
 
 /// The options that a job may set for any version of a model.
-pub const JOB_OPTIONS: &[&OptionSpec] = &[&RUNTIME, &DEVICE, &KEEP, &MIN_SCORE, &IOU, &ACROSS, &MAX, &TILES];
+pub const JOB_OPTIONS: &[&OptionSpec] = &[&RUNTIME, &DEVICE, &KEEP, &MIN_SCORE, &IOU, &ACROSS, &MAX, &TILES, &RANGE];
 
 const IMAGENET_MEAN: &str = "0.485,0.456,0.406";
 const IMAGENET_STD: &str = "0.229,0.224,0.225";
 
 /// The options that a preset sets, and each preset's values for them.
 const PRESET_OPTIONS: [&OptionSpec; 7] = [&FIT, &CHANNELS, &SCALE, &MEAN, &STD, &FILTER, &DECODE];
-const PRESETS: [(&str, [&str; 7]); 6] = [
+const PRESETS: [(&str, [&str; 7]); 7] = [
     ("yolox", ["pad-corner", "bgr", "1", "0", "1", "linear", "yolox"]),
     ("yolov5", ["pad-centre", "rgb", "1/255", "0", "1", "linear", "yolov5"]),
     ("yolov8", ["pad-centre", "rgb", "1/255", "0", "1", "linear", "yolov8"]),
+    ("yolo26", ["pad-centre", "rgb", "1/255", "0", "1", "linear", "yolo26"]),
     ("ssd", ["stretch", "rgb", "1", "127.5", "127.5", "linear", "ssd"]),
     ("detr", ["stretch", "rgb", "1/255", IMAGENET_MEAN, IMAGENET_STD, "smooth", "detr"]),
     ("imagenet", ["crop", "rgb", "1/255", IMAGENET_MEAN, IMAGENET_STD, "smooth", "classes"]),
@@ -119,6 +125,7 @@ pub struct ModelSteps {
     pub device: &'static str,
     /// None if neither a preset nor the options describe how an image is prepared.
     pub image: Option<ImageSteps>,
+    pub range: SampleRange,
     pub layout: Option<DetectionLayout>,
     pub detect: DetectionSteps,
 }
@@ -145,6 +152,16 @@ pub struct ImageSteps {
     pub size: Option<(usize, usize)>,
 }
 
+/// The values that become black and white when an image with more than 8 bits is reduced to 8.
+#[derive(Clone, Copy, Debug, PartialEq)]
+pub enum SampleRange {
+    /// The range that the file declares. Floats, signed and 32-bit integers have none, and are read like `Auto`.
+    Full,
+    /// Each image's own range, without its most extreme samples.
+    Auto,
+    Between(f32, f32),
+}
+
 /// How an image is brought to the size of a model's input.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ImageFit {
@@ -167,6 +184,7 @@ pub enum DetectionLayout {
     Yolox,
     Yolov5,
     Yolov8,
+    Yolo26,
     Ssd,
     Detr,
     Classes,
@@ -209,6 +227,7 @@ impl ModelSteps {
             ("yolox", Yolox),
             ("yolov5", Yolov5),
             ("yolov8", Yolov8),
+            ("yolo26", Yolo26),
             ("ssd", Ssd),
             ("detr", Detr),
             ("classes", Classes),
@@ -220,6 +239,7 @@ impl ModelSteps {
             )?,
             device: DEVICE.choice(options, DEVICES.map(|device| (device, device)))?,
             image: has_image.then(|| image_steps(options)).transpose()?,
+            range: RANGE.read(options, parse_range)?.unwrap_or(SampleRange::Full),
             layout: DECODE.one_of(options, layouts)?,
             detect: DetectionSteps {
                 labels: LABELS.read(options, names)?.unwrap_or_default(),
@@ -286,6 +306,17 @@ fn image_steps(options: &mut TableOptions) -> Result<ImageSteps, OptionError> {
 fn number(text: &str) -> Option<f32> {
     let (above, below) = text.split_once('/').unwrap_or((text, "1"));
     Some(above.trim().parse::<f32>().ok()? / below.trim().parse::<f32>().ok()?).filter(|number| number.is_finite())
+}
+
+fn parse_range(text: &str) -> Option<SampleRange> {
+    if text.trim() == "auto" {
+        return Some(SampleRange::Auto);
+    }
+
+    let (black, white) = text.split_once(',')?;
+    let black = number(black)?;
+    let white = number(white)?;
+    (black < white).then_some(SampleRange::Between(black, white))
 }
 
 fn triple(text: &str) -> Option<[f32; 3]> {

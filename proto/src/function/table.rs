@@ -46,7 +46,7 @@ functions! {
         Elt "ef_elt" ["ELT"] "(index, string, …)" [WHOLE, TEXT, MANY | TEXT] -> String;
     }
     Codec {
-        ToBase64 "ef_to_base64" ["TO_BASE64"] "(string)" [TEXT] -> String;
+        ToBase64 "ef_to_base64" ["TO_BASE64"] "(string or bytes)" [TEXT | BYTES] -> String;
         FromBase64 "ef_from_base64" ["FROM_BASE64"] "(string)" [TEXT] -> String;
         Sha1 "ef_sha1" ["SHA1"] "(string)" [TEXT] -> String;
         Hex "ef_hex" ["HEX"] "(integer, string or bytes)" [TEXT | WHOLE | BYTES] -> String;
@@ -252,6 +252,8 @@ functions! {
         ImageHeight "ef_image_height" ["IMAGE_HEIGHT"] "(image)" [BYTES] -> Int32, LATER;
         ImageJpeg "ef_image_jpeg" ["IMAGE_JPEG"] "(image [, quality])" [BYTES, OPT | DOUBLE] -> Bytes, LATER;
         ImageCrop "ef_image_crop" ["IMAGE_CROP"] "(image, x1, y1, x2, y2)" [BYTES, DOUBLE, DOUBLE, DOUBLE, DOUBLE] -> Bytes, LATER;
+        ImageRange "ef_image_range" ["IMAGE_RANGE"] "(image [, black, white])"
+            [BYTES, OPT | DOUBLE, OPT | DOUBLE] => |a| (a.len() != 2).then_some(Bytes), LATER;
         ImageDraw "ef_image_draw" ["IMAGE_DRAW"] ANNOTATED [BYTES, ARRAY] => |a| a[1].is_detections().then_some(Bytes), LATER;
         ImageBlur "ef_image_blur" ["IMAGE_BLUR"] ANNOTATED [BYTES, ARRAY] => |a| a[1].is_detections().then_some(Bytes), LATER;
         ToGround "ef_to_ground" ["TO_GROUND"] "(x, y, four known points)" [DOUBLE, DOUBLE, TEXT]

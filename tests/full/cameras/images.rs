@@ -9,7 +9,7 @@ const PERSONS: &str = "FROM ML_PREDICT(TABLE pictures, MODEL detector, DESCRIPTO
                        WHERE o.label = 'person' AND o.score >= 0.25";
 const BAD_ROWS: &str = "CREATE TABLE bad (file STRING, raw STRING, error STRING) WITH ('connector' = 'filesystem', 'path' = 'bad', 'format' = 'json');";
 
-fn pictures(path: &str, options: &str) -> String {
+pub fn pictures(path: &str, options: &str) -> String {
     format!(
         "CREATE TABLE pictures (image BYTES, name STRING METADATA FROM 'file.name')
          WITH ('connector' = 'filesystem', 'path' = '{path}', 'format' = 'image' {options});"

@@ -1,5 +1,11 @@
 //! Columns of images and of DETECTIONS.
 
+mod faults;
+mod memory;
+
+pub use faults::{ImageFault, report_fault, set_fault_handler};
+pub use memory::{PixelPermit, reserve_pixels};
+
 use arrow_array::cast::AsArray;
 use arrow_array::types::Float32Type;
 use arrow_array::{Array, ArrayRef, Float32Array, ListArray, StringArray, StructArray};

@@ -46,6 +46,7 @@ impl PatchBackbone {
         }
         let settings = PatchMemorySettings::parse(&spec.name, &spec.steps).map_err(|error| error.message)?;
         let steps = ModelSteps::parse(&spec.name, &spec.steps).map_err(|error| error.message)?;
+        let file = super::tensor_names::rename_reserved_tensors(&file)?;
         let graph = ModelGraph::open(&file, &steps, true)?;
         let model = ImageModel::new(&graph, &steps, false)?;
         let shapes: Vec<&[usize]> = model.sample.iter().map(|output| &output.shape[..]).collect();
@@ -147,8 +148,9 @@ impl PatchBackbone {
             shape("row_shape", &[1, 1, patches]),
             shape("one_shape", &[1, 1]),
         ];
-        let steps: [(&str, &[&str], &str); 17] = [
-            ("Reshape", &["features", "flat_shape"], "flat"),
+        let steps: [(&str, &[&str], &str); 18] = [
+            ("Cast", &["features"], "floats"),
+            ("Reshape", &["floats", "flat_shape"], "flat"),
             ("Transpose", &["flat"], "patches"),
             ("Gemm", &["patches", "doubled", "norms"], "products"),
             ("Reshape", &["products", "pairs_shape"], "pairs"),
@@ -171,12 +173,11 @@ impl PatchBackbone {
             op_type: op_type.into(),
             input: inputs.iter().map(|name| own(name)).collect(),
             output: vec![own(output)],
-            attribute: Vec::from_iter((op_type == "ArgMax").then(|| OnnxAttribute {
-                name: "axis".into(),
-                i: 2,
-                r#type: INT_ATTRIBUTE,
-                ..Default::default()
-            })),
+            attribute: match op_type {
+                "ArgMax" => vec![build_attribute("axis", 2)],
+                "Cast" => vec![build_attribute("to", FLOAT.into())],
+                _ => Vec::new(),
+            },
             ..Default::default()
         };
         let output = |name: &str| {
@@ -193,4 +194,8 @@ impl PatchBackbone {
             ..Default::default()
         }
     }
+}
+
+fn build_attribute(name: &str, value: i64) -> OnnxAttribute {
+    OnnxAttribute { name: name.into(), i: value, r#type: INT_ATTRIBUTE, ..Default::default() }
 }

@@ -4,25 +4,28 @@
 //! order for `TRACK` and needs no parallelism in the job.
 
 use super::graph::ModelGraph;
+use super::image_mask::PixelMaskInput;
 use super::runtime::InferencePlan;
 use super::tensor::{INT8, Tensor, TensorElementType, TensorValues};
 use arrow_array::cast::AsArray;
 use arrow_array::{Array, ArrayRef};
-use ef_columns::images::cores;
-use ef_proto::model_steps::{ImageSteps, ModelSteps};
+use ef_columns::images::{ImageFault, PixelPermit, cores, report_fault};
+use ef_proto::model_steps::{ImageSteps, ModelSteps, SampleRange};
 use ef_vision::{
-    BoundingBox, Detection, DetectionDecoder, ImagePlacement, InputGeometry, OutputTensor, RgbImage, tiles,
+    BoundingBox, Detection, DetectionDecoder, ImageHeader, ImagePlacement, InputGeometry, OutputTensor, RgbImage, tiles,
 };
 use std::sync::OnceLock;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
 const NO_PRESET: &str = "the model takes an image, but has no preset; give 'preset' for a model file, or `efctl model register \
-     --preset`, with one of yolox, yolov5, yolov8, ssd, detr or imagenet";
+     --preset`, with one of yolox, yolov5, yolov8, yolo26, ssd, detr or imagenet";
 
 /// A loaded model that takes one image.
 pub struct ImageModel {
     session: InferencePlan,
     steps: ImageSteps,
+    pub range: SampleRange,
+    mask: Option<PixelMaskInput>,
     geometry: InputGeometry,
     /// The input's shape. A graph with a fixed batch gets copies of the image.
     shape: Vec<usize>,
@@ -39,11 +42,18 @@ impl ImageModel {
         let shown = || graph.inputs.iter().map(|input| input.shown()).collect::<Vec<_>>().join(", ");
         let misfit = || {
             format!(
-                "the graph takes {}; accepted for an image: one input [N, 3, H, W] or [N, H, W, 3], or with 1 channel",
+                "the graph takes {}; accepted for an image: one input [N, 3, H, W] or [N, H, W, 3], or with 1 channel, \
+                 and optionally `pixel_mask` [N, H, W]",
                 shown()
             )
         };
-        let [input] = &graph.inputs[..] else { return Err(misfit()) };
+        let mask = PixelMaskInput::find(&graph.inputs);
+        let input = match (&graph.inputs[..], &mask) {
+            ([input], None) => input,
+            ([_, _], Some(mask)) => &graph.inputs[1 - mask.index],
+            _ => return Err(misfit()),
+        };
+
         let (is_planar, channels, height, width) = match input.shape.as_deref() {
             Some(&[_, Some(channels @ (1 | 3)), height, width]) => (true, channels, height, width),
             Some(&[_, height, width, Some(channels @ (1 | 3))]) => (false, channels, height, width),
@@ -62,12 +72,18 @@ impl ImageModel {
             }
         };
         if !matches!(input.kind, TensorElementType::Float32 | TensorElementType::Int32) {
-            return Err(format!("the graph takes {}; accepted for an image: f32, u8 or i8", shown()));
+            return Err(format!("the graph takes {}; accepted for an image: f32, f16, u8 or i8", shown()));
         }
         let rows = graph.fixed_rows().unwrap_or(1);
         let shape = if is_planar { vec![rows, channels, height, width] } else { vec![rows, height, width, channels] };
-        let (session, sample) = graph.plan(Some(rows), &[shape[1..].to_vec()])?;
-        let (geometry, tiles) = (InputGeometry { width, height, channels, is_planar }, steps.detect.tiles);
+        let geometry = InputGeometry { width, height, channels, is_planar };
+        let mut shapes = vec![shape[1..].to_vec()];
+        if let Some(mask) = &mask {
+            shapes.insert(mask.index, mask.resolve_shape(geometry).into());
+        }
+
+        let (session, sample) = graph.plan(Some(rows), &shapes)?;
+        let tiles = steps.detect.tiles;
         let mut sample = first_rows(sample, rows);
         let decoder = match (detects, steps.layout) {
             (true, Some(layout)) => {
@@ -79,7 +95,18 @@ impl ImageModel {
             (false, _) if tiles != (1, 1) => return Err("'image.tiles' needs an output of type DETECTIONS".into()),
             (false, _) => None,
         };
-        Ok(ImageModel { session, steps: image, geometry, shape, declared: input.declared, tiles, decoder, sample })
+        Ok(ImageModel {
+            session,
+            steps: image,
+            range: steps.range,
+            mask,
+            geometry,
+            shape,
+            declared: input.declared,
+            tiles,
+            decoder,
+            sample,
+        })
     }
 
     pub fn description(&self) -> String {
@@ -106,7 +133,7 @@ impl ImageModel {
             if rows == 1 { values } else { values.repeat(rows) }
         }
         let (steps @ ImageSteps { scale, mean, std, .. }, rows) = (&self.steps, self.shape[0]);
-        let (values, placement) = if self.declared == TensorElementType::Float32 {
+        let (values, placement) = if self.declared.widened() == TensorElementType::Float32 {
             let convert = |channel: usize, byte| (f32::from(byte) * scale - mean[channel]) / std[channel];
             let (values, placement) = self.geometry.fill(image, tile, steps, convert);
             (TensorValues::Float32(repeated(values, rows)), placement)
@@ -116,7 +143,30 @@ impl ImageModel {
             let (values, placement) = self.geometry.fill(image, tile, steps, |_, byte| i32::from(byte) - zero);
             (TensorValues::Int32(repeated(values, rows)), placement)
         };
-        Ok((first_rows(self.session.run(vec![Tensor::new(self.shape.clone(), values)], false)?, rows), placement))
+
+        let mut inputs = vec![Tensor::new(self.shape.clone(), values)];
+        if let Some(mask) = &self.mask {
+            inputs.insert(mask.index, mask.build_tensor(self.geometry, placement, rows));
+        }
+        Ok((first_rows(self.session.run(inputs, false)?, rows), placement))
+    }
+
+    /// Decodes each image of a BYTES column and passes it to `work`, on all cores. The result is None for NULL.
+    pub fn map_images<T: Send + Sync>(
+        &self,
+        column: &ArrayRef,
+        work: impl Fn(&RgbImage<'_>) -> Result<T, String> + Sync,
+    ) -> Vec<Option<Result<T, String>>> {
+        let results = map_files(column, |file| {
+            let header = ImageHeader::read(file)?;
+            let _permit = PixelPermit::acquire(&header);
+            let image = RgbImage::decode_in_range(file, &header, self.range)?;
+            Ok((work(&image)?, ImageFault::check_contrast(&header, &image)))
+        });
+
+        // Only this thread belongs to the task.
+        results.iter().flatten().flatten().filter_map(|(_, fault)| fault.clone()).for_each(report_fault);
+        results.into_iter().map(|result| Some(result?.map(|(value, _)| value))).collect()
     }
 }
 
@@ -138,18 +188,19 @@ fn floats(outputs: &mut [Tensor]) -> Vec<OutputTensor<'_>> {
     views.collect()
 }
 
-/// Decodes each image of a BYTES column and passes it to `work`, on all cores. The result is None for NULL.
-pub fn each_image<T: Send + Sync>(
+/// Passes each value of a BYTES column to `work`, on all cores. The result is None for NULL.
+fn map_files<T: Send + Sync>(
     column: &ArrayRef,
-    work: impl Fn(&RgbImage<'_>) -> Result<T, String> + Sync,
+    work: impl Fn(&[u8]) -> Result<T, String> + Sync,
 ) -> Vec<Option<Result<T, String>>> {
-    let (images, next) = (column.as_binary::<i32>(), AtomicUsize::new(0));
+    let images = column.as_binary::<i32>();
+    let next = AtomicUsize::new(0);
     let results: Vec<OnceLock<Result<T, String>>> = (0..images.len()).map(|_| OnceLock::new()).collect();
     let take_turns = || {
         let rows =
             std::iter::repeat_with(|| next.fetch_add(1, Ordering::Relaxed)).take_while(|row| *row < images.len());
         for row in rows.filter(|row| images.is_valid(*row)) {
-            results[row].get_or_init(|| work(&RgbImage::decode(images.value(row))?));
+            results[row].get_or_init(|| work(images.value(row)));
         }
     };
     std::thread::scope(|scope| {

@@ -2,7 +2,7 @@
 
 use super::binding::{self, ModelOutputBinding, OutputColumnBuilder};
 use super::graph::ModelGraph;
-use super::image::{ImageModel, each_image};
+use super::image::ImageModel;
 use crate::error::{Error, ErrorContext, Result};
 use arrow_array::{ArrayRef, new_null_array};
 use ef_columns::images::detections_column;
@@ -38,7 +38,7 @@ impl ImageScorer {
     pub fn score(&self, images: &ArrayRef, outputs: &[DataType]) -> Result<(Vec<ArrayRef>, Vec<String>)> {
         let mut errors = Vec::new();
         let Some(bounds) = &self.bounds else {
-            let found = each_image(images, |image| self.model.detect(image));
+            let found = self.model.map_images(images, |image| self.model.detect(image));
             let found: Vec<_> =
                 found.into_iter().map(|objects| objects?.map_err(|error| errors.push(error)).ok()).collect();
             return Ok((vec![detections_column(&found)], errors));
@@ -54,7 +54,8 @@ impl ImageScorer {
             let cells = outputs.iter().zip(bounds).map(cell).collect::<Option<Vec<ArrayRef>>>();
             cells.ok_or_else(|| "an output does not have the shape that it had in the test run".to_string())
         };
-        let rows = each_image(images, row).into_iter().map(|row| row?.map_err(|error| errors.push(error)).ok());
+        let rows =
+            self.model.map_images(images, row).into_iter().map(|row| row?.map_err(|error| errors.push(error)).ok());
         let rows: Vec<Option<Vec<ArrayRef>>> = rows.collect();
         let column = |(at, ty): (usize, &DataType)| {
             let (none, null) = (new_null_array(&ty.to_arrow(), 0), new_null_array(&ty.to_arrow(), 1));

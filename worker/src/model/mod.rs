@@ -28,6 +28,10 @@ mod graph;
 #[cfg(feature = "vision")]
 mod image;
 #[cfg(feature = "vision")]
+mod image_labels;
+#[cfg(feature = "vision")]
+mod image_mask;
+#[cfg(feature = "vision")]
 mod image_rows;
 mod import;
 mod inputs;
@@ -42,6 +46,8 @@ pub mod shared;
 mod steps;
 pub mod stored_steps;
 mod tensor;
+#[cfg(feature = "vision")]
+mod tensor_names;
 #[cfg(test)]
 mod tests;
 mod time_major;
@@ -52,14 +58,14 @@ pub mod trial;
 mod wire;
 mod write;
 
-pub use assigned::{ActiveModelVersions, ModelGeneration, OfferedGeneration};
+pub use assigned::{ActiveModelVersions, LoadedVersions, ModelGeneration, OfferedGeneration};
 #[cfg(feature = "vision")]
 pub use backbone::PatchBackbone;
 pub use binding::bound_columns;
 pub use ef_registry::FILE_BYTES_MAX;
 pub use graph::needs_tract;
 #[cfg(feature = "vision")]
-pub use image::{ImageModel, each_image};
+pub use image::ImageModel;
 pub use import::ImportedModel;
 pub use inputs::{complete, numbers};
 pub use runner::{ModelPredictions, ModelRunner, inspect};

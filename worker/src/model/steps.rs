@@ -15,8 +15,10 @@ use {
 pub fn of(model: Option<&ModelSpec>, file: &[u8]) -> Result<(ModelSteps, bool), String> {
     let mut all = stored_steps::read(file);
     all.extend(model.into_iter().flat_map(|model| model.steps.clone()));
-    let steps =
+    let mut steps =
         ModelSteps::parse("", &all).map_err(|error| format!("stores steps that are not valid: {}", error.message))?;
+    super::image_labels::apply_stored_names(&mut steps, file)?;
+
     let takes_image = model.map_or(steps.image.is_some(), ModelSpec::takes_image);
     Ok((steps, takes_image))
 }

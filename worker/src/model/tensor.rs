@@ -23,6 +23,9 @@ const TENSOR_BYTES: usize = 128;
 pub const UINT8: i32 = 2;
 pub const INT8: i32 = 3;
 
+/// ONNX's type number of 16-bit floats.
+pub const FLOAT16: i32 = 10;
+
 const NOT_NUMBERS: &str = "expects numbers as input, found strings";
 
 /// The number of values in a tensor of this shape. Fails if the tensor is too large to allocate.
@@ -75,9 +78,13 @@ impl TensorElementType {
         }
     }
 
-    /// The type in which the values of an input of this type are passed to a runtime, which narrows 8-bit integers again.
+    /// The type in which the values of an input of this type are passed to a runtime, which narrows them again.
     pub const fn widened(self) -> TensorElementType {
-        if matches!(self, TensorElementType::Other(UINT8 | INT8)) { TensorElementType::Int32 } else { self }
+        match self {
+            TensorElementType::Other(UINT8 | INT8) => TensorElementType::Int32,
+            TensorElementType::Other(FLOAT16) => TensorElementType::Float32,
+            other => other,
+        }
     }
 
     pub const fn is_float(self) -> bool {

@@ -12,7 +12,7 @@ mod row_wise;
 
 use super::graph::{self, OTHER_RUNTIME};
 use super::runtime::{InferencePlan as SharedPlan, InferenceRuntime, InferenceSession};
-use super::tensor::{Tensor as Plain, TensorElementType};
+use super::tensor::{FLOAT16, Tensor as Plain, TensorElementType};
 use super::{onnx, operators};
 use convert::{datum_type, from_tract, to_input};
 use memory::ShapeFault;
@@ -22,6 +22,8 @@ use row_wise::RowWiseError;
 use std::sync::Arc;
 use tract_onnx::pb::ModelProto;
 use tract_onnx::prelude::*;
+use tract_onnx::tract_core::floats::FloatPrecisionTranslator;
+use tract_onnx::tract_core::model::translator::Translate;
 use tract_onnx::tract_hir::internal::*;
 
 const REMEDY: &str =
@@ -85,7 +87,13 @@ impl TractEngine {
             }
             model.into_typed()
         });
-        let typed = typed.map_err(misfit)?;
+        let mut typed = typed.map_err(misfit)?;
+        if self.declared.contains(&TensorElementType::Other(FLOAT16)) {
+            // Most processors emulate 16-bit floats, and sums of them lose precision.
+            let translator = FloatPrecisionTranslator::new(DatumType::F16, DatumType::F32);
+            typed = caught(|| translator.translate_model(&typed)).unwrap_or(typed);
+        }
+
         let tested = |model: &TypedModel, optimize: fn(TypedModel) -> TractResult<TypedModel>| {
             caught(|| {
                 let plan = optimize(model.clone())?.into_runnable()?;

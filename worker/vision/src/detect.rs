@@ -1,5 +1,7 @@
 //! Turns the output tensors of a detector into labelled boxes, and suppresses duplicates.
 
+mod plausibility;
+
 use crate::input::{ImagePlacement, InputGeometry};
 use ef_proto::model_steps::{DetectionLayout, DetectionSteps};
 
@@ -87,6 +89,8 @@ impl DetectionDecoder {
     ) -> Result<DetectionDecoder, String> {
         let decoder = DetectionDecoder { layout, geometry, steps };
         let classes = decoder.each(sample, &mut |_| {})?;
+        plausibility::check_outputs(layout, sample)?;
+
         let DetectionSteps { labels, keep, .. } = &decoder.steps;
         if let Some(classes) = classes.filter(|classes| !labels.is_empty() && *classes != labels.len()) {
             return Err(format!("the model has {classes} classes, but {} labels are given", labels.len()));
@@ -120,10 +124,13 @@ impl DetectionDecoder {
             let area = placement.to_image(object.area);
             let is_kept = || self.steps.keep.is_empty() || self.steps.keep.contains(&self.label(object.label));
             if object.score >= self.steps.min_score && area.is_valid() && is_kept() {
-                found.push(Detection { area, ..object });
+                found.push(Detection { area, score: object.score.min(1.0), ..object });
             }
         };
-        self.each(outputs, &mut add).map(drop)
+        self.each(outputs, &mut add)?;
+
+        plausibility::check_for_nan(outputs)?;
+        plausibility::check_outputs(self.layout, outputs)
     }
 
     /// Suppresses the duplicates among the objects of all tiles, and returns the others, the best first.
@@ -169,6 +176,7 @@ impl DetectionDecoder {
             ),
             DetectionLayout::Yolov5 => (self.yolov5(outputs, add).map(Some), "[1, boxes, 5 + classes]"),
             DetectionLayout::Yolov8 => (self.yolov8(outputs, add).map(Some), "[1, 4 + classes, boxes]"),
+            DetectionLayout::Yolo26 => (self.decode_final_boxes(outputs, add).map(|()| None), "[1, boxes, 6]"),
             DetectionLayout::Ssd => (
                 self.ssd(outputs, add).map(|()| None),
                 "boxes [1, N, 4], classes [1, N], scores [1, N] and their number",
@@ -181,8 +189,9 @@ impl DetectionDecoder {
         decoded.ok_or_else(|| {
             let shapes: Vec<String> = outputs.iter().map(|output| format!("{:?}", output.shape)).collect();
             format!(
-                "the model's outputs {} do not fit its preset or 'detect.decode', which needs {expected}",
-                shapes.join(", ")
+                "the model's outputs {} do not fit its preset or 'detect.decode', which needs {expected}{}",
+                shapes.join(", "),
+                plausibility::suggest_preset(self.layout, outputs)
             )
         })
     }
@@ -242,6 +251,19 @@ impl DetectionDecoder {
             });
         }
         (boxes > length).then_some(length - 4)
+    }
+
+    /// Rows of two corners, a score and a class, from a graph that has removed the duplicates itself.
+    fn decode_final_boxes(&self, outputs: &[OutputTensor<'_>], add: &mut dyn FnMut(Detection<usize>)) -> Option<()> {
+        let OutputTensor { shape: &[1, _, 6], values } = *outputs.first()? else { return None };
+        let rows = values.as_chunks::<6>().0;
+        let in_shares = rows.iter().all(|row| row[2] <= 2.0 && row[3] <= 2.0);
+
+        for &[x1, y1, x2, y2, score, class] in rows {
+            let area = self.pixels(BoundingBox { x1, y1, x2, y2 }.centred(), in_shares);
+            add(Detection { label: class.round() as usize, score, area });
+        }
+        Some(())
     }
 
     fn ssd(&self, outputs: &[OutputTensor<'_>], add: &mut dyn FnMut(Detection<usize>)) -> Option<()> {

@@ -1,6 +1,8 @@
 //! Decodes and encodes images.
 
-use crate::header::{ImageHeader, ImageKind};
+use crate::header::{ImageHeader, ImageKind, strip_jpeg_padding};
+use crate::samples::{SampleFormat, SampleLayout};
+use ef_proto::model_steps::SampleRange;
 use std::borrow::Cow;
 use std::io::Cursor;
 use zune_jpeg::JpegDecoder;
@@ -24,29 +26,31 @@ impl<'a> RgbImage<'a> {
         RgbImage { width, height, pixels: pixels.into() }
     }
 
-    /// Decodes a JPEG, PNG or PPM file. Transparency is ignored. The error names the cause for the user.
+    /// Decodes an image file. Transparency is ignored. The error names the cause for the user.
     pub fn decode(bytes: &'a [u8]) -> Result<RgbImage<'a>, String> {
-        let header = ImageHeader::read(bytes)?;
-        let ((width, height), (channels, largest, start)) = (header.stored, header.samples);
+        RgbImage::decode_in_range(bytes, &ImageHeader::read(bytes)?, SampleRange::Full)
+    }
+
+    /// Decodes the file from which `header` was read. `range` applies to samples of more than 8 bits.
+    pub fn decode_in_range(bytes: &'a [u8], header: &ImageHeader, range: SampleRange) -> Result<RgbImage<'a>, String> {
+        let (width, height) = header.stored;
         let pixels = match header.kind {
-            ImageKind::Jpeg => jpeg(bytes).map_err(|why| format!("the JPEG image is damaged: {why}"))?.into(),
-            ImageKind::Png => png(bytes).map_err(|why| format!("the PNG image is damaged: {why}"))?.into(),
-            ImageKind::Ppm if (channels, largest) == (3, 255) => Cow::Borrowed(&bytes[start..][..width * height * 3]),
-            ImageKind::Ppm => {
-                let samples =
-                    bytes[start..].chunks_exact(1 + usize::from(largest > 255)).take(width * height * channels);
-                let value = |sample: &[u8]| sample.iter().fold(0, |value, byte| value << 8 | usize::from(*byte));
-                let scaled = samples.map(|sample| ((value(sample) * 255 + largest / 2) / largest).min(255) as u8);
-                to_rgb(scaled.collect(), channels).into()
+            ImageKind::Jpeg => decode_jpeg(bytes).map_err(|why| format!("the JPEG image is damaged: {why}"))?.into(),
+            ImageKind::Png => {
+                decode_png(bytes, range).map_err(|why| format!("the PNG image is damaged: {why}"))?.into()
             }
+            ImageKind::Ppm => decode_ppm(bytes, header, range),
+            ImageKind::Bmp => crate::bmp::decode_pixels(bytes)?.into(),
+            ImageKind::Tiff => crate::tiff::decode_pixels(bytes, range)?.into(),
         };
+
         if pixels.len() != width * height * 3 {
             return Err("the image is damaged: its pixels do not match its size".into());
         }
         Ok(RgbImage { width, height, pixels }.upright(header.orientation))
     }
 
-    /// Encodes the image. `quality`, from 1 to 100, applies to JPEG.
+    /// Encodes the image. `quality`, from 1 to 100, applies to JPEG. BMP and TIFF are only read, and become PNG.
     pub fn encode(&self, kind: ImageKind, quality: u8) -> Vec<u8> {
         const FITS: &str = "the image has a valid size, and a vector grows";
         let mut file = Vec::new();
@@ -54,7 +58,7 @@ impl<'a> RgbImage<'a> {
             ImageKind::Jpeg => jpeg_encoder::Encoder::new(&mut file, quality)
                 .encode(&self.pixels, self.width as u16, self.height as u16, jpeg_encoder::ColorType::Rgb)
                 .expect(FITS),
-            ImageKind::Png => {
+            ImageKind::Png | ImageKind::Bmp | ImageKind::Tiff => {
                 let mut encoder = png::Encoder::new(&mut file, self.width as u32, self.height as u32);
                 encoder.set_color(png::ColorType::Rgb);
                 encoder.write_header().and_then(|mut writer| writer.write_image_data(&self.pixels)).expect(FITS);
@@ -87,7 +91,9 @@ impl<'a> RgbImage<'a> {
     }
 }
 
-fn jpeg(bytes: &[u8]) -> Result<Vec<u8>, String> {
+fn decode_jpeg(bytes: &[u8]) -> Result<Vec<u8>, String> {
+    let bytes = &*strip_jpeg_padding(bytes)?;
+
     // Without strict mode, a damaged scan decodes to a partly grey image.
     let options = DecoderOptions::default().set_strict_mode(true).jpeg_set_out_colorspace(ColorSpace::RGB);
     let options = options.set_max_width(usize::from(u16::MAX)).set_max_height(usize::from(u16::MAX));
@@ -96,24 +102,38 @@ fn jpeg(bytes: &[u8]) -> Result<Vec<u8>, String> {
     decoded.map_err(|error| error.to_string().trim().trim_matches('"').to_owned())
 }
 
-fn png(bytes: &[u8]) -> Result<Vec<u8>, png::DecodingError> {
+fn decode_png(bytes: &[u8], range: SampleRange) -> Result<Vec<u8>, png::DecodingError> {
     let mut decoder = png::Decoder::new(Cursor::new(bytes));
-    decoder.set_transformations(png::Transformations::normalize_to_color8());
+    decoder.set_transformations(match range {
+        SampleRange::Full => png::Transformations::normalize_to_color8(),
+        _ => png::Transformations::EXPAND,
+    });
+
     let mut reader = decoder.read_info()?;
     let mut samples = vec![0; reader.output_buffer_size().ok_or(png::DecodingError::LimitsExceeded)?];
     let frame = reader.next_frame(&mut samples)?;
     samples.truncate(frame.buffer_size());
-    Ok(to_rgb(samples, frame.color_type.samples()))
+
+    let (format, largest) = match frame.bit_depth {
+        png::BitDepth::Sixteen => (SampleFormat::BigEndianU16, u16::MAX),
+        _ => (SampleFormat::U8, 255),
+    };
+    let layout =
+        SampleLayout { format, largest: Some(largest), channels: frame.color_type.samples(), is_planar: false };
+    Ok(layout.convert_to_rgb(samples.into(), range).into_owned())
 }
 
-/// Converts grey or RGB samples, with or without alpha.
-fn to_rgb(samples: Vec<u8>, channels: usize) -> Vec<u8> {
-    match channels {
-        3 => samples,
-        4 => samples.chunks_exact(4).flat_map(|pixel| [pixel[0], pixel[1], pixel[2]]).collect(),
-        _ => samples.chunks_exact(channels).flat_map(|pixel| [pixel[0]; 3]).collect(),
-    }
+fn decode_ppm<'a>(bytes: &'a [u8], header: &ImageHeader, range: SampleRange) -> Cow<'a, [u8]> {
+    let (channels, largest, start) = header.samples;
+    let format = if header.is_deep { SampleFormat::BigEndianU16 } else { SampleFormat::U8 };
+    let samples = &bytes[start..][..header.stored.0 * header.stored.1 * channels * format.count_bytes()];
+
+    SampleLayout { format, largest: Some(largest as u16), channels, is_planar: false }
+        .convert_to_rgb(samples.into(), range)
 }
+
+#[cfg(test)]
+mod format_tests;
 
 #[cfg(test)]
 mod tests {

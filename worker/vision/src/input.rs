@@ -35,6 +35,12 @@ pub struct ImagePlacement {
 }
 
 impl ImagePlacement {
+    /// Whether a point of the input, in pixels, shows the image rather than padding.
+    pub fn covers_point(self, x: f32, y: f32) -> bool {
+        (self.seen.x1..=self.seen.x2).contains(&(x * self.scale[0] + self.offset[0]))
+            && (self.seen.y1..=self.seen.y2).contains(&(y * self.scale[1] + self.offset[1]))
+    }
+
     /// Maps a box in input pixels to the image, and cuts it to the part that the model saw.
     pub(crate) fn to_image(self, area: BoundingBox) -> BoundingBox {
         let x = |x: f32| (x * self.scale[0] + self.offset[0]).clamp(self.seen.x1, self.seen.x2);

@@ -34,6 +34,11 @@ impl MotionSignature {
         MotionSignature(cells)
     }
 
+    /// The greatest difference in the grey of a cell.
+    pub(crate) fn measure_change(&self, other: &MotionSignature) -> u8 {
+        self.0.iter().zip(&other.0).map(|(a, b)| a.abs_diff(*b)).max().unwrap_or(0)
+    }
+
     fn differs_from(&self, other: &MotionSignature) -> bool {
         self.0.iter().zip(&other.0).filter(|(a, b)| a.abs_diff(**b) > CHANGED_GREY).count() >= CHANGED_CELLS
     }

@@ -22,7 +22,28 @@ pub struct TaskThreadGuard(Arc<OperatorMetrics>);
 pub fn runs_task(first: Arc<OperatorMetrics>) -> TaskThreadGuard {
     lock(&first.time.0).turn(Some(Counter::Busy), now());
     TASK.set(Some(first.clone()));
+    #[cfg(feature = "vision")]
+    ef_columns::images::set_fault_handler(count_image_fault);
     TaskThreadGuard(first)
+}
+
+/// Counts a fault for this thread's task, and logs the first of its kind.
+#[cfg(feature = "vision")]
+fn count_image_fault(fault: ef_columns::images::ImageFault) {
+    use ef_columns::images::ImageFault;
+
+    let Some(task) = TASK.with_borrow(Clone::clone) else { return };
+    let (counter, message) = match fault {
+        ImageFault::Unreadable(cause) => {
+            (Counter::UnreadableImages, format!("{cause}; the result for such images is NULL"))
+        }
+        ImageFault::Flat(cause) => (Counter::FlatImages, format!("an image is nearly flat: {cause}")),
+    };
+
+    if task.get(counter) == 0 {
+        tracing::warn!("{message}");
+    }
+    task.add(counter, 1);
 }
 
 impl Drop for TaskThreadGuard {

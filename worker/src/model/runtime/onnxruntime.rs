@@ -2,12 +2,15 @@
 
 use super::pool::SessionPool;
 use super::{InferenceSession, library, narrowed};
-use crate::model::tensor::{INT8, Tensor, TensorElementType, TensorValues, UINT8};
+use crate::model::tensor::{FLOAT16, INT8, Tensor, TensorElementType, TensorValues, UINT8};
+use half::f16;
+use half::slice::HalfFloatSliceExt;
 use ort::environment::Environment;
 use ort::ep::{self, ExecutionProviderDispatch};
 use ort::logging::LogLevel;
+use ort::memory::Allocator;
 use ort::session::{Session, SessionInputValue};
-use ort::value::{DynValue, Tensor as OrtTensor, TensorElementType as OrtType};
+use ort::value::{DynTensor, DynTensorValueType, DynValue, Tensor as OrtTensor, TensorElementType as OrtType};
 use std::sync::{Arc, LazyLock};
 
 const VARIABLE: &str = "EDGEFLOW_ONNXRUNTIME";
@@ -124,6 +127,7 @@ fn to_ort(Tensor { shape, values }: Tensor, declared: TensorElementType) -> Resu
     let value = match values {
         TensorValues::Int32(values) if declared == TensorElementType::Other(UINT8) => value!(narrowed::<u8>(&values)?),
         TensorValues::Int32(values) if declared == TensorElementType::Other(INT8) => value!(narrowed::<i8>(&values)?),
+        TensorValues::Float32(values) if declared == TensorElementType::Other(FLOAT16) => write_halves(shape, &values),
         TensorValues::Float32(values) => value!(values),
         TensorValues::Float64(values) => value!(values),
         TensorValues::Int32(values) => value!(values),
@@ -145,6 +149,7 @@ fn from_ort(value: &DynValue) -> Result<Tensor, String> {
     }
     let tensor = match value.dtype().tensor_type().filter(|_| value.dtype().is_tensor()) {
         Some(OrtType::Float32) => tensor!(f32, Float32),
+        Some(OrtType::Float16) => read_halves(value).map(|values| shaped(value.shape(), TensorValues::Float32(values))),
         Some(OrtType::Float64) => tensor!(f64, Float64),
         Some(OrtType::Uint8) => tensor!(u8, Int64),
         Some(OrtType::Int8) => tensor!(i8, Int64),
@@ -158,4 +163,28 @@ fn from_ort(value: &DynValue) -> Result<Tensor, String> {
         None => return Err("is not a tensor; export the model without ZipMap".into()),
     };
     tensor.map_err(|error| format!("cannot be read: {error}"))
+}
+
+fn write_halves(shape: Vec<usize>, values: &[f32]) -> ort::Result<DynValue> {
+    let mut tensor = DynTensor::new(&Allocator::default(), OrtType::Float16, shape)?;
+    let count = tensor.shape().num_elements();
+    if count > 0 {
+        // SAFETY: the new tensor owns `count` zeroed 16-bit floats in main memory.
+        let halves: &mut [f16] = unsafe { std::slice::from_raw_parts_mut(tensor.data_ptr_mut().cast(), count) };
+        halves.convert_from_f32_slice(values);
+    }
+    Ok(tensor.into_dyn())
+}
+
+fn read_halves(value: &DynValue) -> ort::Result<Vec<f32>> {
+    let tensor = value.view().downcast::<DynTensorValueType>()?;
+    assert_eq!(*tensor.data_type(), OrtType::Float16, "the caller has checked the type");
+
+    let mut values = vec![0.0; tensor.shape().num_elements()];
+    if !values.is_empty() {
+        // SAFETY: the tensor has this many 16-bit floats, and a run without bindings returns its outputs in main memory.
+        let halves: &[f16] = unsafe { std::slice::from_raw_parts(tensor.data_ptr().cast(), values.len()) };
+        halves.convert_to_f32_slice(&mut values);
+    }
+    Ok(values)
 }

@@ -1,7 +1,7 @@
 //! Converts between EdgeFlow's tensors and tract's.
 
 use crate::model::runtime::narrowed;
-use crate::model::tensor::{INT8, Tensor as Plain, TensorElementType, TensorValues, UINT8};
+use crate::model::tensor::{FLOAT16, INT8, Tensor as Plain, TensorElementType, TensorValues, UINT8};
 use tract_onnx::prelude::*;
 use tract_onnx::tract_hir::internal::*;
 
@@ -15,6 +15,7 @@ pub fn datum_type(kind: TensorElementType) -> TractResult<DatumType> {
         TensorElementType::Text => String::datum_type(),
         TensorElementType::Other(UINT8) => u8::datum_type(),
         TensorElementType::Other(INT8) => i8::datum_type(),
+        TensorElementType::Other(FLOAT16) => DatumType::F16,
         TensorElementType::Other(_) => bail!("elements of {kind} are not supported"),
     })
 }
@@ -31,11 +32,12 @@ pub fn to_tract(plain: Plain) -> TractResult<Tensor> {
     tensor.into_shape(&plain.shape)
 }
 
-/// Converts a value for an input of the graph, which may declare 8-bit integers.
+/// Converts a value for an input of the graph, which may declare 8-bit integers or 16-bit floats.
 pub fn to_input(plain: Plain, declared: DatumType) -> TractResult<Tensor> {
     let narrow = match (&plain.values, declared.unquantized()) {
         (TensorValues::Int32(values), DatumType::U8) => narrowed::<u8>(values).map(|values| tensor1(&values)),
         (TensorValues::Int32(values), DatumType::I8) => narrowed::<i8>(values).map(|values| tensor1(&values)),
+        (_, DatumType::F16) => return Ok(to_tract(plain)?.cast_to_dt(declared)?.into_owned()),
         _ => return to_tract(plain),
     };
     narrow.map_err(TractError::msg)?.into_shape(&plain.shape)

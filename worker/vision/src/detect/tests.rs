@@ -86,3 +86,30 @@ fn wrong_preset_labels_and_classes_are_refused() {
     let cow = DetectionSteps { keep: vec!["cow".into()], ..steps() };
     assert!(error(Yolox, cow, rows::<7>(0, &[])).ends_with("accepted: cat, dog"));
 }
+
+#[test]
+fn final_boxes_are_decoded_in_pixels_and_in_shares() {
+    for row in [[16.0, 8.0, 48.0, 16.0, 0.8, 1.0], [0.25, 0.25, 0.75, 0.5, 0.8, 1.0]] {
+        let found = detect(Yolo26, steps(), &[rows(0, &[row, row])]).expect("it fits");
+        assert_eq!(found, vec![Detection { label: "dog".to_owned(), score: 0.8, area: OBJECT }; 2]);
+    }
+    assert_eq!(detect(Yolo26, steps(), &[(vec![1, 0, 6], vec![])]), Ok(vec![]));
+}
+
+#[test]
+fn impossible_values_are_refused() {
+    for (layout, output, expected) in [
+        (Yolov5, rows(0, &[[16.0, 8.0, 48.0, 16.0, 0.01, 5.0]]), "the score 5, but scores are from 0 to 1; for YOLO26"),
+        (Yolov5, rows(0, &[[16.0, 8.0, 48.0, 16.0, 0.9, 0.0]]), "the preset is 'yolo26'"),
+        (Yolov8, rows::<6>(0, &[]), "the preset is 'yolo26'"),
+        (Yolov8, transposed(rows(0, &[[32.0, 12.0, 32.0, 8.0, -7.0]])), "the score -7"),
+        (Yolox, rows(0, &[[1.0, 1.0, 1.0, 1.0, 3.0, 0.5]]), "the score 3"),
+        (Yolo26, rows(0, &[[32.0, 12.0, 16.0, 8.0, 0.9, 1.0]]), "boxes that end before they begin"),
+        (Yolo26, rows(0, &[[16.0, 8.0, 48.0, 16.0, 1.0, 0.8]]), "the class 0.8"),
+        (Yolo26, transposed(rows::<7>(0, &[])), "the preset is 'yolov8'"),
+        (Yolov5, rows(0, &[[f32::NAN; 7]; 42]), "is NaN"),
+    ] {
+        let error = detect(layout, DetectionSteps { labels: vec![], ..steps() }, &[output]).expect_err(expected);
+        assert!(error.contains(expected), "{error}");
+    }
+}

@@ -11,7 +11,7 @@ use std::path::{Path, PathBuf};
 
 #[derive(clap::Args)]
 pub struct StepsArgs {
-    /// For a model of images, its family: yolox, yolov5, yolov8, ssd, detr or imagenet
+    /// For a model of images, its family: yolox, yolov5, yolov8, yolo26, ssd, detr or imagenet
     #[arg(long, value_name = "NAME")]
     preset: Option<String>,
     /// A file with the name of one class per line
@@ -57,7 +57,7 @@ fn labels(path: &Path) -> Result<String, Exit> {
 /// Counts the objects in a directory's images that only one of two detectors finds, and all objects.
 #[cfg(feature = "vision")]
 pub fn disagreement(files: [&[u8]; 2], directory: &Path) -> Result<(usize, usize), Exit> {
-    use ef_vision::{IMAGE_BYTES_MAX, RgbImage, matched_share};
+    use ef_vision::{IMAGE_BYTES_MAX, ImageHeader, RgbImage, matched_share};
     let [new, old] = files.map(|file| ef_worker::model::ModelRunner::detector(file, BTreeMap::new()));
     let (detectors, wrong) = ([new?, old?], |what: String| Exit::Usage(format!("{}: {what}", directory.display())));
     let (mut matched, mut objects) = (0, 0);
@@ -67,10 +67,16 @@ pub fn disagreement(files: [&[u8]; 2], directory: &Path) -> Result<(usize, usize
             continue;
         };
         let bytes = std::fs::read(&path).map_err(|error| wrong(error.to_string()))?;
-        match RgbImage::decode(&bytes) {
-            Err(cause) => ef_client::output::tell(format_args!("{} is skipped: {cause}", path.display())),
-            Ok(image) => {
-                let [new, old] = detectors.each_ref().map(|detector| detector.detect(&image).map_err(Exit::Failed));
+        let images = detectors
+            .each_ref()
+            .map(|detector| RgbImage::decode_in_range(&bytes, &ImageHeader::read(&bytes)?, detector.range));
+        match images {
+            [Err(cause), _] | [_, Err(cause)] => {
+                ef_client::output::tell(format_args!("{} is skipped: {cause}", path.display()))
+            }
+            [Ok(new_image), Ok(old_image)] => {
+                let new = detectors[0].detect(&new_image).map_err(Exit::Failed);
+                let old = detectors[1].detect(&old_image).map_err(Exit::Failed);
                 let (more_matched, more_objects) = matched_share(&new?, &old?);
                 (matched, objects) = (matched + more_matched, objects + more_objects);
             }

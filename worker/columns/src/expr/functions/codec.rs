@@ -16,6 +16,14 @@ use std::sync::Arc;
 pub(super) fn kernel(function: Builtin, types: &[DataType]) -> Result<Kernel, String> {
     let ty = types[0].clone();
     Ok(match function {
+        Builtin::ToBase64 if ty == DataType::Bytes => Box::new(|args, rows| {
+            let values = args[0].cells::<BinaryArray>();
+            build_texts(rows, |row, out| {
+                let Some(bytes) = values.get(row) else { return Ok(false) };
+                out.extend_from_slice(BASE64_STANDARD.encode(bytes).as_bytes());
+                Ok(true)
+            })
+        }),
         Builtin::ToBase64 => map_texts(|text, out| {
             out.extend_from_slice(BASE64_STANDARD.encode(text).as_bytes());
             Ok(true)

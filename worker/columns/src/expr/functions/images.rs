@@ -1,13 +1,14 @@
-//! The functions IMAGE_WIDTH, IMAGE_HEIGHT, IMAGE_JPEG, IMAGE_CROP, IMAGE_DRAW, IMAGE_BLUR and TO_GROUND.
+//! The functions IMAGE_WIDTH, IMAGE_HEIGHT, IMAGE_JPEG, IMAGE_CROP, IMAGE_RANGE, IMAGE_DRAW, IMAGE_BLUR and TO_GROUND.
 //!
-//! Bytes that are not a valid image give NULL, as they do in a model. A changed image has the file format of the original.
+//! Bytes that are not a valid image give NULL and are counted. A changed JPEG or PPM keeps its format; others become PNG.
 
 use super::{LiteralArguments, ParsedArgumentCache};
 use crate::expr::value::{ColumnOrConstant, Kernel};
-use crate::images::DetectionsReader;
+use crate::images::{DetectionsReader, ImageFault, PixelPermit, report_fault};
 use arrow_array::builder::BinaryBuilder;
 use arrow_array::{ArrayRef, BinaryArray, Float64Array, Int32Array, StructArray};
 use ef_proto::function::Builtin;
+use ef_proto::model_steps::SampleRange;
 use ef_proto::schema::{DataType, Field};
 use ef_vision::{BoundingBox, Canvas, GroundPlane, ImageHeader, ImageKind, JPEG_QUALITY, RgbImage};
 use std::sync::Arc;
@@ -20,7 +21,8 @@ pub(super) fn kernel(function: Builtin, ty: &DataType, literals: &LiteralArgumen
         (Builtin::ToGround, DataType::Row(fields)) => to_ground(fields, literals)?,
         (Builtin::ImageWidth | Builtin::ImageHeight, _) => Box::new(move |args, rows| {
             let images = args[0].cells::<BinaryArray>();
-            let sizes = (0..rows).map(|row| Some(ImageHeader::read(images.get(row)?).ok()?.size()));
+            let sizes =
+                (0..rows).map(|row| Some(report_unreadable(function, ImageHeader::read(images.get(row)?))?.size()));
             let side =
                 |(width, height): (usize, usize)| (if function == Builtin::ImageWidth { width } else { height }) as i32;
             Ok(Arc::new(sizes.map(|size| size.map(side)).collect::<Int32Array>()))
@@ -28,7 +30,9 @@ pub(super) fn kernel(function: Builtin, ty: &DataType, literals: &LiteralArgumen
         _ => Box::new(move |args, rows| {
             let mut out = BinaryBuilder::new();
             for row in 0..rows {
-                out.append_option(changed(function, args, row));
+                out.append_option(
+                    read_range(function, args, row)?.and_then(|range| change_image(function, args, row, range)),
+                );
                 if out.values_slice().len() > RESULT_BYTES_MAX {
                     return Err("the images of one batch take more than 1 GB".into());
                 }
@@ -38,11 +42,45 @@ pub(super) fn kernel(function: Builtin, ty: &DataType, literals: &LiteralArgumen
     })
 }
 
-fn changed(function: Builtin, args: &[ColumnOrConstant], row: usize) -> Option<Vec<u8>> {
+fn report_unreadable<T>(function: Builtin, result: Result<T, String>) -> Option<T> {
+    if let Err(cause) = &result {
+        let name = function.name().trim_start_matches(Builtin::PREFIX).to_ascii_uppercase();
+        report_fault(ImageFault::Unreadable(format!("{name}: {cause}")));
+    }
+    result.ok()
+}
+
+/// The range in which a function decodes its image. None if a bound is NULL.
+fn read_range(function: Builtin, args: &[ColumnOrConstant], row: usize) -> Result<Option<SampleRange>, String> {
+    if function != Builtin::ImageRange {
+        return Ok(Some(SampleRange::Full));
+    }
+    let [_, black, white] = args else { return Ok(Some(SampleRange::Auto)) };
+
+    match [black, white].map(|bound| bound.cells::<Float64Array>().get(row)) {
+        [Some(black), Some(white)] if black < white => Ok(Some(SampleRange::Between(black as f32, white as f32))),
+        [Some(black), Some(white)] => Err(format!("the range is {black} to {white}; accepted: black below white")),
+        _ => Ok(None),
+    }
+}
+
+fn change_image(function: Builtin, args: &[ColumnOrConstant], row: usize, range: SampleRange) -> Option<Vec<u8>> {
     let number = |at: usize| args[at].cells::<Float64Array>().get(row);
     let bytes = args[0].cells::<BinaryArray>().get(row)?;
-    let (kind, image) = (ImageKind::of(bytes)?, RgbImage::decode(bytes).ok()?);
+    let header = report_unreadable(function, ImageHeader::read(bytes))?;
+    let kind = header.kind;
+
+    let _permit = PixelPermit::acquire(&header);
+    let image = report_unreadable(function, RgbImage::decode_in_range(bytes, &header, range))?;
+    if header.is_deep
+        && let Some(fault) = ImageFault::check_contrast(&header, &image)
+    {
+        report_fault(fault);
+    }
+
     let image = match function {
+        Builtin::ImageRange if header.is_deep => image,
+        Builtin::ImageRange => return Some(bytes.to_vec()),
         Builtin::ImageJpeg if args.len() == 1 && kind == ImageKind::Jpeg => return Some(bytes.to_vec()),
         Builtin::ImageJpeg if args.len() == 1 => return Some(image.encode(ImageKind::Jpeg, JPEG_QUALITY)),
         Builtin::ImageJpeg => return Some(image.encode(ImageKind::Jpeg, (number(1)? as u8).clamp(1, 100))),

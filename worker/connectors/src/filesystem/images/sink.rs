@@ -15,6 +15,7 @@ use crate::sync::lock;
 use crate::{CommitPermit, RejectedRows, Sink, SubtaskContext, check_version};
 use arrow_array::RecordBatch;
 use arrow_array::cast::AsArray;
+use ef_columns::images::{ImageFault, PixelPermit, report_fault};
 use ef_proto::connector::OnClientError;
 use ef_proto::ids::Epoch;
 use ef_proto::keys::hash_bytes;
@@ -198,10 +199,19 @@ impl ImageFilesSink {
 
     /// The image in the format of the file's extension.
     fn converted<'a>(&self, image: &'a [u8]) -> std::result::Result<Cow<'a, [u8]>, String> {
-        Ok(match ImageHeader::read(image)?.kind == self.kind {
-            true => image.into(),
-            false => RgbImage::decode(image)?.encode(self.kind, JPEG_QUALITY).into(),
-        })
+        let header = ImageHeader::read(image)?;
+        if header.kind == self.kind {
+            return Ok(image.into());
+        }
+
+        let _permit = PixelPermit::acquire(&header);
+        let decoded = RgbImage::decode(image)?;
+        if header.is_deep
+            && let Some(fault) = ImageFault::check_contrast(&header, &decoded)
+        {
+            report_fault(fault);
+        }
+        Ok(decoded.encode(self.kind, JPEG_QUALITY).into())
     }
 }
 

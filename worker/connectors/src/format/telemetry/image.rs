@@ -1,4 +1,4 @@
-//! `image`: a message is one JPEG, PNG or PPM file, and the value of the only column.
+//! `image`: a message is one image file, and the value of the only column.
 
 use crate::error::{ErrorContext, Result};
 use crate::format::decode::{DecodeError, DecodeProgress, DecodeStopReason, NulledFieldErrors, RowDecoder};
