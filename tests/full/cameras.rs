@@ -1,10 +1,14 @@
 //! Images, cameras and tracks. The references in `../shared/data/vision` were computed with onnxruntime, LiteRT, OpenCV and
 //! another implementation of ByteTrack.
 
+mod exports;
 mod ffmpeg;
+mod formats;
 pub mod images;
 pub mod live;
 mod planning;
+mod privacy;
+mod recordings;
 mod retention;
 pub mod videos;
 
@@ -52,6 +56,12 @@ pub fn yolox(file: &str, options: &str) -> String {
 pub fn select(work: &Path, sql: &str) -> Vec<JsonRow> {
     // The tests' build has tract without optimization. It then needs minutes of CPU time to load and run a quantized model.
     objects(&EfctlRun::sql(work, sql).done_slowly().success().stdout)
+}
+
+/// Prepares a run that prints its summary, with the counters, to standard error.
+fn prepare_with_summary(work: &Path, sql: &str) -> EfctlRun {
+    std::fs::write(work.join("job.sql"), sql).expect("writable");
+    EfctlRun::new(work, &["run", "job.sql"])
 }
 
 /// The rows that a job has written to the directory `name`.

@@ -116,6 +116,24 @@ fn camera_that_stalls_dies_or_refuses_its_password_closes_windows_and_comes_back
     assert_eq!(files(&site).into_iter().find(has_trace), None, "the password is in a log, an event or a checkpoint");
 }
 
+#[test]
+fn frozen_camera_is_named() {
+    let work = workspace();
+    pattern(&work.path().join("frame.jpg"), 1, "-frames:v 1");
+    let url = mjpeg_camera(std::fs::read(work.path().join("frame.jpg")).expect("readable"));
+    let sql = format!(
+        "CREATE TABLE frames (image BYTES) WITH ('connector' = 'camera', 'url.door' = '{url}', 'frozen.timeout' = '1 s');
+         {} SELECT IMAGE_WIDTH(image) AS width FROM frames;",
+        json_sink("widths", "")
+    );
+
+    let server = ServeProcess::start(&work.path().join("site"), &[]);
+    let job = server.ctl.submit("door", &sql, &[]);
+    let is_named =
+        wait::until(PATIENCE, || server.ctl.efctl(&["why", &job]).stdout.contains("camera `door` is frozen"));
+    assert!(is_named, "{:?}", server.ctl.efctl(&["why", &job]));
+}
+
 /// Serves a JPEG as an MJPEG stream of ten frames a second, to one client after the other.
 pub fn mjpeg_camera(jpeg: Vec<u8>) -> String {
     let listener = std::net::TcpListener::bind("127.0.0.1:0").expect("a free port");

@@ -6,6 +6,7 @@ use crate::secrets::SecretResolver;
 use std::net::{IpAddr, SocketAddr, ToSocketAddrs};
 
 /// A camera's address with its credentials. It implements neither Debug nor Display, because it holds them.
+#[derive(Clone)]
 pub struct RevealedAddress {
     pub url: String,
     /// The value of the header `Host`, if `url` has an IP address in place of a name.
@@ -62,6 +63,11 @@ impl RevealedAddress {
             host: host_header,
             hidden,
         })
+    }
+
+    /// The address of a file that this folder or glob contains.
+    pub fn with_path(&self, path: &str) -> RevealedAddress {
+        RevealedAddress { url: path.into(), ..self.clone() }
     }
 
     /// Removes the address and all secrets from a message of ffmpeg, which may have cut or escaped the address.

@@ -23,6 +23,8 @@ pub enum Event {
         ppm: Option<Vec<u8>>,
     },
     Failed(String),
+    /// Whether the camera keeps sending one picture.
+    Frozen(bool),
 }
 
 struct CameraFeed {
@@ -36,6 +38,7 @@ struct CameraFeed {
     /// Why the camera is offline.
     failure: Option<String>,
     dropped_at_ms: Option<i64>,
+    is_frozen: bool,
 }
 
 /// The live cameras of one subtask.
@@ -61,6 +64,7 @@ impl CameraFeeds {
                 heard_ms: now_ms,
                 failure,
                 dropped_at_ms,
+                is_frozen: false,
             }
         };
         CameraFeeds { cameras: cameras.map(feed).collect(), turn: 0, timeout_ms, dropped_frames: 0, failures: 0 }
@@ -77,6 +81,7 @@ impl CameraFeeds {
                     (feed.dropped_at_ms, self.dropped_frames) = (Some(now_ms), self.dropped_frames + 1);
                 }
             }
+            Event::Frozen(is_frozen) => feed.is_frozen = is_frozen,
             Event::Failed(cause) => (feed.failure, self.failures) = (Some(cause), self.failures + 1),
         }
     }
@@ -97,7 +102,7 @@ impl CameraFeeds {
             without_rows = if row.is_some() { 0 } else { without_rows + 1 };
             if let Some((time_ms, ppm)) = row {
                 (feed.emitted_ms, feed.passed_ms) = (time_ms, feed.passed_ms.max(time_ms));
-                rows.push(CameraFrame { camera, time_ms, ppm });
+                rows.push(CameraFrame { camera, time_ms, ppm, path: None });
             }
             self.turn = (camera + 1) % self.cameras.len();
         }
@@ -116,7 +121,7 @@ impl CameraFeeds {
         self.cameras.iter().map(|feed| if feed.frames.is_empty() { feed.passed_ms } else { feed.emitted_ms })
     }
 
-    /// Names the cameras that are offline, and those that drop frames.
+    /// Names the cameras that are offline or frozen, and those that drop frames.
     pub fn problem(&self, now_ms: i64) -> Option<String> {
         let named = |cameras: &[&CameraFeed]| {
             let names: Vec<String> = cameras.iter().take(NAMED_MAX).map(|feed| format!("`{}`", feed.name)).collect();
@@ -137,7 +142,12 @@ impl CameraFeeds {
             .and_then(|first| Some(format!("{} offline ({})", named(&offline), first.failure.as_ref()?)));
         let overloaded = (!overloaded.is_empty())
             .then(|| format!("{} dropping frames, because the job is overloaded", named(&overloaded)));
-        offline.into_iter().chain(overloaded).reduce(|offline, overloaded| format!("{offline}; {overloaded}"))
+
+        let frozen: Vec<&CameraFeed> =
+            self.cameras.iter().filter(|feed| feed.is_frozen && feed.failure.is_none()).collect();
+        let frozen = (!frozen.is_empty())
+            .then(|| format!("{} frozen (one picture has repeated for longer than 'frozen.timeout')", named(&frozen)));
+        [offline, frozen, overloaded].into_iter().flatten().reduce(|all, next| format!("{all}; {next}"))
     }
 }
 

@@ -6,6 +6,7 @@
 use super::address::RevealedAddress;
 use super::options::{CameraAddress, CameraKind, CameraOptions};
 use super::pipes::{PipedChild, ReadLimit, SECOND_OUTPUT};
+use super::playlist::Playlist;
 use crate::error::{Error, ErrorCode, Result};
 use crate::metrics::steady_ms;
 use crate::net::guard::AddressGuard;
@@ -34,11 +35,23 @@ pub struct DecodedFrame {
     pub ppm: Vec<u8>,
 }
 
+/// Where a decoder is in the search for its first complete frame.
+///
+/// After a start between key frames, the decoders of H.265 and MPEG-4 paint the changes onto grey. ffmpeg is then started again,
+/// with a filter that waits for a key frame. That filter cannot be the rule: H.264 with intra refresh has no key frames, and a
+/// cut MP4 file hides its first one.
+enum StreamStart {
+    Unchecked { options: Box<CameraOptions>, seek_ms: u64 },
+    AwaitingKeyFrame,
+    Complete,
+}
+
 /// A running ffmpeg that decodes one camera or file. It must be used and dropped by the thread that opened it.
 pub struct FrameDecoder {
     child: PipedChild,
     address: RevealedAddress,
     kind: CameraKind,
+    start: StreamStart,
     /// The bytes that were read ahead from the images and from their times.
     unread: [Vec<u8>; 2],
 }
@@ -51,22 +64,74 @@ impl FrameDecoder {
         secrets: &SecretResolver,
         seek_ms: u64,
     ) -> Result<FrameDecoder> {
-        let address =
-            RevealedAddress::new(camera, options, secrets, AddressGuard::of_process()).map_err(unavailable)?;
+        let mut address = reveal_address(camera, options, secrets)?;
+        if camera.kind == CameraKind::File {
+            address = address.with_path(&Playlist::list_files(&address)?.paths[0]);
+        }
+        FrameDecoder::start_decoding(address, camera.kind, options, seek_ms, false)
+    }
+
+    pub(super) fn open_file(address: &RevealedAddress, options: &CameraOptions, seek_ms: u64) -> Result<FrameDecoder> {
+        FrameDecoder::start_decoding(address.clone(), CameraKind::File, options, seek_ms, false)
+    }
+
+    fn start_decoding(
+        address: RevealedAddress,
+        kind: CameraKind,
+        options: &CameraOptions,
+        seek_ms: u64,
+        awaits_key_frame: bool,
+    ) -> Result<FrameDecoder> {
         let mut command = build_command();
         command.args("-v error -nostdin -filter_complex_threads 1 -threads 1".split(' '));
         command.args(["-hwaccel", options.hwaccel].iter().filter(|_| options.hwaccel != "none"));
         command.args(["-skip_frame", "nokey"].iter().filter(|_| options.keyframes_only));
-        let mut script = input(&mut command, camera.kind, &address.url, options.timeout_ms, seek_ms);
+        let mut script = input(&mut command, kind, &address.url, options.timeout_ms, seek_ms);
         script.extend(address.host.iter().map(|host| format!("option headers 'Host: {host}'\n")));
-        outputs(&mut command, options);
-        let child = PipedChild::spawn(command, &script).map_err(|error| match error.kind() {
+        outputs(&mut command, options, awaits_key_frame);
+
+        let start = if awaits_key_frame {
+            StreamStart::AwaitingKeyFrame
+        } else {
+            StreamStart::Unchecked { options: Box::new(options.clone()), seek_ms }
+        };
+        Ok(FrameDecoder { start, ..FrameDecoder::spawn_child(command, &script, address, kind)? })
+    }
+
+    /// The time in its stream at which a file's last frame ends. The file is read, but not decoded. None: it has no times.
+    pub(super) fn find_end_ms(address: &RevealedAddress, limit: ReadLimit<'_>) -> Result<Option<i64>> {
+        let mut command = build_command();
+        command.args(["-v", "error", "-nostdin"]);
+        input(&mut command, CameraKind::File, &address.url, 0, 0);
+        command.args("-map 0:v:0 -c copy -f framecrc pipe:1".split(' '));
+        let mut packets = FrameDecoder::spawn_child(command, "", address.clone(), CameraKind::File)?;
+
+        let mut tick_ms = None;
+        let mut end_ticks = None;
+        loop {
+            match packets.line(0, limit) {
+                Ok(line) if line.starts_with('#') => tick_ms = tick_ms.or(parse_tick_ms(&line)),
+                Ok(line) => end_ticks = end_ticks.max(parse_packet_end(&line)),
+                Err(error) if error.kind() == ErrorKind::UnexpectedEof => break,
+                Err(error) => return Err(unavailable(format!("the output of ffmpeg cannot be read: {error}"))),
+            }
+        }
+
+        if packets.child.status(limit).is_none_or(|status| status.code().is_none()) {
+            return Err(unavailable("ffmpeg has died".into()));
+        }
+        let end_ms = end_ticks.zip(tick_ms).map(|(ticks, tick_ms)| (ticks as f64 * tick_ms).round() as i64);
+        Ok(end_ms.filter(|ms| ms.unsigned_abs() < 1 << 53))
+    }
+
+    fn spawn_child(command: Command, script: &str, address: RevealedAddress, kind: CameraKind) -> Result<FrameDecoder> {
+        let child = PipedChild::spawn(command, script).map_err(|error| match error.kind() {
             ErrorKind::NotFound | ErrorKind::PermissionDenied => {
                 Error::invalid(format!("ffmpeg cannot be started ({error}); {INSTALL_HINT}"))
             }
             _ => unavailable(format!("ffmpeg cannot be started: {error}")),
         })?;
-        Ok(FrameDecoder { child, address, kind: camera.kind, unread: Default::default() })
+        Ok(FrameDecoder { child, address, kind, start: StreamStart::Complete, unread: Default::default() })
     }
 
     /// Waits at most `wait_ms` for the next frame. None: a file has ended. The end of a live stream is an error, although ffmpeg
@@ -74,7 +139,16 @@ impl FrameDecoder {
     pub fn next(&mut self, wait_ms: u64, is_cancelled: &AtomicBool) -> Result<Option<DecodedFrame>> {
         let limit = ReadLimit { deadline_ms: steady_ms().saturating_add_unsigned(wait_ms), is_cancelled };
         let cause = match self.frame(limit) {
-            Ok(frame) => return Ok(Some(frame)),
+            Ok(frame) => {
+                if let StreamStart::Unchecked { options, seek_ms } =
+                    std::mem::replace(&mut self.start, StreamStart::Complete)
+                    && self.lacks_key_frame(&frame)
+                {
+                    *self = FrameDecoder::start_decoding(self.address.clone(), self.kind, &options, seek_ms, true)?;
+                    return self.next(wait_ms, is_cancelled);
+                }
+                return Ok(Some(frame));
+            }
             Err(error) if error.kind() == ErrorKind::UnexpectedEof => match self.child.status(limit) {
                 Some(status) if status.success() && self.kind == CameraKind::File => return Ok(None),
                 Some(status) if status.code().is_none() => {
@@ -90,12 +164,28 @@ impl FrameDecoder {
                     self.complaint().unwrap_or_else(|| "its stream has ended".into())
                 }
             },
-            Err(error) if error.kind() == ErrorKind::TimedOut => {
-                format!("no frame has arrived for {} s", wait_ms / 1000)
-            }
+            Err(error) if error.kind() == ErrorKind::TimedOut => match self.start {
+                StreamStart::AwaitingKeyFrame => format!(
+                    "no key frame has arrived for {} s; shorten the camera's key frame interval, or raise 'timeout'",
+                    wait_ms / 1000
+                ),
+                _ => format!("no frame has arrived for {} s", wait_ms / 1000),
+            },
             Err(error) => format!("the output of ffmpeg cannot be read: {error}"),
         };
         Err(unavailable(cause))
+    }
+
+    /// Whether a decoder that paints onto grey has reported an error before its first frame, or that frame is mostly this grey.
+    fn lacks_key_frame(&self, first: &DecodedFrame) -> bool {
+        let errors = String::from_utf8_lossy(&self.child.errors);
+        if ["[hevc @", "[mpeg4 @", "[mpeg2video @"].iter().any(|decoder| errors.contains(decoder)) {
+            return true;
+        }
+
+        let pixels = first.ppm.as_rchunks::<3>().1;
+        let grey_pixels = pixels.iter().filter(|pixel| matches!(pixel, [128, 128, 128] | [130, 130, 130]));
+        self.kind == CameraKind::Rtsp && grey_pixels.count() > pixels.len() / 2
     }
 
     /// The first errors that ffmpeg has reported, without secrets and memory addresses.
@@ -161,6 +251,28 @@ impl FrameDecoder {
             .filter(|length| *length > 0)
             .ok_or_else(|| ErrorKind::UnexpectedEof.into())
     }
+}
+
+pub(super) fn reveal_address(
+    camera: &CameraAddress,
+    options: &CameraOptions,
+    secrets: &SecretResolver,
+) -> Result<RevealedAddress> {
+    RevealedAddress::new(camera, options, secrets, AddressGuard::of_process()).map_err(unavailable)
+}
+
+/// Parses the comment of `framecrc` with the unit of its times, such as `#tb 0: 1/90000`.
+fn parse_tick_ms(line: &str) -> Option<f64> {
+    let (seconds, ticks) = line.strip_prefix("#tb 0:")?.trim().split_once('/')?;
+    Some(1000.0 * seconds.parse::<f64>().ok()? / ticks.parse::<f64>().ok()?)
+}
+
+/// Adds the time and the duration in a line of `framecrc`. A missing presentation time is the least integer.
+fn parse_packet_end(line: &str) -> Option<i64> {
+    let mut fields = line.split(',').skip(1).map_while(|field| field.trim().parse::<i64>().ok());
+    let decoding_time = fields.next()?;
+    let presentation_time = fields.next()?;
+    decoding_time.max(presentation_time).checked_add(fields.next()?)
 }
 
 fn build_command() -> Command {
@@ -229,13 +341,15 @@ fn input(command: &mut Command, kind: CameraKind, url: &str, timeout_ms: u64, se
     )
 }
 
-fn outputs(command: &mut Command, CameraOptions { fps, width, .. }: &CameraOptions) {
+fn outputs(command: &mut Command, CameraOptions { fps, width, .. }: &CameraOptions, awaits_key_frame: bool) {
+    let skip = if awaits_key_frame { "select=key+not(isnan(prev_selected_t))," } else { "" };
+
     // The first frame of each period is selected. The filter `fps` would invent frames while a camera stalls.
     let select =
         format!(r"select=isnan(prev_selected_t)+not(eq(floor(t*{fps}+1e-6)\,floor(prev_selected_t*{fps}+1e-6)))");
     command
         .arg("-filter_complex")
-        .arg(format!(r"[0:v]{select},scale=min({width}\,iw):-2,format=rgb24,split[images][times]"));
+        .arg(format!(r"[0:v]{skip}{select},scale=min({width}\,iw):-2,format=rgb24,split[images][times]"));
     for (stream, codec, format, descriptor) in
         [("images", "ppm", "image2pipe", 1), ("times", "wrapped_avframe", "framecrc", SECOND_OUTPUT)]
     {

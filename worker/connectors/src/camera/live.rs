@@ -15,7 +15,7 @@ use crate::sync::lock;
 use crate::{ProcessingClock, SubtaskContext};
 use ef_proto::counters::Counter;
 use ef_proto::rpc::SubtaskStallKind;
-use ef_vision::{MotionGate, RgbImage};
+use ef_vision::{FreezeDetector, MotionGate, RgbImage};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex};
 use std::thread::Thread;
@@ -116,6 +116,9 @@ impl SharedCameras {
         let mut decoder = FrameDecoder::open(address, &self.options, &self.secrets, 0)?;
         let (mut clock, mut gate) = (StreamClock::default(), MotionGate::new(self.options.still_interval_ms));
         let mut wait_ms = self.options.timeout_ms + FIRST_FRAME_MS;
+        let mut freeze = FreezeDetector::new(self.options.frozen_timeout_ms);
+        let mut was_frozen = false;
+
         loop {
             let frame = decoder.next(wait_ms, &self.is_closed)?.expect("only a file ends");
             let arrival_ms = (lock(&self.feeds).1)();
@@ -125,6 +128,14 @@ impl SharedCameras {
                 tracing::info!("camera `{}` is online", address.name);
             }
             let image = RgbImage::decode(&frame.ppm).unavailable(|| "ffmpeg has written an invalid frame".into())?;
+
+            let is_frozen = freeze.check_frame(&image, time_ms);
+            if is_frozen && !was_frozen {
+                tracing::warn!("camera `{}` is frozen: it keeps sending one picture", address.name);
+            }
+            was_frozen = is_frozen;
+            self.step(camera, Event::Frozen(is_frozen));
+
             let passes = gate.passes(&image, frame.stream_ms);
             self.step(camera, Event::Frame { time_ms, ppm: passes.then_some(frame.ppm) });
         }

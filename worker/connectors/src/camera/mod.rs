@@ -17,9 +17,13 @@ mod options;
 #[cfg(feature = "vision")]
 mod pipes;
 #[cfg(feature = "vision")]
+mod playlist;
+#[cfg(feature = "vision")]
 mod source;
 #[cfg(feature = "vision")]
 mod video;
+#[cfg(feature = "vision")]
+mod video_reader;
 
 #[cfg(feature = "vision")]
 pub use ffmpeg::{DecodedFrame, FrameDecoder};
@@ -45,7 +49,7 @@ const INFO: ConnectorInfo = ConnectorInfo {
     help: "Frames of RTSP and MJPEG cameras, or of video files.",
     uses: &[TableUse::Read],
     options: options::OPTIONS,
-    metadata: &["camera", "time"],
+    metadata: &["camera", "time", "file.name", "file.path"],
     guarantees: &[&LIVE, &RECORDED],
     features: &["vision"],
 };

@@ -10,7 +10,7 @@ const CAMERAS_MAX: usize = 256;
 const UNNAMED: &str = "camera";
 
 const ADDRESS: &str =
-    "'rtsp://host/path', rtsps, http or https (MJPEG), a device like '/dev/video0', or the path of a video file";
+    "'rtsp://host/path', rtsps, http or https (MJPEG), a device like '/dev/video0', or a video file, folder or glob";
 
 const URL: OptionSpec = OptionSpec::new("url", ADDRESS, "The address of the only camera, whose name is `camera`.");
 const NAMED_URL: OptionSpec = OptionSpec::new("url.NAME", ADDRESS, "The address of the camera NAME.");
@@ -42,6 +42,12 @@ const HWACCEL: OptionSpec = OptionSpec::new(
 const TIMEOUT: OptionSpec =
     OptionSpec::new("timeout", "a duration from '1 s' to '1 h'", "A camera without a frame for this long is offline.")
         .or("10 s");
+const FROZEN: OptionSpec = OptionSpec::new(
+    "frozen.timeout",
+    OptionSpec::DURATION,
+    "A live camera that repeats one picture for this long is reported as frozen; '0 s' never reports it.",
+)
+.or("15 s");
 const START: OptionSpec = OptionSpec::new(
     "file.start-time",
     "a time like '2026-03-14 06:00:00', in UTC",
@@ -54,8 +60,10 @@ const SPEED: OptionSpec = OptionSpec::new(
     "Plays video files at most this many times as fast as they were recorded; if unset, as fast as possible.",
 );
 
-pub const OPTIONS: &[&OptionSpec] =
-    &[&URL, &NAMED_URL, &USERNAME, &PASSWORD, &FPS, &WIDTH, &STILL, &KEYFRAMES, &HWACCEL, &TIMEOUT, &START, &SPEED];
+pub const OPTIONS: &[&OptionSpec] = &[
+    &URL, &NAMED_URL, &USERNAME, &PASSWORD, &FPS, &WIDTH, &STILL, &KEYFRAMES, &HWACCEL, &TIMEOUT, &FROZEN, &START,
+    &SPEED,
+];
 
 /// How a camera is reached.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -87,6 +95,7 @@ pub struct CameraOptions {
     pub keyframes_only: bool,
     pub hwaccel: &'static str,
     pub timeout_ms: u64,
+    pub frozen_timeout_ms: u64,
     pub start_ms: i64,
     pub speed: Option<f64>,
 }
@@ -133,6 +142,7 @@ impl CameraOptions {
             hwaccel: HWACCEL.choice(options, decoders.map(|name| (name, name)))?,
             timeout_ms: TIMEOUT
                 .get(options, |text| parse_duration_ms(text).filter(|ms| (1_000..=3_600_000).contains(ms)))?,
+            frozen_timeout_ms: FROZEN.duration_ms(options)?,
             start_ms: START.get(options, parse_instant_ms)?,
             speed: SPEED.read(options, rate)?,
         })

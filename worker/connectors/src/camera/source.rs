@@ -26,16 +26,38 @@ pub struct CameraFrame {
     pub time_ms: i64,
     /// None: the camera is offline.
     pub ppm: Option<Vec<u8>>,
+    /// The video file. None for a live camera.
+    pub path: Option<String>,
 }
 
 /// How far one camera has been read.
-#[derive(Clone, Copy, Debug, Default, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub struct CameraPosition {
     /// The time of the last row: for a live camera its event time, for a file its time in the stream.
     pub last_ms: i64,
     /// The time of a file's first frame in the stream.
     pub first_ms: i64,
     pub has_ended: bool,
+    /// For a folder or glob: the file to which the times belong.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub file: Option<PlaylistPosition>,
+}
+
+/// One of the video files of a camera.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub struct PlaylistPosition {
+    /// The path below the camera's folder, so that the folder may be moved.
+    pub name: String,
+    /// The number of earlier files, and their total duration.
+    pub index: usize,
+    pub offset_ms: i64,
+}
+
+impl CameraPosition {
+    /// The time from the first frame of a camera's first video file to this position.
+    pub fn compute_elapsed_ms(&self) -> i64 {
+        self.file.as_ref().map_or(0, |file| file.offset_ms) + self.last_ms - self.first_ms
+    }
 }
 
 /// The positions of cameras, by name.
@@ -122,6 +144,11 @@ impl CameraSource {
             for frame in frames {
                 match key.as_str() {
                     "time" => metadata::number(&mut column, Some(frame.time_ms)),
+                    "file.path" => metadata::text(&mut column, frame.path.as_deref().map(str::as_bytes)),
+                    "file.name" => {
+                        let name = frame.path.as_ref().and_then(|path| path.rsplit('/').next());
+                        metadata::text(&mut column, name.map(str::as_bytes));
+                    }
                     _ => metadata::text(&mut column, Some(self.names[frame.camera].as_bytes())),
                 }
             }

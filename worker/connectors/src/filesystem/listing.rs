@@ -117,6 +117,13 @@ pub(super) enum MissingFilePolicy {
     Anywhere,
 }
 
+/// The paths of the regular files that match `path`. It is an error if nothing matches.
+#[cfg(feature = "vision")]
+pub(crate) fn list_paths(path: &str) -> Result<Vec<String>> {
+    let files = list(path, FileCompression::None, MissingFilePolicy::Refused)?;
+    Ok(files.into_iter().filter(|file| file.regular).map(|file| file.path).collect())
+}
+
 /// All files that match `path`, sorted.
 pub(super) fn list(path: &str, compression: FileCompression, gone: MissingFilePolicy) -> Result<Vec<ListedFile>> {
     let is_glob = path.contains(['*', '?', '[']) && !Path::new(path).exists();

@@ -21,7 +21,7 @@ mod identity;
 mod identity_tests;
 pub(crate) mod images;
 mod input;
-mod listing;
+pub(crate) mod listing;
 mod marker;
 mod names;
 mod options;
