@@ -35,15 +35,18 @@ fn rows_without_event_time_arrive_once_from_an_old_image() {
     let mut station = start_with_files();
     send_readings(&mut station, "g");
     station.gateway.kill();
-    copy_directory(&station.path("g/data"), &station.path("image"));
+    // The last checkpoint may refer to an unpublished file of the local sink, so that is part of the image.
+    for folder in ["data", "alarms"] {
+        copy_directory(&station.path("g").join(folder), &station.path(&format!("image-{folder}")));
+    }
     station.gateway.restart();
     send_readings(&mut station, "g");
 
     station.gateway.kill();
-    for lost in ["g/data", "g/alarms"] {
-        std::fs::remove_dir_all(station.path(lost)).expect("ours");
+    for folder in ["data", "alarms"] {
+        std::fs::remove_dir_all(station.path("g").join(folder)).expect("ours");
+        copy_directory(&station.path(&format!("image-{folder}")), &station.path("g").join(folder));
     }
-    copy_directory(&station.path("image"), &station.path("g/data"));
     append_readings(&mut station, "g");
     station.gateway.restart();
 
