@@ -3,7 +3,7 @@
 use super::bottleneck::JobLoad;
 use super::finding::{self, FindingSeverity, FindingSubject};
 use super::formatting::counted;
-use ef_proto::counters::Counter;
+use ef_proto::counters::{Counter, CounterKind};
 use ef_proto::error::ErrorKind;
 use ef_proto::job_state::JobState;
 use ef_proto::plan::Plan;
@@ -209,7 +209,7 @@ fn waits(facts: &JobDiagnosisInput<'_>, kind: StallKind) -> Finding {
         StallKind::Camera => (
             "misses frames",
             "Check the power, address and password of an offline camera; it is retried automatically. If frames are dropped, \
-             lower 'fps', or use a smaller model or more cores.",
+             lower 'fps', or use a smaller model or more cores. Restart a frozen camera, or raise 'frozen.timeout'.",
             &["efctl camera look URL", "efctl logs JOB"],
         ),
     };
@@ -245,7 +245,17 @@ fn describe_learner(job: FindingSubject<'_>, warning: &str) -> Finding {
     job.finds(FindingSeverity::Warning, "learner", text.into(), remedy, &["efctl model list".into()])
 }
 
+/// Whether the growth of a counter is a finding.
+pub fn is_diagnosed(counter: Counter) -> bool {
+    counter.kind() == CounterKind::Loss || counter == Counter::FlatImages
+}
+
 fn loss(job: FindingSubject<'_>, counter: Counter, sum: u64, first: Option<&str>) -> Finding {
+    if counter == Counter::FlatImages {
+        let text = format!("Models may find nothing in {sum} {counter}.");
+        return job.finds(FindingSeverity::Notice, "input", text, counter.help(), &[]);
+    }
+
     let first = first.map(|first| format!(" The first: {first}")).unwrap_or_default();
     let mend = match counter {
         Counter::BadRows | Counter::FailedFields => {

@@ -138,7 +138,12 @@ impl ModelChangeBuilder {
     }
 
     /// Builds the entry for what the promotion gate has found. Returns `None` if the log already covers it.
-    pub fn apply_verdict(mut self, version: u32, publish: &PublishPolicy, verdict: &GateVerdict) -> Result<Option<ModelChange>> {
+    pub fn apply_verdict(
+        mut self,
+        version: u32,
+        publish: &PublishPolicy,
+        verdict: &GateVerdict,
+    ) -> Result<Option<ModelChange>> {
         // The verdict of sites takes a while, in which a user may promote a version.
         if version <= self.state.learned || champion(&self.state) >= Some(version) {
             return Ok(None);

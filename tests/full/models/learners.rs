@@ -2,9 +2,12 @@
 //! `references/learners.py` runs them on larger public data sets.
 
 mod anomalies;
+mod dirty_data;
 pub mod federated;
+mod gate;
 mod inputs;
 mod kills;
+mod outliers;
 mod retraining;
 
 use ef_tests::table::{JsonRow, json, objects};

@@ -1,6 +1,10 @@
 //! Federated learning: what a site computes from its training window, and how the newest results of all sites become one model.
 
+use super::guard::{GuardSettings, LabelledRow};
 use super::moments::MomentLayout;
+use super::site_gate::SiteValidation;
+use super::site_levels::SiteLevels;
+use super::validation::LabelTotals;
 use super::{OnlineLearner, boost, newton, weight};
 use crate::error::Result;
 use crate::model::{ModelRunner, TreeNode};
@@ -27,6 +31,14 @@ pub struct SiteSums {
     pub values: Vec<f64>,
     #[prost(message, repeated, tag = "4")]
     pub trees: Vec<SiteTree>,
+    /// Set if outlying sites are held back.
+    #[prost(message, optional, tag = "5")]
+    pub levels: Option<SiteLevels>,
+    /// These two are for the promotion gate.
+    #[prost(message, required, tag = "6")]
+    pub labels: LabelTotals,
+    #[prost(message, optional, tag = "7")]
+    pub validation: Option<SiteValidation>,
 }
 
 /// One of the boosted trees of a site.
@@ -69,10 +81,26 @@ fn layouts(learner: &LearnerConfig, inputs: usize) -> Vec<MomentLayout> {
     }
 }
 
+fn measure_levels(settings: &GuardSettings, rows: &[f32], inputs: usize) -> SiteLevels {
+    let mut levels = SiteLevels::default();
+    let mut row = Vec::new();
+    for values in rows.chunks_exact(inputs + 1) {
+        row.clear();
+        row.extend(values.iter().map(|value| f64::from(*value)));
+        levels.add_row(settings, LabelledRow { inputs: &row[..inputs], label: row[inputs], time_ms: 0 }, f64::INFINITY);
+    }
+
+    levels.remove_rare_classes();
+    levels
+}
+
 impl SiteSums {
     /// Summarizes a training window. `base` are the parameters of the site's current version. None if no trees fit the rows.
     pub fn of(learner: &LearnerConfig, rows: &[f32], inputs: usize, base: &[f64]) -> Result<Option<SiteSums>> {
         let mut sums = SiteSums { rows: (rows.len() / (inputs + 1)) as u64, ..SiteSums::default() };
+        sums.levels = GuardSettings::new(learner).map(|settings| measure_levels(&settings, rows, inputs));
+        sums.labels = LabelTotals::of_rows(learner, rows, inputs);
+
         match learner.algorithm {
             Linear | Logistic => sums.values = newton::sums(learner, rows, inputs, base),
             BoostedTrees => {

@@ -1,5 +1,6 @@
 //! Fits any algorithm to the rows of a training window, and compares algorithms for `'algorithm' = 'auto'`.
 
+use super::validation::{HELD_OUT_STRIDE, LabelTotals, ValidationRows, count_rows_max};
 use super::window::TrainingRows;
 use super::{OnlineLearner, boost, diverged, forest, weight};
 use crate::error::Result;
@@ -27,6 +28,8 @@ pub struct FittedModel {
     /// An ONNX file that takes a matrix of encoded rows.
     pub file: Vec<u8>,
     pub compared: Vec<ComparedAlgorithm>,
+    /// None if the learner has no promotion gate.
+    pub validation: Option<ValidationRows>,
 }
 
 /// What a fit knows of the current model.
@@ -46,35 +49,73 @@ pub fn fit(
 ) -> Result<Option<FittedModel>> {
     let positive_weight = learner.positive_weight * rows.positive_weight.unwrap_or(1.0);
     let learner = &LearnerConfig { positive_weight, ..learner.clone() };
+    let inputs = names.len();
+
+    let mut validation = learner.has_gate().then(|| {
+        let constant = LabelTotals::of_rows(learner, &rows.values, inputs).compute_constant(learner);
+        let mut validation = ValidationRows::new(learner, inputs, constant);
+        validation.stride = rows.stride.unwrap_or(1.0);
+        validation
+    });
     if learner.algorithm == Auto {
-        return choose(learner, &rows.values, names, previous.leader);
+        return choose(learner, &rows.values, names, previous.leader, validation);
     }
-    Ok(fit_one(learner, &rows.values, names, previous.runner)?.map(|file| FittedModel { file, compared: Vec::new() }))
+
+    let file = fit_one(learner, &rows.values, names, previous.runner, validation.as_mut())?;
+    Ok(file.map(|file| FittedModel { file, compared: Vec::new(), validation }))
 }
 
+/// Fits one algorithm, and adds the rows for the promotion gate to `validation`.
 fn fit_one(
     learner: &LearnerConfig,
     rows: &[f32],
     names: &[String],
     old: Option<&ModelRunner>,
+    validation: Option<&mut ValidationRows>,
 ) -> Result<Option<Vec<u8>>> {
     let inputs = names.len();
     let mut labels = rows.chunks_exact(inputs + 1).map(|row| row[inputs]);
     match learner.algorithm {
-        BoostedTrees => boost::fit(learner, rows, inputs, old),
+        BoostedTrees => {
+            let stride = labels.len().div_ceil(count_rows_max(learner, inputs)).max(HELD_OUT_STRIDE);
+            let fitted_rows = validation.map(|validation| validation.hold_out(rows, stride));
+            boost::fit(learner, fitted_rows.as_deref().unwrap_or(rows), inputs, old)
+        }
         IsolationForest => Ok(forest::fit(learner, rows, inputs)),
         _ if rows.is_empty() || learner.is_classifier() && labels.all(|label| label == rows[inputs]) => Ok(None),
-        _ => {
-            let mut online = OnlineLearner::new(learner, inputs);
-            let (mut parameters, mut row) = (vec![0.0; online.parameters()], Vec::new());
-            for values in rows.chunks_exact(inputs + 1) {
-                row.clear();
-                row.extend(values.iter().map(|value| f64::from(*value)));
-                online.learn(&mut parameters, &row[..inputs], row[inputs]);
-            }
-            online.write(&parameters, names).map(Some).ok_or_else(diverged)
-        }
+        _ => fit_online(learner, rows, names, validation).map(Some),
     }
+}
+
+/// Learns the rows one by one. The newer half is predicted first, for the promotion gate.
+fn fit_online(
+    learner: &LearnerConfig,
+    rows: &[f32],
+    names: &[String],
+    mut validation: Option<&mut ValidationRows>,
+) -> Result<Vec<u8>> {
+    let inputs = names.len();
+    let rows = rows.chunks_exact(inputs + 1);
+    let first_validated = rows.len().saturating_sub(count_rows_max(learner, inputs)).max(rows.len() / 2);
+
+    let mut online = OnlineLearner::new(learner, inputs);
+    let mut parameters = vec![0.0; online.parameters()];
+    let mut scores = vec![0.0; learner.classes.len().max(1)];
+    let mut row = Vec::new();
+    for (position, values) in rows.enumerate() {
+        row.clear();
+        row.extend(values.iter().map(|value| f64::from(*value)));
+
+        if let Some(validation) = validation.as_mut().filter(|_| position >= first_validated)
+            && online.predict(&parameters, &row[..inputs], &mut scores)
+        {
+            validation.values.extend_from_slice(values);
+            validation.earlier_scores.extend(scores.iter().map(|score| *score as f32));
+        }
+        online.learn(&mut parameters, &row[..inputs], row[inputs]);
+    }
+
+    online.write(&parameters, names).ok_or_else(diverged)
 }
 
 /// The candidates of `auto`, with their names.
@@ -92,7 +133,7 @@ fn candidates(auto: &LearnerConfig, inputs: usize) -> Vec<(String, LearnerConfig
         let learner = LearnerConfig { algorithm, rate, intercept_rate: rate, clip: 1e12, ..auto.clone() };
         all.push((format!("{}, learning-rate {rate}", algorithm.name()), learner));
     }
-    for budget in [0.5, 1.0].into_iter().filter(|_| classes <= 2) {
+    for budget in [0.5, 1.0] {
         all.push((
             format!("{}, budget {budget}", BoostedTrees.name()),
             LearnerConfig { algorithm: BoostedTrees, budget, ..auto.clone() },
@@ -101,13 +142,19 @@ fn candidates(auto: &LearnerConfig, inputs: usize) -> Vec<(String, LearnerConfig
     all
 }
 
-/// The log loss or absolute error of each row, times the row's share of the weight of all.
-fn losses(learner: &LearnerConfig, file: &[u8], rows: &[f32], inputs: usize) -> Result<Vec<f64>> {
-    let (runner, mut scores) = (ModelRunner::of_learner(file, inputs)?, Vec::new());
+fn score_rows(file: &[u8], rows: &[f32], inputs: usize) -> Result<Vec<f64>> {
+    let runner = ModelRunner::of_learner(file, inputs)?;
+    let mut scores = Vec::new();
     for rows in rows.chunks(256 * (inputs + 1)) {
         let values = rows.chunks_exact(inputs + 1).flat_map(|row| &row[..inputs]);
         scores.extend(boost::predict(&runner, values.copied().collect(), inputs)?);
     }
+    Ok(scores)
+}
+
+/// The log loss or absolute error of each row, times the row's share of the weight of all.
+fn losses(learner: &LearnerConfig, file: &[u8], rows: &[f32], inputs: usize) -> Result<Vec<f64>> {
+    let mut scores = score_rows(file, rows, inputs)?;
     let labels: Vec<f64> = rows.chunks_exact(inputs + 1).map(|row| row[inputs].into()).collect();
     let total: f64 = labels.iter().map(|label| weight(learner, *label)).sum();
     let shares: Vec<f64> = labels.iter().map(|label| weight(learner, *label) / total).collect();
@@ -149,29 +196,57 @@ fn is_clearly_better(rival: &[f64], leader: &[f64]) -> bool {
     total > STANDARD_ERRORS * gains().map(|gain| (gain - total / count).powi(2)).sum::<f64>().sqrt()
 }
 
-fn choose(auto: &LearnerConfig, rows: &[f32], names: &[String], leader: &str) -> Result<Option<FittedModel>> {
+/// A candidate of `auto` that was fitted to the older rows, with its losses on the newest.
+struct EvaluatedCandidate {
+    result: ComparedAlgorithm,
+    learner: LearnerConfig,
+    file: Vec<u8>,
+    losses: Vec<f64>,
+}
+
+fn choose(
+    auto: &LearnerConfig,
+    rows: &[f32],
+    names: &[String],
+    leader: &str,
+    mut validation: Option<ValidationRows>,
+) -> Result<Option<FittedModel>> {
     let inputs = names.len();
     let (older, newest) = rows.split_at(rows.len() - (rows.len() / (inputs + 1)).div_ceil(HELD_OUT) * (inputs + 1));
+
     let mut evaluated = Vec::new();
     for (name, learner) in candidates(auto, inputs) {
         // A candidate that diverges, or that the rows do not suit, drops out.
-        let Ok(Some(file)) = fit_one(&learner, older, names, None) else { continue };
+        let Ok(Some(file)) = fit_one(&learner, older, names, None, None) else { continue };
         let losses = losses(&learner, &file, newest, inputs)?;
         let loss: f64 = losses.iter().sum();
-        evaluated.extend(loss.is_finite().then_some((
-            ComparedAlgorithm { name, loss, chosen: false },
-            learner,
-            losses,
-        )));
-    }
-    evaluated.sort_by(|one, other| one.0.loss.total_cmp(&other.0.loss));
-    let leader =
-        evaluated.iter().position(|(it, _, losses)| it.name == leader && !is_clearly_better(&evaluated[0].2, losses));
-    for at in leader.into_iter().chain(0..evaluated.len()) {
-        if let Ok(Some(file)) = fit_one(&evaluated[at].1, rows, names, None) {
-            evaluated[at].0.chosen = true;
-            return Ok(Some(FittedModel { file, compared: evaluated.into_iter().map(|(it, ..)| it).collect() }));
+        if loss.is_finite() {
+            evaluated.push(EvaluatedCandidate {
+                result: ComparedAlgorithm { name, loss, chosen: false },
+                learner,
+                file,
+                losses,
+            });
         }
+    }
+    evaluated.sort_by(|one, other| one.result.loss.total_cmp(&other.result.loss));
+
+    let keeps_lead = |candidate: &EvaluatedCandidate| {
+        candidate.result.name == leader && !is_clearly_better(&evaluated[0].losses, &candidate.losses)
+    };
+    for position in evaluated.iter().position(keeps_lead).into_iter().chain(0..evaluated.len()) {
+        let candidate = &mut evaluated[position];
+        let Ok(Some(file)) = fit_one(&candidate.learner, rows, names, None, None) else { continue };
+        candidate.result.chosen = true;
+
+        if let Some(validation) = &mut validation {
+            validation.hold_out(newest, candidate.losses.len().div_ceil(count_rows_max(auto, inputs)));
+            let scores = score_rows(&candidate.file, &validation.values, inputs)?;
+            validation.earlier_scores = scores.into_iter().map(|score| score as f32).collect();
+        }
+
+        let compared = evaluated.into_iter().map(|candidate| candidate.result).collect();
+        return Ok(Some(FittedModel { file, compared, validation }));
     }
     Ok(None)
 }

@@ -1,5 +1,7 @@
 //! The isolation forest (Liu, Ting and Zhou, 2008), with the defaults and scores of scikit-learn. Random splits isolate an
 //! unusual row after few steps. The score is `2^(-mean path length / usual path length)`, from 0 to 1.
+//!
+//! To the trees, a value far outside the fitted range is no more unusual than the range's end. Such a row gets the score 1.
 
 use super::random::SeededRandom;
 use crate::model::{OnnxGraphWriter, TreeNode};
@@ -8,6 +10,63 @@ use std::f64::consts::LN_2;
 
 const TREES: usize = 100;
 const TREE_ROWS: usize = 256;
+
+/// A value is far outside the range at this many times the range's width. A drift, such as that of the weather, stays closer.
+const RANGE_MARGIN: f64 = 2.0;
+
+/// A constant input is ignored, unless it changes by this many times its value (or 1).
+const CONSTANT_MARGIN: f64 = 10.0;
+
+/// Each value that is far outside its range multiplies the logarithm of the score by e to this power.
+const OUTSIDE_EXPONENT: f32 = -20.0;
+
+/// Only a row with a value far outside its range has a higher score.
+const OUTSIDE_SCORE: f64 = 0.999;
+
+/// Tracks whether most recent rows are unusual. Refits leave out the rows of such a fault. They do learn single unusual rows:
+/// without the tails of normal rows, each refit would flag more than the last.
+#[derive(Clone, PartialEq, prost::Message)]
+pub struct FaultTracker {
+    /// The moving average of the share of unusual rows.
+    #[prost(double, tag = "1")]
+    share: f64,
+    #[prost(bool, tag = "2")]
+    is_active: bool,
+}
+
+impl FaultTracker {
+    const AVERAGED_ROWS: f64 = 16.0;
+    const BEGIN_SHARE: f64 = 0.5;
+    const END_SHARE: f64 = 0.15;
+
+    /// A lower threshold flags so many normal rows that they would be taken for a fault.
+    const THRESHOLD_MIN: f64 = 0.6;
+
+    /// Returns whether refits must leave the row out.
+    pub fn record_score(&mut self, score: f64, threshold: f64) -> bool {
+        self.share += (f64::from(score > threshold.max(Self::THRESHOLD_MIN)) - self.share) / Self::AVERAGED_ROWS;
+        self.is_active = self.share > if self.is_active { Self::END_SHARE } else { Self::BEGIN_SHARE };
+        self.is_active || score > OUTSIDE_SCORE
+    }
+}
+
+/// A tree that gives `OUTSIDE_EXPONENT` for a value of this input that is far outside its range in the rows, and else 0.
+fn grow_range_tree(rows: &[f32], inputs: usize, feature: usize) -> Vec<TreeNode> {
+    let values = rows.chunks_exact(inputs + 1).map(|row| f64::from(row[feature]));
+    let low = values.clone().fold(f64::MAX, f64::min);
+    let high = values.fold(f64::MIN, f64::max);
+
+    let margin = if low < high { RANGE_MARGIN * (high - low) } else { CONSTANT_MARGIN * low.abs().max(1.0) };
+    let split = |threshold: f32, yes| TreeNode::Branch { feature, threshold, yes, no: yes + 1, missing_is_yes: false };
+
+    vec![
+        split((low - margin) as f32, 1),
+        TreeNode::Leaf(OUTSIDE_EXPONENT),
+        split(((high + margin) as f32).next_up(), 3),
+        TreeNode::Leaf(0.0),
+        TreeNode::Leaf(OUTSIDE_EXPONENT),
+    ]
+}
 
 /// The mean path length in a tree that isolates each of these rows.
 fn path_length(rows: usize) -> f64 {
@@ -69,7 +128,14 @@ pub fn fit(learner: &LearnerConfig, rows: &[f32], inputs: usize) -> Option<Vec<u
         grower.grow(&sample, 0, tree);
     }
     let mut writer = OnnxGraphWriter::new(learner.algorithm.name(), inputs);
+    let matrix = writer.current();
+    writer.trees(&Vec::from_iter((0..inputs).map(|input| grow_range_tree(rows, inputs, input))), 0.0);
+    writer.exp();
+    let range_factor = writer.current();
+
+    writer.resume(&matrix);
     writer.trees(&trees, 0.0);
+    writer.combine("Mul", &range_factor);
     writer.exp();
     writer.declare_anomaly_score(learner.anomalies?.threshold);
     Some(writer.file())

@@ -3,7 +3,7 @@
 //!
 //! The parameters of an online model are one `f64` vector: the number of rows learned, the scaler's means and
 //! variances, then the algorithm's own. The arithmetic matches that of the Python library River row by row, so that
-//! results can be compared.
+//! results can be compared. It differs where River fails: on diverging steps, constant inputs and rare categories.
 
 mod bayes;
 pub mod boost;
@@ -11,22 +11,29 @@ mod cholesky;
 pub mod detect;
 pub mod federated;
 pub mod fit;
-mod forest;
+pub mod forest;
+pub mod gate;
+pub mod guard;
 pub mod item_graph;
 mod kmeans;
 mod mahalanobis;
 mod moments;
+pub mod monitor;
 mod newton;
 pub mod publish_trigger;
 pub mod q_table;
 mod random;
 mod sgd;
+pub mod site_gate;
+pub mod site_levels;
 #[cfg(test)]
 mod tests;
+pub mod validation;
 pub mod window;
 
 use crate::error::Error;
 use crate::model::{OnnxGraphWriter, TensorValues};
+use bayes::BayesModel;
 use ef_proto::plan::{AnomalySettings, BaselineAdaptation, LearnerConfig, LearningAlgorithm};
 
 /// An algorithm that trains a model one row at a time, for a fixed number of inputs. It holds no model state, so one
@@ -34,6 +41,10 @@ use ef_proto::plan::{AnomalySettings, BaselineAdaptation, LearnerConfig, Learnin
 pub struct OnlineLearner {
     learner: LearnerConfig,
     inputs: usize,
+    /// Whether each column is one of a category.
+    is_category: Vec<bool>,
+    /// The least variance by which each column is standardized.
+    variances_min: Vec<f64>,
     /// A reused buffer with the current row's inputs after scaling.
     scaled: Vec<f64>,
     /// A reused buffer with the model's score for each class.
@@ -106,13 +117,41 @@ fn add_moments(means: &mut [f64], variances: &mut [f64], row: &[f64], rows: f64)
     }
 }
 
+/// Whether a column varies by more than rounding. The moving average of a constant does not.
+#[inline]
+fn has_variance(mean: f64, variance: f64) -> bool {
+    variance > 1e-26 * mean * mean
+}
+
+/// Whether these are the moments of values that are all 0 or 1.
+fn is_flag(mean: f64, variance: f64) -> bool {
+    (variance - mean * (1.0 - mean)).abs() < 1e-9
+}
+
+/// With its own variance, a rare category would be so far from all other rows that it takes a cluster from them.
+const CLUSTERED_CATEGORY_VARIANCE: f64 = 0.1;
+
 /// The score of a class that has no rows yet; it yields probability 0.
 const NEVER: f64 = -1e30;
 
 impl OnlineLearner {
     pub fn new(learner: &LearnerConfig, inputs: usize) -> OnlineLearner {
-        let (scaled, scores) = (vec![0.0; inputs], vec![0.0; width(learner, inputs)]);
-        OnlineLearner { learner: learner.clone(), inputs, scaled, scores, frozen: Vec::new() }
+        let encodings = learner.encodings.iter();
+        let mut is_category =
+            Vec::from_iter(encodings.flat_map(|input| vec![!input.categories.is_empty(); input.columns()]));
+        is_category.resize(inputs, false);
+
+        let category_variance =
+            if learner.algorithm == LearningAlgorithm::KMeans { CLUSTERED_CATEGORY_VARIANCE } else { 0.0 };
+        OnlineLearner {
+            learner: learner.clone(),
+            inputs,
+            variances_min: is_category.iter().map(|is_category| f64::from(*is_category) * category_variance).collect(),
+            is_category,
+            scaled: vec![0.0; inputs],
+            scores: vec![0.0; width(learner, inputs)],
+            frozen: Vec::new(),
+        }
     }
 
     /// The length of the model's parameter vector. In a new model all parameters are 0.
@@ -141,8 +180,10 @@ impl OnlineLearner {
             return self.scaled.copy_from_slice(row);
         }
         let (means, variances) = parameters[1..].split_at(self.inputs);
-        for (((scaled, value), mean), variance) in self.scaled.iter_mut().zip(row).zip(means).zip(variances) {
-            *scaled = if *variance > 0.0 { (value - mean) / variance.sqrt() } else { 0.0 };
+        let columns = means.iter().zip(variances).zip(&self.variances_min);
+        for ((scaled, value), ((mean, variance), least)) in self.scaled.iter_mut().zip(row).zip(columns) {
+            let deviation = if variance < least { least } else { variance }.sqrt();
+            *scaled = if has_variance(*mean, *variance) { (value - mean) / deviation } else { 0.0 };
         }
     }
 
@@ -175,7 +216,9 @@ impl OnlineLearner {
             LearningAlgorithm::Logistic => sgd::probabilities(own, row, out),
             _ if parameters[0] == 0.0 => return false,
             LearningAlgorithm::Softmax => sgd::class_probabilities(own, row, out),
-            LearningAlgorithm::NaiveBayes => bayes::probabilities(own, row, out),
+            LearningAlgorithm::NaiveBayes => {
+                BayesModel { parameters: own, is_category: &self.is_category }.compute_probabilities(row, out)
+            }
             LearningAlgorithm::KMeans => kmeans::nearness(own, row, out),
             LearningAlgorithm::StandardScaler => out.copy_from_slice(row),
             LearningAlgorithm::Mahalanobis if self.is_warm(parameters) => {
@@ -230,8 +273,11 @@ impl OnlineLearner {
         let mut writer = OnnxGraphWriter::new(self.learner.algorithm.name(), inputs);
         if self.learner.scales {
             let (means, variances) = parameters[1..self.head()].split_at(inputs);
-            let scale = |variance: &f64| if *variance > 0.0 { variance.sqrt().recip() } else { 0.0 };
-            writer.scale(means.iter().copied(), variances.iter().map(scale));
+            let compute_scale = |column: usize| {
+                let deviation = variances[column].max(self.variances_min[column]).sqrt();
+                if has_variance(means[column], variances[column]) { deviation.recip() } else { 0.0 }
+            };
+            writer.scale(means.iter().copied(), (0..inputs).map(compute_scale));
         }
         let own = &parameters[self.head()..];
         Some(match self.learner.algorithm {
@@ -243,7 +289,9 @@ impl OnlineLearner {
                 writer.classes(&[&vec![0.0; inputs], &own[1..]].concat(), &[0.0, own[0]], &labels, true)
             }
             LearningAlgorithm::Softmax => sgd::write_classes(writer, own, inputs, &labels),
-            LearningAlgorithm::NaiveBayes => bayes::write(writer, own, inputs, &labels),
+            LearningAlgorithm::NaiveBayes => {
+                BayesModel { parameters: own, is_category: &self.is_category }.write(writer, &labels)
+            }
             LearningAlgorithm::KMeans => kmeans::write(writer, own, inputs, &labels, self.learner.has_distance),
             LearningAlgorithm::StandardScaler => writer.output("scaled", inputs),
             LearningAlgorithm::Mahalanobis => mahalanobis::write(writer, own, names, self.learner.anomalies?.threshold),

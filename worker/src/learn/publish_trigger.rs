@@ -3,10 +3,12 @@
 //! reflects the new data. A classifier publishes nothing until it has learned rows of two classes.
 
 use super::detect::AdwinDetector;
+use super::validation::ValidationRows;
 use crate::expr::functions::metrics::psi;
 use ef_proto::keys::hash_u64;
 use ef_proto::plan::PublishPolicy;
 use ef_proto::wire::generated::control::{ComparedAlgorithm, FeatureProfile};
+use ef_registry::changes::GateVerdict;
 use ef_registry::profile;
 
 /// The number of training rows that are sampled to describe a new model version's input distribution (its feature profile).
@@ -63,10 +65,14 @@ pub struct VersionStatistics {
     pub loss: Option<f64>,
     /// The number of sites of a federated model.
     pub sites: Option<usize>,
-    /// These three are described at the message `ModelVersion`.
+    /// These four are described at the message `ModelVersion`.
     pub window_end_ms: i64,
     pub parameters: Vec<f64>,
     pub compared: Vec<ComparedAlgorithm>,
+    pub constant: Vec<f64>,
+    /// For the promotion gate: the rows of a central learner, or the verdict of a federated one. With neither, it passes.
+    pub validation: Option<ValidationRows>,
+    pub verdict: Option<GateVerdict>,
 }
 
 impl PublishTrigger {
@@ -140,6 +146,11 @@ impl PublishTrigger {
             "" => has_passed.then_some("its interval has passed"),
             change => Some(change),
         }
+    }
+
+    /// Whether a version that was held back should be followed by another, whatever the interval: once the rows have doubled.
+    pub fn is_retry_due(&self, publish: &PublishPolicy) -> bool {
+        self.fresh >= publish.min_rows.max(self.rows / 2)
     }
 
     /// Whether the model has learned anything since the last published version, and can be published.

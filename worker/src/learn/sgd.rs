@@ -20,7 +20,14 @@ fn descend(learner: &LearnerConfig, line: &mut [f64], row: &[f64], gradient: f64
 
 /// One linear regression step, with squared error as the loss.
 pub fn learn_number(learner: &LearnerConfig, line: &mut [f64], row: &[f64], label: f64) {
-    descend(learner, line, row, 2.0 * (score(line, row) - label));
+    let error = score(line, row) - label;
+    let gradient = (2.0 * error).clamp(-learner.clip, learner.clip);
+
+    // A step moves the row's prediction by `gradient * leverage`. If that would leave a larger error than before, as for a rare
+    // category, the weights would diverge. The step then corrects half of the error.
+    let leverage = learner.intercept_rate + learner.rate * dot(row, row);
+    let overshoots = gradient.abs() * leverage > 2.0 * error.abs();
+    descend(learner, line, row, if overshoots { 0.5 * error / leverage } else { gradient });
 }
 
 fn logistic(score: f64) -> f64 {

@@ -12,6 +12,9 @@ pub struct TrainingRows {
     /// The weight of a row of the second of two classes, relative to the first, if they were sampled at different rates.
     #[prost(double, optional, tag = "2")]
     pub positive_weight: Option<f64>,
+    /// The number of rows in the window for each of these, if they are a sample.
+    #[prost(double, optional, tag = "3")]
+    pub stride: Option<f64>,
 }
 
 /// A ring buffer of the newest training rows, each as inputs followed by label. Values are `f32` like the exported ONNX graph's
@@ -137,8 +140,10 @@ impl EventTimeWindow {
         let mut rows = classes.concat();
         rows.sort_unstable_by_key(|(priority, at)| (self.times[*at], *priority));
         let values = rows.iter().flat_map(|(_, at)| self.row(*at)).copied().collect();
+        let window_rows: f64 = classes.iter().zip(rates).map(|(rows, rate)| rows.len() as f64 / rate).sum();
         TrainingRows {
             values,
+            stride: Some(window_rows / rows.len().max(1) as f64),
             positive_weight: (learner.is_classifier() && learner.classes.len() == 2).then(|| rates[0] / rates[1]),
         }
     }

@@ -12,8 +12,8 @@ use crate::error::{Error, ErrorCode, Result};
 use ef_proto::error::ErrorSubject;
 use ef_proto::ids::OperatorId;
 use ef_proto::model::{ModelAssignment, PinnedVersion, ServedModel};
-use ef_proto::plan::{ModelSpec, OperatorKind};
-use ef_proto::wire::generated::control::FeatureProfile;
+use ef_proto::plan::{Learn, ModelSpec, OperatorKind};
+use ef_proto::wire::generated::control::{FeatureProfile, ModelVersion};
 use ef_registry::ModelRegistry;
 use std::collections::BTreeMap;
 use std::sync::mpsc::{SyncSender, sync_channel};
@@ -46,14 +46,48 @@ static FETCHING: Semaphore = Semaphore::const_new(1);
 #[derive(Default)]
 pub struct LoadedVersions {
     pub served: ServedModel,
-    /// The loaded production (champion) and candidate models; set only for an operator that scores rows.
+    /// The loaded production (champion) and candidate models; set only for an operator that scores or validates.
     pub champion: Option<Arc<ModelRunner>>,
     pub candidate: Option<Arc<ModelRunner>>,
     /// The input distribution (feature profile) of the champion, the model version in production. Set only for an
     /// operator that measures drift.
     pub profile: Vec<FeatureProfile>,
-    /// The exact parameters of the champion. Set only for a federated learner.
+    /// For a federated learner: the version that it validates as the candidate, and the exact parameters of that or the champion.
+    pub validated: Option<ModelVersion>,
     pub parameters: Vec<f64>,
+}
+
+impl LoadedVersions {
+    /// Loads the versions that the site of a federated learner needs.
+    async fn load_for_site(
+        &mut self,
+        registry: &ModelRegistry,
+        name: &str,
+        plan: &Learn,
+        assignment: &ModelAssignment,
+    ) -> Result<()> {
+        if let Some(champion) = &self.served.champion {
+            self.parameters = registry.version(name, champion.number).await?.parameters;
+        }
+
+        let served = plan.validated_version().and_then(|reference| assignment.of(&reference));
+        let Some(validated) = served.and_then(|served| served.champion.as_ref()) else { return Ok(()) };
+        let version = registry.version(name, validated.number).await?;
+        self.parameters.clone_from(&version.parameters);
+        self.validated = Some(version);
+
+        // A version of an earlier revision may take other inputs. It must not stop the site from learning its successor.
+        let skip_unusable = |loaded: Result<Arc<ModelRunner>>| match loaded {
+            Err(error) if error.code == ErrorCode::Unavailable => Err(error),
+            loaded => Ok(loaded.inspect_err(|error| tracing::warn!("the promotion gate cannot use {error}")).ok()),
+        };
+        let declared = ModelRunner::declare_learner_inputs(plan);
+        self.candidate = skip_unusable(runner(registry, name, &declared, validated).await)?;
+        if let Some(champion) = &self.served.champion {
+            self.champion = skip_unusable(runner(registry, name, &declared, champion).await)?;
+        }
+        Ok(())
+    }
 }
 
 impl Drop for LoadedVersions {
@@ -108,8 +142,8 @@ impl ModelGeneration {
                         loaded.candidate = Some(load(candidate).await?);
                     }
                 }
-                (OperatorKind::Learn(_), Some(PinnedVersion { number, .. })) => {
-                    loaded.parameters = registry.version(&reference.model, *number).await?.parameters;
+                (OperatorKind::Learn(plan), _) => {
+                    loaded.load_for_site(registry, &reference.model, plan, assignment).await?
                 }
                 (OperatorKind::Bins(bins), Some(PinnedVersion { number, .. })) => {
                     loaded.profile = registry.version(&reference.model, *number).await?.profile;

@@ -1,5 +1,6 @@
 //! A model at plan time ([`inspect`]) and at run time ([`ModelRunner`]).
 
+mod learner_rows;
 mod open_axes;
 
 use super::BATCH_ROWS_DEFAULT;

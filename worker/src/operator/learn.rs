@@ -6,17 +6,25 @@
 //! their own.
 
 pub(crate) mod background;
+mod gatekeeper;
+mod lasting_alarms;
+mod monitor;
 #[cfg(feature = "vision")]
 mod patches;
 mod policy;
 mod publisher;
+mod registry_writer;
 mod rows;
 mod site_merge;
+mod site_report;
 mod site_sums;
 mod state;
+mod training;
 mod versions;
+mod warnings;
 mod window_trainer;
 
+pub use monitor::MonitorOperator;
 #[cfg(feature = "vision")]
 pub use patches::PatchMemoryOperator;
 pub use policy::QLearningOperator;
@@ -30,18 +38,18 @@ use super::{OperatorContext, StreamOperator, key_types};
 use crate::error::{Error, Result};
 use crate::frame::END_OF_TIME;
 use crate::keys::RowSelection;
-use crate::learn::{OnlineLearner, loss};
 use crate::metrics::OperatorMetrics;
 use crate::state::KeyedStateStore;
+use arrow_array::cast::AsArray;
 use arrow_array::{ArrayRef, RecordBatch};
 use arrow_schema::SchemaRef;
-use ef_proto::counters::Counter;
 use ef_proto::plan::{self, LearningAlgorithm};
 use ef_proto::schema::Schema;
-use rows::{LearnerBatch, TrainingLabel, parts, profiled_inputs};
+use rows::{LearnerBatch, parts};
 use state::LearnedModelState;
 use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
+use training::{BatchContext, RowTrainer};
 use versions::VersionOccasion;
 use window_trainer::WindowTrainer;
 
@@ -51,17 +59,14 @@ const PRELOADED_ROWS: usize = 32;
 /// The `ML_LEARN` operator: for each row, the model of its key first predicts and then learns.
 pub struct LearnOperator {
     plan: plan::Learn,
-    online: OnlineLearner,
+    training: RowTrainer,
     /// Set if the model is fitted to a training window.
     trainer: Option<WindowTrainer>,
     models: KeyedEntryState<LearnedModelState>,
     publisher: Option<ModelVersionPublisher>,
     /// The processing time at which the last period of event time ended.
     period_ended_ms: Option<i64>,
-    /// The positions in a row of the inputs that versions have a profile of.
-    profiled: Vec<usize>,
     schema: SchemaRef,
-    unlearned: u64,
 }
 
 impl LearnOperator {
@@ -76,103 +81,95 @@ impl LearnOperator {
         }
         Ok(LearnOperator {
             plan: plan.clone(),
-            online: OnlineLearner::new(&plan.learner, plan.columns()),
+            training: RowTrainer::new(plan),
             trainer: plan.learner.has_window().then(|| WindowTrainer::new(plan)).transpose()?,
             models: KeyedEntryState::new(key_types(&plan.keys, input)?, max_parallelism, plan.ttl_ms)?,
             publisher,
             period_ended_ms: None,
-            profiled: profiled_inputs(plan).map(|(_, at)| at).collect(),
             schema: output.to_arrow(),
-            unlearned: 0,
         })
     }
 
-    /// Predicts and then learns from a range of rows that all belong to the key in `slot`.
-    fn learn(&mut self, slot: u32, rows: &mut LearnerBatch, range: std::ops::Range<usize>) -> Result<()> {
-        let LearnOperator {
-            plan: plan::Learn { learner, publish, .. },
-            online,
-            trainer,
-            models,
-            profiled,
-            unlearned,
-            ..
-        } = self;
-        models.change(slot, |model| {
-            model.parameters.resize(online.parameters(), 0.0);
-            if let Some(trainer) = trainer {
+    /// Predicts and learns the rows of a learner without PARTITION BY.
+    fn train_model(
+        &mut self,
+        slot: u32,
+        rows: &mut LearnerBatch,
+        row_count: usize,
+        batch: &BatchContext,
+    ) -> Result<()> {
+        self.models.change(slot, |model| {
+            model.parameters.resize(self.training.online.parameters(), 0.0);
+            if let Some(trainer) = &mut self.trainer {
                 trainer.predict(&model.fitted, rows)?;
             }
-            let mut numbers = Vec::new();
-            for at in range {
-                if rows.resets(at) {
-                    model.parameters.fill(0.0);
-                }
-                let time_ms = rows.time_ms(at);
-                let Some((row, label, scores, is_scored)) = rows.get(at) else { continue };
-                if trainer.is_none() {
-                    *is_scored = online.predict(&model.parameters, row, scores);
-                }
-                let label = match label {
-                    TrainingLabel::Known(label) if !*is_scored || online.learns(scores) => label,
-                    TrainingLabel::Known(_) | TrainingLabel::Missing => continue,
-                    TrainingLabel::Unusable => {
-                        *unlearned += 1;
-                        continue;
-                    }
-                };
-                match (&trainer, learner.window_ms) {
-                    (None, _) => online.learn(&mut model.parameters, row, label),
-                    (Some(_), None) => model.window.get_or_insert_default().push(row, label, learner.window_rows),
-                    (Some(_), Some(_)) => {
-                        model.retraining.get_or_insert_default().window.push(learner, time_ms, row, label)
-                    }
-                }
-                if let Some(publish) = publish {
-                    let watch = model.watch.get_or_insert_default();
-                    if learner.is_classifier() {
-                        watch.learns_class(label);
-                    }
-                    numbers.clear();
-                    numbers.extend(profiled.iter().map(|at| row[*at]));
-                    watch.learned(publish, &numbers, is_scored.then(|| loss(learner, scores, label)).flatten());
-                }
+
+            (0..row_count).for_each(|at| self.training.process_row(model, rows, at, batch));
+
+            model.sites.take_if(|_| batch.sites.is_none());
+            if let Some(sites) = &model.sites {
+                self.training.outlying_sites.update(&self.plan, &sites.outlying);
             }
             Ok(())
         })
     }
 
-    /// Reads the start of these models, so that their cache misses overlap.
+    /// Predicts and learns each row with the model in its slot.
+    fn train_keyed_models(&mut self, slots: &[u32], rows: &mut LearnerBatch, batch: &BatchContext) {
+        let parameter_count = self.training.online.parameters();
+
+        for (at, slot) in slots.iter().copied().enumerate() {
+            if at % PRELOADED_ROWS == 0 {
+                self.preload(&slots[at..slots.len().min(at + PRELOADED_ROWS)]);
+            }
+
+            // A final baseline is written again only for an alarm, or to keep it from expiring.
+            let model = self.models.entry(slot);
+            if self.training.online.is_final(&model.parameters) && !rows.resets(at) && self.plan.ttl_ms.is_none() {
+                let unusual_rows = self.training.score_row(model, rows, at, batch);
+                if unusual_rows != model.unusual_rows {
+                    self.models.change(slot, |model| model.unusual_rows = unusual_rows);
+                }
+                continue;
+            }
+
+            self.models.change(slot, |model| {
+                model.parameters.resize(parameter_count, 0.0);
+                self.training.process_row(model, rows, at, batch);
+            });
+        }
+    }
+
+    /// Reads the start of these models and the end of their guards, so that their cache misses overlap.
     fn preload(&self, slots: &[u32]) {
-        let cache_lines = slots.iter().flat_map(|slot| self.models.entry(*slot).parameters.iter().step_by(8).take(8));
-        std::hint::black_box(cache_lines.fold(0, |any, value| any ^ value.to_bits()));
+        let mut bits = 0;
+        for model in slots.iter().map(|slot| self.models.entry(*slot)) {
+            model.parameters.iter().step_by(8).take(8).for_each(|value| bits ^= value.to_bits());
+            model.guard.values.iter().rev().step_by(8).take(3).for_each(|value| bits ^= value.to_bits());
+        }
+        std::hint::black_box(bits);
     }
 
     /// Predicts and learns all rows of a batch, and emits them.
     fn process(&mut self, batch: &RecordBatch, scope: &mut OperatorContext<'_>) -> Result<()> {
+        self.training.alarms.expire_keys(scope.now_ms);
+
         for batch in parts(&self.plan, batch) {
             let mut rows = LearnerBatch::new(&self.plan, &batch)?;
-            self.unlearned += rows.unusable();
-            if self.plan.keys.is_empty() {
+            self.training.unlearned_rows += rows.unusable();
+
+            let keys: Vec<ArrayRef> = self.plan.keys.iter().map(|key| batch.column(*key).clone()).collect();
+            let sites = self.plan.site.map(|site| batch.column(site).as_string());
+            let context = BatchContext { keys: &keys, sites, now_ms: scope.now_ms };
+            if keys.is_empty() {
                 let slot = self.slot(scope)?;
-                self.learn(slot, &mut rows, 0..batch.num_rows())?;
+                self.train_model(slot, &mut rows, batch.num_rows(), &context)?;
             } else {
-                let keys: Vec<ArrayRef> = self.plan.keys.iter().map(|key| batch.column(*key).clone()).collect();
                 let slots = self.models.find(&keys, RowSelection::All(batch.num_rows()), scope.store)?;
-                for (at, slot) in slots.iter().copied().enumerate() {
-                    if at % PRELOADED_ROWS == 0 {
-                        self.preload(&slots[at..slots.len().min(at + PRELOADED_ROWS)]);
-                    }
-                    let parameters = &self.models.entry(slot).parameters;
-                    // A final baseline is not written again, unless that keeps it from expiring.
-                    if !self.online.is_final(parameters) || rows.resets(at) || self.plan.ttl_ms.is_some() {
-                        self.learn(slot, &mut rows, at..at + 1)?;
-                    } else if let Some((row, _, scores, is_scored)) = rows.get(at) {
-                        *is_scored = self.online.predict(parameters, row, scores);
-                    }
-                }
+                self.train_keyed_models(&slots, &mut rows, &context);
             }
             self.models.settle();
+
             let columns = [batch.columns(), &rows.outputs(&self.plan)?].concat();
             scope.emit(&self.schema, columns, "cannot append a model's outputs to the rows")?;
         }
@@ -234,6 +231,7 @@ impl StreamOperator for LearnOperator {
     }
 
     fn count(&self, metrics: &OperatorMetrics) {
-        metrics.set(Counter::UnlearnedRows, self.unlearned);
+        self.training
+            .update_metrics(metrics, self.publisher.as_ref().and_then(ModelVersionPublisher::describe_held_version));
     }
 }

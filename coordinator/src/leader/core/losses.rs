@@ -9,9 +9,10 @@
 use super::LeaderCore;
 use super::model_warnings::has_residency_rules;
 use super::run::JobExecution;
+use crate::insight::job::is_diagnosed;
 use crate::manifests::savepoint;
 use crate::meta::{JobRecord, JobState, MetaCommand};
-use ef_proto::counters::{Counter, CounterKind, CounterValues};
+use ef_proto::counters::{Counter, CounterValues};
 use ef_proto::ids::{Epoch, JobId, SubtaskId};
 use ef_proto::losses::{self, LossNotice};
 use ef_proto::plan::OperatorKind;
@@ -227,7 +228,8 @@ pub(super) fn grown_losses(before: &[SiteJob], now: &[SiteJob]) -> Vec<(String, 
     for job in now {
         let old = counts(before.iter().find(|old| old.job == job.job).and_then(|old| old.losses.as_ref()));
         let new = counts(job.losses.as_ref());
-        let counters = Counter::of(CounterKind::Loss).filter(|counter| new[*counter] > old[*counter]);
+        let counters =
+            Counter::ALL.into_iter().filter(|counter| is_diagnosed(*counter) && new[*counter] > old[*counter]);
         grown.extend(counters.map(|counter| (job.job.clone(), counter)));
     }
     grown

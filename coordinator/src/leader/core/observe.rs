@@ -3,12 +3,13 @@
 
 use super::run::JobExecution;
 use super::{LeaderCore, LeaderEvent, RequestId};
+use crate::insight::job::is_diagnosed;
 use crate::insight::rows::SampledRows;
 use crate::insight::subtask_rates::RateTracker;
 use crate::insight::traces::{JobTraces, RecordedTrace, TraceStep};
 use crate::leader::mailbox::LeaderRequest;
 use crate::meta::{JobState, MetaCommand};
-use ef_proto::counters::{Counter, CounterKind};
+use ef_proto::counters::Counter;
 use ef_proto::features::CLUSTER;
 use ef_proto::ids::{JobId, OperatorId};
 use ef_proto::rpc::SubtaskLoad;
@@ -79,7 +80,7 @@ impl JobExecution {
         if load.counts[Counter::RowsIn] > 0 {
             traces.change_passed(TraceStep::FirstRow, now);
         }
-        for (counter, sum) in load.counts.iter().filter(|(counter, _)| counter.kind() == CounterKind::Loss) {
+        for (counter, sum) in load.counts.iter().filter(|(counter, _)| is_diagnosed(*counter)) {
             if self.loads.get(&load.subtask).is_none_or(|known| known.counts[counter] < sum) {
                 lost_at_ms.insert(counter, now);
             }

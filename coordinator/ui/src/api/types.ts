@@ -359,6 +359,7 @@ export interface Losses {
   lost_rows: number;
   said: string[];
   others: Record<string, number>;
+  model_warnings: string[];
 }
 
 export interface ModelChange {
@@ -386,6 +387,7 @@ export interface ModelState {
   learned: number;
   withdrawn: number;
   learner_paused: boolean;
+  held_back: string;
 }
 
 export interface ModelUse {
@@ -420,6 +422,7 @@ export interface ModelVersion {
   window_end_ms: number;
   parameters: number[];
   compared: ComparedAlgorithm[];
+  constant: number[];
 }
 
 export interface OperatorStatus {

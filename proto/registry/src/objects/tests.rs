@@ -41,7 +41,9 @@ async fn repeated_commit_finds_its_version_and_does_not_undo_a_rollback() {
         PublishPolicy { interval_ms: 1, on_loss: false, on_drift: false, min_rows: 1, action, rollout, every_ms: None };
     let commit = async |content: &str| {
         let (version, bytes) = version(content);
-        open(&directory).publish(ModelVersion { checkpoint: content.into(), ..version }, bytes, &publish, &GateVerdict::Passed, 1).await
+        open(&directory)
+            .publish(ModelVersion { checkpoint: content.into(), ..version }, bytes, &publish, &GateVerdict::Passed, 1)
+            .await
     };
     assert_eq!((commit("a").await, commit("b").await), (Ok(1), Ok(2)));
     let request = ChangeModelRequest { model: "m".into(), action: "rollback".into(), ..Default::default() };

@@ -6,6 +6,7 @@
 use super::rows::{LearnerBatch, TrainingLabel};
 use crate::error::{Error, ErrorContext, Result};
 use crate::keys::RowSelection;
+use crate::learn::guard::is_register_limit;
 use crate::learn::q_table::{QTable, state_of};
 use crate::metrics::OperatorMetrics;
 use crate::model::{Tensor, TensorValues, bound_columns};
@@ -51,6 +52,7 @@ pub struct QLearningOperator {
     tables: KeyedEntryState<QTable>,
     schema: SchemaRef,
     unlearned: u64,
+    outliers: u64,
 }
 
 impl QLearningOperator {
@@ -65,13 +67,15 @@ impl QLearningOperator {
             tables: KeyedEntryState::new(key_types(&plan.keys, input)?, max_parallelism, plan.ttl_ms)?,
             schema: output.to_arrow(),
             unlearned: 0,
+            outliers: 0,
         })
     }
 }
 
 impl StreamOperator for QLearningOperator {
     fn on_batch(&mut self, _input: usize, batch: RecordBatch, scope: &mut OperatorContext<'_>) -> Result<()> {
-        let (QLearningOperator { plan, policy, tables, unlearned, .. }, count) = (&mut *self, batch.num_rows());
+        let (QLearningOperator { plan, policy, tables, unlearned, outliers, .. }, count) =
+            (&mut *self, batch.num_rows());
         let keys: Vec<ArrayRef> = plan.keys.iter().map(|key| batch.column(*key).clone()).collect();
         tables.tick(scope.now_ms);
         let slots = tables.find(&keys, RowSelection::All(if keys.is_empty() { 1 } else { count }), scope.store)?;
@@ -85,6 +89,13 @@ impl StreamOperator for QLearningOperator {
             let row = rows.get(at).and_then(|(row, reward, ..)| Some((state_of(policy, row)?, reward)));
             *unlearned += u64::from(matches!(row, None | Some((_, TrainingLabel::Unusable))));
             chosen.push(tables.change(slot, |table| match row {
+                // A rare large reward is what a policy must find, so only the limits of registers are outliers.
+                Some((state, TrainingLabel::Known(reward)))
+                    if is_register_limit(reward) && !plan.learner.learns_outliers =>
+                {
+                    *outliers += 1;
+                    Some(table.step(policy, plan.learner.rate, state, None))
+                }
                 Some((state, TrainingLabel::Known(reward))) => {
                     Some(table.step(policy, plan.learner.rate, state, Some(reward)))
                 }
@@ -116,5 +127,6 @@ impl StreamOperator for QLearningOperator {
 
     fn count(&self, metrics: &OperatorMetrics) {
         metrics.set(Counter::UnlearnedRows, self.unlearned);
+        metrics.set(Counter::OutlierRows, self.outliers);
     }
 }

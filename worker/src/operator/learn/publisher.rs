@@ -6,6 +6,7 @@
 //! A backlog can end more periods of `'publish.every'` between two barriers than a checkpoint should hold. These versions
 //! are then published at once. That is safe, because a replay creates the same ones.
 
+use super::registry_writer::{RegistryWriter, StagedModelVersion};
 use crate::connector::PublishProgress;
 use crate::error::{Error, ErrorCode, ErrorContext, Result};
 use crate::learn::publish_trigger::VersionStatistics;
@@ -14,8 +15,9 @@ use crate::model::with_encoded_inputs;
 use crate::operator::CheckpointPublisher;
 use ef_proto::ids::{Epoch, JobId, OperatorId};
 use ef_proto::plan::{self, PublishPolicy};
-use ef_proto::rpc::SubtaskStallKind;
+use ef_proto::rpc::InputWarning;
 use ef_proto::wire::generated::control::ModelVersion;
+use ef_registry::changes::GateVerdict;
 use ef_registry::{ModelRegistry, sha256};
 use futures::FutureExt;
 use prost::Message;
@@ -32,19 +34,6 @@ const STAGED_MAX: usize = 1;
 const PERIODS_MAX: usize = 32;
 const PERIOD_BYTES_MAX: usize = 4 << 20;
 
-/// The retry interval while the model registry is unreachable.
-const RETRY_INTERVAL: Duration = Duration::from_secs(2);
-
-#[derive(Clone, PartialEq, Message)]
-struct StagedModelVersion {
-    #[prost(uint64, tag = "1")]
-    epoch: u64,
-    #[prost(message, required, tag = "2")]
-    version: ModelVersion,
-    #[prost(bytes = "bytes", tag = "3")]
-    file: bytes::Bytes,
-}
-
 /// The checkpointed list of trained model versions that have not been published yet, stored after a format version byte.
 #[derive(Clone, PartialEq, Message)]
 struct PublisherState {
@@ -55,12 +44,12 @@ struct PublisherState {
 
 /// Publishes a learner's model versions to the model registry once their checkpoints have completed.
 pub struct ModelVersionPublisher {
-    registry: ModelRegistry,
-    publish: PublishPolicy,
+    writer: Arc<RegistryWriter>,
+    /// Whether the versions belong to periods of event time.
+    has_periods: bool,
     /// The origin recorded with each model version: the job's name, and the job and operator ids.
     by: (String, String),
     runtime: Handle,
-    server: Arc<StallReporter>,
     /// The model versions created since the last barrier.
     made: Vec<StagedModelVersion>,
     /// The number of the last published version.
@@ -72,6 +61,8 @@ pub struct ModelVersionPublisher {
     complete: Epoch,
     /// The background task that sends the oldest staged model version to the registry.
     storing: Option<JoinHandle<Result<u32>>>,
+    /// The last background task that reads whether a version is still held back.
+    refreshing: Option<JoinHandle<()>>,
 }
 
 impl ModelVersionPublisher {
@@ -82,22 +73,23 @@ impl ModelVersionPublisher {
     /// reported through `server` as the reason why the subtask is stalled.
     pub fn new(
         registry: ModelRegistry,
+        plan: &plan::Learn,
         publish: &PublishPolicy,
         (name, job, operator): (&str, &JobId, OperatorId),
         server: StallReporter,
     ) -> ModelVersionPublisher {
         ModelVersionPublisher {
-            registry,
-            publish: publish.clone(),
+            writer: Arc::new(RegistryWriter::new(registry, plan, publish, server)),
+            has_periods: publish.every_ms.is_some(),
             by: (format!("job {name}"), format!("{job}/{operator}")),
             runtime: Handle::current(),
-            server: server.into(),
             made: Vec::new(),
             last_number: 0,
             cancelled: Arc::default(),
             waiting: PublisherState::default(),
             complete: Epoch(0),
             storing: None,
+            refreshing: None,
         }
     }
 
@@ -137,15 +129,44 @@ impl ModelVersionPublisher {
             window_end_ms: made.window_end_ms,
             parameters: made.parameters,
             compared: made.compared,
+            constant: made.constant,
             ..ModelVersion::default()
         };
-        if self.publish.every_ms.is_none() {
-            self.made.clear();
+
+        if !self.has_periods {
+            self.made.retain(StagedModelVersion::is_verdict);
         }
-        self.made.push(StagedModelVersion { epoch: 0, version, file: file.into() });
-        let all = self.made.iter().chain(&self.waiting.staged).map(|staged| staged.file.len());
+        let staged = StagedModelVersion {
+            version,
+            file: file.into(),
+            validation: made.validation,
+            ..StagedModelVersion::default()
+        };
+        self.made.push(staged.with_verdict(made.verdict.unwrap_or(GateVerdict::Passed)));
+
+        let all = self.made.iter().chain(&self.waiting.staged).map(Message::encoded_len);
         let is_full = all.clone().count() > PERIODS_MAX || all.sum::<usize>() > PERIOD_BYTES_MAX;
-        if is_full && self.publish.every_ms.is_some() { self.publish_now() } else { Ok(()) }
+        if is_full && self.has_periods { self.publish_now() } else { Ok(()) }
+    }
+
+    /// Adds the verdict of the sites on a registered version, to stage at the next barrier.
+    pub fn add_verdict(&mut self, plan: &plan::Learn, number: u32, verdict: GateVerdict) {
+        let version =
+            ModelVersion { model: plan.model.path.clone(), number, by: self.by.0.clone(), ..ModelVersion::default() };
+        self.made.push(StagedModelVersion { version, ..StagedModelVersion::default() }.with_verdict(verdict));
+    }
+
+    pub fn describe_held_version(&self) -> Option<InputWarning> {
+        self.writer.describe_held_version()
+    }
+
+    /// A version may have been held back before a restart, and a user may have promoted it since.
+    fn refresh_held_version(&mut self) {
+        let is_due = |task: &JoinHandle<()>| task.is_finished() && self.describe_held_version().is_some();
+        if self.storing.is_none() && self.refreshing.as_ref().is_none_or(is_due) {
+            let writer = self.writer.clone();
+            self.refreshing = Some(self.runtime.spawn(async move { writer.refresh_held_version().await }));
+        }
     }
 
     /// Publishes all versions without waiting for their checkpoint, and returns when the registry has them.
@@ -182,33 +203,14 @@ impl ModelVersionPublisher {
 
     fn store_next(&mut self) {
         let next = self.waiting.staged.first().filter(|next| next.epoch <= self.complete.0 && self.storing.is_none());
-        let Some(StagedModelVersion { mut version, file, .. }) = next.cloned() else { return };
-        version.number = if version.window_end_ms == 0 { 0 } else { self.last_number + 1 };
-        let (registry, publish, server) = (self.registry.clone(), self.publish.clone(), self.server.clone());
-        self.storing = Some(self.runtime.spawn(async move {
-            loop {
-                #[expect(
-                    clippy::disallowed_methods,
-                    reason = "if the published version starts a rollout, the rollout is timed from now"
-                )]
-                let now = std::time::SystemTime::now().duration_since(std::time::UNIX_EPOCH).unwrap_or_default();
-                match registry.publish(version.clone(), file.clone(), &publish, &ef_registry::changes::GateVerdict::Passed, now.as_millis() as u64).await {
-                    Err(error) if error.code == ErrorCode::Unavailable => {
-                        server.meets(
-                            SubtaskStallKind::Server,
-                            format!("the model registry does not accept the version: {error}"),
-                        );
-                        tokio::time::sleep(RETRY_INTERVAL).await;
-                    }
-                    stored => {
-                        server.clear();
-                        return stored.inspect(|number| {
-                            tracing::info!("version {number} of model `{}` is published", version.model)
-                        });
-                    }
-                }
-            }
-        }));
+        let Some(mut staged) = next.cloned() else { return };
+        if staged.version.window_end_ms != 0 {
+            staged.version.number = self.last_number + 1;
+        }
+
+        let writer = self.writer.clone();
+        self.refreshing.iter().for_each(JoinHandle::abort);
+        self.storing = Some(self.runtime.spawn(async move { writer.store(staged).await }));
     }
 }
 
@@ -243,6 +245,7 @@ impl CheckpointPublisher for ModelVersionPublisher {
     fn commit(&mut self, epoch: Epoch) {
         self.complete = self.complete.max(epoch);
         self.store_next();
+        self.refresh_held_version();
     }
 
     fn published(&mut self) -> Result<PublishProgress> {
@@ -263,5 +266,6 @@ impl CheckpointPublisher for ModelVersionPublisher {
 impl Drop for ModelVersionPublisher {
     fn drop(&mut self) {
         self.storing.iter().for_each(JoinHandle::abort);
+        self.refreshing.iter().for_each(JoinHandle::abort);
     }
 }

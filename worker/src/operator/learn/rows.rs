@@ -163,12 +163,19 @@ impl LearnerBatch {
         self.is_whole[at].then_some((row, self.labels[at], scores, &mut self.is_scored[at]))
     }
 
-    /// Predicts all rows with a learned graph. The last output of a supervised model has its scores.
-    pub fn predict_with(&mut self, graph: &ModelRunner, is_supervised: bool) -> Result<()> {
+    /// Predicts all rows with a learned graph. The scores are the last output, or the second of a detector.
+    pub fn predict_with(&mut self, graph: &ModelRunner, learner: &LearnerConfig) -> Result<()> {
         let values = TensorValues::Float32(self.values.iter().map(|value| *value as f32).collect());
         let outputs = graph.run(Tensor::new(vec![self.is_whole.len(), self.inputs], values))?;
-        if let Some(scores) = outputs.last().filter(|_| is_supervised).and_then(|scores| scores.values.float64()) {
+        if let Some(scores) =
+            outputs.last().filter(|_| learner.algorithm.needs_label()).and_then(|scores| scores.values.float64())
+        {
             self.scores = scores.into_owned();
+        }
+        if let Some(scores) =
+            outputs.get(1).filter(|_| learner.anomalies.is_some()).and_then(|scores| scores.values.float64())
+        {
+            self.scores.iter_mut().step_by(self.width).zip(scores.iter()).for_each(|(stored, score)| *stored = *score);
         }
         self.is_scored.clone_from(&self.is_whole);
         self.graph_outputs = Some(outputs);

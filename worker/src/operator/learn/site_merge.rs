@@ -1,17 +1,21 @@
 //! The half of a federated `ML_LEARN` in the top tier. It keeps the newest sums of each site, and publishes their merged
-//! model. So there are no rounds: an offline site counts with what it sent last, until it is deleted.
+//! model. So there are no rounds: an offline site counts with what it sent last, until it is deleted. The [`SiteGate`]
+//! decides which sites are merged, and which versions are promoted.
 //!
 //! State: one `KeyedEntryState` entry, a protobuf-encoded `MergeState`, and the blob of the [`ModelVersionPublisher`].
 
 use super::publisher::ModelVersionPublisher;
 use super::rows::column_names;
 use super::site_sums::model_id;
+use super::warnings::OutlyingSites;
 use crate::connector::BridgeRegistry;
 use crate::error::{ErrorContext, Result};
 use crate::frame::END_OF_TIME;
 use crate::keys::RowSelection;
 use crate::learn::federated::{MergedModel, SiteSums, merge};
 use crate::learn::publish_trigger::VersionStatistics;
+use crate::learn::site_gate::SiteGate;
+use crate::learn::validation::LabelTotals;
 use crate::metrics::OperatorMetrics;
 use crate::operator::keyed::{KeyedEntryState, KeyedStateEntry};
 use crate::operator::state::AnyKeyedState;
@@ -21,6 +25,7 @@ use arrow_array::RecordBatch;
 use arrow_array::cast::AsArray;
 use ef_proto::counters::Counter;
 use ef_proto::plan::{self, LearningAlgorithm};
+use ef_registry::changes::GateVerdict;
 use prost::Message;
 use std::collections::BTreeMap;
 
@@ -29,6 +34,9 @@ const SUMS_BYTES_MAX: usize = 64 << 20;
 
 /// Parameters that differ by a smaller fraction make no new version. That ends the Newton steps once they have converged.
 const TOLERANCE: f64 = 1e-9;
+
+/// After the first site has validated a version, the others have one publish interval and this much longer.
+const VALIDATION_GRACE_MS: u64 = 5_000;
 
 #[derive(Clone, PartialEq, Message)]
 struct MergeState {
@@ -43,6 +51,11 @@ struct MergeState {
     parameters: Vec<f64>,
     #[prost(int64, tag = "4")]
     made_ms: i64,
+    #[prost(message, required, tag = "5")]
+    gate: SiteGate,
+    /// Whether the last version was left to the sites to validate.
+    #[prost(bool, tag = "6")]
+    is_pending: bool,
 }
 
 impl KeyedStateEntry for MergeState {
@@ -61,7 +74,9 @@ impl KeyedStateEntry for MergeState {
     }
 
     fn heap_bytes(&self) -> usize {
-        self.sites.iter().map(|(site, sums)| site.len() + sums.len()).sum::<usize>() + 8 * self.parameters.len()
+        self.sites.iter().map(|(site, sums)| site.len() + sums.len()).sum::<usize>()
+            + 8 * self.parameters.len()
+            + self.gate.heap_bytes()
     }
 
     fn due_ms(&self) -> Option<i64> {
@@ -78,6 +93,7 @@ pub struct SiteMergeOperator {
     bridges: Option<BridgeRegistry>,
     /// The number of sums that were refused.
     refused: u64,
+    outlying_sites: OutlyingSites,
 }
 
 impl SiteMergeOperator {
@@ -88,7 +104,14 @@ impl SiteMergeOperator {
     ) -> Result<Self> {
         let (state, (publisher, bridges)) =
             (KeyedEntryState::new(Vec::new(), max_parallelism, None)?, publishing.unzip());
-        Ok(SiteMergeOperator { plan: plan.clone(), state, publisher, bridges, refused: 0 })
+        Ok(SiteMergeOperator {
+            plan: plan.clone(),
+            state,
+            publisher,
+            bridges,
+            refused: 0,
+            outlying_sites: OutlyingSites::default(),
+        })
     }
 
     fn decode(&self, bytes: &[u8]) -> std::result::Result<SiteSums, &'static str> {
@@ -96,6 +119,16 @@ impl SiteMergeOperator {
         if sums.model != model_id(&self.plan) {
             return Err("they are for other inputs or classes");
         }
+        Ok(sums)
+    }
+
+    fn check_sums(&self, state: &MergeState, site: &str, bytes: &[u8]) -> std::result::Result<SiteSums, &'static str> {
+        if state.heap_bytes() + bytes.len() - state.sites.get(site).map_or(0, Vec::len) > SUMS_BYTES_MAX {
+            return Err("the sums of all sites would take more than 64 MiB");
+        }
+
+        let sums = self.decode(bytes)?;
+        sums.check(&self.plan.learner, self.plan.columns())?;
         Ok(sums)
     }
 
@@ -107,48 +140,88 @@ impl SiteMergeOperator {
         if self.state.entry(slot).sites.keys().any(|site| is_deleted(site)) {
             self.state.change(slot, |state| {
                 state.sites.retain(|site, _| !is_deleted(site));
+                state.gate.remove_sites(is_deleted);
                 state.has_news = true;
             });
         }
-        let state = self.state.entry(slot);
-        if let (Some(publish), Some(publisher), true) = (&self.plan.publish, &self.publisher, state.has_news)
-            && (is_last
-                || publisher.has_capacity()
-                    && scope.now_ms >= state.made_ms.saturating_add_unsigned(publish.interval_ms))
+        if self.plan.learner.learns_outliers && !self.state.entry(slot).gate.outlying.is_empty() {
+            self.state.change(slot, |state| {
+                state.gate.outlying.clear();
+                state.has_news = true;
+            });
+        }
+        self.outlying_sites.update(&self.plan, &self.state.entry(slot).gate.outlying);
+
+        if let Some((publish, publisher)) = self.plan.publish.as_ref().zip(self.publisher.as_mut())
+            && (is_last || publisher.has_capacity())
         {
-            let sites: Vec<SiteSums> = state.sites.values().filter_map(|sums| self.decode(sums).ok()).collect();
-            let rows = sites.iter().map(|site| site.rows).sum();
-            let merged = (rows >= publish.min_rows)
-                .then(|| merge(&self.plan.learner, &sites, &column_names(&self.plan), &state.parameters));
-            let merged = merged.flatten();
-            if merged.is_none() && is_last {
-                tracing::warn!(
-                    "no version of model `{}` is published: the sites have too few rows, or one class",
-                    self.plan.model.name
+            let wait_ms = publish.interval_ms.saturating_add(VALIDATION_GRACE_MS);
+            if let Some(number) = self.state.entry(slot).gate.find_due_version(wait_ms, scope.now_ms) {
+                publisher.add_verdict(
+                    &self.plan,
+                    number,
+                    self.state.change(slot, |state| state.gate.decide_version(number)),
                 );
             }
-            if let Some(merged) = merged.filter(|merged| !is_same(&merged.parameters, &state.parameters)) {
-                self.publish(slot, merged, (sites.len(), rows), scope.now_ms)?;
+
+            if is_last || scope.now_ms >= self.state.entry(slot).made_ms.saturating_add_unsigned(publish.interval_ms) {
+                self.merge_sums(slot, publish.min_rows, is_last, scope.now_ms)?;
             }
-            self.state.change(slot, |state| state.has_news = false);
         }
         self.state.settle();
         Ok(())
     }
 
-    fn publish(
-        &mut self,
-        slot: u32,
-        MergedModel { file, parameters }: MergedModel,
-        (sites, rows): (usize, u64),
-        now_ms: i64,
-    ) -> Result<()> {
-        let mut statistics = VersionStatistics { rows, sites: Some(sites), ..VersionStatistics::default() };
-        if matches!(self.plan.learner.algorithm, LearningAlgorithm::Linear | LearningAlgorithm::Logistic) {
+    /// Publishes the model of the sums, if it is new. So is one that still needs a verdict, which no site will give any more.
+    fn merge_sums(&mut self, slot: u32, rows_min: u64, is_last: bool, now_ms: i64) -> Result<()> {
+        let learner = &self.plan.learner;
+        let state = self.state.entry(slot);
+        let verdict = if learner.has_gate() { state.gate.decide_new_version(is_last) } else { GateVerdict::Passed };
+        let is_pending = verdict == GateVerdict::Pending;
+        let needs_verdict = state.is_pending && !is_pending;
+        if !state.has_news && !needs_verdict {
+            return Ok(());
+        }
+
+        let usual_sites = state.sites.iter().filter(|(site, _)| !state.gate.outlying.contains_key(*site));
+        let sites: Vec<SiteSums> = usual_sites.filter_map(|(_, sums)| self.decode(sums).ok()).collect();
+        let rows = sites.iter().map(|site| site.rows).sum();
+        let merged =
+            (rows >= rows_min).then(|| merge(learner, &sites, &column_names(&self.plan), &state.parameters)).flatten();
+        if merged.is_none() && is_last {
+            tracing::warn!(
+                "no version of model `{}` is published: the sites have too few rows, or one class",
+                self.plan.model.name
+            );
+        }
+
+        let merged = merged.filter(|merged| needs_verdict || !is_same(&merged.parameters, &state.parameters));
+        self.state.change(slot, |state| {
+            state.has_news = false;
+            state.is_pending = is_pending && (state.is_pending || merged.is_some());
+        });
+        let Some(MergedModel { file, parameters }) = merged else { return Ok(()) };
+
+        let mut statistics = VersionStatistics {
+            rows,
+            sites: Some(sites.len()),
+            verdict: Some(verdict),
+            ..VersionStatistics::default()
+        };
+        if matches!(learner.algorithm, LearningAlgorithm::Linear | LearningAlgorithm::Logistic) {
             statistics.parameters.clone_from(&parameters);
         }
-        self.state.change(slot, |state| (state.parameters, state.made_ms) = (parameters, now_ms));
-        let why = format!("the sums of {sites} {}", if sites == 1 { "site" } else { "sites" });
+        if is_pending {
+            let mut labels = LabelTotals::default();
+            sites.iter().for_each(|site| labels.merge(&site.labels));
+            statistics.constant = labels.compute_constant(learner);
+        }
+
+        self.state.change(slot, |state| {
+            state.parameters = parameters;
+            state.made_ms = now_ms;
+        });
+        let why = format!("the sums of {} {}", sites.len(), if sites.len() == 1 { "site" } else { "sites" });
         self.publisher.as_mut().map_or(Ok(()), |publisher| publisher.add(&self.plan, file, statistics, &why, now_ms))
     }
 }
@@ -163,15 +236,16 @@ impl StreamOperator for SiteMergeOperator {
         self.state.tick(scope.now_ms);
         let slot = self.state.find(&[], RowSelection::All(1), scope.store)?[0];
         for (site, bytes) in batch.column(0).as_string::<i32>().iter().zip(batch.column(3).as_binary::<i32>()) {
-            let (site, bytes, state) = (site.unwrap_or_default(), bytes.unwrap_or_default(), self.state.entry(slot));
-            let checked =
-                match state.heap_bytes() + bytes.len() - state.sites.get(site).map_or(0, Vec::len) > SUMS_BYTES_MAX {
-                    true => Err("the sums of all sites would take more than 64 MiB"),
-                    false => self.decode(bytes).and_then(|sums| sums.check(&self.plan.learner, self.plan.columns())),
-                };
-            match checked {
-                Ok(()) => self.state.change(slot, |state| {
-                    state.has_news |= state.sites.insert(site.into(), bytes.into()).is_none_or(|old| old != bytes);
+            let site = site.unwrap_or_default();
+            match self.check_sums(self.state.entry(slot), site, bytes.unwrap_or_default()) {
+                Ok(mut sums) => self.state.change(slot, |state| {
+                    let was_outlying = state.gate.outlying.clone();
+                    state.gate.record_report(site, &mut sums, scope.now_ms);
+
+                    let bytes = sums.encode_to_vec();
+                    let has_changed = state.sites.get(site) != Some(&bytes) && !was_outlying.contains_key(site);
+                    state.has_news |= has_changed || state.gate.outlying != was_outlying;
+                    state.sites.insert(site.into(), bytes);
                 }),
                 Err(why) => {
                     self.refused += 1;
@@ -218,5 +292,8 @@ impl StreamOperator for SiteMergeOperator {
 
     fn count(&self, metrics: &OperatorMetrics) {
         metrics.set(Counter::UnlearnedRows, self.refused);
+
+        let held_version = self.publisher.as_ref().and_then(ModelVersionPublisher::describe_held_version);
+        metrics.set_warnings(held_version.into_iter().chain(self.outlying_sites.warning.clone()).collect());
     }
 }

@@ -1,15 +1,19 @@
 //! The half of a federated `ML_LEARN` at a site. It keeps a training window, and emits one row with its sums per publish
-//! interval, if the window or the version that they refer to has changed.
+//! interval, if the window or the version that they refer to has changed. Until there is a champion, it reports on a new
+//! version at once.
 //!
 //! State: one `KeyedEntryState` entry, a protobuf-encoded `SiteWindowState`. Sums that a crash interrupts are still due
 //! afterwards.
 
 use super::background::BackgroundFit;
 use super::rows::{LearnerBatch, TrainingLabel, column_names, parts};
+use super::site_report::SiteReport;
+use super::warnings::OutlierCounts;
 use crate::error::{ErrorContext, Result};
 use crate::frame::END_OF_TIME;
 use crate::keys::RowSelection;
 use crate::learn::federated::SiteSums;
+use crate::learn::guard::{GuardSettings, LabelledRow, OutlierGuard, Screening};
 use crate::learn::window::TrainingWindow;
 use crate::metrics::OperatorMetrics;
 use crate::model::ActiveModelVersions;
@@ -37,6 +41,32 @@ struct SiteWindowState {
     sent_base: u32,
     #[prost(int64, tag = "5")]
     sent_ms: i64,
+    #[prost(message, required, tag = "6")]
+    guard: OutlierGuard,
+}
+
+impl SiteWindowState {
+    fn screen_row(&mut self, settings: Option<&GuardSettings>, row: LabelledRow) -> Screening {
+        let Some(settings) = settings else {
+            self.guard = OutlierGuard::default();
+            return Screening::Learn;
+        };
+        self.guard.screen_row(settings, row, self.learned > 0)
+    }
+
+    fn add_row(&mut self, row: LabelledRow, screening: Screening, window_rows: u64) {
+        match screening {
+            Screening::Learn => self.window.push(row.inputs, row.label, window_rows),
+            Screening::Skip(_) => return,
+            Screening::Relearn(screened) => {
+                self.window = TrainingWindow::default();
+                self.learned = screened.iter().count() as u64;
+                self.sent_learned = 0;
+                return screened.iter().for_each(|row| self.window.push(row.inputs, row.label, window_rows));
+            }
+        }
+        self.learned += 1;
+    }
 }
 
 impl KeyedStateEntry for SiteWindowState {
@@ -55,7 +85,7 @@ impl KeyedStateEntry for SiteWindowState {
     }
 
     fn heap_bytes(&self) -> usize {
-        self.window.heap_bytes()
+        self.window.heap_bytes() + self.guard.heap_bytes()
     }
 
     fn due_ms(&self) -> Option<i64> {
@@ -86,6 +116,8 @@ pub struct SiteSumsOperator {
     /// The sums, with the number of rows learned and the base version when they were started.
     summing: BackgroundFit<(Option<SiteSums>, u64, u32)>,
     unlearned: u64,
+    outliers: OutlierCounts,
+    has_ended: bool,
 }
 
 impl SiteSumsOperator {
@@ -103,29 +135,43 @@ impl SiteSumsOperator {
             state,
             summing,
             unlearned: 0,
+            has_ended: false,
+            outliers: OutlierCounts::default(),
         })
     }
 
     /// Starts the sums if they are due, and emits those that are finished. `is_last`: the input has ended.
     fn send(&mut self, is_last: bool, scope: &mut OperatorContext<'_>) -> Result<()> {
         let Some(publish) = &self.plan.publish else { return Ok(()) };
+        self.has_ended |= is_last;
         self.state.tick(scope.now_ms);
         let slot = self.state.find(&[], RowSelection::All(1), scope.store)?[0];
-        let (state, inputs, loaded) = (self.state.entry(slot), self.plan.columns(), self.versions.loaded());
-        // Only a Newton step depends on a version.
+        let state = self.state.entry(slot);
+        let loaded = self.versions.loaded();
+        let learned = state.learned;
+
+        // Without a promotion gate, only a Newton step depends on a version.
+        let champion = loaded.served.champion.as_ref().map(|champion| champion.number);
+        let validated = loaded.validated.as_ref().map(|version| version.number);
         let base =
-            loaded.served.champion.as_ref().filter(|_| self.plan.learner.algorithm == LearningAlgorithm::Logistic);
-        let (base, learned) = (base.map_or(0, |base| base.number), state.learned);
-        let (has_rows, has_news) = (
-            state.window.rows(inputs) >= self.federation.min_rows,
-            (learned, base) != (state.sent_learned, state.sent_base),
-        );
-        let is_time =
-            scope.now_ms >= state.sent_ms.saturating_add_unsigned(publish.interval_ms) && !self.summing.is_started();
-        if has_rows && has_news && (is_time || is_last) {
-            let (learner, rows, parameters) =
-                (self.plan.learner.clone(), state.window.ordered(), loaded.parameters.clone());
-            self.summing.start(move || Ok((SiteSums::of(&learner, &rows, inputs, &parameters)?, learned, base)))?;
+            validated.or(champion.filter(|_| self.plan.learner.algorithm == LearningAlgorithm::Logistic)).unwrap_or(0);
+
+        let has_rows = state.window.rows(self.plan.columns()) >= self.federation.min_rows;
+        let has_news =
+            (learned, base) != (state.sent_learned, state.sent_base) || is_last && self.plan.learner.has_gate();
+        let is_awaited = champion.is_none() && base != state.sent_base;
+        let is_time = is_awaited || scope.now_ms >= state.sent_ms.saturating_add_unsigned(publish.interval_ms);
+
+        if has_rows && has_news && (is_time && !self.summing.is_started() || is_last) {
+            let report = SiteReport {
+                plan: self.plan.clone(),
+                rows: state.window.ordered(),
+                learned_rows: learned,
+                new_rows: learned.saturating_sub(state.sent_learned),
+                versions: loaded.clone(),
+                has_ended: self.has_ended,
+            };
+            self.summing.start(move || Ok((report.compute_sums()?, learned, base)))?;
         } else if is_last && !has_rows && learned > 0 {
             tracing::warn!(
                 "model `{}` gets no sums from here: the {learned} rows are fewer than 'federated.min-rows'",
@@ -161,7 +207,8 @@ impl SiteSumsOperator {
 
 impl StreamOperator for SiteSumsOperator {
     fn on_batch(&mut self, _input: usize, batch: RecordBatch, scope: &mut OperatorContext<'_>) -> Result<()> {
-        let SiteSumsOperator { plan, federation, state, unlearned, .. } = self;
+        let SiteSumsOperator { plan, federation, state, unlearned, outliers, .. } = self;
+        let settings = GuardSettings::new(&plan.learner);
         let fixed = plan.learner.anomalies.filter(|baseline| baseline.adapt == BaselineAdaptation::Never);
         let rows_max = fixed.map_or(u64::MAX, |baseline| baseline.warm_up_rows.max(federation.min_rows));
         state.tick(scope.now_ms);
@@ -172,9 +219,11 @@ impl StreamOperator for SiteSumsOperator {
             state.change(slot, |state| {
                 for at in 0..batch.num_rows() {
                     match rows.get(at) {
-                        Some((row, TrainingLabel::Known(label), ..)) if state.learned < rows_max => {
-                            state.window.push(row, label, plan.learner.window_rows);
-                            state.learned += 1;
+                        Some((inputs, TrainingLabel::Known(label), ..)) if state.learned < rows_max => {
+                            let row = LabelledRow { inputs, label, time_ms: 0 };
+                            let screening = state.screen_row(settings.as_ref(), row);
+                            outliers.record(&screening);
+                            state.add_row(row, screening, plan.learner.window_rows);
                         }
                         Some((_, TrainingLabel::Unusable, ..)) => *unlearned += 1,
                         _ => {}
@@ -208,5 +257,7 @@ impl StreamOperator for SiteSumsOperator {
 
     fn count(&self, metrics: &OperatorMetrics) {
         metrics.set(Counter::UnlearnedRows, self.unlearned);
+        metrics.set(Counter::OutlierRows, self.outliers.rows);
+        metrics.set_warnings(Vec::from_iter(self.outliers.describe(&self.plan)));
     }
 }

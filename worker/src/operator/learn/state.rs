@@ -1,7 +1,11 @@
 //! The state of one model of `ML_LEARN`.
 
 use crate::error::{ErrorContext, Result};
+use crate::learn::forest::FaultTracker;
+use crate::learn::guard::OutlierGuard;
 use crate::learn::publish_trigger::PublishTrigger;
+use crate::learn::site_levels::SiteGuards;
+use crate::learn::validation::RecentPredictions;
 use crate::learn::window::{EventTimeWindow, TrainingRows, TrainingWindow};
 use crate::operator::keyed::KeyedStateEntry;
 use ef_proto::plan::LearnerConfig;
@@ -23,9 +27,20 @@ pub struct LearnedModelState {
     pub fitted: Vec<u8>,
     #[prost(message, optional, boxed, tag = "5")]
     pub retraining: Option<Box<RetrainingState>>,
+    #[prost(message, required, tag = "6")]
+    pub guard: OutlierGuard,
+    /// Replaces `guard` if the learner knows the site of each row.
+    #[prost(message, optional, boxed, tag = "7")]
+    pub sites: Option<Box<SiteGuards>>,
+    /// The rows on which the next version of an online model is validated.
+    #[prost(message, optional, boxed, tag = "8")]
+    pub recent: Option<Box<RecentPredictions>>,
+    /// The number of consecutive rows that a detector has found unusual.
+    #[prost(uint32, tag = "9")]
+    pub unusual_rows: u32,
 }
 
-/// The state of `'window.time'`, `'publish.every'` and `'algorithm' = 'auto'`.
+/// The state of `'window.time'`, `'publish.every'`, `auto` and the isolation forest.
 #[derive(Clone, PartialEq, Message)]
 pub struct RetrainingState {
     #[prost(message, required, tag = "1")]
@@ -41,13 +56,28 @@ pub struct RetrainingState {
     /// The candidate that `auto` chose last.
     #[prost(string, tag = "5")]
     pub leader: String,
+    #[prost(message, required, tag = "6")]
+    pub fault: FaultTracker,
 }
 
 impl LearnedModelState {
+    /// Forgets all learned rows. The next version is due like a first one.
+    pub fn forget_rows(&mut self) {
+        self.parameters.fill(0.0);
+        self.fitted.clear();
+        self.watch = None;
+        self.window = None;
+        self.recent = None;
+
+        if let Some(retraining) = &mut self.retraining {
+            retraining.window = EventTimeWindow::default();
+        }
+    }
+
     /// The rows for a fit. A window of event time ends at `end_ms`, or with its newest row.
     pub fn training_rows(&self, learner: &LearnerConfig, end_ms: Option<i64>) -> TrainingRows {
         match (&self.window, &self.retraining) {
-            (Some(window), _) => TrainingRows { values: window.ordered(), positive_weight: None },
+            (Some(window), _) => TrainingRows { values: window.ordered(), ..TrainingRows::default() },
             (None, Some(retraining)) => retraining.window.sample(learner, end_ms),
             (None, None) => TrainingRows::default(),
         }
@@ -76,6 +106,9 @@ impl KeyedStateEntry for LearnedModelState {
             + self.watch.as_deref().map_or(0, PublishTrigger::heap_bytes)
             + self.window.as_deref().map_or(0, TrainingWindow::heap_bytes)
             + self.retraining.as_deref().map_or(0, retraining)
+            + self.guard.heap_bytes()
+            + self.sites.as_deref().map_or(0, SiteGuards::heap_bytes)
+            + self.recent.as_deref().map_or(0, RecentPredictions::heap_bytes)
             + self.fitted.len()
     }
 

@@ -5,6 +5,7 @@
 //! the first and the last fit, and for each fit while it reads a backlog.
 
 use super::rows::{column_names, profiled_inputs};
+use super::state::LearnedModelState;
 use super::{LearnOperator, OperatorContext};
 use crate::error::Result;
 use crate::keys::RowSelection;
@@ -13,6 +14,7 @@ use crate::learn::fit::FittedModel;
 use crate::learn::publish_trigger::{PublishTrigger, VersionStatistics};
 use crate::operator::window_assign::times_ms;
 use arrow_array::RecordBatch;
+use ef_proto::plan::LearningAlgorithm;
 
 /// Until the first model exists, a batch is learned in parts of at least this many rows.
 const PART_ROWS_MIN: u64 = 64;
@@ -77,13 +79,17 @@ impl LearnOperator {
         let Some(publish) = self.plan.publish.clone().filter(|_| is_possible) else { return Ok(()) };
         let slot = self.slot(scope)?;
         let (model, name) = (self.models.entry(slot), &self.plan.model.name);
-        let (watch, is_warm) = (model.watch.as_deref(), self.online.is_warm(&model.parameters));
+        let (watch, is_warm) = (model.watch.as_deref(), self.training.online.is_warm(&model.parameters));
         if is_last && watch.is_some_and(PublishTrigger::knows_one_class) {
             tracing::warn!("no version of model `{name}` is published: all its training rows have the same label");
         } else if is_last && watch.is_some() && !is_warm {
             tracing::warn!("the input has ended during the warm-up of model `{name}`, so no version is published");
         }
-        let due = watch.and_then(|watch| watch.due(&publish, scope.now_ms)).map(str::to_owned);
+        let is_held_back = self.publisher.as_ref().is_some_and(|publisher| publisher.describe_held_version().is_some());
+        let retry = watch
+            .filter(|watch| is_held_back && watch.is_retry_due(&publish) && watch.has_news())
+            .map(|_| "its last version was held back");
+        let due = watch.and_then(|watch| watch.due(&publish, scope.now_ms)).or(retry).map(str::to_owned);
         let is_due = is_warm && if is_last { watch.is_some_and(PublishTrigger::has_news) } else { due.is_some() };
         let made = match &mut self.trainer {
             Some(trainer) => {
@@ -101,10 +107,19 @@ impl LearnOperator {
         Ok(())
     }
 
-    fn online_model(&self, slot: u32) -> Result<FittedModel> {
-        let file =
-            self.online.write(&self.models.entry(slot).parameters, &column_names(&self.plan)).ok_or_else(diverged)?;
-        Ok(FittedModel { file, compared: Vec::new() })
+    fn online_model(&mut self, slot: u32) -> Result<FittedModel> {
+        let file = self
+            .training
+            .online
+            .write(&self.models.entry(slot).parameters, &column_names(&self.plan))
+            .ok_or_else(diverged)?;
+
+        let learner = &self.plan.learner;
+        let select_rows = |model: &mut LearnedModelState| {
+            model.recent.get_or_insert_default().select_rows(learner, self.plan.columns())
+        };
+        let validation = learner.has_gate().then(|| self.models.change(slot, select_rows));
+        Ok(FittedModel { file, compared: Vec::new(), validation })
     }
 
     /// Makes a model the current one and passes it to the publisher. None: a fit has kept the old one.
@@ -119,14 +134,20 @@ impl LearnOperator {
         models.change(slot, |model| {
             let names: Vec<&str> = profiled_inputs(plan).map(|(name, _)| name).collect();
             let statistics = model.watch.get_or_insert_default().make(&names, now_ms);
-            let Some(FittedModel { file, compared }) = made else { return Ok(()) };
+            let Some(FittedModel { file, compared, validation }) = made else { return Ok(()) };
             if trainer.is_some() {
                 model.fitted.clone_from(&file);
             }
             if let Some(chosen) = compared.iter().find(|it| it.chosen) {
                 model.retraining.get_or_insert_default().leader.clone_from(&chosen.name);
             }
-            publisher.add(plan, file, VersionStatistics { window_end_ms, compared, ..statistics }, why, now_ms)
+            publisher.add(
+                plan,
+                file,
+                VersionStatistics { window_end_ms, compared, validation, ..statistics },
+                why,
+                now_ms,
+            )
         })
     }
 
@@ -165,8 +186,9 @@ impl LearnOperator {
         let (model, learner) = (self.models.entry(slot), &self.plan.learner);
         if self.trainer.is_none() {
             let is_due = model.watch.as_ref().is_some_and(|it| it.rows >= publish.min_rows && it.has_news());
-            if is_due && self.online.is_warm(&model.parameters) {
-                self.publish(slot, Some(self.online_model(slot)?), (&period_reason(end_ms), end_ms), scope.now_ms)?;
+            if is_due && self.training.online.is_warm(&model.parameters) {
+                let made = self.online_model(slot)?;
+                self.publish(slot, Some(made), (&period_reason(end_ms), end_ms), scope.now_ms)?;
             }
             return Ok(());
         }
@@ -184,7 +206,9 @@ impl LearnOperator {
             let retraining = model.retraining.get_or_insert_default();
             (retraining.fitting, retraining.fitting_end_ms) = (Some(rows), end_ms);
         });
-        self.finish_period(!is_live, scope)
+
+        // A forest's scores decide which rows it learns, so a replay must switch to the new one at the same row.
+        self.finish_period(!is_live || self.plan.learner.algorithm == LearningAlgorithm::IsolationForest, scope)
     }
 
     /// Starts the fit of the period that has ended, if it is not running, and creates its version once it has finished.

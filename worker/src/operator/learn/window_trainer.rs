@@ -37,7 +37,9 @@ impl WindowTrainer {
     }
 
     fn runner(&mut self, file: &[u8]) -> Result<Option<Arc<ModelRunner>>> {
-        if self.runner.is_none() && !file.is_empty() {
+        if file.is_empty() {
+            self.runner = None;
+        } else if self.runner.is_none() {
             self.runner = Some(Arc::new(ModelRunner::of_learner(file, self.names.len())?));
         }
         Ok(self.runner.clone())
@@ -45,7 +47,7 @@ impl WindowTrainer {
 
     /// Predicts all rows, if a model has been fitted yet.
     pub fn predict(&mut self, file: &[u8], rows: &mut LearnerBatch) -> Result<()> {
-        self.runner(file)?.map_or(Ok(()), |runner| rows.predict_with(&runner, self.learner.algorithm.needs_label()))
+        self.runner(file)?.map_or(Ok(()), |runner| rows.predict_with(&runner, &self.learner))
     }
 
     pub fn is_fitting(&self) -> bool {

@@ -1,0 +1,99 @@
+//! Applies the promotion gate to a version of a central learner. The champion is read from the registry, so it may also come
+//! from a user or from an earlier job.
+
+use crate::error::{ErrorCode, ErrorContext, Result};
+use crate::learn::gate::GateEvidence;
+use crate::learn::validation::ValidationRows;
+use crate::model::{ModelRunner, trial};
+use bytes::Bytes;
+use ef_proto::model::CHAMPION;
+use ef_proto::plan::Learn;
+use ef_proto::wire::generated::control::ModelVersion;
+use ef_registry::ModelRegistry;
+use ef_registry::changes::GateVerdict;
+use std::sync::Arc;
+
+/// A version and its ONNX file.
+pub struct VersionFile {
+    pub version: ModelVersion,
+    pub file: Bytes,
+}
+
+pub async fn validate_version(
+    registry: &ModelRegistry,
+    plan: Arc<Learn>,
+    candidate: VersionFile,
+    rows: ValidationRows,
+) -> Result<GateVerdict> {
+    let champion = match read_champion(registry, &candidate.version.model).await {
+        Ok(champion) if champion.version.sha256 == candidate.version.sha256 => return Ok(GateVerdict::Passed),
+        Err(error) if error.code == ErrorCode::Unavailable => return Err(error),
+        // There may be no champion yet, and a damaged one must stay replaceable.
+        read => read.ok(),
+    };
+
+    let validating = tokio::task::spawn_blocking(move || find_objection(&plan, &candidate, champion, &rows));
+    let objection = validating.await.internal(|| "validating a model version".into())?;
+    Ok(objection.map_or(GateVerdict::Passed, GateVerdict::Failed))
+}
+
+async fn read_champion(registry: &ModelRegistry, model: &str) -> Result<VersionFile> {
+    let version = registry.find(model, CHAMPION).await?;
+    let file = registry.file(&version.sha256).await?;
+    Ok(VersionFile { version, file })
+}
+
+/// If the version has learned the rows, both its file and the earlier predictions must pass. Only those show what it does with
+/// new rows, and only the file shows what the last rows have done to it.
+fn find_objection(
+    plan: &Learn,
+    candidate: &VersionFile,
+    champion: Option<VersionFile>,
+    rows: &ValidationRows,
+) -> Option<String> {
+    let scores = match score_rows(plan, &candidate.file, rows) {
+        Ok(scores) => scores,
+        Err(error) => return Some(format!("it cannot score the validation rows: {error}")),
+    };
+
+    let champion_scores =
+        champion.map_or(Ok(Vec::new()), |champion| score_champion(plan, &candidate.version, &champion, rows));
+    let champion_scores = champion_scores.unwrap_or_else(|error| {
+        tracing::warn!("the new version of model `{}` is not compared with the champion: {error}", plan.model.name);
+        Vec::new()
+    });
+
+    let objection = GateEvidence::collect(rows, &scores, &champion_scores).find_objection();
+    if objection.is_some() || rows.earlier_scores.is_empty() {
+        return objection;
+    }
+
+    let earlier_scores = Vec::from_iter(rows.earlier_scores.iter().map(|score| f64::from(*score)));
+    GateEvidence::collect(rows, &earlier_scores, &champion_scores).find_objection()
+}
+
+fn score_rows(plan: &Learn, file: &[u8], rows: &ValidationRows) -> Result<Vec<f64>> {
+    ModelRunner::of_version(&ModelRunner::declare_learner_inputs(plan), file)?.score_learner_rows(plan, rows.rows())
+}
+
+/// The champion's scores for the newest rows, which it has not learned.
+fn score_champion(
+    plan: &Learn,
+    candidate: &ModelVersion,
+    champion: &VersionFile,
+    rows: &ValidationRows,
+) -> Result<Vec<f64>> {
+    let is_own = champion.version.by == candidate.by;
+    if !is_own {
+        trial::check(Some(&ModelRunner::declare_learner_inputs(plan)), &champion.file)?;
+    }
+    let mut scores = score_rows(plan, &champion.file, rows)?;
+
+    let count_rows = |version: &ModelVersion| version.metrics.get("rows").copied().unwrap_or_default();
+    let newer_rows = count_rows(candidate) - count_rows(&champion.version);
+    if is_own && newer_rows > 0.0 {
+        let learned_rows = rows.rows().len().saturating_sub((newer_rows / rows.stride) as usize);
+        scores.drain(..learned_rows * rows.constant.len());
+    }
+    Ok(scores)
+}

@@ -1,0 +1,122 @@
+//! Computes what a site sends for a federated model: the sums of its training window, and its evidence for the promotion gate.
+
+use super::rows::column_names;
+use crate::error::Result;
+use crate::learn::boost;
+use crate::learn::federated::{SiteSums, merge};
+use crate::learn::gate::GateEvidence;
+use crate::learn::site_gate::SiteValidation;
+use crate::learn::validation::{HELD_OUT_STRIDE, ValidationRows, count_rows_max};
+use crate::model::{LoadedVersions, ModelRunner};
+use ef_proto::keys::hash_u64;
+use ef_proto::plan::{Learn, LearningAlgorithm};
+use std::sync::Arc;
+
+/// A version is validated on the rows since the site's last sums, if there are this many.
+const NEW_ROWS_MIN: usize = 100;
+
+/// What a site knows when a report is due.
+pub struct SiteReport {
+    pub plan: Learn,
+    /// The training window, oldest row first.
+    pub rows: Vec<f32>,
+    /// The number of all rows that have entered the window, and of those since the last sums.
+    pub learned_rows: u64,
+    pub new_rows: u64,
+    pub versions: Arc<LoadedVersions>,
+    pub has_ended: bool,
+}
+
+impl SiteReport {
+    /// None if no trees fit the rows.
+    pub fn compute_sums(&self) -> Result<Option<SiteSums>> {
+        let learner = &self.plan.learner;
+        let inputs = self.plan.columns();
+        if !learner.has_gate() {
+            return SiteSums::of(learner, &self.rows, inputs, &self.versions.parameters);
+        }
+
+        let split = (learner.algorithm == LearningAlgorithm::BoostedTrees).then(|| self.split_rows());
+        let fitted_rows = split.as_ref().map_or(&self.rows, |[fitted, _]| fitted);
+        let held_out_rows = split.as_ref().map(|[_, held_out]| &held_out[..]);
+        let Some(mut sums) = SiteSums::of(learner, fitted_rows, inputs, &self.versions.parameters)? else {
+            return Ok(None);
+        };
+        sums.rows = (self.rows.len() / (inputs + 1)) as u64;
+
+        let validation = if self.has_ended {
+            self.validate_own_model(&sums, held_out_rows)
+        } else {
+            self.validate_version(held_out_rows)
+        };
+        sums.validation = Some(SiteValidation { has_ended: self.has_ended, ..validation.unwrap_or_default() });
+        Ok(Some(sums))
+    }
+
+    /// Trees can memorize their rows. Returns the rows to fit, and those that no version ever learns.
+    fn split_rows(&self) -> [Vec<f32>; 2] {
+        let rows = self.rows.chunks_exact(self.plan.columns() + 1);
+        let first_number = self.learned_rows - rows.len() as u64;
+
+        let mut parts = [Vec::new(), Vec::new()];
+        for (number, row) in (first_number + 1..).zip(rows) {
+            parts[usize::from(hash_u64(number).is_multiple_of(HELD_OUT_STRIDE as u64))].extend_from_slice(row);
+        }
+        parts
+    }
+
+    /// None if there is no version, or it is one of a revision with other inputs or classes.
+    fn validate_version(&self, held_out_rows: Option<&[f32]>) -> Option<SiteValidation> {
+        let (version, runner) = self.versions.validated.as_ref().zip(self.versions.candidate.as_ref())?;
+        if version.constant.len() != self.plan.learner.classes.len().max(1) {
+            return None;
+        }
+
+        let length = self.plan.columns() + 1;
+        let new_rows = (self.new_rows as usize).min(self.rows.len() / length);
+        let new_values = (new_rows >= NEW_ROWS_MIN).then(|| &self.rows[self.rows.len() - new_rows * length..]);
+
+        let score_rows = |rows: &ValidationRows| runner.score_learner_rows(&self.plan, rows.rows());
+        let evidence = self.collect_evidence(new_values.or(held_out_rows), version.constant.clone(), score_rows)?;
+        Some(SiteValidation { version: version.number, evidence, has_ended: false })
+    }
+
+    /// A site whose input has ended gets no further version. None if its rows alone make no model.
+    fn validate_own_model(&self, sums: &SiteSums, held_out_rows: Option<&[f32]>) -> Option<SiteValidation> {
+        let inputs = self.plan.columns();
+        let model = merge(&self.plan.learner, std::slice::from_ref(sums), &column_names(&self.plan), &[])?;
+
+        let score_rows = |rows: &ValidationRows| {
+            let values = rows.rows().flat_map(|row| &row[..inputs]).copied().collect();
+            boost::predict(&ModelRunner::of_learner(&model.file, inputs)?, values, inputs)
+        };
+        let evidence =
+            self.collect_evidence(held_out_rows, sums.labels.compute_constant(&self.plan.learner), score_rows)?;
+        Some(SiteValidation { version: 0, evidence, has_ended: true })
+    }
+
+    /// Without unlearned rows, the whole window is used, and the gate demands a larger gain.
+    fn collect_evidence(
+        &self,
+        unlearned_rows: Option<&[f32]>,
+        constant: Vec<f64>,
+        score_rows: impl Fn(&ValidationRows) -> Result<Vec<f64>>,
+    ) -> Option<GateEvidence> {
+        let learner = &self.plan.learner;
+        let inputs = self.plan.columns();
+        let values = unlearned_rows.unwrap_or(&self.rows);
+
+        let mut rows = ValidationRows::new(learner, inputs, constant);
+        rows.hold_out(values, (values.len() / (inputs + 1)).div_ceil(count_rows_max(learner, inputs)).max(1));
+
+        let champion = self.versions.champion.as_ref();
+        let champion_scores = champion.and_then(|champion| champion.score_learner_rows(&self.plan, rows.rows()).ok());
+        let mut evidence = GateEvidence::collect(&rows, &score_rows(&rows).ok()?, &champion_scores.unwrap_or_default());
+
+        if unlearned_rows.is_none() {
+            let is_bayes = learner.algorithm == LearningAlgorithm::NaiveBayes;
+            evidence.fitted_parameters = (inputs * if is_bayes { 2 * (learner.classes.len() - 1) } else { 1 }) as u32;
+        }
+        Some(evidence)
+    }
+}

@@ -1,0 +1,228 @@
+//! What `ML_LEARN` does with one row and the model of its key: predict, screen, learn.
+
+use super::lasting_alarms::LastingAlarms;
+use super::rows::{LearnerBatch, TrainingLabel, profiled_inputs};
+use super::state::LearnedModelState;
+use super::warnings::{OutlierCounts, OutlyingSites};
+use crate::learn::guard::{GuardSettings, LabelledRow, OutlierGuard, Screening};
+use crate::learn::site_levels::SiteScreening;
+use crate::learn::{OnlineLearner, loss};
+use crate::metrics::OperatorMetrics;
+use arrow_array::{ArrayRef, StringArray};
+use ef_proto::counters::Counter;
+use ef_proto::plan::{Learn, LearningAlgorithm};
+use ef_proto::rpc::InputWarning;
+
+const BASELINE_REMEDY: &str = "Check the machine. If it is healthy, its baseline is from another state, such as a stop: start a new warm-up with 'reset'.";
+const FOREST_REMEDY: &str =
+    "Check the machines. If they are healthy, set 'outliers' = 'learn' until the model has their new state.";
+
+/// What a batch has beside the values that are learned.
+pub struct BatchContext<'a> {
+    pub keys: &'a [ArrayRef],
+    pub sites: Option<&'a StringArray>,
+    pub now_ms: i64,
+}
+
+/// Trains the models of all keys, and counts what they skip.
+pub struct RowTrainer {
+    plan: Learn,
+    pub online: OnlineLearner,
+    guard: Option<GuardSettings>,
+    has_window: bool,
+    /// The positions in a row of the inputs that versions have a profile of, and a reused buffer for their values.
+    profiled: Vec<usize>,
+    profiled_values: Vec<f64>,
+    pub unlearned_rows: u64,
+    warm_up_rows: u64,
+    outliers: OutlierCounts,
+    pub outlying_sites: OutlyingSites,
+    pub alarms: LastingAlarms,
+}
+
+impl RowTrainer {
+    pub fn new(plan: &Learn) -> RowTrainer {
+        RowTrainer {
+            plan: plan.clone(),
+            online: OnlineLearner::new(&plan.learner, plan.columns()),
+            guard: GuardSettings::new(&plan.learner),
+            has_window: plan.learner.has_window(),
+            profiled: profiled_inputs(plan).map(|(_, at)| at).collect(),
+            profiled_values: Vec::new(),
+            unlearned_rows: 0,
+            warm_up_rows: 0,
+            outliers: OutlierCounts::default(),
+            outlying_sites: OutlyingSites::default(),
+            alarms: LastingAlarms::default(),
+        }
+    }
+
+    /// Scores a row with a baseline that learns no more. Returns the key's new count of consecutive unusual rows.
+    #[inline]
+    pub fn score_row(
+        &mut self,
+        model: &LearnedModelState,
+        rows: &mut LearnerBatch,
+        at: usize,
+        batch: &BatchContext,
+    ) -> u32 {
+        let mut unusual_rows = model.unusual_rows;
+        if let Some((inputs, _, scores, is_scored)) = rows.get(at) {
+            *is_scored = self.online.predict(&model.parameters, inputs, scores);
+            let is_unusual = self.plan.learner.anomalies.is_some_and(|detector| scores[0] > detector.threshold);
+            self.alarms.record_row(&mut unusual_rows, is_unusual, batch.keys, at, batch.now_ms);
+        }
+        unusual_rows
+    }
+
+    /// Predicts and learns a row. A model with a training window has predicted it already.
+    #[inline]
+    pub fn process_row(
+        &mut self,
+        model: &mut LearnedModelState,
+        rows: &mut LearnerBatch,
+        at: usize,
+        batch: &BatchContext,
+    ) {
+        if rows.resets(at) {
+            model.parameters.fill(0.0);
+            model.guard = OutlierGuard::default();
+        }
+
+        let time_ms = rows.time_ms(at);
+        let Some((inputs, label, scores, is_scored)) = rows.get(at) else { return };
+        if !self.has_window {
+            *is_scored = self.online.predict(&model.parameters, inputs, scores);
+        }
+        let scores = is_scored.then_some(&*scores);
+
+        let is_fault = self.track_alarm(model, scores, at, batch);
+        let TrainingLabel::Known(label) = label else {
+            self.unlearned_rows += u64::from(matches!(label, TrainingLabel::Unusable));
+            return;
+        };
+        let row = LabelledRow { inputs, label, time_ms };
+
+        if batch.sites.is_some_and(|sites| !self.screen_site(model, sites.value(at), row)) {
+            return;
+        }
+        if is_fault {
+            self.outliers.rows += 1;
+        } else if scores.is_none_or(|scores| self.online.learns(scores)) {
+            self.screen_row(model, row, scores);
+        }
+    }
+
+    /// Follows the alarm of a detector. Returns whether the row belongs to a fault that a forest must not learn.
+    #[inline]
+    fn track_alarm(
+        &mut self,
+        model: &mut LearnedModelState,
+        scores: Option<&[f64]>,
+        at: usize,
+        batch: &BatchContext,
+    ) -> bool {
+        let Some(detector) = &self.plan.learner.anomalies else { return false };
+        self.warm_up_rows += u64::from(scores.is_none());
+
+        let score = scores.map_or(0.0, |scores| scores[0]);
+        let is_fault = self.plan.learner.algorithm == LearningAlgorithm::IsolationForest
+            && self.guard.is_some()
+            && model.retraining.get_or_insert_default().fault.record_score(score, detector.threshold);
+
+        self.alarms.record_row(
+            &mut model.unusual_rows,
+            is_fault || score > detector.threshold,
+            batch.keys,
+            at,
+            batch.now_ms,
+        );
+        is_fault
+    }
+
+    /// Returns whether the row may be learned.
+    fn screen_site(&mut self, model: &mut LearnedModelState, site: &str, row: LabelledRow) -> bool {
+        let Some(settings) = &self.guard else { return true };
+
+        match model.sites.get_or_insert_default().screen_row(settings, site, row) {
+            SiteScreening::Learn => return true,
+            SiteScreening::Wait => self.unlearned_rows += 1,
+            SiteScreening::Skip => self.outliers.rows += 1,
+            SiteScreening::Restart => {
+                self.unlearned_rows += 1;
+                // Trees keep such rows apart by themselves, and their window may have failures that took long to collect.
+                if self.plan.learner.algorithm != LearningAlgorithm::BoostedTrees {
+                    tracing::warn!(
+                        "model `{}` starts again, because it has learned an outlying site",
+                        self.plan.model.name
+                    );
+                    model.forget_rows();
+                }
+            }
+        }
+        false
+    }
+
+    #[inline]
+    fn screen_row(&mut self, model: &mut LearnedModelState, row: LabelledRow, scores: Option<&[f64]>) {
+        let Some(settings) = self.guard.as_ref().filter(|_| self.plan.site.is_none()) else {
+            model.guard = OutlierGuard::default();
+            return self.learn_row(model, row, scores);
+        };
+
+        let has_learned = model.parameters[0] > 0.0 || self.has_window && model.watch.is_some();
+        let screening = model.guard.screen_row(settings, row, has_learned);
+        self.outliers.record(&screening);
+
+        match screening {
+            Screening::Learn => self.learn_row(model, row, scores),
+            Screening::Skip(_) => {}
+            Screening::Relearn(screened) => {
+                model.forget_rows();
+                screened.iter().for_each(|row| self.learn_row(model, row, None));
+            }
+        }
+        if self.online.is_final(&model.parameters) {
+            model.guard = OutlierGuard::default();
+        }
+    }
+
+    fn learn_row(&mut self, model: &mut LearnedModelState, row: LabelledRow, scores: Option<&[f64]>) {
+        let learner = &self.plan.learner;
+        if !self.has_window {
+            self.online.learn(&mut model.parameters, row.inputs, row.label);
+        } else if learner.window_ms.is_some() {
+            model.retraining.get_or_insert_default().window.push(learner, row.time_ms, row.inputs, row.label);
+        } else {
+            model.window.get_or_insert_default().push(row.inputs, row.label, learner.window_rows);
+        }
+
+        let Some(publish) = &self.plan.publish else { return };
+        if let Some(scores) = scores.filter(|_| learner.has_gate() && !self.has_window) {
+            model.recent.get_or_insert_default().add_row(learner, row, scores);
+        }
+
+        let trigger = model.watch.get_or_insert_default();
+        if learner.is_classifier() {
+            trigger.learns_class(row.label);
+        }
+
+        let mut profiled_values = row.inputs;
+        if self.profiled.len() < row.inputs.len() {
+            self.profiled_values.clear();
+            self.profiled_values.extend(self.profiled.iter().map(|at| row.inputs[*at]));
+            profiled_values = &self.profiled_values;
+        }
+        trigger.learned(publish, profiled_values, scores.and_then(|scores| loss(learner, scores, row.label)));
+    }
+
+    pub fn update_metrics(&self, metrics: &OperatorMetrics, held_version: Option<InputWarning>) {
+        metrics.set(Counter::UnlearnedRows, self.unlearned_rows);
+        metrics.set(Counter::OutlierRows, self.outliers.rows);
+        metrics.set(Counter::WarmUpRows, self.warm_up_rows);
+
+        let alarms = self.alarms.describe(if self.has_window { FOREST_REMEDY } else { BASELINE_REMEDY });
+        let warnings = [held_version, self.outlying_sites.warning.clone(), self.outliers.describe(&self.plan), alarms];
+        metrics.set_warnings(warnings.into_iter().flatten().collect());
+    }
+}

@@ -1,0 +1,96 @@
+//! What a learner has skipped or held back, as counts and as the warnings that `efctl why` shows.
+
+use super::rows::column_names;
+use crate::learn::guard::Screening;
+use ef_proto::plan::Learn;
+use ef_proto::rpc::InputWarning;
+use std::collections::BTreeMap;
+
+/// A learner that has skipped this many rows in a row has stopped learning.
+const CONSECUTIVE_ROWS_MAX: u64 = 256;
+
+const NAMED_SITES_MAX: usize = 8;
+
+fn warn(subject: String, detail: String, remedy: &str) -> InputWarning {
+    InputWarning { subject, detail, remedy: remedy.into(), is_urgent: true }
+}
+
+/// Logs a warning, for a job that ends before anyone can inspect it.
+pub fn log_warning(plan: &Learn, InputWarning { subject, detail, remedy, .. }: &InputWarning) {
+    tracing::warn!("model `{}`: {subject}: {detail}. {remedy}", plan.model.name);
+}
+
+fn name_column(plan: &Learn, column: usize) -> String {
+    column_names(plan).get(column).map_or_else(|| "the label".into(), |name| format!("`{name}`"))
+}
+
+pub fn describe_held_version(number: u32, reason: &str) -> InputWarning {
+    let remedy = "Training continues. Check the labels and inputs. `efctl model promote` overrides the gate, and \
+                  'publish.gate' = 'false' turns it off.";
+    warn(format!("version {number} is held back"), reason.into(), remedy)
+}
+
+/// The outlying sites of a learner, as they were last reported.
+#[derive(Default)]
+pub struct OutlyingSites {
+    sites: Vec<String>,
+    pub warning: Option<InputWarning>,
+}
+
+impl OutlyingSites {
+    pub fn update(&mut self, plan: &Learn, outlying: &BTreeMap<String, u32>) {
+        if self.sites.iter().eq(outlying.keys()) {
+            return;
+        }
+        self.sites = outlying.keys().cloned().collect();
+
+        let describe_site = |(site, column): (&String, &u32)| {
+            format!("{} at site `{:.100}`", name_column(plan, *column as usize), site.escape_debug().to_string())
+        };
+        let named = Vec::from_iter(outlying.iter().take(NAMED_SITES_MAX).map(describe_site));
+        let subject = if outlying.len() == 1 {
+            "a site is held back".into()
+        } else {
+            format!("{} sites are held back", outlying.len())
+        };
+        let detail = format!("the values of {} are far from those of most sites", named.join(", "));
+        let remedy = "Check the site's units and sensors. If its values are right, set 'outliers' = 'learn'.";
+
+        self.warning = (!outlying.is_empty()).then(|| warn(subject, detail, remedy));
+        self.warning.iter().for_each(|warning| log_warning(plan, warning));
+    }
+}
+
+/// The rows that the guards of an operator have skipped.
+#[derive(Default)]
+pub struct OutlierCounts {
+    pub rows: u64,
+    consecutive_rows: u64,
+    last_column: usize,
+}
+
+impl OutlierCounts {
+    #[inline]
+    pub fn record(&mut self, screening: &Screening) {
+        match screening {
+            Screening::Learn => self.consecutive_rows = 0,
+            Screening::Relearn(screened) => self.rows += screened.outliers,
+            Screening::Skip(column) => {
+                self.rows += 1;
+                self.consecutive_rows += 1;
+                self.last_column = *column;
+            }
+        }
+    }
+
+    pub fn describe(&self, plan: &Learn) -> Option<InputWarning> {
+        (self.consecutive_rows >= CONSECUTIVE_ROWS_MAX).then(|| {
+            let detail = format!("{} has only error codes or outliers", name_column(plan, self.last_column));
+            warn(
+                "it has stopped learning".into(),
+                detail,
+                "Check the sensor. If its values are right, set 'outliers' = 'learn'.",
+            )
+        })
+    }
+}
