@@ -20,6 +20,9 @@ const CHAMPION_MARGIN: f64 = 0.03;
 /// With fewer rows outside the most frequent class, no classifier can prove itself. It then only has to beat random guesses.
 const MINORITY_ROWS_MIN: u64 = 10;
 
+/// Nor could it lose beyond noise, so it may make only one more mistake than the champion. A mistake has a loss of up to 2.
+const FEW_ROWS_DEFICIT_MAX: f64 = 2.5;
+
 #[derive(Clone, Copy, PartialEq, prost::Message)]
 struct Sums {
     #[prost(double, tag = "1")]
@@ -159,8 +162,9 @@ impl GateEvidence {
         self.class_rows.iter_mut().zip(&other.class_rows).for_each(|(rows, more)| *rows = rows.saturating_add(*more));
     }
 
-    pub fn remove_champion(&mut self) {
-        self.champion = Comparison::default();
+    fn has_few_minority_rows(&self) -> bool {
+        let all_rows = self.class_rows.iter().copied().fold(0, u64::saturating_add);
+        self.class_rows.iter().max().is_some_and(|majority_rows| all_rows - majority_rows < MINORITY_ROWS_MIN)
     }
 
     /// The reason to hold the version back, if any.
@@ -184,18 +188,17 @@ impl GateEvidence {
             return true;
         }
 
-        let Some(majority_rows) = self.class_rows.iter().max() else { return false };
-        let minority_rows = self.class_rows.iter().copied().fold(0, u64::saturating_add) - majority_rows;
         let beats_guesses = self.correct_weight * self.class_rows.len() as f64 > self.constant.weight;
         let follows_labels = self.association.exceeds_noise(ASSOCIATION_ERRORS + optimism);
 
-        self.constant.gain.total.is_finite() && beats_guesses && (follows_labels || minority_rows < MINORITY_ROWS_MIN)
+        self.constant.gain.total.is_finite() && beats_guesses && (follows_labels || self.has_few_minority_rows())
     }
 
     fn loses_to_champion(&self) -> bool {
         let deficit = Sums { total: -self.champion.gain.total, ..self.champion.gain };
         let margin = CHAMPION_MARGIN * self.constant.rival_loss / self.constant.weight * self.champion.weight;
 
-        deficit.exceeds_noise(CHAMPION_ERRORS) && deficit.total > margin
+        let misses_failures = self.has_few_minority_rows() && deficit.total > FEW_ROWS_DEFICIT_MAX;
+        deficit.total > margin && (deficit.exceeds_noise(CHAMPION_ERRORS) || misses_failures)
     }
 }

@@ -25,21 +25,30 @@ const RELATIVE_ROUNDING: f64 = 1e-9;
 const FIRST_ROWS: usize = 16;
 const BASELINE_FIRST_ROWS: usize = 64;
 
-/// Outliers are a new level once their count reaches `LASTING_ROWS`. Each other row of their class subtracts `RELIEF`, so they
-/// must be more than a fifth of its rows.
-const LASTING_ROWS: f32 = 20.0;
-const RELIEF: f32 = 0.25;
+/// Outliers are a new level or operating mode once their count reaches `LASTING_ROWS`. Each other row of their class subtracts
+/// `RELIEF`, so they must be more than about 4 % of its rows.
+const LASTING_ROWS: f32 = 16.0;
+const RELIEF: f32 = 0.04;
+
+/// The count for a kind of failure: outliers that only a rare class has.
+const RARE_CLASS_ROWS: f32 = 2.0;
+
+/// The other classes are rare once one class has this many rows more than all of them.
+const MAJORITY_LEAD: u32 = 32;
+
+/// Measurements vary and error codes do not, so a repeated value counts only this much. The 0 of a stopped machine counts fully.
+const REPEATED_VALUE_ROWS: f32 = 1.0 / 16.0;
 
 /// Whether a value is the limit of a register, which devices send when they have no reading.
 pub fn is_register_limit(value: f64) -> bool {
     const LIMITS: [f32; 6] = [32767.0, 32768.0, 65534.0, 65535.0, 2_147_483_648.0, 4_294_967_296.0];
 
-    LIMITS.contains(&(value.abs() as f32)) || value.abs() >= 1e30
+    value.abs() >= 32767.0 && (LIMITS.contains(&(value.abs() as f32)) || value.abs() >= 1e30)
 }
 
 /// Whether a value is a usual marker for a missing reading. Far from the other values, it is never a new level.
 pub fn is_error_code(value: f64) -> bool {
-    is_register_limit(value) || [-999.0, -9999.0, 9999.0, -99999.0, 99999.0].contains(&value)
+    is_register_limit(value) || matches!(value, -999.0 | -9999.0 | 9999.0 | -99999.0 | 99999.0)
 }
 
 /// A row to learn. `label` is the class index or the regression target; an unsupervised learner has 0.
@@ -56,6 +65,8 @@ pub struct GuardSettings {
     first_rows: usize,
     is_baseline: bool,
     is_regression: bool,
+    /// Trees only compare inputs, so they skip no input but error codes.
+    has_trees: bool,
 }
 
 impl GuardSettings {
@@ -66,6 +77,7 @@ impl GuardSettings {
         (!learner.learns_outliers).then_some(GuardSettings {
             first_rows: warm_up_rows.clamp(FIRST_ROWS as u64, BASELINE_FIRST_ROWS as u64) as usize,
             is_baseline: learner.algorithm == LearningAlgorithm::Mahalanobis,
+            has_trees: learner.algorithm == LearningAlgorithm::BoostedTrees,
             is_regression: learner.algorithm.needs_label() && learner.classes.is_empty(),
         })
     }
@@ -89,7 +101,7 @@ pub enum Screening {
     Learn,
     /// The value in this column is an outlier.
     Skip(usize),
-    /// The learner must forget its first rows, of which this is the last, and learn these instead.
+    /// The learner must forget all rows up to this one, and learn these instead.
     Relearn(Box<ScreenedRows>),
 }
 
@@ -133,6 +145,16 @@ pub struct OutlierGuard {
     /// For each class, the count that `LASTING_ROWS` refers to. Empty while all are 0.
     #[prost(float, repeated, tag = "5")]
     recent_outliers: Vec<f32>,
+    #[prost(float, tag = "6")]
+    last_outlier: f32,
+    /// One bit for each class that has had an outlier other than an error code.
+    #[prost(uint64, tag = "7")]
+    outlying_classes: u64,
+    /// The bit of the most frequent class and its lead, by the majority vote of Boyer and Moore.
+    #[prost(uint64, tag = "8")]
+    majority_class: u64,
+    #[prost(uint32, tag = "9")]
+    majority_lead: u32,
 }
 
 impl OutlierGuard {
@@ -150,8 +172,13 @@ impl OutlierGuard {
         }
 
         if is_outside {
+            if !settings.has_trees
+                && self.pair_with_ranges(settings, row).any(|(range, value)| is_first_reading(range, value))
+            {
+                return self.start_again(row);
+            }
             if let Some(column) = self.find_outlier(settings, row)
-                && !self.record_outlier(settings, row)
+                && !self.record_outlier(settings, row, column)
             {
                 return Screening::Skip(column);
             }
@@ -161,8 +188,28 @@ impl OutlierGuard {
         if !self.recent_outliers.is_empty() {
             self.record_inlier(settings.class_of(row));
         }
-        self.learned_classes |= settings.class_bit(row);
+        self.record_class(settings.class_bit(row));
         Screening::Learn
+    }
+
+    fn start_again(&mut self, row: LabelledRow) -> Screening {
+        *self = OutlierGuard::default();
+        append_row(&mut self.values, row);
+        Screening::Relearn(Box::new(ScreenedRows {
+            values: self.values.clone(),
+            inputs: row.inputs.len(),
+            outliers: 0,
+        }))
+    }
+
+    #[inline]
+    fn record_class(&mut self, class_bit: u64) {
+        self.learned_classes |= class_bit;
+        if self.majority_lead == 0 {
+            self.majority_class = class_bit;
+        }
+        self.majority_lead =
+            self.majority_lead.saturating_add_signed(if self.majority_class == class_bit { 1 } else { -1 });
     }
 
     fn find_outlier(&self, settings: &GuardSettings, row: LabelledRow) -> Option<usize> {
@@ -174,7 +221,13 @@ impl OutlierGuard {
             REACH
         };
 
-        self.pair_with_ranges(settings, row).position(|(range, value)| is_outlier(range, value, reach))
+        self.pair_with_ranges(settings, row).enumerate().position(|(column, (range, value))| {
+            is_outlier(
+                range,
+                value,
+                if settings.has_trees && column < row.inputs.len() { f64::INFINITY } else { reach },
+            )
+        })
     }
 
     fn pair_with_ranges(&self, settings: &GuardSettings, row: LabelledRow) -> impl Iterator<Item = ([f64; 2], f64)> {
@@ -189,17 +242,22 @@ impl OutlierGuard {
     }
 
     /// Returns whether the outliers have become a new level.
-    fn record_outlier(&mut self, settings: &GuardSettings, row: LabelledRow) -> bool {
+    fn record_outlier(&mut self, settings: &GuardSettings, row: LabelledRow, column: usize) -> bool {
         let is_code = |(range, value)| is_error_code(value) && is_outlier(range, value, REACH);
         if self.pair_with_ranges(settings, row).any(is_code) {
             return false;
         }
 
-        let class = settings.class_of(row);
-        self.recent_outliers.resize(self.recent_outliers.len().max(class + 1), 0.0);
-        self.recent_outliers[class] += 1.0;
+        let value = *row.inputs.get(column).unwrap_or(&row.label) as f32;
+        let is_repeated = std::mem::replace(&mut self.last_outlier, value) == value && value != 0.0;
 
-        let is_lasting = self.recent_outliers[class] >= LASTING_ROWS;
+        let class = settings.class_of(row);
+        self.outlying_classes |= settings.class_bit(row);
+        self.recent_outliers.resize(self.recent_outliers.len().max(class + 1), 0.0);
+        self.recent_outliers[class] += if is_repeated { REPEATED_VALUE_ROWS } else { 1.0 };
+
+        let is_failure = self.majority_lead >= MAJORITY_LEAD && self.outlying_classes & self.majority_class == 0;
+        let is_lasting = self.recent_outliers[class] >= if is_failure { RARE_CLASS_ROWS } else { LASTING_ROWS };
         if is_lasting {
             self.recent_outliers.clear();
         }
@@ -238,6 +296,9 @@ impl OutlierGuard {
         for column in 0..columns {
             values.clear();
             values.extend(first_rows.iter().skip(column).step_by(inputs + 2).filter(|value| !value.is_nan()));
+            if !values.iter().all(|value| is_error_code(*value)) {
+                values.retain(|value| !is_error_code(*value));
+            }
             self.values.extend(find_usual_range(&mut values, settings.is_baseline));
         }
 
@@ -286,6 +347,11 @@ fn find_usual_range(values: &mut [f64], is_baseline: bool) -> [f64; 2] {
         }
     }
     range
+}
+
+/// Whether a sensor that has sent only an error code has come to life. The model has learned that code as a constant.
+fn is_first_reading([low, high]: [f64; 2], value: f64) -> bool {
+    low == high && is_error_code(low) && !is_error_code(value) && (value - low).abs() > 0.5 * low.abs()
 }
 
 /// A missing value, which is NaN, is outside no range.

@@ -1,7 +1,7 @@
 //! An item-to-item recommender: how often each item was clicked, and how often two items were clicked by the same customer.
 //!
 //! A click adds 1 to n(item), and to c(item, j) and c(j, item) for each j of the customer's latest items. The score of an
-//! item k is the sum of c(j, k) / √(n(j) n(k)) over these j, where each n counts as at least [`CLICKS_FLOOR`]. Items are
+//! item k is the sum of c(j, k) / √(n(j) n(k)) over these j, where each n counts as at least `CLICKS_FLOOR`. Items are
 //! numbered, and a number is reused after its item has been dropped.
 
 use ef_proto::plan::RecommenderSettings;

@@ -55,6 +55,9 @@ pub struct PublishTrigger {
     /// The class of all rows that a classifier has learned, until it learns a row of another class.
     #[prost(double, optional, tag = "12")]
     sole_class: Option<f64>,
+    /// When the first version of these rows was created; 0 if there is none, or if an earlier release created it.
+    #[prost(int64, tag = "13")]
+    first_made_ms: i64,
 }
 
 /// The training statistics that are published with a model version.
@@ -148,6 +151,11 @@ impl PublishTrigger {
         }
     }
 
+    /// The time of the first known version. The `rows` of older versions count the rows of another run.
+    pub fn find_first_version_ms(&self) -> Option<i64> {
+        [self.first_made_ms, self.made_ms].into_iter().find(|time_ms| *time_ms != 0)
+    }
+
     /// Whether a version that was held back should be followed by another, whatever the interval: once the rows have doubled.
     pub fn is_retry_due(&self, publish: &PublishPolicy) -> bool {
         self.fresh >= publish.min_rows.max(self.rows / 2)
@@ -168,6 +176,7 @@ impl PublishTrigger {
             rows,
             adwin,
             made_ms: now_ms.max(1),
+            first_made_ms: self.find_first_version_ms().unwrap_or(now_ms),
             profile: profile.clone(),
             ..PublishTrigger::default()
         };

@@ -92,8 +92,7 @@ impl SiteGate {
 
     /// The verdict for a version that is merged now. Once no site runs, the evidence for their own models has to decide.
     pub fn decide_new_version(&self, has_input_ended: bool) -> GateVerdict {
-        let sites = self.list_validations().count();
-        if sites == 0 {
+        if self.list_validations().next().is_none() {
             return GateVerdict::Passed;
         }
         if !has_input_ended && self.list_validations().any(|site| !site.has_ended) {
@@ -102,10 +101,6 @@ impl SiteGate {
 
         let mut evidence = GateEvidence::default();
         self.list_validations().for_each(|site| evidence.merge(&site.evidence));
-        if sites > 1 {
-            // The model of one site may well lose to a champion of all.
-            evidence.remove_champion();
-        }
         decide(&evidence)
     }
 

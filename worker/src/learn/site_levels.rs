@@ -142,8 +142,9 @@ pub enum SiteScreening {
     Learn,
     /// The site has not been compared yet.
     Wait,
-    /// The row or its site is an outlier.
-    Skip,
+    /// The value in this column is an outlier.
+    SkipRow(usize),
+    SkipSite,
     /// The model has learned rows of a site that has turned out to be outlying, so it must start again.
     Restart,
 }
@@ -183,19 +184,22 @@ impl SiteGuards {
         let site = self.sites.get_mut(name).expect("it was just added");
 
         let had_ranges = site.guard.has_ranges;
-        if let Screening::Skip(_) = site.guard.screen_row(settings, row, false) {
-            return SiteScreening::Skip;
+        if let Screening::Skip(column) = site.guard.screen_row(settings, row, false) {
+            return SiteScreening::SkipRow(column);
         }
         if had_ranges {
             site.levels.add_row(settings, row, RECENT_ROWS);
             site.measured_rows += 1;
+        } else {
+            site.levels = SiteLevels::default();
+            site.measured_rows = 0;
         }
 
         let measured_rows = site.measured_rows;
         let screening = if measured_rows <= COMPARISON_ROWS {
             SiteScreening::Wait
         } else if self.outlying.contains_key(name) {
-            SiteScreening::Skip
+            SiteScreening::SkipSite
         } else {
             site.is_learned = true;
             SiteScreening::Learn

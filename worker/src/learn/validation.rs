@@ -86,6 +86,9 @@ pub struct ValidationRows {
     /// The number of the learner's rows for each of these.
     #[prost(double, tag = "6")]
     pub stride: f64,
+    /// The learner's versions since this time may have memorized the older rows. None: it has none, or is an online model.
+    #[prost(int64, optional, tag = "7")]
+    pub memorized_since_ms: Option<i64>,
 }
 
 impl ValidationRows {

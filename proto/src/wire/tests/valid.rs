@@ -439,8 +439,19 @@ pub fn with_models() -> Plan {
         slow_ms: 9,
     };
     let (ttl_ms, publish, time, reset, federation) = Default::default();
-    let learn =
-        Learn { model, learner, args: args(), label: Some(1), keys: keys(), ttl_ms, publish, time, reset, federation };
+    let learn = Learn {
+        site: None,
+        model,
+        learner,
+        args: args(),
+        label: Some(1),
+        keys: keys(),
+        ttl_ms,
+        publish,
+        time,
+        reset,
+        federation,
+    };
     let limits =
         RecommenderSettings { history: 1, count: 2, remember: 3, max_neighbours: 4, max_items: 5, half_life: 6 };
     let change = Change {

@@ -34,7 +34,10 @@ fn error_codes_are_skipped_wherever_they_come_and_a_new_level_is_learned() {
         ("IF(n = 0, 7777, x)", "x", 1),
         ("IF(n BETWEEN 1000 AND 1499, 65535, x)", "x", 500),
         ("x", "IF(n IN (15, 3490), -1e9, x)", 2),
-        ("x", "IF(n >= 2000, 500 + x, x)", 19),
+        ("x", "IF(n >= 2000, 500 + x, x)", 15),
+        ("IF(n < 6, 65535, x)", "x", 6),
+        ("IF(n < 40 OR n = 900, 65535, x)", "x", 1),
+        ("IF(n BETWEEN 3000 AND 3099, 6553.5, x)", "x", 100),
     ] {
         let found = regress(a, label, "");
         assert!(found.0 < 0.01 && found.1 == outliers, "{a}, {label}: {found:?}");
@@ -51,6 +54,20 @@ fn rare_failures_far_from_the_healthy_rows_are_learned() {
         learn(columns, "BOOLEAN 'naive-bayes'", "DESCRIPTOR(label),", "ML_F1(label, o) FILTER (WHERE n > 1000)"),
         (1.0, 0)
     );
+}
+
+#[test]
+fn recurring_kinds_of_failure_and_operating_modes_are_learned() {
+    let columns =
+        "IF(MOD(n, 200) = 199, 50 + x, x) AS a, IF(MOD(n, 200) = 99, 3 + y, y) AS b, MOD(n, 100) = 99 AS label";
+    assert_eq!(
+        learn(columns, "BOOLEAN 'naive-bayes'", "DESCRIPTOR(label),", "ML_F1(label, o) FILTER (WHERE n > 1000)"),
+        (1.0, 2)
+    );
+
+    let columns = "IF(MOD(n, 50) >= 45, 50 + x, x) AS a, y AS b";
+    let (alarms, outliers) = learn(columns, "BOOLEAN 'mahalanobis'", "", "COUNT(*) FILTER (WHERE o)");
+    assert!(alarms == 0.0 && outliers < 30, "{alarms}, {outliers}");
 }
 
 #[test]

@@ -76,7 +76,7 @@ fn score_rows(plan: &Learn, file: &[u8], rows: &ValidationRows) -> Result<Vec<f6
     ModelRunner::of_version(&ModelRunner::declare_learner_inputs(plan), file)?.score_learner_rows(plan, rows.rows())
 }
 
-/// The champion's scores for the newest rows, which it has not learned.
+/// The champion's scores for the rows, without the older ones that it may have memorized.
 fn score_champion(
     plan: &Learn,
     candidate: &ModelVersion,
@@ -91,7 +91,7 @@ fn score_champion(
 
     let count_rows = |version: &ModelVersion| version.metrics.get("rows").copied().unwrap_or_default();
     let newer_rows = count_rows(candidate) - count_rows(&champion.version);
-    if is_own && newer_rows > 0.0 {
+    if is_own && rows.memorized_since_ms.is_some_and(|since_ms| champion.version.at_ms as i64 >= since_ms) {
         let learned_rows = rows.rows().len().saturating_sub((newer_rows / rows.stride) as usize);
         scores.drain(..learned_rows * rows.constant.len());
     }

@@ -145,9 +145,13 @@ impl RowTrainer {
         let Some(settings) = &self.guard else { return true };
 
         match model.sites.get_or_insert_default().screen_row(settings, site, row) {
-            SiteScreening::Learn => return true,
+            SiteScreening::Learn => {
+                self.outliers.record(&Screening::Learn);
+                return true;
+            }
             SiteScreening::Wait => self.unlearned_rows += 1,
-            SiteScreening::Skip => self.outliers.rows += 1,
+            SiteScreening::SkipRow(column) => self.outliers.record(&Screening::Skip(column)),
+            SiteScreening::SkipSite => self.outliers.rows += 1,
             SiteScreening::Restart => {
                 self.unlearned_rows += 1;
                 // Trees keep such rows apart by themselves, and their window may have failures that took long to collect.

@@ -133,8 +133,13 @@ impl LearnOperator {
         let LearnOperator { plan, models, publisher: Some(publisher), trainer, .. } = self else { return Ok(()) };
         models.change(slot, |model| {
             let names: Vec<&str> = profiled_inputs(plan).map(|(name, _)| name).collect();
+            let first_version_ms = model.watch.as_deref().and_then(PublishTrigger::find_first_version_ms);
             let statistics = model.watch.get_or_insert_default().make(&names, now_ms);
-            let Some(FittedModel { file, compared, validation }) = made else { return Ok(()) };
+            let Some(FittedModel { file, compared, mut validation }) = made else { return Ok(()) };
+
+            if let Some(validation) = validation.as_mut().filter(|_| plan.learner.algorithm.needs_window()) {
+                validation.memorized_since_ms = first_version_ms;
+            }
             if trainer.is_some() {
                 model.fitted.clone_from(&file);
             }

@@ -6,8 +6,10 @@ use ef_proto::plan::Learn;
 use ef_proto::rpc::InputWarning;
 use std::collections::BTreeMap;
 
-/// A learner that has skipped this many rows in a row has stopped learning.
-const CONSECUTIVE_ROWS_MAX: u64 = 256;
+/// A skipped row counts as much as this many learned rows. The warning is shown while the excess is at least `EXCESS_MIN`.
+const SKIPPED_ROW_WEIGHT: u64 = 20;
+const EXCESS_MIN: u64 = 100 * SKIPPED_ROW_WEIGHT;
+const EXCESS_MAX: u64 = 120 * SKIPPED_ROW_WEIGHT;
 
 const NAMED_SITES_MAX: usize = 8;
 
@@ -65,7 +67,7 @@ impl OutlyingSites {
 #[derive(Default)]
 pub struct OutlierCounts {
     pub rows: u64,
-    consecutive_rows: u64,
+    excess: u64,
     last_column: usize,
 }
 
@@ -73,21 +75,21 @@ impl OutlierCounts {
     #[inline]
     pub fn record(&mut self, screening: &Screening) {
         match screening {
-            Screening::Learn => self.consecutive_rows = 0,
+            Screening::Learn => self.excess = self.excess.saturating_sub(1),
             Screening::Relearn(screened) => self.rows += screened.outliers,
             Screening::Skip(column) => {
                 self.rows += 1;
-                self.consecutive_rows += 1;
+                self.excess = (self.excess + SKIPPED_ROW_WEIGHT).min(EXCESS_MAX);
                 self.last_column = *column;
             }
         }
     }
 
     pub fn describe(&self, plan: &Learn) -> Option<InputWarning> {
-        (self.consecutive_rows >= CONSECUTIVE_ROWS_MAX).then(|| {
-            let detail = format!("{} has only error codes or outliers", name_column(plan, self.last_column));
+        (self.excess >= EXCESS_MIN).then(|| {
+            let detail = format!("{} has error codes or outliers", name_column(plan, self.last_column));
             warn(
-                "it has stopped learning".into(),
+                "it skips many rows".into(),
                 detail,
                 "Check the sensor. If its values are right, set 'outliers' = 'learn'.",
             )
