@@ -40,7 +40,8 @@ LEARNERS = {
     "baseline-fixed": Learner("'mahalanobis', 'warm-up.rows' = '100', 'adapt' = 'never'", is_keyed=True),
     "baseline-adapting": Learner("'mahalanobis', 'warm-up.rows' = '100', 'adapt' = 'always'", is_keyed=True),
     "forest": Learner("'isolation-forest'", rows=200_000),
-    "trees": Learner("'boosted-trees', 'budget' = '0.5', 'window.rows' = '5000'", "failed", rows=200_000),
+    # The number of trees varies tenfold between similar windows, so this job has 20 fits.
+    "trees": Learner("'boosted-trees', 'budget' = '0.5', 'window.rows' = '2000', 'publish.every' = '1000 s'", "failed", rows=PART_ROWS),
     "auto": Learner("'auto', 'window.rows' = '2000'", "failed", rows=200_000),
 }
 
@@ -51,15 +52,16 @@ def generate_part(path: Path) -> bytes:
     inputs = rng.normal(size=(PART_ROWS, 8))
     target = inputs[:, 0] + inputs[:, 1] + rng.normal(size=PART_ROWS)
 
-    rows = numpy.column_stack([rng.integers(1000, size=PART_ROWS), 50 + inputs, target, target > 1])
-    numpy.savetxt(path, rows, fmt=["machine-%d"] + ["%.3f"] * 9 + ["%d"], delimiter=",")
+    rows = numpy.column_stack([rng.integers(1000, size=PART_ROWS), 50 + inputs, target, target > 1, numpy.arange(PART_ROWS)])
+    numpy.savetxt(path, rows, fmt=["machine-%d"] + ["%.3f"] * 9 + ["%d"] * 2, delimiter=",")
     return path.read_bytes()
 
 
 def write_sql(learner: Learner) -> str:
     keys = "PARTITION BY machine" if learner.is_keyed else ""
     label = f"DESCRIPTOR({learner.label})," if learner.label else ""
-    return f"""CREATE TABLE t (machine STRING, {INPUTS}, target DOUBLE, failed INT)
+    time = ", ts AS TO_TIMESTAMP_LTZ(n, 0), WATERMARK FOR ts AS ts" if "publish.every" in learner.options else ""
+    return f"""CREATE TABLE t (machine STRING, {INPUTS}, target DOUBLE, failed INT, n BIGINT {time})
         WITH ('connector' = 'filesystem', 'path' = 'rows.csv', 'format' = 'csv');
         CREATE MODEL m INPUT ({INPUTS}) OUTPUT (o {learner.output}) WITH ('provider' = 'learn', 'algorithm' = {learner.options});
         CREATE TABLE o WITH ('connector' = 'blackhole') AS SELECT o FROM ML_LEARN(TABLE t {keys}, MODEL m, {label} DESCRIPTOR({NAMES}));"""

@@ -65,8 +65,6 @@ pub struct GuardSettings {
     first_rows: usize,
     is_baseline: bool,
     is_regression: bool,
-    /// Trees only compare inputs, so they skip no input but error codes.
-    has_trees: bool,
 }
 
 impl GuardSettings {
@@ -77,7 +75,6 @@ impl GuardSettings {
         (!learner.learns_outliers).then_some(GuardSettings {
             first_rows: warm_up_rows.clamp(FIRST_ROWS as u64, BASELINE_FIRST_ROWS as u64) as usize,
             is_baseline: learner.algorithm == LearningAlgorithm::Mahalanobis,
-            has_trees: learner.algorithm == LearningAlgorithm::BoostedTrees,
             is_regression: learner.algorithm.needs_label() && learner.classes.is_empty(),
         })
     }
@@ -172,9 +169,7 @@ impl OutlierGuard {
         }
 
         if is_outside {
-            if !settings.has_trees
-                && self.pair_with_ranges(settings, row).any(|(range, value)| is_first_reading(range, value))
-            {
+            if self.pair_with_ranges(settings, row).any(|(range, value)| is_first_reading(range, value)) {
                 return self.start_again(row);
             }
             if let Some(column) = self.find_outlier(settings, row)
@@ -221,13 +216,7 @@ impl OutlierGuard {
             REACH
         };
 
-        self.pair_with_ranges(settings, row).enumerate().position(|(column, (range, value))| {
-            is_outlier(
-                range,
-                value,
-                if settings.has_trees && column < row.inputs.len() { f64::INFINITY } else { reach },
-            )
-        })
+        self.pair_with_ranges(settings, row).position(|(range, value)| is_outlier(range, value, reach))
     }
 
     fn pair_with_ranges(&self, settings: &GuardSettings, row: LabelledRow) -> impl Iterator<Item = ([f64; 2], f64)> {
