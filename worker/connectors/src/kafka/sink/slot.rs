@@ -315,13 +315,14 @@ impl TransactionSlot {
         }
         // If the progress recorded in Kafka names an epoch that is still pending here, this job wrote it after the
         // checkpoint. It is then no sign of a restore to an outdated checkpoint. But a job that is restored from a backup
-        // uses epoch numbers again, so an epoch that it cannot have sent yet does not count.
+        // uses epoch numbers again, so an epoch that it cannot have sent yet does not count. After a second restart, not even
+        // that separates the two. A job that may write rows twice then sends them again, rather than lose them.
         let ours = |found: CommitPosition| {
             Some(found.epoch) <= self.sent && self.pending.iter().any(|(epoch, _)| *epoch == found.epoch)
         };
         if let (Some(found), Some(restored)) = (found, self.unchecked)
             && found.epoch > restored
-            && !ours(found)
+            && (self.allows_rewind || !ours(found))
         {
             if self.allows_rewind {
                 // The marker covers only the restored rows. It stays unchecked until a transaction has replaced it.

@@ -515,3 +515,15 @@ fn marker_from_before_a_restored_backup_drops_no_new_rows() {
         assert_eq!(slot.unchecked(), Some(5));
     }
 }
+
+#[test]
+fn marker_from_before_a_restored_backup_drops_no_rows_that_the_refused_run_has_checkpointed() {
+    let slot = TransactionSlot::new(None, MarkerLostPolicy::Fail, budget(), Bugs::default());
+    let mut slot = slot.restored_from(7, Some(5)).allow_rewind(true);
+    slot.add(7, 1);
+
+    slot.step(Action::Fence, Event::Fenced, 0);
+    slot.step(Action::ReadMarker, Event::Marker(Some(CommitPosition::whole(7))), 0);
+
+    assert_eq!(slot.next(7, 0), Some(Action::Commit { skip: 0, upto: CommitPosition::whole(7) }));
+}
