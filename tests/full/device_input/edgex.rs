@@ -1,13 +1,13 @@
 //! EdgeX events as `dtos/event.go` and `dtos/reading.go` of go-mod-core-contracts write them, in versions 3.1 to 4.0.3.
 
-use super::job::{WebhookJob, assert_rows, stop_job};
+use super::job::{WebhookJob, assert_rows, await_rows, stop_job};
 use serde_json::{Value, json};
 
 /// Posts one event of the source `Temperature` for each array of readings, and returns the printed rows.
 fn read_events(value_type: &str, events: &[Value]) -> String {
     let job =
         WebhookJob::new(&format!("deviceName STRING, resourceName STRING, `value` {value_type}"), "'format' = 'edgex'");
-    let running = job.start(&[]);
+    let mut running = job.start(&[]);
 
     for readings in events {
         let event =
@@ -15,6 +15,7 @@ fn read_events(value_type: &str, events: &[Value]) -> String {
         job.deliver_text(&json!({"payload": {"event": event}}).to_string());
     }
 
+    await_rows(&mut running, events.iter().filter_map(Value::as_array).map(Vec::len).sum());
     stop_job(running, job.work.path()).0
 }
 

@@ -1,6 +1,6 @@
 //! Telegraf mixes measurements in one request, so a bad line costs only that line. A request's precision applies to its times.
 
-use super::job::{WebhookJob, assert_rows, compress_text, stop_job};
+use super::job::{WebhookJob, assert_rows, await_rows, compress_text, stop_job};
 use serde_json::json;
 
 /// Posts `count` points with `bad_line` in their middle, once plain and once compressed, and checks that all points arrive.
@@ -9,9 +9,10 @@ fn check_batch(job: &WebhookJob, count: u32, bad_line: &str) {
     let mut lines: Vec<_> = values.clone().map(|value| format!("room value={value}")).collect();
     lines.insert(lines.len() / 2, bad_line.into());
 
-    let running = job.start(&[]);
+    let mut running = job.start(&[]);
     job.deliver_text(&lines.join("\n"));
     assert_eq!(job.post_body("/", "gzip", &compress_text(&lines.join("\n"))), 204);
+    await_rows(&mut running, 2 * count as usize);
     let (printed, summary) = stop_job(running, job.work.path());
 
     assert_rows(&printed, &["value"], &values.clone().chain(values).map(|value| json!([value])).collect());
@@ -44,7 +45,7 @@ fn only_the_invalid_line_is_ignored() {
 fn precision_applies_to_its_request_only() {
     const NANOS: i64 = 1_800_000_000_000_000_000;
     let job = WebhookJob::new("`time` BIGINT, path STRING METADATA VIRTUAL", "'format' = 'influx'");
-    let running = job.start(&[]);
+    let mut running = job.start(&[]);
 
     for (query, time) in [
         ("precision=h", 500_000),
@@ -58,5 +59,6 @@ fn precision_applies_to_its_request_only() {
     assert_eq!(job.post_body("/write?precision=weeks", "identity", b"m n=1 1"), 400);
 
     let expected = [NANOS, NANOS, NANOS, 7_000_000_000, 7_000].map(|time| json!([time, "/write"]));
+    await_rows(&mut running, expected.len());
     assert_rows(&stop_job(running, job.work.path()).0, &["time", "path"], &json!(expected));
 }

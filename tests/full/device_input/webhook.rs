@@ -1,6 +1,6 @@
 //! A webhook refuses a body that it cannot decompress, and serves more senders than it keeps connections.
 
-use super::job::{WebhookJob, assert_rows, compress_text, read_head, send_post, stop_job};
+use super::job::{WebhookJob, assert_rows, await_rows, compress_text, read_head, send_post, stop_job};
 use ef_tests::ctl::EfctlClient;
 use ef_tests::process::TestHost;
 use ef_tests::servers::ports;
@@ -14,7 +14,7 @@ const SENDERS: usize = 300;
 #[test]
 fn unreadable_encodings_are_refused_before_they_are_acknowledged() {
     let job = WebhookJob::new("n BIGINT", "'format' = 'influx'");
-    let running = job.start(&[]);
+    let mut running = job.start(&[]);
     let point = compress_text("m n=1i");
     let deflated = &point[10..point.len() - 8];
     let oversized = compress_text(&"\n".repeat(1 << 20)).repeat(17);
@@ -24,6 +24,7 @@ fn unreadable_encodings_are_refused_before_they_are_acknowledged() {
     assert_eq!(job.post_body("/", "gzip", &point[..point.len() - 4]), 400);
     assert_eq!(job.post_body("/", "gzip", &point), 204);
 
+    await_rows(&mut running, 1);
     let (printed, summary) = stop_job(running, job.work.path());
     assert_rows(&printed, &["n"], &json!([[1]]));
     assert_eq!([&summary["bad_rows"], &summary["connection_errors"]], [0, 3]);
@@ -33,7 +34,7 @@ fn unreadable_encodings_are_refused_before_they_are_acknowledged() {
 fn all_keep_alive_senders_are_served_and_their_number_is_reported() {
     let job = WebhookJob::new("n BIGINT", "'format' = 'influx', 'listen.max-rate' = '100000'");
     let coordinator = format!("127.0.0.1:{}", ports::free(1)[0]);
-    let running = job.start(&["--listen", &coordinator, "--http", "127.0.0.1:0"]);
+    let mut running = job.start(&["--listen", &coordinator, "--http", "127.0.0.1:0"]);
     let mut connections: Vec<Option<TcpStream>> = (0..SENDERS).map(|_| None).collect();
 
     for n in 0..2 * SENDERS {
@@ -47,6 +48,7 @@ fn all_keep_alive_senders_are_served_and_their_number_is_reported() {
     let ctl = EfctlClient::new(job.work.path(), TestHost::loopback(), &coordinator);
     let ask_why = || ctl.efctl(&["why", "job"]).stdout.split_whitespace().collect::<Vec<_>>().join(" ");
     assert!(wait::until(PATIENCE, || ask_why().contains("more than 192 connections")), "{}", ask_why());
+    await_rows(&mut running, 2 * SENDERS);
     assert_rows(&stop_job(running, job.work.path()).0, &["n"], &(0..2 * SENDERS).map(|n| json!([n])).collect());
 }
 
