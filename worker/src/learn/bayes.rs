@@ -74,14 +74,14 @@ impl BayesModel<'_> {
         for (class, out) in self.classes().zip(&mut *out) {
             let compute_likelihood = |(column, value): (usize, &f64)| {
                 if self.is_category[column] {
-                    return if *value == 0.0 { 0.0 } else { self.estimate_share(class, column).ln() };
+                    return if *value == 0.0 { 1.0 } else { self.estimate_share(class, column) };
                 }
                 let Bell { mean, variance, divisor } = self.find_bell(class, column);
-                (DENSITY_MIN + (-(value - mean).powi(2) / (2.0 * variance)).exp() / divisor).ln()
+                DENSITY_MIN + (-(value - mean).powi(2) / (2.0 * variance)).exp() / divisor
             };
 
             let likelihoods = row.iter().enumerate().map(compute_likelihood);
-            *out = if class[0] > 0.0 { class[0].ln() + likelihoods.sum::<f64>() } else { NEVER };
+            *out = if class[0] > 0.0 { sum_logarithms(class[0], likelihoods) } else { NEVER };
         }
         softmax(out);
     }
@@ -127,6 +127,20 @@ impl BayesModel<'_> {
             (0..priors.len()).flat_map(|class| (0..cells.len()).map(move |cell| f64::from(cell / inputs == class)));
         writer.classes(&Vec::from_iter(sums), &priors, labels, true)
     }
+}
+
+/// Multiplies the factors for as long as their product cannot overflow, which saves most of the logarithms.
+fn sum_logarithms(first: f64, factors: impl Iterator<Item = f64>) -> f64 {
+    let mut sum = 0.0;
+    let mut product = first;
+    for factor in factors {
+        if !(1e-100..1e100).contains(&product) {
+            sum += product.ln();
+            product = 1.0;
+        }
+        product *= factor;
+    }
+    sum + product.ln()
 }
 
 pub fn learn(classes: &mut [f64], row: &[f64], label: usize, weight: f64) {

@@ -292,7 +292,9 @@ impl OutlierGuard {
         }
 
         for row in split_rows(&first_rows, inputs) {
-            if !self.pair_with_ranges(settings, row).any(|(range, value)| is_outlier(range, value, REACH)) {
+            if self.learned_classes & settings.class_bit(row) == 0
+                && !self.pair_with_ranges(settings, row).any(|(range, value)| is_outlier(range, value, REACH))
+            {
                 self.learned_classes |= settings.class_bit(row);
             }
         }
@@ -321,18 +323,23 @@ fn find_usual_range(values: &mut [f64], is_baseline: bool) -> [f64; 2] {
     if values.is_empty() {
         return [0.0; 2];
     }
-    values.sort_unstable_by(f64::total_cmp);
+    let trimmed = (values.len() + 2) / 6;
 
-    let (lowest, rest) = values.split_at((values.len() + 2) / 6);
+    // After a repair, a moving average leads from the fault to the normal level in small steps. A baseline must not follow them.
+    if is_baseline {
+        let low = *values.select_nth_unstable_by(trimmed, f64::total_cmp).1;
+        let high = *values.select_nth_unstable_by(values.len() - 1 - trimmed, f64::total_cmp).1;
+        return [low, high];
+    }
+
+    values.sort_unstable_by(f64::total_cmp);
+    let (lowest, rest) = values.split_at(trimmed);
     let (middle, highest) = rest.split_at(rest.len() - lowest.len());
     let mut range = [middle[0], middle[middle.len() - 1]];
 
-    // After a repair, a moving average leads from the fault to the normal level in small steps. A baseline must not follow them.
-    if !is_baseline {
-        for value in highest.iter().chain(lowest.iter().rev()) {
-            if !is_outlier(range, *value, REACH) {
-                range = [range[0].min(*value), range[1].max(*value)];
-            }
+    for value in highest.iter().chain(lowest.iter().rev()) {
+        if !is_outlier(range, *value, REACH) {
+            range = [range[0].min(*value), range[1].max(*value)];
         }
     }
     range
@@ -349,6 +356,7 @@ fn is_outside_range([low, high]: [f64; 2], value: f64) -> bool {
     (value < low) | (value > high)
 }
 
+#[inline]
 fn is_outlier([low, high]: [f64; 2], value: f64, reach: f64) -> bool {
     let distance = (low - value).max(value - high);
     if distance <= high - low || value.is_nan() {

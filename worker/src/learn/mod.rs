@@ -123,6 +123,16 @@ fn has_variance(mean: f64, variance: f64) -> bool {
     variance > 1e-26 * mean * mean
 }
 
+/// Has no branch, so that the roots and quotients of several columns are computed at once.
+fn standardize(row: &[f64], means: &[f64], variances: &[f64], variances_min: &[f64], scaled: &mut [f64]) {
+    let columns = means.iter().zip(variances).zip(variances_min);
+    for ((scaled, value), ((&mean, &variance), &least)) in scaled.iter_mut().zip(row).zip(columns) {
+        let quotient = (value - mean) / variance.max(least).sqrt();
+        let mask = if has_variance(mean, variance) { u64::MAX } else { 0 };
+        *scaled = f64::from_bits(quotient.to_bits() & mask);
+    }
+}
+
 /// Whether these are the moments of values that are all 0 or 1.
 fn is_flag(mean: f64, variance: f64) -> bool {
     (variance - mean * (1.0 - mean)).abs() < 1e-9
@@ -180,11 +190,7 @@ impl OnlineLearner {
             return self.scaled.copy_from_slice(row);
         }
         let (means, variances) = parameters[1..].split_at(self.inputs);
-        let columns = means.iter().zip(variances).zip(&self.variances_min);
-        for ((scaled, value), ((mean, variance), least)) in self.scaled.iter_mut().zip(row).zip(columns) {
-            let deviation = if variance < least { least } else { variance }.sqrt();
-            *scaled = if has_variance(*mean, *variance) { (value - mean) / deviation } else { 0.0 };
-        }
+        standardize(row, means, variances, &self.variances_min, &mut self.scaled);
     }
 
     /// Whether the model has learned the rows that it needs to predict.

@@ -80,6 +80,7 @@ pub struct VersionStatistics {
 
 impl PublishTrigger {
     /// Records the class of the row that a classifier passes to [`PublishTrigger::learned`] next.
+    #[inline]
     pub fn learns_class(&mut self, class: f64) {
         self.sole_class = Some(class).filter(|class| self.rows == 0 || self.sole_class == Some(*class));
     }
@@ -95,6 +96,7 @@ impl PublishTrigger {
     }
 
     /// Records a learned row. `loss` is that of the prediction before learning it.
+    #[inline]
     pub fn learned(&mut self, publish: &PublishPolicy, row: &[f64], loss: Option<f64>) {
         (self.rows, self.fresh) = (self.rows + 1, self.fresh + 1);
         // Reservoir sampling, with a hash instead of a random number so that a replay samples the same rows.

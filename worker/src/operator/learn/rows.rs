@@ -5,6 +5,7 @@ use crate::learn::{labels, width, winner};
 use crate::model::{ModelRunner, Tensor, TensorValues, bound_columns, numbers};
 use crate::operator::window_assign::times_ms;
 use arrow_array::cast::AsArray;
+use arrow_array::types::Float64Type;
 use arrow_array::{Array, ArrayRef, BooleanArray, Float32Array, Float64Array, RecordBatch, StringArray};
 use arrow_buffer::NullBuffer;
 use ef_proto::plan::{self, InputEncoding, LearnerConfig, LearningAlgorithm};
@@ -105,6 +106,8 @@ fn encode<'a>(column: &ArrayRef, encoding: &InputEncoding, rows: impl Iterator<I
                 None => row[0] = f64::INFINITY,
             }
         }
+    } else if let Some(doubles) = column.as_primitive_opt::<Float64Type>().filter(|doubles| doubles.null_count() == 0) {
+        rows.zip(doubles.values().iter()).for_each(|(row, value)| row[0] = *value);
     } else {
         rows.zip(numbers_or_nan(column)?).for_each(|(row, value)| row[0] = value);
     }
@@ -119,7 +122,12 @@ impl LearnerBatch {
             encode(batch.column(*arg), encoding, values.chunks_exact_mut(inputs).map(|row| &mut row[at..]))?;
         }
         let is_usable = |value: &f64| is_finite(*value) || plan.model.null_is_missing && value.is_nan();
-        let is_whole = values.chunks_exact(inputs).map(|row| row.iter().all(is_usable)).collect();
+        // Counting is vectorized, and most batches have only finite values.
+        let is_whole = if values.iter().filter(|value| value.abs() <= f64::from(f32::MAX)).count() == values.len() {
+            vec![true; rows]
+        } else {
+            values.chunks_exact(inputs).map(|row| row.iter().all(is_usable)).collect()
+        };
         let labels = match plan.label {
             Some(label) => read_labels(&plan.learner, batch.column(label))?,
             None => vec![TrainingLabel::Known(0.0); rows],
