@@ -79,7 +79,8 @@ impl LearnOperator {
         let Some(publish) = self.plan.publish.clone().filter(|_| is_possible) else { return Ok(()) };
         let slot = self.slot(scope)?;
         let (model, name) = (self.models.entry(slot), &self.plan.model.name);
-        let (watch, is_warm) = (model.watch.as_deref(), self.training.online.is_warm(&model.parameters));
+        let watch = model.watch.as_deref();
+        let is_warm = self.training.online.is_warm(&model.parameters);
         if is_last && watch.is_some_and(PublishTrigger::knows_one_class) {
             tracing::warn!("no version of model `{name}` is published: all its training rows have the same label");
         } else if is_last && watch.is_some() && !is_warm {
