@@ -25,7 +25,8 @@ fn decode(decoder: &mut dyn RowDecoder, input: &[u8]) -> usize {
     let form =
         decoder.examine(head).expect("rows of the schema").expect("the format is detected at the end of the input");
     decoder.begin(&Arc::new(form), DecodeStartPosition::default());
-    let (mut at, mut rows) = (0, 0);
+    let mut at = 0;
+    let mut rows = 0;
     loop {
         let decoded = decoder.decode(&input[at..], true);
         at += decoded.consumed;
@@ -48,14 +49,16 @@ fn encode(format: &TableFormat, schema: &Schema, batches: &[RecordBatch], out: &
 /// Encodes each row as a message. Returns the bytes and the end offset of each message.
 fn messages(format: &TableFormat, schema: &Schema, batches: &[RecordBatch]) -> (Vec<u8>, Vec<usize>) {
     let mut encoder = encoder(format, schema, false).expect("a format with an encoder");
-    let (mut out, mut ends) = (Vec::new(), Vec::new());
+    let mut out = Vec::new();
+    let mut ends = Vec::new();
     batches.iter().try_for_each(|batch| encoder.encode_rows(batch, &mut out, &mut ends)).expect("rows of the schema");
     (out, ends)
 }
 
 /// Decodes messages one by one; panics at a bad one.
 fn decode_messages(decoder: &mut dyn RowDecoder, (bytes, ends): &(Vec<u8>, Vec<usize>)) -> usize {
-    let (mut start, mut rows) = (0, 0);
+    let mut start = 0;
+    let mut rows = 0;
     for end in ends {
         rows += decoder.decode_record(&bytes[start..*end], &mut NulledFieldErrors::default()).expect("a whole message");
         start = *end;
@@ -77,7 +80,8 @@ fn reading(folder: &std::path::Path) -> TableFormat {
     let message = "Reading".to_string();
     let descriptor = protobuf::prune(&compiler.encode_file_descriptor_set(), &message)
         .expect("the message is in the descriptor set");
-    let (on_error, null_string) = (OnError::Fail, String::new());
+    let on_error = OnError::Fail;
+    let null_string = String::new();
     TableFormat::Protobuf(ProtobufOptions { on_error, message, descriptor, read_defaults: false, null_string })
 }
 
@@ -89,13 +93,15 @@ fn benches(c: &mut Criterion) {
         OperatorHarness::source(&sql::sensor(&path.to_string_lossy(), query).expect("a query of the workload")).0
     };
     // Plan the sensor table's source twice: with all columns, and with only the three that a tumbling window query reads.
-    let (all, pruned) = (source("filter"), source("tumble"));
+    let all = source("filter");
+    let pruned = source("tumble");
     let readings = deliver(&all);
     let (auctions, _) = OperatorHarness::source(&sql::nexmark(ROWS, "q0").expect("a query of the workload"));
     let events = deliver(&auctions);
     let json = all.format.clone().expect("the sensor file is JSON");
     let csv = TableFormat::Csv(CsvOptions::default());
-    let (mut event_lines, mut csv_lines) = (Vec::new(), Vec::new());
+    let mut event_lines = Vec::new();
+    let mut csv_lines = Vec::new();
     encode(&json, &auctions.physical, &events, &mut event_lines);
     encode(&csv, &all.physical, &readings, &mut csv_lines);
 

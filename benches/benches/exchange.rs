@@ -14,7 +14,8 @@ const TARGETS: usize = 4;
 
 /// Receives until every channel has ended. Returns the number of rows.
 fn drain(gate: &InputGate<()>, channels: usize) -> usize {
-    let (mut open, mut rows) = (channels, 0);
+    let mut open = channels;
+    let mut rows = 0;
     while open > 0 {
         match gate.receive(&|_| false, Duration::from_secs(1)) {
             GateInput::Frame(_, StreamElement::Data(batch)) => rows += batch.num_rows(),

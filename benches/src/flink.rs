@@ -21,6 +21,7 @@ pub fn run(sql: &Path, variables: &[(&str, String)]) -> Result<JobResourceUsage>
         .collect();
     let of =
         |name: &str| measurements.get(name).copied().with_context(|| format!("Flink's output has no {name}: {said}"));
-    let (rows, rss_mb) = (of("rows")? as u64, of("peak_rss_mb")? as u64);
+    let rows = of("rows")? as u64;
+    let rss_mb = of("peak_rss_mb")? as u64;
     Ok(JobResourceUsage { rows, cpu: of("cpu_s")?, elapsed: of("wall_s")?, rss_mb })
 }

@@ -24,7 +24,8 @@ pub fn measure(scratch: &Path, outputs: usize, seconds: u64) -> Result<u64> {
     for home in &homes {
         std::fs::create_dir_all(home.join("in"))?;
     }
-    let (grpc, http) = (format!("{}:7070", cloud.ip), format!("{}:7071", cloud.ip));
+    let grpc = format!("{}:7070", cloud.ip);
+    let http = format!("{}:7071", cloud.ip);
     let _cloud = serve(&cloud, &homes[0], &["--listen", &grpc, "--http", &http])?;
     let owner = homes[0].join("data").display().to_string();
     let above = |args: &[&str]| -> Result<String> {

@@ -87,8 +87,9 @@ impl KuiperProcess {
 
     /// Sends an HTTP request to eKuiper and returns the body of a successful response.
     fn ask(&self, request: &str, body: &Value) -> Result<String> {
-        let (mut stream, body, mut answer) =
-            (TcpStream::connect(("127.0.0.1", self.port))?, body.to_string(), String::new());
+        let mut stream = TcpStream::connect(("127.0.0.1", self.port))?;
+        let body = body.to_string();
+        let mut answer = String::new();
         stream.set_read_timeout(Some(PATIENCE))?;
         stream.write_all(format!("{request} HTTP/1.0\r\nContent-Length: {}\r\n\r\n{body}", body.len()).as_bytes())?;
         stream.read_to_string(&mut answer)?;

@@ -47,8 +47,12 @@ impl SubscriberConnection {
 
     /// Sends messages and returns when all are acknowledged. Without `per_second` they are sent as fast as possible.
     pub fn send(&mut self, messages: u64, per_second: Option<u64>, message: PublishWriter) -> Result<()> {
-        let (started, mut sent, mut taken) = (Instant::now(), 0, 0);
-        let (mut out, mut input, mut held) = (Vec::new(), vec![0; 256 << 10], 0);
+        let started = Instant::now();
+        let mut sent = 0;
+        let mut taken = 0;
+        let mut out = Vec::new();
+        let mut input = vec![0; 256 << 10];
+        let mut held = 0;
         while taken < messages {
             let allowed = messages.min(taken + self.window);
             let upto = per_second.map_or(allowed, |rate| due(started, rate).min(allowed));
@@ -96,7 +100,8 @@ pub struct MosquittoProcess {
 impl MosquittoProcess {
     /// Starts a Mosquitto broker. `inflight` limits its unacknowledged messages to an MQTT 3.1.1 client.
     pub fn start(directory: &Path, inflight: u16) -> Result<MosquittoProcess> {
-        let (port, file) = (free_port()?, directory.join("mosquitto.conf"));
+        let port = free_port()?;
+        let file = directory.join("mosquitto.conf");
         let limits = format!("max_queued_messages 10000000\nmax_inflight_messages {inflight}");
         std::fs::write(&file, format!("listener {port} 127.0.0.1\nallow_anonymous true\nuser root\n{limits}\n"))?;
         let mut command = Command::new("mosquitto");
@@ -115,7 +120,9 @@ impl MosquittoProcess {
         ensure!(packet(&mut stream)?.get(1) == Some(&0), "Mosquitto refuses the publisher");
         let mut acks = stream.try_clone()?;
         let reading = std::thread::spawn(move || std::io::copy(&mut acks, &mut std::io::sink()));
-        let (started, mut sent, mut out) = (Instant::now(), 0, Vec::new());
+        let started = Instant::now();
+        let mut sent = 0;
+        let mut out = Vec::new();
         while sent < messages {
             let upto = due(started, per_second).min(messages);
             out.clear();

@@ -17,7 +17,9 @@ pub struct JobResourceUsage {
 /// Waits for a process that was just started and returns its resource usage. Fails unless it exits successfully.
 #[expect(clippy::disallowed_methods, reason = "a bench reads the clock")]
 pub fn wait(child: Child) -> Result<JobResourceUsage> {
-    let (started, mut status, pid) = (Instant::now(), 0, child.id() as i32);
+    let started = Instant::now();
+    let mut status = 0;
+    let pid = child.id() as i32;
     // SAFETY: this is our own child and nothing else waits for it; both out-pointers are valid until the call returns.
     let (waited, usage) = unsafe {
         let mut usage: libc::rusage = std::mem::zeroed();

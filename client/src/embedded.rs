@@ -328,7 +328,9 @@ impl RunningEmbeddedJob {
     async fn watch(&mut self, look: &mut dyn FnMut(&JobProgress)) -> Outcome {
         let mut tick = tokio::time::interval(VIEW);
         tick.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
-        let (mut restarts, mut failed, mut waits) = (0, 0, String::new());
+        let mut restarts = 0;
+        let mut failed = 0;
+        let mut waits = String::new();
         loop {
             let now = self.progress.borrow_and_update().clone();
             if std::mem::replace(&mut failed, now.failed) < now.failed {
@@ -380,9 +382,10 @@ pub fn here(handle: leader::LeaderHandle) -> CoordinatorEndpoint {
                 break;
             }
             // A leader with an in-memory log is ready almost at once, so the first attempts yield instead of sleeping.
-            match attempt < TURNS {
-                true => tokio::task::yield_now().await,
-                false => tokio::time::sleep(Duration::from_millis(2)).await,
+            if attempt < TURNS {
+                tokio::task::yield_now().await
+            } else {
+                tokio::time::sleep(Duration::from_millis(2)).await
             }
         }
         for number in 0.. {
@@ -451,7 +454,8 @@ impl FinalCheckpoint {
 /// are installed when this returns.
 fn interrupts(requests: mpsc::Sender<StopRequest>) -> Result<impl Future<Output = ()>, String> {
     let handler = |kind| signal(kind).map_err(|e| format!("cannot handle signals: {e}"));
-    let (mut interrupt, mut terminate) = (handler(SignalKind::interrupt())?, handler(SignalKind::terminate())?);
+    let mut interrupt = handler(SignalKind::interrupt())?;
+    let mut terminate = handler(SignalKind::terminate())?;
     // If SIGHUP is ignored, as under `nohup`, the job outlives its terminal.
     let mut hangup = if resources::ignores(libc::SIGHUP) { None } else { Some(handler(SignalKind::hangup())?) };
     // With a SIGXFSZ handler, exceeding the file size limit fails the write instead of killing the process.

@@ -77,7 +77,8 @@ impl Cluster {
                 || format!("`{name}` is not beside efctl in {}; `make build` builds it", options.binaries.display());
             if path.is_file() { Ok(path) } else { Err(missing()) }
         };
-        let (coordinator, worker) = (program("ef-coordinator")?, program("ef-worker")?);
+        let coordinator = program("ef-coordinator")?;
+        let worker = program("ef-worker")?;
         check_port(options.port)?;
         let (data_dir, temporary) = match &options.data_dir {
             Some(given) => (std::path::absolute(given).map_err(|e| format!("{}: {e}", given.display()))?, None),
@@ -112,7 +113,8 @@ impl Cluster {
             let found = ready.get(key).map(|address| format!("http://{address}"));
             found.ok_or_else(|| format!("the coordinator is ready, but did not report its address for {key}"))
         };
-        let (mut url, http) = (address("grpc")?, address("http")?);
+        let mut url = address("grpc")?;
+        let http = address("http")?;
         let mut processes = vec![first];
         let peer = url.clone();
         for (number, port) in (2..).zip(ports) {
@@ -199,7 +201,8 @@ fn peer_ports(data_dir: &Path, coordinators: usize) -> Result<Vec<u16>, String> 
     let mut ports: Vec<u16> =
         std::fs::read_to_string(&path).unwrap_or_default().lines().filter_map(|it| it.parse().ok()).collect();
     if ports.len() >= coordinators {
-        let (shown, known) = (data_dir.display(), ports.len() + 1);
+        let shown = data_dir.display();
+        let known = ports.len() + 1;
         return Err(format!("the cluster in {shown} has {known} coordinators; give --coordinators {known}"));
     }
     let free = (ports.len() + 1..coordinators).map(|_| std::net::TcpListener::bind(("127.0.0.1", 0)));

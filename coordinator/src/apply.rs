@@ -145,9 +145,10 @@ fn find_new_parallelism(job: &JobRecord, spec: &JobSpec) -> Option<u32> {
     let default: Option<u32> = plan.config.get("parallelism.default").and_then(|text| text.trim().parse().ok());
     let is_current = is_same(job, spec);
     // The default of new SQL is known once the job has that SQL.
-    let (wanted, current) = match is_current {
-        true => (spec.parallelism.or(default)?, job.parallelism.or(default).or(Some(1))),
-        false => (spec.parallelism?, job.parallelism),
+    let (wanted, current) = if is_current {
+        (spec.parallelism.or(default)?, job.parallelism.or(default).or(Some(1)))
+    } else {
+        (spec.parallelism?, job.parallelism)
     };
 
     if is_autoscaled(job) {

@@ -149,9 +149,10 @@ impl AuditLog {
         // A line that cannot be parsed is not copied, and the chain shows that it is missing.
         let fetched = lines.lines().filter_map(|line| Some((index_of(line)?, line)));
         fetched.filter(|(index, _)| *index <= gap.through).for_each(|(index, line)| self.queue(index, line));
-        match through >= gap.through {
-            true => gap.later.iter().for_each(|(index, line)| self.queue(*index, line)),
-            false => self.gap = Some(gap),
+        if through >= gap.through {
+            gap.later.iter().for_each(|(index, line)| self.queue(*index, line))
+        } else {
+            self.gap = Some(gap)
         }
         self.sync()
     }
@@ -234,7 +235,9 @@ pub fn read(
         Err(e) if e.kind() == std::io::ErrorKind::NotFound && head.index == 0 => return Ok(()),
         Err(e) => return Err(Error::corrupt(format!("cannot read {}: {e}", path.display()))),
     };
-    let (mut before, mut number, mut last) = (String::new(), 0, 0);
+    let mut before = String::new();
+    let mut number = 0;
+    let mut last = 0;
     for text in BufReader::new(file).lines() {
         let text = text.map_err(|e| Error::corrupt(format!("cannot read {}: {e}", path.display())))?;
         let line = serde_json::from_str::<Line>(&text);

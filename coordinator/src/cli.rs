@@ -137,9 +137,10 @@ struct CheckRestoreArgs {
 fn address(text: &str) -> Result<String, String> {
     let authority = text.parse::<tonic::codegen::http::uri::Authority>().ok();
     let is_valid = authority.is_some_and(|at| at.port_u16().is_some_and(|port| port > 0) && !at.host().is_empty());
-    match is_valid && !text.contains(['@', ',']) {
-        true => Ok(text.into()),
-        false => Err(format!("`{text}` is not an address; use a value such as `coordinator-2:7070`")),
+    if is_valid && !text.contains(['@', ',']) {
+        Ok(text.into())
+    } else {
+        Err(format!("`{text}` is not an address; use a value such as `coordinator-2:7070`"))
     }
 }
 
@@ -211,7 +212,8 @@ async fn join(args: &Args, membership: &MembershipOptions, state: &str) -> anyho
         has_certificate_files: certificates.is_some(),
     };
     let process = membership.process(args.listen, &args.tls.name, args.test_feature_level.unwrap_or(FEATURE_LEVEL));
-    let (token, name) = (args.place.join.as_deref(), args.id.as_deref());
+    let token = args.place.join.as_deref();
+    let name = args.id.as_deref();
     let flags = JoinFlags { peers: &args.peer, token, name, certificates, insecure: args.insecure };
     Ok(group::join(&args.data_dir, flags, process, &settings).await?)
 }
@@ -224,7 +226,8 @@ async fn run(args: Args) -> anyhow::Result<()> {
         .with_context(|| format!("cannot create the data directory {}", args.data_dir.display()))?;
     let nonce = RandomState::new().hash_one(std::process::id());
     let labels = args.place.labels.read()?;
-    let (tier, has_place) = (args.place.tier, args.place.site.is_some() || !labels.is_empty());
+    let tier = args.place.tier;
+    let has_place = args.place.site.is_some() || !labels.is_empty();
     let membership =
         MembershipOptions { name: args.id.clone(), advertise: args.advertise.clone(), seeds: args.peer.clone() };
     let state = state_place(&args.state)?;

@@ -48,7 +48,8 @@ impl Record {
         let body = rest.get(..u32::from_le_bytes(*length) as usize)?;
         let (kind, rest) = body.split_first().filter(|(kind, _)| b"STE".contains(kind))?;
         let (number, data) = rest.split_first_chunk().filter(|_| crc32fast::hash(body) == u32::from_le_bytes(*sum))?;
-        let (number, data) = (u64::from_le_bytes(*number), Bytes::copy_from_slice(data));
+        let number = u64::from_le_bytes(*number);
+        let data = Bytes::copy_from_slice(data);
         let record = match kind {
             b'S' => Record::Snapshot(number, data),
             b'T' => Record::Term(number),
@@ -61,15 +62,13 @@ impl Record {
 /// Decodes all complete records and returns them with their total length. Fails with the offset of any corruption other
 /// than a torn last record.
 fn records(bytes: &[u8]) -> Result<(Vec<Record>, usize), usize> {
-    let (mut found, mut at) = (Vec::new(), 0);
+    let mut found = Vec::new();
+    let mut at = 0;
     while let Some((record, length)) = Record::decode(&bytes[at..]) {
         found.push(record);
         at += length;
     }
-    match (at + 1..bytes.len()).any(|later| Record::decode(&bytes[later..]).is_some()) {
-        true => Err(at),
-        false => Ok((found, at)),
-    }
+    if (at + 1..bytes.len()).any(|later| Record::decode(&bytes[later..]).is_some()) { Err(at) } else { Ok((found, at)) }
 }
 
 enum WriterRequest {
@@ -159,7 +158,8 @@ impl Writer {
 
     /// Appends and syncs a record, retrying until the write succeeds. Each attempt writes the same bytes at the same offset.
     fn append(&mut self, record: Record) -> Option<()> {
-        let (bytes, mut waits) = (record.encode(), false);
+        let bytes = record.encode();
+        let mut waits = false;
         while let Err(error) = self.file.write_all_at(&bytes, self.length).and_then(|()| self.file.sync_data()) {
             if !std::mem::replace(&mut waits, true) {
                 tracing::warn!(%error, "the coordinator cannot change its state until its log `{}` can be written", self.path.display());

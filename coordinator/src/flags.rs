@@ -95,7 +95,9 @@ const TEST_LIFE: &str = "EDGEFLOW_TEST_CERTIFICATE_LIFE";
 
 impl TlsFlags {
     pub fn files(&self) -> Option<TlsFiles> {
-        let (certificate, key, roots) = (self.tls_cert.clone()?, self.tls_key.clone()?, self.tls_ca.clone()?);
+        let certificate = self.tls_cert.clone()?;
+        let key = self.tls_key.clone()?;
+        let roots = self.tls_ca.clone()?;
         Some(TlsFiles { certificate, key, roots })
     }
 

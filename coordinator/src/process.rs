@@ -54,7 +54,8 @@ impl MembershipOptions {
     pub fn process(&self, listen: SocketAddr, hosts: &[String], feature_level: u32) -> CoordinatorProcess {
         let machine = machine_names().pop().filter(|_| listen.ip().is_unspecified());
         let own = machine.map_or_else(|| listen.to_string(), |machine| format!("{machine}:{}", listen.port()));
-        let (address, version) = (self.advertise.clone().unwrap_or(own), env!("CARGO_PKG_VERSION").into());
+        let address = self.advertise.clone().unwrap_or(own);
+        let version = env!("CARGO_PKG_VERSION").into();
         CoordinatorProcess { address, version, feature_level, hosts: hosts.into() }
     }
 }
@@ -170,7 +171,9 @@ impl RunningCoordinator {
         };
         config.shared_tokens = options.shared_secrets.tokens();
         security.as_ref().map(|security| security.prove(options.shared_secrets.secrets())).transpose()?;
-        let (registry, feature_level, counts) = (config.state.clone(), config.feature_level, node.counter());
+        let registry = config.state.clone();
+        let feature_level = config.feature_level;
+        let counts = node.counter();
         let log_writes: api::LogWriteStatsFn = Arc::new(move || {
             let counts = counts();
             (counts.synced_writes, Duration::from_micros(counts.sync_us))
@@ -192,13 +195,15 @@ impl RunningCoordinator {
         }
         let hosts = (!insecure).then_some(names);
         let (up, connected) = watch::channel(None);
-        let (fleet, mut _fleet) = (FleetHub::open(handle.clone(), &data_dir, registry.clone()), JoinSet::new());
+        let fleet = FleetHub::open(handle.clone(), &data_dir, registry.clone());
+        let mut _fleet = JoinSet::new();
         _fleet.spawn(fleet.clone().follow(leader.view()));
         if let Some(security) = security.clone().filter(|security| security.root().is_some()) {
             _fleet.spawn(follow_parent_clock(connected.clone(), certificate_clock, security));
         }
         if let Some((_, parent)) = &parent {
-            let (site, wall) = (parent.site.clone(), clocks.wall.clone());
+            let site = parent.site.clone();
+            let wall = clocks.wall.clone();
             _fleet.spawn(fleet::run_agent(fleet.clone(), site, connected.clone(), options.upgrades, wall));
         }
         let above = parent.as_ref().map(|(_, parent)| (parent, &connected));
@@ -212,7 +217,8 @@ impl RunningCoordinator {
         }
         let (outage, parent_outage) = watch::channel(None);
         let uplink = parent.map(|(flags, config)| SiteUplink { flags, config, up, outage });
-        let (history, cluster_key) = (Arc::default(), Some(identity.key.clone()));
+        let history = Arc::default();
+        let cluster_key = Some(identity.key.clone());
         let parts = GroupParts {
             seeds: options.membership.seeds.clone(),
             identity,
@@ -234,8 +240,11 @@ impl RunningCoordinator {
             clocks,
         };
         let (group, _links) = GroupMember::start(parts, packets, uplink);
-        let (services, models) = (Some(group.add_service(Routes::new(bridges))), Some(models));
-        let (audit, data_dir, log_writes) = (Some(record), Some(data_dir), Some(log_writes));
+        let services = Some(group.add_service(Routes::new(bridges)));
+        let models = Some(models);
+        let audit = Some(record);
+        let data_dir = Some(data_dir);
+        let log_writes = Some(log_writes);
         let api_config = api::ApiConfig {
             security,
             always,

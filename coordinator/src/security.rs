@@ -258,18 +258,20 @@ impl CoordinatorCertificates {
     /// Returns the authority after starting to replace its root certificate or, with `end`, after completing that.
     pub fn next_authority(&self, end: bool) -> Result<CertificateAuthority, Error> {
         let mut next = self.authority()?.clone();
-        match end {
-            true => next.end_replacement(),
-            false => next.begin_replacement((self.clock)())?,
+        if end {
+            next.end_replacement()
+        } else {
+            next.begin_replacement((self.clock)())?
         }
         Ok(next)
     }
 
     /// Switches to the authority that the replicated log has recorded, if that is newer.
     pub fn install_sealed(&self, key: &ClusterKey, recorded: &SealedAuthority) -> Result<(), Error> {
-        match self.authority().is_ok_and(|own| own.revision() < recorded.revision) {
-            true => self.install(unseal(key, SEALED_AUTHORITY, &recorded.sealed)?),
-            false => Ok(()),
+        if self.authority().is_ok_and(|own| own.revision() < recorded.revision) {
+            self.install(unseal(key, SEALED_AUTHORITY, &recorded.sealed)?)
+        } else {
+            Ok(())
         }
     }
 

@@ -49,10 +49,16 @@ pub fn wave_sizes(waves: &[String], sites: usize) -> Result<Vec<u32>, Error> {
 
 /// The next step of an upgrade, if there is one.
 pub fn advance<'a>(upgrade: &SiteUpgrade, observe: impl Fn(&str) -> SiteObservation<'a>) -> Option<UpgradeProgress> {
-    let (id, wave, state, reason) = (upgrade.id.clone(), upgrade.wave, upgrade.state.clone(), upgrade.reason.clone());
+    let id = upgrade.id.clone();
+    let wave = upgrade.wave;
+    let state = upgrade.state.clone();
+    let reason = upgrade.reason.clone();
     let unchanged = UpgradeProgress { id, wave, state, reason, sites: BTreeMap::new() };
-    let (mut next, is_running) = (unchanged.clone(), upgrade.state == upgrade_state::RUNNING);
-    let (mut done, mut active, mut candidates) = (0, 0, Vec::new());
+    let mut next = unchanged.clone();
+    let is_running = upgrade.state == upgrade_state::RUNNING;
+    let mut done = 0;
+    let mut active = 0;
+    let mut candidates = Vec::new();
     for (name, known) in &upgrade.sites {
         let site = observe(name);
         let report = site.release.filter(|release| release.upgrade == upgrade.id);

@@ -62,7 +62,8 @@ features! {
 
 impl Feature {
     pub fn missing(self) -> Error {
-        let (what, feature) = (self.what(), self.name());
+        let what = self.what();
+        let feature = self.name();
         Error::invalid(format!(
             "this binary's runtime lacks {what}; build the binary again with `efctl build --with {feature}`"
         ))

@@ -167,7 +167,8 @@ impl CheckpointOptions {
     fn read(options: RawSettings) -> Result<CheckpointOptions, ConfigError> {
         const COUNT: &str = "an integer greater than 0";
         let count = |text: &str| text.parse().ok().filter(|n: &usize| (1..=u32::MAX as usize).contains(n));
-        let (now, before) = (options.read(RETAINED, COUNT, count)?, options.read(RETAINED_BEFORE, COUNT, count)?);
+        let now = options.read(RETAINED, COUNT, count)?;
+        let before = options.read(RETAINED_BEFORE, COUNT, count)?;
         if let (Some(now), Some(before)) = (now, before)
             && now != before
         {

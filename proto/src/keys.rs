@@ -88,7 +88,9 @@ pub const fn key_group(hash: u64, max_parallelism: u16) -> u16 {
 /// The key groups of subtask `index` of `parallelism`: contiguous, disjoint, covering, sizes differing by one at most.
 pub const fn range_of(index: u32, parallelism: u32, max_parallelism: u16) -> Range<u16> {
     assert!(parallelism > 0 && index < parallelism && parallelism <= max_parallelism as u32);
-    let (i, p, m) = (index as u64, parallelism as u64, max_parallelism as u64);
+    let i = index as u64;
+    let p = parallelism as u64;
+    let m = max_parallelism as u64;
     let start = (i * m).div_ceil(p);
     let end = ((i + 1) * m).div_ceil(p);
     start as u16..end as u16

@@ -115,9 +115,10 @@ pub fn notices(plan: &Plan, loads: &[&SubtaskLoad], rows_min: u64) -> Vec<LossNo
                 let first = first.map_or_else(String::new, |(time, reached)| {
                     format!("; the first late row had the time {time}, and event time was at {reached}")
                 });
-                let (what, helps) = match is_in_order {
-                    true => ("newer rows had been emitted", "keeps such rows"),
-                    false => ("rows that they would have matched may have been emitted", "avoids that"),
+                let (what, helps) = if is_in_order {
+                    ("newer rows had been emitted", "keeps such rows")
+                } else {
+                    ("rows that they would have matched may have been emitted", "avoids that")
                 };
                 let advice =
                     if is_of_clock { String::new() } else { format!("; a greater delay in WATERMARK FOR {helps}") };
@@ -156,15 +157,14 @@ pub fn select_warnings<'a>(subtasks: &[&'a SubtaskLoad], rows_min: u64) -> Vec<&
 /// The warning about a site that has lost state, if it has.
 fn rewound(SiteAbsence { site, since_ms, rewind, .. }: &SiteAbsence, table: &str) -> Option<LossNotice> {
     let SiteRewind { is_new_disk, arrived_ms, has_positions } = (*rewind)?;
-    let (what, lost) = match is_new_disk {
-        true => {
-            ("has started from scratch", "Its open windows and unsent rows are lost, unless it reads their input again")
-        }
-        false => (
+    let (what, lost) = if is_new_disk {
+        ("has started from scratch", "Its open windows and unsent rows are lost, unless it reads their input again")
+    } else {
+        (
             "has gone back to an older state, such as a copy of its disk",
             "Input that it had read since that state and cannot read again, as from MQTT, is missing from its open \
              windows and unsent rows",
-        ),
+        )
     };
     let repeats = match arrived_ms {
         Some(ms) => format!("Its rows up to event time {} had arrived, and are dropped if they come again", shown(ms)),

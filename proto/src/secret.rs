@@ -27,7 +27,8 @@ pub enum TemplatePiece<'a> {
 
 /// Splits a string into literal text and references.
 pub fn pieces(text: &str) -> Result<Vec<TemplatePiece<'_>>, TemplateError> {
-    let (mut pieces, mut rest) = (Vec::new(), text);
+    let mut pieces = Vec::new();
+    let mut rest = text;
     loop {
         let opened = [SECRET, SITE].into_iter().filter_map(|open| Some((rest.find(open)?, open)));
         let Some((at, open)) = opened.min() else { break };

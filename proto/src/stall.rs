@@ -156,7 +156,8 @@ pub fn obstacle(plan: &Plan, loads: &[&SubtaskLoad], now_ms: u64) -> Option<Stal
     };
     let op = plan.operator(subtask.operator)?;
     let has_table = matches!(op.kind, OperatorKind::Source(_) | OperatorKind::Sink(_) | OperatorKind::LookupJoin(_));
-    let (whose, name) = (if has_table { "table " } else { "" }, table(op));
+    let whose = if has_table { "table " } else { "" };
+    let name = table(op);
     let text = format!("{whose}`{name}`: {}, since {}", obstacle.what, since(obstacle.since_ms));
     let cause = if obstacle.is_state_store { ErrorKind::StateStoreUnreachable } else { ErrorKind::Other };
     Some(StallReason::new(kind, name, text).caused_by(cause))

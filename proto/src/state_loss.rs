@@ -46,7 +46,9 @@ pub fn left(mapping: &[StateMapping]) -> StateLoss {
             continue;
         }
         let same = |group: &OperatorGroup<'_>| {
-            let (name, gone, fresh) = (one.name.as_str(), one.gone.as_slice(), one.fresh.as_slice());
+            let name = one.name.as_str();
+            let gone = one.gone.as_slice();
+            let fresh = one.fresh.as_slice();
             (group.name, group.gone, group.fresh, group.is_lost) == (name, gone, fresh, is_lost)
         };
         let at = groups.iter().position(same).unwrap_or_else(|| {
@@ -84,7 +86,8 @@ pub fn summary(mut lines: Vec<String>) -> Option<String> {
 impl OperatorGroup<'_> {
     fn describe_into(&self, left: &mut StateLoss) {
         let OperatorGroup { name, holds, gone, fresh, .. } = self;
-        let (of, places) = (format!("{holds} of `{name}`"), self.places());
+        let of = format!("{holds} of `{name}`");
+        let places = self.places();
         let counted = holds.windows.saturating_add(holds.rows);
         // The count that selects "is" or "are" in the message. Uncounted state is called "some state", which is singular.
         let count = if counted > 0 { counted } else { holds.keys.max(1) };

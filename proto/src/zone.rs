@@ -34,9 +34,12 @@ impl ZoneRules {
         {
             return Ok(ZoneRules::Named(zone));
         }
-        let unknown = || match Feature::Zones.is_built() {
-            true => format!("time zone '{name}' is not known; expected a name such as Europe/Berlin, or GMT+01:00"),
-            false => format!("time zone '{name}': {}", Feature::Zones.missing().message),
+        let unknown = || {
+            if Feature::Zones.is_built() {
+                format!("time zone '{name}' is not known; expected a name such as Europe/Berlin, or GMT+01:00")
+            } else {
+                format!("time zone '{name}': {}", Feature::Zones.missing().message)
+            }
         };
         let distance = ["GMT", "UTC", ""].iter().find_map(|prefix| name.strip_prefix(prefix)).ok_or_else(unknown)?;
         let (sign, clock) = match distance.split_at_checked(1) {
@@ -94,7 +97,8 @@ impl ZoneRules {
     pub fn instant_ms(self, wall: i64) -> i64 {
         let before = self.offset_ms(wall.saturating_sub(DAY));
         let after = self.offset_ms(wall.saturating_add(DAY));
-        let (first, second) = (wall.saturating_sub(before), wall.saturating_sub(after));
+        let first = wall.saturating_sub(before);
+        let second = wall.saturating_sub(after);
         if before == after || self.offset_ms(first) == before || self.offset_ms(second) != after {
             return first;
         }
@@ -115,11 +119,13 @@ impl ZoneRules {
             return instant;
         }
         let next = instant.saturating_add(1);
-        let (here, later) = (self.offset_ms(next), self.offset_ms(next.saturating_add(DAY)));
+        let here = self.offset_ms(next);
+        let later = self.offset_ms(next.saturating_add(DAY));
         let mut least = next.saturating_add(here);
         if later < here {
             // Binary search for the zone's offset transition, which is in `(before, at]`.
-            let (mut before, mut at) = (next, next.saturating_add(DAY));
+            let mut before = next;
+            let mut at = next.saturating_add(DAY);
             while at - before > 1 {
                 let middle = before + (at - before) / 2;
                 if self.offset_ms(middle) == here { before = middle } else { at = middle }

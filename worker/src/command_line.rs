@@ -207,7 +207,8 @@ fn run(args: Args, clock: Arc<ForwardOnlyClock>, logs: LogBufferLayer) -> Result
             CoordinatorEndpoint::Here(_) => exchange.bridges(),
         };
         let exchange = Some(exchange);
-        let (resumable, seen) = (true, None);
+        let resumable = true;
+        let seen = None;
         let host = WorkerHost {
             home,
             identity,
@@ -242,7 +243,8 @@ fn print_line(line: &str) {
 /// Resolves at SIGTERM or SIGINT, to the time that the tasks have to move. The handlers are in place when this returns.
 fn shutdown(timeout: Duration, is_ready: Arc<AtomicBool>) -> Result<impl Future<Output = Duration> + Send> {
     let handler = |kind| signal(kind).unavailable(|| "cannot handle signals".into());
-    let (mut terminate, mut interrupt) = (handler(SignalKind::terminate())?, handler(SignalKind::interrupt())?);
+    let mut terminate = handler(SignalKind::terminate())?;
+    let mut interrupt = handler(SignalKind::interrupt())?;
     // With a SIGXFSZ handler, exceeding the file size limit fails the write instead of killing the process.
     drop(handler(SignalKind::from_raw(libc::SIGXFSZ))?);
     Ok(async move {

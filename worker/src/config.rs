@@ -77,9 +77,10 @@ pub fn memory_bytes(text: Option<&str>, machine_bytes: u64) -> Result<u64, Error
 /// The default `--data-dir`: under `/var/lib` for root, otherwise under the user's XDG state directory.
 pub fn data_dir(root: bool, variable: impl Fn(&str) -> Option<OsString>) -> Result<PathBuf, Error> {
     let directory = |name| variable(name).map(PathBuf::from).filter(|path| path.is_absolute());
-    let state = match root {
-        true => Some("/var/lib".into()),
-        false => directory("XDG_STATE_HOME").or_else(|| directory("HOME").map(|home| home.join(".local/state"))),
+    let state = if root {
+        Some("/var/lib".into())
+    } else {
+        directory("XDG_STATE_HOME").or_else(|| directory("HOME").map(|home| home.join(".local/state")))
     };
     let state = state.ok_or_else(|| {
         Error::invalid("HOME is not set, so there is no default data directory; set one with --data-dir DIR")

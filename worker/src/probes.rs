@@ -24,11 +24,10 @@ pub async fn serve(address: SocketAddr, is_ready: Arc<AtomicBool>) -> Result<Soc
 }
 
 fn readiness(is_ready: bool) -> (StatusCode, &'static str) {
-    match is_ready {
-        true => (StatusCode::OK, "ok\n"),
-        false => {
-            (StatusCode::SERVICE_UNAVAILABLE, "no coordinator has accepted this worker yet, or it is shutting down\n")
-        }
+    if is_ready {
+        (StatusCode::OK, "ok\n")
+    } else {
+        (StatusCode::SERVICE_UNAVAILABLE, "no coordinator has accepted this worker yet, or it is shutting down\n")
     }
 }
 

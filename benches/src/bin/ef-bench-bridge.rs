@@ -150,8 +150,10 @@ fn below(args: &Args, plan: &Path) -> Result<()> {
         SinkRequirements::default(),
         &PlantedWorkerBugs::default(),
     )?;
-    let (began, before) = (now(), usage());
-    let (mut epoch, mut synced) = (Epoch(0), now());
+    let began = now();
+    let before = usage();
+    let mut epoch = Epoch(0);
+    let mut synced = now();
     let mut checkpoint = |sink: &mut dyn connector::Sink| -> Result<()> {
         epoch.0 += 1;
         sink.prepare(epoch)?;
@@ -194,9 +196,12 @@ fn above(args: &Args, plan: &Path) -> Result<()> {
         OperatorHarness::of(Plan::decode(&std::fs::read(plan)?)?, |kind| matches!(kind, OperatorKind::Source(_)));
     let OperatorKind::Source(spec) = stage.kind() else { bail!("no source") };
     let mut source = connector::source(spec, &place(), &[], Box::new(|| 0))?;
-    let (mut began, mut before) = (now(), usage());
-    let (mut epoch, mut kept) = (Epoch(0), now());
-    let (mut rows, mut memory) = (0, Vec::new());
+    let mut began = now();
+    let mut before = usage();
+    let mut epoch = Epoch(0);
+    let mut kept = now();
+    let mut rows = 0;
+    let mut memory = Vec::new();
     // Keep the receiving process alive until it is killed, so that it can acknowledge to the sender that the last rows
     // are checkpointed.
     loop {
@@ -230,7 +235,8 @@ fn above(args: &Args, plan: &Path) -> Result<()> {
 }
 
 fn measurements(rows: u64, began: Instant, cpu_before: f64, mut more: Value) -> Result<Value> {
-    let (seconds, after) = (began.elapsed().as_secs_f64(), usage());
+    let seconds = began.elapsed().as_secs_f64();
+    let after = usage();
     let cpu = after.cpu_seconds - cpu_before;
     more["rows_per_second"] = ((rows as f64 / seconds) as u64).into();
     more["rows_per_cpu_second"] = ((rows as f64 / cpu) as u64).into();

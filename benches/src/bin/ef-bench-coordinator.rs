@@ -80,7 +80,8 @@ async fn bench(args: Args) -> Result<()> {
     let scratch = tempfile::tempdir()?;
     let group = TestGroup::start(scratch.path(), TestGroupOptions::loopback(args.coordinators, false));
     let leader = group.await_voters(args.coordinators);
-    let (url, http) = (group.url(leader), &group.members[leader].http);
+    let url = group.url(leader);
+    let http = &group.members[leader].http;
     let mut streams = Vec::new();
     for number in 0..args.workers {
         streams.push(tokio::spawn(worker(url.clone(), number, args.slots)));
@@ -95,7 +96,8 @@ async fn bench(args: Args) -> Result<()> {
         args.checkpoint_seconds
     );
     for number in 0..args.jobs {
-        let (name, parallelism) = (format!("job-{number}"), Some(args.parallelism));
+        let name = format!("job-{number}");
+        let parallelism = Some(args.parallelism);
         let request = SubmitRequest { sql: sql.clone(), name, parallelism, ..SubmitRequest::default() };
         client.submit(request).await?;
     }
@@ -107,11 +109,13 @@ async fn bench(args: Args) -> Result<()> {
     let pid = pids[leader];
     await_running(&client, args.jobs + u32::from(args.wide.is_some())).await?;
     let core_percent = async |pid| {
-        let (before, began) = (cpu_seconds(pid)?, now());
+        let before = cpu_seconds(pid)?;
+        let began = now();
         tokio::time::sleep(Duration::from_secs(args.seconds)).await;
         anyhow::Ok(((cpu_seconds(pid)? - before) / began.elapsed().as_secs_f64() * 1000.0).round() / 10.0)
     };
-    let (mut alone, mut watched) = (Vec::new(), Vec::new());
+    let mut alone = Vec::new();
+    let mut watched = Vec::new();
     for _ in 0..args.rounds {
         alone.push(core_percent(pid).await?);
         if args.viewers > 0 {
@@ -121,7 +125,8 @@ async fn bench(args: Args) -> Result<()> {
     }
     let mean =
         |all: &[f64]| (!all.is_empty()).then(|| (all.iter().sum::<f64>() * 10.0 / all.len() as f64).round() / 10.0);
-    let (alone, watched) = (mean(&alone), mean(&watched));
+    let alone = mean(&alone);
+    let watched = mean(&watched);
     let follower = match args.coordinators {
         1 => None,
         count => Some(core_percent(pids[(leader + 1) % count]).await?),
@@ -180,7 +185,8 @@ impl Drop for Tab {
 /// Simulates an idle edge site: it keeps a control connection to the coordinator but runs no jobs.
 async fn site(url: String, number: u32) -> Result<()> {
     let (reports, sent) = mpsc::channel(4);
-    let (site, tier) = (format!("plant-{}/line-{number}", number / 10), "gateway".into());
+    let site = format!("plant-{}/line-{number}", number / 10);
+    let tier = "gateway".into();
     let hello = SiteHello { site, tier, boot: u64::from(number) + 1, ..SiteHello::default() };
     reports.send(SiteReport { body: Some(site_report::Body::Hello(hello)) }).await?;
     let mut client = SitesClient::new(Channel::from_shared(url)?.connect().await?);

@@ -86,10 +86,8 @@ fn credentials() -> Result<[TlsCredentials; 2]> {
     let issued_at_ms = ForwardOnlyClock::new().now_ms() as u64;
     let authority = CertificateAuthority::new("bench".into(), issued_at_ms)?;
     let member = |name: &str| -> Result<TlsCredentials> {
-        let (key, identity) = (
-            MemberKeyPair::new()?,
-            MemberIdentity { cluster: "bench".into(), role: MemberRole::Worker, name: name.into() },
-        );
+        let key = MemberKeyPair::new()?;
+        let identity = MemberIdentity { cluster: "bench".into(), role: MemberRole::Worker, name: name.into() };
         let issued = authority.issue(&identity, &key.public(), &[], issued_at_ms, Duration::from_secs(24 * 3600))?;
         Ok(TlsCredentials {
             certificate: issued.certificate,
@@ -211,7 +209,8 @@ fn send(args: &Args, exchange: &NetworkExchange, receiver: Option<TlsCredentials
     let elapsed = start.elapsed().as_secs_f64();
     let own = usage().cpu_seconds - before;
     let (rows, theirs) = told.split_once(' ').context("rows and cpu-seconds")?;
-    let (rows, theirs): (u64, f64) = (rows.parse()?, theirs.parse()?);
+    let rows: u64 = rows.parse()?;
+    let theirs: f64 = theirs.parse()?;
     child.wait()?;
     if rows != sent {
         bail!("{sent} rows were sent, but {rows} were received");

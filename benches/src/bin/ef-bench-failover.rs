@@ -38,7 +38,8 @@ fn main() -> Result<()> {
     let args = Args::parse();
     let net = NamespaceNetwork::new(4).map_err(|lack| anyhow!(lack))?;
     tokio::runtime::Builder::new_current_thread().enable_all().build()?.block_on(async {
-        let (one, three) = (commit_ms(&net, 1).await?, commit_ms(&net, 3).await?);
+        let one = commit_ms(&net, 1).await?;
+        let three = commit_ms(&net, 3).await?;
         println!("{}", json!({ "bench": "commit", "one_ms": one, "three_ms": three, "ratio": three / one }));
         failover(&net, args.rounds).await
     })
@@ -55,12 +56,16 @@ fn median_and_max_ms(mut times: Vec<Duration>) -> [f64; 2] {
 
 /// The median time of a change that is sent to the leader.
 async fn commit_ms(net: &NamespaceNetwork, coordinators: usize) -> Result<f64> {
-    let (work, mut options) = (tempfile::tempdir()?, TestGroupOptions::in_namespaces(net));
+    let work = tempfile::tempdir()?;
+    let mut options = TestGroupOptions::in_namespaces(net);
     options.hosts.truncate(coordinators);
     let group = TestGroup::start(work.path(), options);
-    let (leader, mut times) = (owner(&group, group.await_voters(coordinators))?, Vec::new());
+    let leader = owner(&group, group.await_voters(coordinators))?;
+    let mut times = Vec::new();
     for number in 0..COMMITS {
-        let (role, name, began) = ("viewer".into(), format!("v{number}"), Instant::now());
+        let role = "viewer".into();
+        let name = format!("v{number}");
+        let began = Instant::now();
         leader.create_token(CreateTokenRequest { role, name, ..CreateTokenRequest::default() }).await?;
         times.push(began.elapsed());
     }
@@ -71,11 +76,13 @@ async fn failover(net: &NamespaceNetwork, rounds: usize) -> Result<()> {
     let work = tempfile::tempdir()?;
     let mut group = TestGroup::start(work.path(), TestGroupOptions::in_namespaces(net));
     group.add_workers(1, 0);
-    let (job, output) = (group.ctl.submit("prints", PRINTS, &[]), work.path().join("logs/w1.out"));
+    let job = group.ctl.submit("prints", PRINTS, &[]);
+    let output = work.path().join("logs/w1.out");
     group.ctl.wait_checkpoint(&job, 0);
     let undisturbed = longest_gap(&output, WATCH).await?;
     for fault in ["SIGTERM", "kill -9", "silent cut"] {
-        let (mut elections, mut gaps) = (Vec::new(), Vec::new());
+        let mut elections = Vec::new();
+        let mut gaps = Vec::new();
         for round in 0..rounds {
             let leader = group.await_voters(3);
             let survivors = [owner(&group, (leader + 1) % 3)?, owner(&group, (leader + 2) % 3)?];
@@ -90,7 +97,8 @@ async fn failover(net: &NamespaceNetwork, rounds: usize) -> Result<()> {
             gaps.push(gap?);
             if fault == "silent cut" { net.heal_all() } else { group.restart(leader) }
         }
-        let ([median, longest], [_, gap]) = (median_and_max_ms(elections), median_and_max_ms(gaps));
+        let [median, longest] = median_and_max_ms(elections);
+        let [_, gap] = median_and_max_ms(gaps);
         let line = json!({
             "bench": "failover", "fault": fault, "election_median_ms": median, "election_max_ms": longest,
             "output_gap_max_ms": gap, "undisturbed_gap_max_ms": undisturbed.as_millis(),
@@ -117,8 +125,10 @@ async fn election(survivors: &[Client]) -> Result<Duration> {
 
 /// The longest time within `watch` for which a file does not grow.
 async fn longest_gap(file: &Path, watch: Duration) -> Result<Duration> {
-    let (began, mut longest) = (Instant::now(), Duration::ZERO);
-    let (mut grown, mut bytes) = (began, 0);
+    let began = Instant::now();
+    let mut longest = Duration::ZERO;
+    let mut grown = began;
+    let mut bytes = 0;
     while began.elapsed() < watch {
         longest = longest.max(grown.elapsed());
         let now = std::fs::metadata(file)?.len();

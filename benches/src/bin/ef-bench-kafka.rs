@@ -171,7 +171,8 @@ const LOOK: Duration = Duration::from_millis(1);
 /// Measures the Kafka sink's commit latency for each checkpoint: the time from writing the checkpoint's manifest until
 /// a consumer has seen the checkpoint's last record.
 fn latency(client: &TestKafkaClient, seconds: Duration, rate: u64) -> Result<Value> {
-    let (input, output) = (topic(client, "input")?, topic(client, "edgeflow")?);
+    let input = topic(client, "input")?;
+    let output = topic(client, "edgeflow")?;
     let work = tempfile::tempdir()?;
     // Use 1 s windows, so that every checkpoint has output rows.
     let sql = sql()?
@@ -181,13 +182,16 @@ fn latency(client: &TestKafkaClient, seconds: Duration, rate: u64) -> Result<Val
         "SET 'execution.checkpointing.interval' = '500 ms';\nSET 'state.checkpoints.num-retained' = '100000';\n{sql}"
     );
     let mut engine = start(client, work.path(), &sql, &input, &output)?;
-    let (feeding, feeder) = (std::sync::Arc::new(std::sync::atomic::AtomicBool::new(true)), client.clone());
+    let feeding = std::sync::Arc::new(std::sync::atomic::AtomicBool::new(true));
+    let feeder = client.clone();
     let fed = {
-        let (feeding, input) = (feeding.clone(), input.clone());
+        let feeding = feeding.clone();
+        let input = input.clone();
         std::thread::spawn(move || feed(&feeder, &input, rate, &feeding))
     };
     let mut visible = client.counter(&output, ConsumerIsolation::Committed)?;
-    let (started, mut records) = (Instant::now(), 0);
+    let started = Instant::now();
+    let mut records = 0;
     let mut seen: Vec<SystemTime> = Vec::new();
     while started.elapsed() < seconds {
         let now = visible.records();
@@ -223,7 +227,9 @@ fn latency(client: &TestKafkaClient, seconds: Duration, rate: u64) -> Result<Val
 
 /// Writes `rate` rows per second, in bursts every 10 ms.
 fn feed(client: &TestKafkaClient, input: &str, rate: u64, feeding: &std::sync::atomic::AtomicBool) -> Result<()> {
-    let (started, writer, mut next) = (Instant::now(), client.writer(input)?, 0);
+    let started = Instant::now();
+    let writer = client.writer(input)?;
+    let mut next = 0;
     while feeding.load(std::sync::atomic::Ordering::Relaxed) {
         let due = started.elapsed().as_millis() as u64 * rate / 1000;
         rows(next..due).iter().try_for_each(|row| writer.write(row))?;

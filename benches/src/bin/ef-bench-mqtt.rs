@@ -103,7 +103,8 @@ fn ingest(args: &Args, source: &str) -> Result<()> {
     let clock = Box::new(move || since.elapsed().as_millis() as i64);
     let mut reader = connector::source(&source, &place, &[], clock).map_err(|e| anyhow::anyhow!("{e}"))?;
     let mut rows = 0u64;
-    let (mut started, mut before) = (None, usage());
+    let mut started = None;
+    let mut before = usage();
     let mut epoch = 0;
     let mut checkpointed = Instant::now();
     while rows < args.messages {
@@ -159,7 +160,9 @@ fn publish(args: &Args) -> Result<()> {
 fn message(out: &mut Vec<u8>, number: u64, pkid: u16, bytes: usize) {
     let device = number % 1_000;
     let topic = format!("sensors/plant-{}/device-{device}", device % 10);
-    let (minute, second, milli) = (number / 60_000 % 60, number / 1_000 % 60, number % 1_000);
+    let minute = number / 60_000 % 60;
+    let second = number / 1_000 % 60;
+    let milli = number % 1_000;
     let ts = format!("2026-03-14 06:{minute:02}:{second:02}.{milli:03}");
     let temperature = format!("{}.{}", number % 100, number % 10);
     let mut payload =

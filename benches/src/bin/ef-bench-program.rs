@@ -141,12 +141,15 @@ impl Bench<'_> {
 
     fn busy(&self) -> Result<ResultColumn> {
         let (mut job, mut subscriber) = self.subscribed(false)?;
-        let (count, mut messages) = (self.args.seconds * BUSY_PER_SECOND, SensorMessages::new(BUSY_PER_SECOND));
-        let (started, before) = (Instant::now(), cpu_seconds(job.pid())?);
+        let count = self.args.seconds * BUSY_PER_SECOND;
+        let mut messages = SensorMessages::new(BUSY_PER_SECOND);
+        let started = Instant::now();
+        let before = cpu_seconds(job.pid())?;
         let memory = sampled(job.pid(), || {
             subscriber.send(count, Some(BUSY_PER_SECOND), &mut |out, number, pkid| messages.write(out, number, pkid))
         })?;
-        let (elapsed, cpu) = (started.elapsed().as_secs_f64(), cpu_seconds(job.pid())? - before);
+        let elapsed = started.elapsed().as_secs_f64();
+        let cpu = cpu_seconds(job.pid())? - before;
         job.signal(libc::SIGTERM);
         self.summary(&mut job)?;
         let mut figures = memory_results("busy", &memory);
@@ -157,7 +160,8 @@ impl Bench<'_> {
 
     fn backlog(&self) -> Result<ResultColumn> {
         let (mut job, mut subscriber) = self.subscribed(true)?;
-        let (mut messages, started) = (SensorMessages::new(BUSY_PER_SECOND), Instant::now());
+        let mut messages = SensorMessages::new(BUSY_PER_SECOND);
+        let started = Instant::now();
         let memory = sampled(job.pid(), move || {
             pin(1);
             subscriber.send(BACKLOG_MESSAGES, None, &mut |out, number, pkid| messages.write(out, number, pkid))
@@ -173,7 +177,8 @@ impl Bench<'_> {
         // Read the input file once to load it into the page cache.
         std::io::copy(&mut std::fs::File::open(&input)?, &mut std::io::sink())?;
         let program = self.prepare(&sql::pump(&sql::files(&input.to_string_lossy()), "STDDEV_POP", sink))?;
-        let (started, mut memory) = (Instant::now(), MemorySamples::default());
+        let started = Instant::now();
+        let mut memory = MemorySamples::default();
         let mut job = self.spawn(&program, true)?;
         while memory.sample(job.pid()).is_ok() {
             std::thread::sleep(SAMPLE / 4);
@@ -188,7 +193,8 @@ impl Bench<'_> {
             self.prepare(&sql::pump(&sql::files(&input.to_string_lossy()), "MAX", "'connector' = 'print'"))?;
         let mut times = Vec::new();
         for _ in 0..STARTS {
-            let (mut command, mut row) = (self.command(&program), String::new());
+            let mut command = self.command(&program);
+            let mut row = String::new();
             let started = Instant::now();
             let mut child = command.stdin(Stdio::null()).stdout(Stdio::piped()).spawn()?;
             let mut out = BufReader::new(child.stdout.take().context("it is piped")?);
@@ -216,7 +222,8 @@ impl Bench<'_> {
 
     /// Writes the job's SQL to a file and returns the binary that runs it.
     fn prepare(&self, text: &str) -> Result<PathBuf> {
-        let (file, program) = (self.home.join("job.sql"), self.home.join("pump"));
+        let file = self.home.join("job.sql");
+        let program = self.home.join("pump");
         std::fs::write(&file, text)?;
         if self.way == RunMode::Run {
             return Ok(self.efctl.to_owned());
@@ -258,7 +265,8 @@ impl Bench<'_> {
     /// Waits for the job's process to exit successfully and returns the JSON summary of its run.
     fn summary(&self, job: &mut TestProcess) -> Result<Value> {
         // Poll frequently, because the `backlog` benchmark measures the time until the job exits.
-        let (started, mut status) = (Instant::now(), job.ended());
+        let started = Instant::now();
+        let mut status = job.ended();
         while status.is_none() && started.elapsed() < PATIENCE {
             std::thread::sleep(SAMPLE / 10);
             status = job.ended();
@@ -289,10 +297,12 @@ struct LiveMeasurement {
 impl LiveMeasurement {
     fn measure(args: &Args, broker: &MosquittoProcess, pid: u32) -> Result<LiveMeasurement> {
         std::thread::sleep(SETTLES);
-        let (mut idle, mut messages, count) =
-            (MemorySamples::default(), SensorMessages::new(args.rate), args.seconds * args.rate);
+        let mut idle = MemorySamples::default();
+        let mut messages = SensorMessages::new(args.rate);
+        let count = args.seconds * args.rate;
         idle.sample(pid)?;
-        let (started, before) = (Instant::now(), cpu_seconds(pid)?);
+        let started = Instant::now();
+        let before = cpu_seconds(pid)?;
         let busy = sampled(pid, || {
             broker.publish(count, args.rate, &mut |out, number, pkid| messages.write(out, number, pkid))?;
             // Wait until the engine is idle, so that the CPU time to catch up on a backlog is counted too.
@@ -329,7 +339,8 @@ impl LiveMeasurement {
 /// Samples the memory use of a process while `work` runs on another thread.
 fn sampled(pid: u32, work: impl FnOnce() -> Result<()> + Send) -> Result<MemorySamples> {
     std::thread::scope(|scope| {
-        let (working, mut memory) = (scope.spawn(work), MemorySamples::default());
+        let working = scope.spawn(work);
+        let mut memory = MemorySamples::default();
         while !working.is_finished() {
             memory.sample(pid).context("the job has ended")?;
             std::thread::sleep(SAMPLE);
@@ -352,8 +363,8 @@ fn memory_results(what: &str, memory: &MemorySamples) -> ResultColumn {
 }
 
 fn speed_results(what: &str, summary: &Value, elapsed: Duration, memory: &MemorySamples) -> Result<ResultColumn> {
-    let (rows, cpu) =
-        (rows(summary, "sources") as f64, summary["cpu_seconds"].as_f64().context("the summary has no CPU time")?);
+    let rows = rows(summary, "sources") as f64;
+    let cpu = summary["cpu_seconds"].as_f64().context("the summary has no CPU time")?;
     let name = what.split(':').next().unwrap_or(what);
     Ok(vec![
         (format!("{what} a second on one core"), format!("{:.0}", rows / elapsed.as_secs_f64())),

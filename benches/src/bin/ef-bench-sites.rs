@@ -117,8 +117,10 @@ async fn sites(args: &Args, scratch: &Path) -> Result<()> {
     client.submit(SubmitRequest { sql, name: "fleet".into(), ..SubmitRequest::default() }).await?;
     until(args.sites, &heard.texts).await?;
     if args.rows_per_second > 0 {
-        let (sites, rate) = (args.sites, args.rows_per_second);
-        let (heard, directory) = (heard.clone(), scratch.join("sites"));
+        let sites = args.sites;
+        let rate = args.rows_per_second;
+        let heard = heard.clone();
+        let directory = scratch.join("sites");
         std::thread::spawn(move || {
             // Printing a send error is enough, because the benchmark fails later if no rows arrive.
             if let Err(error) = send(sites, rate, &heard, &address, &directory) {
@@ -128,13 +130,16 @@ async fn sites(args: &Args, scratch: &Path) -> Result<()> {
     }
     tokio::time::sleep(WARM_UP).await;
     let rows = async || anyhow::Ok(client.list_jobs(ListJobsRequest {}).await?.jobs.first().context("no job")?.rows_in);
-    let (before, began, from) = (cpu_seconds(cloud.pid())?, now(), rows().await?);
+    let before = cpu_seconds(cloud.pid())?;
+    let began = now();
+    let from = rows().await?;
     let mut memory = Vec::new();
     for _ in 0..10 {
         tokio::time::sleep(SECOND * args.seconds as u32 / 10).await;
         memory.push(rss_mb(cloud.pid())?);
     }
-    let (elapsed, cpu) = (began.elapsed().as_secs_f64(), cpu_seconds(cloud.pid())? - before);
+    let elapsed = began.elapsed().as_secs_f64();
+    let cpu = cpu_seconds(cloud.pid())? - before;
     if streams.iter().any(tokio::task::JoinHandle::is_finished) {
         bail!("a site's stream has ended");
     }
@@ -258,7 +263,8 @@ fn send(sites: usize, rate: u64, heard: &ReceivedBySites, address: &str, directo
         )?);
     }
     let began = now();
-    let (mut sent, mut epoch) = (0, Epoch(0));
+    let mut sent = 0;
+    let mut epoch = Epoch(0);
     let rows = stage.rows();
     let slices = rows.iter().flat_map(|batch| {
         let starts = (0..batch.num_rows()).step_by(rate as usize);

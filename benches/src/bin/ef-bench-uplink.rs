@@ -88,7 +88,9 @@ fn main() -> Result<()> {
     )?;
     tokio::runtime::Runtime::new()?.block_on(until_the_site_runs(&address))?;
     std::thread::sleep(3 * SECOND);
-    let (before, mut rng, mut json_bytes) = (proxy.passed(ProxyDirection::ToServer), SmallRng::seed_from_u64(1), 0);
+    let before = proxy.passed(ProxyDirection::ToServer);
+    let mut rng = SmallRng::seed_from_u64(1);
+    let mut json_bytes = 0;
     for second in 0..args.seconds {
         json_bytes += write(&readings, second, args.digits, &mut rng)?;
         std::thread::sleep(SECOND);
@@ -116,16 +118,19 @@ async fn until_the_site_runs(address: &str) -> Result<()> {
 fn write(directory: &Path, second: u64, digits: u32, rng: &mut SmallRng) -> Result<usize> {
     let mut text = String::new();
     for row in 0..ROWS_PER_SECOND {
-        let (pump, ms) = (row % PUMPS, row * 1000 / ROWS_PER_SECOND);
+        let pump = row % PUMPS;
+        let ms = row * 1000 / ROWS_PER_SECOND;
         let mut value = |middle: f64, range: f64| {
             let value = middle + rng.random_range(-range..range);
             let scale = 10f64.powi(digits as i32);
             if digits < 17 { (value * scale).round() / scale } else { value }
         };
-        let (vibration, temperature) =
-            (value(2.0 + 0.1 * (pump % 5) as f64, 0.4), value(60.0 + (pump % 7) as f64, 1.5));
-        let (pressure, flow) = (value(5.0, 0.3), value(120.0, 4.0));
-        let (minute, second) = (second / 60, second % 60);
+        let vibration = value(2.0 + 0.1 * (pump % 5) as f64, 0.4);
+        let temperature = value(60.0 + (pump % 7) as f64, 1.5);
+        let pressure = value(5.0, 0.3);
+        let flow = value(120.0, 4.0);
+        let minute = second / 60;
+        let second = second % 60;
         writeln!(
             text,
             r#"{{"pump":{pump},"ts":"2026-03-14 06:{minute:02}:{second:02}.{ms:03}","vibration":{vibration},"temperature":{temperature},"pressure":{pressure},"flow":{flow}}}"#

@@ -52,7 +52,8 @@ impl Directories {
                 let holder = tempfile::Builder::new().prefix("edgeflow-").tempdir().map_err(temporary)?;
                 let work = holder.path().join("work");
                 std::fs::create_dir_all(&work).map_err(temporary)?;
-                let (own, is_temporary) = (holder.path().join("state"), elsewhere.is_none());
+                let own = holder.path().join("state");
+                let is_temporary = elsewhere.is_none();
                 std::fs::create_dir(&own).map_err(temporary)?;
                 let state = elsewhere.unwrap_or(StoreLocation::Directory(own));
                 Ok(Directories { state, is_temporary, work, durable: None, _temporary: holder, _lock: None })

@@ -80,7 +80,8 @@ pub fn plan_editions(
     let options = PlanOptions { name: name.to_string(), parallelism, ..PlanOptions::default() };
     let models = RecordingInspector::default();
     let newest = planner::plan_part(sql, vars, options.clone(), &models).map_err(|e| e.to_string())?;
-    let (is_corrected, notices) = (newest.is_corrected, newest.notices.clone());
+    let is_corrected = newest.is_corrected;
+    let notices = newest.notices.clone();
     let in_edition = |edition| {
         let options = PlanOptions { edition, ..options.clone() };
         // Ignore errors: if an earlier version (edition) of the planner's rules rejects the SQL, no job can have state from it.

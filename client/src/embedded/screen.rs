@@ -119,7 +119,8 @@ impl Screen {
                 OperatorRole::Sink { table } => (&mut summary.sinks, table),
                 OperatorRole::Operator => continue,
             };
-            let (rows, bytes) = (counts[Counter::RowsIn], counts[Counter::Bytes]);
+            let rows = counts[Counter::RowsIn];
+            let bytes = counts[Counter::Bytes];
             match tables.iter_mut().find(|t| t.table == *table) {
                 Some(t) => (t.rows, t.bytes) = (t.rows + rows, t.bytes + bytes),
                 None => tables.push(Table { table: table.clone(), rows, bytes }),

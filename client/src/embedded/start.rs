@@ -42,9 +42,10 @@ impl Start {
         now_ms: i64,
     ) -> Result<Start, Error> {
         let options = StoreOptions::parse(&plan.config)?;
-        let mut state = match directories.is_temporary {
-            true => StoreRoot::open(&directories.state, &options, RetryBudget::Full)?,
-            false => StoreRoot::open_checked(&directories.state, &options, nonce).await?,
+        let mut state = if directories.is_temporary {
+            StoreRoot::open(&directories.state, &options, RetryBudget::Full)?
+        } else {
+            StoreRoot::open_checked(&directories.state, &options, nonce).await?
         };
         state.is_temporary = directories.is_temporary;
         let id = directories::job_id(&state, &directories.state, &plan.name).await.map_err(Error::invalid)?;

@@ -37,7 +37,8 @@ impl ClusterProcess {
         args: &[(&str, String)],
         logs: &Path,
     ) -> Result<ClusterProcess, String> {
-        let (log, out) = (logs.join(format!("{name}.log")), logs.join(format!("{name}.out")));
+        let log = logs.join(format!("{name}.log"));
+        let out = logs.join(format!("{name}.out"));
         let (log_file, log_before) = append(&log)?;
         let (out_file, out_before) = append(&out)?;
         let mut command = Command::new(program);

@@ -17,7 +17,8 @@ const LIBRARIES: &[(&str, bool)] = &libraries!("boosting" "functions" "geo" "htt
 
 /// All cargo features that a runtime executable can have, and whether this build has each.
 pub const FEATURES: [(&str, bool); Feature::ALL.len() + LIBRARIES.len()] = {
-    let (mut all, mut at) = ([("", false); _], 0);
+    let mut all = [("", false); _];
+    let mut at = 0;
     while at < all.len() {
         all[at] = match at.checked_sub(Feature::ALL.len()) {
             Some(library) => LIBRARIES[library],
@@ -37,7 +38,8 @@ const fn line() -> [u8; LINE_BYTES_MAX] {
         rest
     }
     let processor = if cfg!(target_arch = "arm") { "armv7" } else { std::env::consts::ARCH };
-    let (mut line, mut at) = ([0; _], 0);
+    let mut line = [0; _];
+    let mut at = 0;
     let mut rest = add(add(add(add(&mut line, MARK), concat!(env!("CARGO_PKG_VERSION"), " ")), processor), " ");
     while at < FEATURES.len() {
         if let (feature, true) = FEATURES[at] {
@@ -74,7 +76,8 @@ impl Runtime {
     fn parse(bytes: &[u8]) -> Option<Runtime> {
         let end = bytes.iter().take(LINE_BYTES_MAX).position(|byte| *byte == 0)?;
         let mut words = str::from_utf8(&bytes[..end]).ok()?.split_terminator(' ').map(str::to_owned);
-        let (version, processor) = (words.next()?, words.next()?);
+        let version = words.next()?;
+        let processor = words.next()?;
         Some(Runtime { version, processor, features: words.collect() })
     }
 }

@@ -60,9 +60,10 @@ pub(super) fn values(job: &Job, given: &Values) -> Result<Values, String> {
 pub(super) fn check_complete(job: &Job, values: &Values) -> Result<(), String> {
     let missing = job.variables.iter().filter(|variable| !values.contains_key(&variable.name));
     let flags: Vec<String> = missing.map(|variable| format!("-D {}=VALUE", variable.name)).collect();
-    match flags.is_empty() {
-        true => Ok(()),
-        false => Err(format!("variables without a default are not set; give {}", flags.join(" "))),
+    if flags.is_empty() {
+        Ok(())
+    } else {
+        Err(format!("variables without a default are not set; give {}", flags.join(" ")))
     }
 }
 

@@ -225,7 +225,8 @@ impl Fake {
             Some(_) => format!("https://localhost:{}", self.address.port()),
             None => format!("http://{}", self.address),
         };
-        let (tls, socket) = (self.tls.clone().map(|current| (current, AlpnProtocol::Grpc)), self.socket.as_ref());
+        let tls = self.tls.clone().map(|current| (current, AlpnProtocol::Grpc));
+        let socket = self.socket.as_ref();
         let socket = socket.map(|path| UnixListener::bind(path).expect("a socket"));
         let (stop, stopped) = oneshot::channel();
         let shared = self.shared.clone();

@@ -36,9 +36,11 @@ impl Models {
                     .await;
             }
         };
-        let (request, file) = (RegisterRequest { version: Some(version), dry_run }, Arc::new(file));
+        let request = RegisterRequest { version: Some(version), dry_run };
+        let file = Arc::new(file);
         let upload = |connection| {
-            let (first, file) = (RegisterPart { request: Some(request.clone()), data: Vec::new() }, file.clone());
+            let first = RegisterPart { request: Some(request.clone()), data: Vec::new() };
+            let file = file.clone();
             let starts = (0..if dry_run { 0 } else { file.len() }).step_by(PART_BYTES);
             let data = starts.map(move |start| file[start..file.len().min(start + PART_BYTES)].to_vec());
             let parts = std::iter::once(first).chain(data.map(|data| RegisterPart { request: None, data }));
@@ -60,16 +62,15 @@ impl Models {
             let request = PullRequest { sha256: version.sha256.clone(), offset: 0 };
             async move { service(connection).pull(request).await }
         };
-        let (mut parts, mut file) = (client.call(CallKind::Read, pull).await?, Vec::new());
+        let mut parts = client.call(CallKind::Read, pull).await?;
+        let mut file = Vec::new();
         while let Some(part) = parts.message().await.map_err(|status| error_of(&status))? {
             file.extend(part.data);
         }
-        match sha256(&file) == version.sha256 {
-            true => Ok(file),
-            false => Err(Error::corrupt(format!(
-                "version {} of model `{}` has arrived damaged",
-                version.number, version.model
-            ))),
+        if sha256(&file) == version.sha256 {
+            Ok(file)
+        } else {
+            Err(Error::corrupt(format!("version {} of model `{}` has arrived damaged", version.number, version.model)))
         }
     }
 

@@ -35,7 +35,8 @@ unsafe extern "C" fn release_file(file: *mut libc::dl_phdr_info, _: usize, _: *m
     for segment in headers.iter().filter(|header| header.p_type == libc::PT_LOAD && header.p_flags & libc::PF_W == 0) {
         let first = file.dlpi_addr as usize + segment.p_vaddr as usize;
         // Round inwards to whole pages: the first and the last page may be shared with a writable ELF segment.
-        let (start, end) = (first.next_multiple_of(page), (first + segment.p_memsz as usize) / page * page);
+        let start = first.next_multiple_of(page);
+        let end = (first + segment.p_memsz as usize) / page * page;
         if start < end {
             // SAFETY: nothing writes to these pages, so the kernel reads the same bytes from the file again.
             unsafe { libc::madvise(start as *mut c_void, end - start, libc::MADV_DONTNEED) };

@@ -220,7 +220,8 @@ impl Disk {
 
     fn store_rate(&mut self) {
         self.stored = self.counted;
-        let (path, aside) = (self.data_dir.join("rate.json"), self.data_dir.join("rate.json.new"));
+        let path = self.data_dir.join("rate.json");
+        let aside = self.data_dir.join("rate.json.new");
         let rate = serde_json::to_vec(&self.rate).expect("plain numbers");
         // Ignore errors when saving the write rate: it is only an estimate.
         let _ = std::fs::write(&aside, rate).and_then(|()| std::fs::rename(&aside, &path));

@@ -179,7 +179,8 @@ impl Launcher {
 
     /// Waits for the child's end, and returns it with whether a signal has asked for it. None: its release was rolled back.
     async fn supervise(&mut self, child: &mut Child) -> io::Result<Option<(ExitStatus, bool)>> {
-        let (soaked, mut is_stopped) = (Instant::now() + self.trial_limit / SOAK_PART, false);
+        let soaked = Instant::now() + self.trial_limit / SOAK_PART;
+        let mut is_stopped = false;
         let startup_end = Instant::now() + STARTUP;
         loop {
             if let Some(status) = child.try_wait()? {
@@ -245,7 +246,9 @@ async fn stop(child: &mut Child) -> io::Result<()> {
 
 /// Copies a child's output to standard error, and keeps the beginning of its last line.
 fn relay(output: impl Read, last_line: &Mutex<String>) {
-    let (mut output, mut piece, mut starts_line) = (BufReader::new(output), Vec::new(), true);
+    let mut output = BufReader::new(output);
+    let mut piece = Vec::new();
+    let mut starts_line = true;
     while output.by_ref().take(LINE_BYTES_MAX).read_until(b'\n', &mut piece).is_ok_and(|bytes| bytes > 0) {
         // Keep reading even if standard error is closed, or the child would block.
         let _ = io::stderr().write_all(&piece);

@@ -128,7 +128,8 @@ impl Service {
     }
 
     pub fn clocks(&self) -> RenewalClocks {
-        let (time, wall) = (self.clock.clone(), self.clock.clone());
+        let time = self.clock.clone();
+        let wall = self.clock.clone();
         RenewalClocks {
             steady: Arc::new(move || time.steady_ms()),
             wall: Arc::new(move || wall.wall_ms().max(0) as u64),

@@ -117,12 +117,13 @@ pub fn authority(authority: &Authority, now_ms: u64) -> String {
     ]);
     if !old_root.is_empty() {
         let waiting: Vec<String> = waiting_for.iter().map(|member| human::line(member)).collect();
-        match waiting.is_empty() {
-            true => page.section(
+        if waiting.is_empty() {
+            page.section(
                 "Waiting for",
                 "all members have renewed their certificates; `efctl ca replace` drops the old root",
-            ),
-            false => page.section("Waiting for", waiting.join("\n")),
+            )
+        } else {
+            page.section("Waiting for", waiting.join("\n"))
         }
     }
     page.into()
@@ -136,9 +137,10 @@ pub fn rights(caller: &Caller) -> String {
         "admin" => "may do everything with",
         _ => "may see only its own part of",
     };
-    let jobs = match caller.jobs.is_empty() {
-        true => "all jobs".into(),
-        false => format!("jobs named {}", human::line(&caller.jobs.join(", "))),
+    let jobs = if caller.jobs.is_empty() {
+        "all jobs".into()
+    } else {
+        format!("jobs named {}", human::line(&caller.jobs.join(", ")))
     };
     format!("{} ({}) {may} {jobs}", human::line(&caller.name), human::line(&caller.role))
 }

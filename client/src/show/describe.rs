@@ -52,10 +52,7 @@ impl DescriptionBuilder {
     }
 
     pub(super) fn table(&mut self, title: &str, table: &Table) {
-        match table.rows.is_empty() {
-            true => self.section(title, "none"),
-            false => self.section(title, table),
-        }
+        if table.rows.is_empty() { self.section(title, "none") } else { self.section(title, table) }
     }
 }
 

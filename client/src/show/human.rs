@@ -10,7 +10,9 @@ pub const NOTHING: &str = "-";
 /// Formats an age as kubectl does: `42s`, `5m32s`, `47m`, `3h5m`, `17h`, `2d3h`, `45d`, `2y`. Longer ages are less precise.
 pub fn age(ms: u64) -> String {
     let seconds = ms / 1000;
-    let (minutes, hours, days) = (seconds / 60, seconds / 3600, seconds / 86_400);
+    let minutes = seconds / 60;
+    let hours = seconds / 3600;
+    let days = seconds / 86_400;
     let two = |big: u64, unit: char, small: u64, small_unit: char| match small {
         0 => format!("{big}{unit}"),
         small => format!("{big}{unit}{small}{small_unit}"),

@@ -64,8 +64,8 @@ pub fn user(used: &ModelUse) -> String {
 
 /// The part of a description that the registry stores. `waits` is what the rollout is waiting for.
 fn stored(model: &ModelDescription, waits: &str, now_ms: u64) -> DescriptionBuilder {
-    let (mut page, ModelState { aliases, rollout, learned, learner_paused, held_back, .. }) =
-        (DescriptionBuilder::default(), state(model));
+    let mut page = DescriptionBuilder::default();
+    let ModelState { aliases, rollout, learned, learner_paused, held_back, .. } = state(model);
     let champion = model.versions.iter().find(|version| aliases.get(CHAMPION) == Some(&version.number));
     let verdict = format!("version {learned} is held back: {held_back}");
     let learner = match (learned, learner_paused) {

@@ -73,7 +73,8 @@ pub(super) fn waiting(backlog: &Backlog, now_ms: u64) -> String {
     match backlog.rows {
         0 => format!("nothing{dropped}"),
         rows => {
-            let (size, age) = (size(backlog.bytes), since(now_ms, backlog.since_ms));
+            let size = size(backlog.bytes);
+            let age = since(now_ms, backlog.since_ms);
             format!("{} rows ({size}), the oldest waiting for {age}{dropped}", count(rows))
         }
     }

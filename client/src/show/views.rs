@@ -229,7 +229,8 @@ pub fn tasks(tasks: &[WorkerTask]) -> Table {
 pub fn mapping(mapping: &[StateMapping]) -> Table {
     Table::of(mapping, |operator| {
         let width = |parallelism: u32| if parallelism == 0 { or_nothing("") } else { parallelism.to_string() };
-        let (old, new) = (operator.old_parallelism, operator.new_parallelism);
+        let old = operator.old_parallelism;
+        let new = operator.new_parallelism;
         let state = match (operator.starts_empty, new) {
             (true, _) => "starts empty",
             (false, 0) => "left behind",
@@ -247,7 +248,8 @@ pub fn mapping(mapping: &[StateMapping]) -> Table {
 
 pub fn rescaled(operators: &[Rescaled]) -> Table {
     Table::of(operators, |operator| {
-        let (old, new) = (operator.old_parallelism, operator.new_parallelism);
+        let old = operator.old_parallelism;
+        let new = operator.new_parallelism;
         let change = if old == new { format!("{old}") } else { format!("{old} -> {new}") };
         vec![fixed("OPERATOR", &operator.id), fixed("NAME", &operator.name), fixed("PARALLELISM", change)]
     })

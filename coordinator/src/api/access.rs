@@ -183,7 +183,8 @@ impl access_server::Access for AccessService {
             }
         };
         let secret = TokenSecret::new()?;
-        let (hash, at_ms) = (secret.hash().to_string(), security.now_ms());
+        let hash = secret.hash().to_string();
+        let at_ms = security.now_ms();
         let create = Ask::CreateToken { grants, hash, uses, lifetime_ms, at_ms };
         let token = ask!(handle, create, Answer::Token(token) => token)?;
         let text = Text { root: security.root(), id: token.id.clone(), secret }.reveal();
@@ -214,7 +215,9 @@ impl access_server::Access for AccessService {
     async fn revoke_member(&self, request: Request<RevokeMemberRequest>) -> Result<wire::Member> {
         let (handle, request) = self.open(request);
         let security = self.security()?;
-        let (role, unknown, at_ms) = (role(&request.role)?, security.root().is_none(), security.now_ms());
+        let role = role(&request.role)?;
+        let unknown = security.root().is_none();
+        let at_ms = security.now_ms();
         check_member(role, &request.name)?;
         let revoke = Ask::RevokeMember { role, name: request.name, unknown, at_ms };
         Ok(Response::new(ask!(handle, revoke, Answer::Member(member) => member)?))
@@ -258,7 +261,8 @@ impl access_server::Access for AccessService {
             .cluster_key
             .as_ref()
             .ok_or_else(|| Error::new(ErrorCode::Conflict, "this process has no cluster key"))?;
-        let (id, authority) = (next.root()?.to_string(), seal_authority(key, &next)?);
+        let id = next.root()?.to_string();
+        let authority = seal_authority(key, &next)?;
         ask!(handle, Ask::NoteRoot { id, authority }, Answer::Done => ())?;
         // Install what the log has recorded, which may be another request's root.
         if let Some(recorded) = ask!(handle, Ask::Metadata, Answer::Metadata(meta) => meta.access.authority)? {

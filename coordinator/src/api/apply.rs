@@ -331,9 +331,10 @@ impl Applier<'_> {
     }
 
     async fn own(&self, job: JobId, ownership: Option<JobOwnership>) -> Result<(), Error> {
-        match self.request.dry_run {
-            true => Ok(()),
-            false => self.handle.call(ManagementRequest::Own { job, ownership }.into()).await.map(drop),
+        if self.request.dry_run {
+            Ok(())
+        } else {
+            self.handle.call(ManagementRequest::Own { job, ownership }.into()).await.map(drop)
         }
     }
 }

@@ -76,7 +76,8 @@ pub async fn unsupported() -> FlinkError {
 /// do not send our custom header. PATCH or a JSON content type gives the same protection: a browser sends neither
 /// cross-origin without the target's consent.
 pub async fn adapt(mut request: Request, next: Next) -> Page {
-    let (is_patch, headers) = (request.method() == Method::PATCH, request.headers_mut());
+    let is_patch = request.method() == Method::PATCH;
+    let headers = request.headers_mut();
     let text = |name| headers.get(name).and_then(|value: &HeaderValue| value.to_str().ok());
     let is_no_form = is_patch || text(header::CONTENT_TYPE).is_some_and(|kind| kind.starts_with("application/json"));
     let token = text(header::AUTHORIZATION).and_then(bearer);

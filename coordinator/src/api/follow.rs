@@ -38,7 +38,8 @@ pub(super) fn events(
     closing: watch::Receiver<bool>,
 ) -> Items<JobEvent> {
     stream(follow, closing, move |after| {
-        let (handle, job) = (handle.clone(), job.clone());
+        let handle = handle.clone();
+        let job = job.clone();
         async move {
             ask!(handle, LeaderRequest::Events { job, after }, LeaderResponse::Events { events, ended } => {
                 let upto = events.iter().map(|event| event.sequence).max().unwrap_or(after).max(after);
@@ -56,7 +57,9 @@ pub(super) fn logs(
     closing: watch::Receiver<bool>,
 ) -> Items<LogLine> {
     stream(follow, closing, move |after| {
-        let (handle, job, worker) = (handle.clone(), job.clone(), worker.clone());
+        let handle = handle.clone();
+        let job = job.clone();
+        let worker = worker.clone();
         async move {
             ask!(handle, LeaderRequest::Logs { job, worker, after }, LeaderResponse::Logs { lines, upto, ended } => {
                 ItemPage { items: lines, upto: upto.max(after), ended }

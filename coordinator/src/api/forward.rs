@@ -108,7 +108,8 @@ pub struct LeaderForwarder {
 
 impl LeaderForwarder {
     pub fn new(api_config: &super::ApiConfig, pages: axum::Router) -> LeaderForwarder {
-        let (security, hosts) = (api_config.security.clone(), api_config.hosts.clone());
+        let security = api_config.security.clone();
+        let hosts = api_config.hosts.clone();
         LeaderForwarder {
             group: api_config.group(),
             security,
@@ -239,7 +240,8 @@ impl LeaderForwarder {
         protocol: Protocol,
         answer: impl Future<Output = Result<Response<Body>, E>>,
     ) -> Result<Response<Body>, E> {
-        let (ends, addresses) = (self.changed(LeaderRoute::Here, true), self.group.borrow().addresses.clone());
+        let ends = self.changed(LeaderRoute::Here, true);
+        let addresses = self.group.borrow().addresses.clone();
         let mut response = answer.await?;
         if protocol == Protocol::Grpc && !addresses.is_empty() {
             let name = header::HeaderName::from_static(COORDINATORS_KEY);

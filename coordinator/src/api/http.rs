@@ -90,10 +90,8 @@ async fn admit(State(guard): State<Guard>, mut request: axum::extract::Request, 
 
 /// A 401 response that asks the client to log in with a bearer token. `has_token` means that it sent a token that is not valid.
 fn login(error: Error, has_token: bool) -> Page {
-    let how = match has_token {
-        true => "Bearer realm=\"EdgeFlow\", error=\"invalid_token\"",
-        false => "Bearer realm=\"EdgeFlow\"",
-    };
+    let how =
+        if has_token { "Bearer realm=\"EdgeFlow\", error=\"invalid_token\"" } else { "Bearer realm=\"EdgeFlow\"" };
     let mut page = ApiError(error).into_response();
     *page.status_mut() = StatusCode::UNAUTHORIZED;
     page.headers_mut().insert(header::WWW_AUTHENTICATE, HeaderValue::from_static(how));
@@ -101,8 +99,8 @@ fn login(error: Error, has_token: bool) -> Page {
 }
 
 pub fn router(gate: AuthGuard, api_config: &ApiConfig) -> Router {
-    let (hosts, context) =
-        (api_config.hosts.as_ref().map(|hosts| hosts.clone().into()), ApiContext::new(&gate, api_config));
+    let hosts = api_config.hosts.as_ref().map(|hosts| hosts.clone().into());
+    let context = ApiContext::new(&gate, api_config);
     let guarded = |routes: Vec<HttpRoute>| -> Router {
         let router = routes.into_iter().fold(Router::new(), |router, (path, needs, method)| {
             let guard = Guard { gate: gate.clone(), hosts: Option::clone(&hosts), group: api_config.group(), needs };

@@ -52,7 +52,8 @@ impl ApiContext {
     /// Returns the cluster overview and, separately, all findings (diagnosed problems): the leader's and the API layer's.
     pub async fn survey(&self, handle: &LeaderHandle) -> Result<(Overview, Vec<Finding>), Error> {
         let mut overview = look!(handle, InsightQuery::Overview, InsightResponse::Overview)?;
-        let (mut findings, now_ms) = (overview.findings.take().unwrap_or_default().findings, now_ms());
+        let mut findings = overview.findings.take().unwrap_or_default().findings;
+        let now_ms = now_ms();
         let sees_all = handle.caller().jobs.is_empty();
         let directory =
             self.api_config.data_dir.as_deref().filter(|_| sees_all).and_then(|it| std::path::absolute(it).ok());

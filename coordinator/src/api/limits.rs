@@ -57,8 +57,9 @@ pub fn sql(given: &str) -> Result {
 }
 
 fn at_most(what: &str, size: usize, unit: &str, most: usize) -> Result {
-    match size <= most {
-        true => Ok(()),
-        false => Err(Error::invalid(format!("the {what} has {size} {unit}; at most {most} are accepted"))),
+    if size <= most {
+        Ok(())
+    } else {
+        Err(Error::invalid(format!("the {what} has {size} {unit}; at most {most} are accepted")))
     }
 }

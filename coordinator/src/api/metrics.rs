@@ -290,7 +290,8 @@ fn losses(page: &mut MetricsWriter, jobs: &[JobMetrics]) {
         page.family(&name, "counter", counter.help());
         for JobMetrics { job, .. } in jobs {
             let (Some(all), Some(kept)) = (&job.losses, &job.kept_losses) else { continue };
-            let (all, kept) = (all.counts()[counter], kept.counts()[counter]);
+            let all = all.counts()[counter];
+            let kept = kept.counts()[counter];
             for (at, rows) in [("here", all.saturating_sub(kept)), ("sites", kept)] {
                 page.sample(&name, &[("job", &job.id), ("name", &job.name), ("at", at)], rows);
             }
@@ -399,9 +400,10 @@ impl MetricsWriter {
 
     fn sample(&mut self, name: &str, labels: &[(&str, &str)], value: impl Display) {
         let labels: Vec<String> = labels.iter().map(|(name, value)| format!("{name}=\"{}\"", escaped(value))).collect();
-        match labels.is_empty() {
-            true => self.line(format_args!("{name} {value}")),
-            false => self.line(format_args!("{name}{{{}}} {value}", labels.join(","))),
+        if labels.is_empty() {
+            self.line(format_args!("{name} {value}"))
+        } else {
+            self.line(format_args!("{name}{{{}}} {value}", labels.join(",")))
         }
     }
 

@@ -233,7 +233,8 @@ async fn follow(
     mut reports: Streaming<ModelReport>,
     out: &mpsc::Sender<std::result::Result<MirroredModel, Status>>,
 ) -> std::result::Result<(), Status> {
-    let (mut offers, mut sent) = (models.offers(), BTreeMap::new());
+    let mut offers = models.offers();
+    let mut sent = BTreeMap::new();
     let mut wanted: BTreeMap<String, Vec<ModelReference>> = BTreeMap::new();
     loop {
         tokio::select! {
@@ -272,9 +273,11 @@ impl site_models_server::SiteModels for ModelsService {
 
     async fn follow(&self, request: Request<Streaming<ModelReport>>) -> Result<Self::FollowStream> {
         let (models, caller, reports) = self.open(request)?;
-        let ((out, changes), closing) = (mpsc::channel(1), closed(self.closing.clone()));
+        let (out, changes) = mpsc::channel(1);
+        let closing = closed(self.closing.clone());
         tokio::spawn(async move {
-            let (mut site, stream) = (String::new(), STREAMS.fetch_add(1, Ordering::Relaxed));
+            let mut site = String::new();
+            let stream = STREAMS.fetch_add(1, Ordering::Relaxed);
             let ended = tokio::select! {
                 ended = follow(&models, &caller, (&mut site, stream), reports, &out) => ended,
                 () = closing => Ok(()),

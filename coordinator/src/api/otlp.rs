@@ -68,7 +68,8 @@ impl OtlpExporter {
 
     /// Exports traces periodically. While a request is retried, newer traces wait in the leader, which keeps only the latest.
     pub async fn export(self, handle: LeaderHandle) {
-        let (mut from_ms, mut last_problem) = (1, None);
+        let mut from_ms = 1;
+        let mut last_problem = None;
         loop {
             tokio::time::sleep(EVERY).await;
             let to_ms = now_ms().saturating_sub(SETTLED_MS);

@@ -40,7 +40,8 @@ fn field(status: &str, name: &str) -> Option<u64> {
 fn cpu_seconds(stat: &str) -> Option<f64> {
     let (_, rest) = stat.rsplit_once(')')?;
     let mut times = rest.split_whitespace().skip(11).map(|ticks| ticks.parse::<u64>().ok());
-    let (user, system) = (times.next()??, times.next()??);
+    let user = times.next()??;
+    let system = times.next()??;
     Some((user + system) as f64 / TICKS_PER_SECOND)
 }
 

@@ -29,9 +29,10 @@ pub struct SiteAdminService {
 /// The log lines of sites. They may mention any job, so the caller needs access to all.
 pub fn site_logs(hub: &FleetHub, caller: &ApiCaller, request: &SiteLogsRequest) -> Result<SiteLogLines, Error> {
     limits::name("site", &request.site)?;
-    match caller.jobs.is_empty() {
-        true => Ok(hub.site_logs(request)),
-        false => Err(Error::new(ErrorCode::Denied, "the logs of sites need a token for all jobs")),
+    if caller.jobs.is_empty() {
+        Ok(hub.site_logs(request))
+    } else {
+        Err(Error::new(ErrorCode::Denied, "the logs of sites need a token for all jobs"))
     }
 }
 
@@ -79,9 +80,10 @@ impl SiteAdminService {
     }
 
     async fn change(&self, handle: &LeaderHandle, change: FleetChange, dry_run: bool) -> Result<(), Error> {
-        match dry_run {
-            true => self.hub.state().await?.check(&change),
-            false => handle.call(ManagementRequest::ChangeFleet(Box::new(change)).into()).await.map(drop),
+        if dry_run {
+            self.hub.state().await?.check(&change)
+        } else {
+            handle.call(ManagementRequest::ChangeFleet(Box::new(change)).into()).await.map(drop)
         }
     }
 

@@ -39,8 +39,9 @@ impl site_management_server::SiteManagement for SiteManagementService {
     type FollowStream = ReceiverStream<Result<SiteDirectives, Status>>;
 
     async fn follow(&self, request: Request<FollowDirectivesRequest>) -> Result<Response<Self::FollowStream>, Status> {
-        let (site, hub, closing) =
-            (self.site(&request, &request.get_ref().site)?, self.hub.clone(), self.closing.clone());
+        let site = self.site(&request, &request.get_ref().site)?;
+        let hub = self.hub.clone();
+        let closing = self.closing.clone();
         let (out, stream) = mpsc::channel(1);
         tokio::spawn(async move {
             tokio::select! {

@@ -118,11 +118,13 @@ impl Autoscaler {
     }
 
     fn window(&self) -> WindowLoad {
-        let ((from_ms, first), (to_ms, last)) = (&self.samples[0], &self.samples[self.samples.len() - 1]);
+        let (from_ms, first) = &self.samples[0];
+        let (to_ms, last) = &self.samples[self.samples.len() - 1];
         let mean = |of: fn(&LoadSample) -> f64| {
             self.samples.iter().map(|(_, it)| of(it)).sum::<f64>() / self.samples.len() as f64
         };
-        let (read, busy) = (mean(|sample| sample.rows_per_second), mean(|sample| sample.busy).clamp(0.001, 1.0));
+        let read = mean(|sample| sample.rows_per_second);
+        let busy = mean(|sample| sample.busy).clamp(0.001, 1.0);
         let input = (read + (last.backlog_rows - first.backlog_rows) * 1000.0 / (to_ms - from_ms) as f64).max(0.0);
         let lag_seconds = last.backlog_rows / input.max(read).max(1.0);
         WindowLoad { input, capacity: read / busy, busy, backlog_rows: last.backlog_rows, lag_seconds }
@@ -135,9 +137,11 @@ impl Autoscaler {
     }
 
     fn advise(&mut self, options: &AutoscaleOptions, sample: &LoadSample, now: u64) -> Option<ScalingAdvice> {
-        let (load, current) = (self.window(), sample.parallelism);
+        let load = self.window();
+        let current = sample.parallelism;
         let advice = |parallelism, reason| Some(ScalingAdvice { parallelism, reason });
-        let (least, most) = (options.min_parallelism.min(sample.useful.max(current)), options.max_parallelism);
+        let least = options.min_parallelism.min(sample.useful.max(current));
+        let most = options.max_parallelism;
         if !(least..=most).contains(&current) {
             return advice(current.clamp(least, most), format!("its parallelism must be from {least} to {most}"));
         }

@@ -146,7 +146,8 @@ impl Agent {
             }
             let text = lock(&self.hub.spool).as_ref().map(serde_json::to_string).and_then(Result::ok);
             if let Some(text) = text.filter(|text| saved.as_ref() != Some(text)) {
-                let (path, written) = (self.hub.data_dir.join(SPOOL), text.clone());
+                let path = self.hub.data_dir.join(SPOOL);
+                let written = text.clone();
                 // On a full disk the lines stay in memory. A warning would only add to them.
                 saved = blocking(move || ef_tls::write_private(&path, &written)).await.ok().map(|()| text);
             }
@@ -163,12 +164,10 @@ impl Agent {
             let is_harmless = ["ef_coordinator::fleet", "ef_coordinator::uplink::link", "ef_tls"]
                 .iter()
                 .any(|it| line.target.starts_with(it));
-            let message = match may_quote_rows || is_harmless {
-                true => printable(&line.message),
-                false => format!(
-                    "a message of `{}` is withheld, because a job has images or 'residency.columns'",
-                    line.target
-                ),
+            let message = if may_quote_rows || is_harmless {
+                printable(&line.message)
+            } else {
+                format!("a message of `{}` is withheld, because a job has images or 'residency.columns'", line.target)
             };
             spool.add(SiteLogLine { site: self.site.clone(), at_ms: now, level: line.level.to_string(), message });
         }
@@ -183,7 +182,8 @@ impl Agent {
     }
 
     async fn apply_settings(&self, process: Option<&SiteProcess>) {
-        let (mut current, mut sources) = (settings::load(&self.hub.data_dir), self.hub.sources.subscribe());
+        let mut current = settings::load(&self.hub.data_dir);
+        let mut sources = self.hub.sources.subscribe();
         set_log_level(&current);
         while sources.changed().await.is_ok() {
             let wanted = sources.borrow_and_update().from_parent.settings.get(&self.site).cloned();

@@ -44,9 +44,10 @@ impl ReleaseCache {
 
     /// The offset of the next part. It equals the release's size once the file is complete and verified.
     pub fn received(&self, release: &Release) -> u64 {
-        match self.path(release).exists() {
-            true => release.bytes,
-            false => fs::metadata(self.partial(release)).map_or(0, |file| file.len()) % release.bytes,
+        if self.path(release).exists() {
+            release.bytes
+        } else {
+            fs::metadata(self.partial(release)).map_or(0, |file| file.len()) % release.bytes
         }
     }
 

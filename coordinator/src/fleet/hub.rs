@@ -45,7 +45,8 @@ pub struct FleetHub {
 impl FleetHub {
     pub fn open(leader: LeaderHandle, data_dir: &Path, state: String) -> Arc<FleetHub> {
         let (sources, statuses, spool, missing, loading) = Default::default();
-        let (cache, log) = (ReleaseCache::new(data_dir), Mutex::new(SiteLog::open(data_dir)));
+        let cache = ReleaseCache::new(data_dir);
+        let log = Mutex::new(SiteLog::open(data_dir));
         Arc::new(FleetHub {
             leader,
             data_dir: data_dir.into(),
@@ -89,7 +90,8 @@ impl FleetHub {
 
     /// Passes a child's directives to `send`, at once and after each change, until that returns false.
     pub async fn watch_directives<F: Future<Output = bool>>(&self, site: &str, send: impl Fn(SiteDirectives) -> F) {
-        let (mut sources, mut sent) = (self.sources.subscribe(), None);
+        let mut sources = self.sources.subscribe();
+        let mut sent = None;
         loop {
             let directives = sources.borrow_and_update().for_site(site);
             let is_new = sent.replace(directives.clone()).as_ref() != Some(&directives);
@@ -177,12 +179,14 @@ impl FleetHub {
         offset: u64,
         data: Vec<u8>,
     ) -> Result<u64, Error> {
-        let (hub, release) = (self.clone(), release.clone());
+        let hub = self.clone();
+        let release = release.clone();
         blocking(move || hub.cache.append(&release, offset, &data)).await
     }
 
     async fn read(self: &Arc<FleetHub>, release: &Release, offset: u64, bytes: u64) -> Result<Option<Vec<u8>>, Error> {
-        let (hub, release) = (self.clone(), release.clone());
+        let hub = self.clone();
+        let release = release.clone();
         blocking(move || hub.cache.read(&release, offset, bytes)).await
     }
 

@@ -146,7 +146,8 @@ impl Installer<'_> {
             return Err(Setback::Failed("the release is not signed by a key in the site's --upgrade-key".into()));
         }
         // The jobs need the rest, for their last checkpoint and for the rows that they buffer.
-        let (needed, free) = (2 * (release.bytes + release.unpacked_bytes), (launched.free_bytes)());
+        let needed = 2 * (release.bytes + release.unpacked_bytes);
+        let free = (launched.free_bytes)();
         if free + self.hub.cache.received(release) < needed {
             return Err(Setback::Deferred(format!("the disk needs {} MB of free space", needed.div_ceil(1_000_000))));
         }
@@ -156,8 +157,10 @@ impl Installer<'_> {
             version: release.version.clone(),
             file: format!("{}.{}", release.sha256, UpgradeFiles::BINARY),
         };
-        let (package, binary) = (self.hub.cache.path(release), self.files.0.join(&unpacked.file));
-        let (described, path) = (release.clone(), binary.clone());
+        let package = self.hub.cache.path(release);
+        let binary = self.files.0.join(&unpacked.file);
+        let described = release.clone();
+        let path = binary.clone();
         let failed = |error| Error::new(ErrorCode::Unavailable, format!("cannot unpack the release: {error}"));
         let checked =
             blocking(move || unpack(&described, &package, &path).map(|()| starts(&path)).map_err(failed)).await;
@@ -194,7 +197,9 @@ impl Installer<'_> {
 
     /// Reports to the launcher what this release still has to prove. Returns the launcher's state once that has confirmed it.
     async fn prove(&self, trial: &ReleaseTrial) -> LauncherState {
-        let (mut first_checkpoints, mut has_connected, mut written) = (BTreeMap::new(), false, None);
+        let mut first_checkpoints = BTreeMap::new();
+        let mut has_connected = false;
+        let mut written = None;
         loop {
             has_connected |= self.up.borrow().is_some();
             let lacks = match self.jobs().await {

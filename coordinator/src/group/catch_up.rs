@@ -19,10 +19,13 @@ const PAUSE: Duration = Duration::from_millis(500);
 const BULK: Duration = Duration::from_secs(20);
 
 pub async fn run(member: Arc<GroupMember>) {
-    let (mut replica, mut observed, mut charted_ms) = (member.parts.replica.clone(), None::<Instant>, 0);
+    let mut replica = member.parts.replica.clone();
+    let mut observed = None::<Instant>;
+    let mut charted_ms = 0;
     while replica.wait_for(|replica| replica.group.members.len() > 1).await.is_ok() {
         sleep(PAUSE).await;
-        let (group, leader) = (member.replica().group, member.parts.raft.status.borrow().leader);
+        let group = member.replica().group;
+        let leader = member.parts.raft.status.borrow().leader;
         for node in group.members.keys().copied().filter(|node| *node != member.node()) {
             let is_reachable = lock(&member.peers).get(&node).is_some_and(|peer| peer.is_reachable);
             let is_due = observed.is_none_or(|at| at.elapsed() >= Duration::from_millis(STEP_MS));

@@ -40,7 +40,8 @@ struct CopyWriter {
 pub async fn run(member: Arc<GroupMember>) {
     let mut replica = member.parts.replica.clone();
     let mut writer = CopyWriter { member: member.clone(), audit_parts: Vec::new() };
-    let (mut copied, mut retry) = (None, PAUSE);
+    let mut copied = None;
+    let mut retry = PAUSE;
     loop {
         let is_due = replica.wait_for(|replica| replica.leading.is_some() && Some(replica.changes) != copied);
         let outcome = match timeout(CHECK, async { is_due.await.map(|replica| replica.changes) }).await {
@@ -67,7 +68,8 @@ pub async fn run(member: Arc<GroupMember>) {
 impl CopyWriter {
     /// Opens the store and lists its copies. Fails if one is of a later generation than this coordinator.
     async fn list(&self) -> Result<(MetadataStore, Vec<super::copy_store::CopyName>), Error> {
-        let (identity, state) = (&self.member.parts.identity, &self.member.parts.settings.state);
+        let identity = &self.member.parts.identity;
+        let state = &self.member.parts.settings.state;
         let store = self.member.open_store()?;
         let listed = store.list().await?;
         if listed.last().is_some_and(|newest| newest.generation > identity.file.generation) {
@@ -86,7 +88,8 @@ impl CopyWriter {
     /// Writes a copy and returns its size.
     async fn write(&mut self) -> Result<usize, Error> {
         let member = self.member.clone();
-        let (parts, key) = (&member.parts, &member.parts.identity.key);
+        let parts = &member.parts;
+        let key = &member.parts.identity.key;
         // The store's endpoint and credentials may be only in the jobs' SQL.
         if parts.settings.state.contains("://") {
             let jobs = self.metadata().await?.jobs.into_values().filter(|job| job.state_root == parts.settings.state);
@@ -122,7 +125,8 @@ impl CopyWriter {
 }
 
 fn audit_part(data_dir: &Path, number: u64) -> Result<Vec<u8>, Error> {
-    let (path, mut part) = (data_dir.join(audit::FILE), Vec::new());
+    let path = data_dir.join(audit::FILE);
+    let mut part = Vec::new();
     let mut read = || {
         let mut file = std::fs::File::open(&path)?;
         file.seek(SeekFrom::Start(number * AUDIT_PART_BYTES))?;

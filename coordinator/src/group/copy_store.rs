@@ -138,7 +138,8 @@ impl MetadataStore {
         let name = CopyName { generation, number: listed.last().map_or(0, |newest| newest.number) + 1 };
         let key = key.clone();
         let encode = move || {
-            let (json, mut packed) = (serde_json::to_vec(&copy).expect("plain data always serializes"), Vec::new());
+            let json = serde_json::to_vec(&copy).expect("plain data always serializes");
+            let mut packed = Vec::new();
             GzEncoder::new(&json[..], Compression::fast())
                 .read_to_end(&mut packed)
                 .expect("reading from memory cannot fail");

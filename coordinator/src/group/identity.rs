@@ -156,7 +156,8 @@ impl MemberFile {
 impl GroupIdentity {
     /// Reads a data directory's identity. Creates it for a new cluster, and for a directory of an earlier release.
     pub fn open(data_dir: &Path, name: Option<&str>) -> Result<GroupIdentity, Error> {
-        let (stored, shown) = (MemberFile::load(data_dir)?, data_dir.display());
+        let stored = MemberFile::load(data_dir)?;
+        let shown = data_dir.display();
         let is_new = stored.is_none();
         let mut file = match stored {
             Some(file) => file,

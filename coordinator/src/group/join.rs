@@ -134,7 +134,8 @@ fn connection(data_dir: &Path, flags: &JoinFlags<'_>) -> Result<(Vec<String>, St
 }
 
 async fn ask(urls: &[String], way: &ClientTransport, request: JoinRequest) -> Result<Joined, Error> {
-    let (deadline, mut logged) = (Instant::now() + PATIENCE, false);
+    let deadline = Instant::now() + PATIENCE;
+    let mut logged = false;
     for url in urls.iter().cycle() {
         let address = url.split_once("://").map_or(url.as_str(), |(_, address)| address);
         let endpoint = peers::endpoint(address)?;
@@ -151,7 +152,8 @@ async fn ask(urls: &[String], way: &ClientTransport, request: JoinRequest) -> Re
         if !passes(&error) {
             return Err(error);
         }
-        let (host, port) = (endpoint.uri().host().unwrap_or_default(), endpoint.uri().port_u16().unwrap_or_default());
+        let host = endpoint.uri().host().unwrap_or_default();
+        let port = endpoint.uri().port_u16().unwrap_or_default();
         match (ef_tls::speaks_tls(host, port).await, matches!(way, ClientTransport::Plain)) {
             (Some(true), true) => {
                 let remedy = "give --join with a token from `efctl token create --role coordinator`";

@@ -29,11 +29,10 @@ impl GroupFacts<'_> {
             let peer = self.peers.get(&node).cloned().unwrap_or_default();
             let health = if node == self.node { self.health } else { peer.health() };
             let fault = health.and_then(|health| describe_fault(&health, now_ms));
-            let (is_reachable, behind, seen_at_ms, applied) = match node == self.node {
-                true => (true, self.own_behind(), now_ms, self.raft.applied),
-                false => {
-                    (peer.is_reachable, peer.behind, peer.seen_at_ms, peer.status.map_or(0, |status| status.applied))
-                }
+            let (is_reachable, behind, seen_at_ms, applied) = if node == self.node {
+                (true, self.own_behind(), now_ms, self.raft.applied)
+            } else {
+                (peer.is_reachable, peer.behind, peer.seen_at_ms, peer.status.map_or(0, |status| status.applied))
             };
             let (state, behind) = match is_reachable {
                 false => (UNREACHABLE, self.raft.committed.saturating_sub(applied)),

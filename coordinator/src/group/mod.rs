@@ -155,7 +155,8 @@ impl GroupMember {
 
     /// If this coordinator is the leader and has peers, asks one to take over, and waits until one has.
     pub async fn hand_over(&self) {
-        let (mut status, own) = (self.parts.raft.status.clone(), self.node());
+        let mut status = self.parts.raft.status.clone();
+        let own = self.node();
         if status.borrow().leader == Some(own) && status.borrow().members.voters.len() > 1 {
             tracing::info!("handing the leadership to another coordinator");
             self.parts.raft.transfer_leadership(self.choose_successor());

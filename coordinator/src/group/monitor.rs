@@ -33,10 +33,14 @@ pub async fn await_welcome(member: Arc<GroupMember>) {
 }
 
 pub async fn run(member: Arc<GroupMember>) {
-    let (mut replica, mut raft) = (member.parts.replica.clone(), member.parts.raft.status.clone());
-    let (mut greetings, mut changes, mut ticks) = (JoinSet::new(), JoinSet::new(), interval(GREETING));
+    let mut replica = member.parts.replica.clone();
+    let mut raft = member.parts.raft.status.clone();
+    let mut greetings = JoinSet::new();
+    let mut changes = JoinSet::new();
+    let mut ticks = interval(GREETING);
     ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
-    let (mut stage, mut logged) = (member.parts.identity.file.stage, None);
+    let mut stage = member.parts.identity.file.stage;
+    let mut logged = None;
     loop {
         let has_peers = !member.replica().group.members.is_empty();
         tokio::select! {
@@ -73,7 +77,8 @@ pub async fn run(member: Arc<GroupMember>) {
 
 impl GroupMember {
     pub(super) fn status(&self) -> PeerStatus {
-        let (raft, process) = (self.parts.raft.status.borrow().clone(), self.parts.process.clone());
+        let raft = self.parts.raft.status.borrow().clone();
+        let process = self.parts.process.clone();
         PeerStatus {
             version: process.version,
             feature_level: process.feature_level,
@@ -107,7 +112,8 @@ impl GroupMember {
     /// Exchanges statuses with a peer, and returns whether it has answered.
     pub(super) async fn greet(&self, node: u64) -> bool {
         let own = self.status();
-        let (committed, greeting) = (own.committed, Greeting { envelope: self.envelope(node), status: Some(own) });
+        let committed = own.committed;
+        let greeting = Greeting { envelope: self.envelope(node), status: Some(own) };
         let answer = self.call(node, CALL, async |mut peer| peer.greet(greeting).await).await;
         let name = self.replica().group.members.get(&node).map(|record| record.name.clone()).unwrap_or_default();
         let mut peers = lock(&self.peers);
@@ -134,8 +140,10 @@ impl GroupMember {
 
     /// Applies to this process what the replicated state records about it.
     fn follow(&self, replica: &ReplicaView, stage: &mut MemberStage) -> Result<(), Error> {
-        let (parts, group) = (&self.parts, &replica.group);
-        let (own, shared) = (parts.settings.state.trim_end_matches('/'), &group.state);
+        let parts = &self.parts;
+        let group = &replica.group;
+        let own = parts.settings.state.trim_end_matches('/');
+        let shared = &group.state;
         if group.members.len() > 1 && own != shared {
             self.fail(Error::invalid(format!("--state is `{own}`, but the cluster's coordinators use `{shared}`")));
         }

@@ -129,7 +129,8 @@ impl GroupMember {
     }
 
     async fn replicate_parent_files(&self) -> Result<(), Error> {
-        let (group, key) = (self.replica().group, &self.parts.identity.key);
+        let group = self.replica().group;
+        let key = &self.parts.identity.key;
         if group.members.is_empty() || unseal_files(key, &group.parent) == Ok(read_files(&self.parts.data_dir)) {
             return Ok(());
         }

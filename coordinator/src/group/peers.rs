@@ -67,7 +67,8 @@ impl GroupMember {
     }
 
     pub(super) fn envelope(&self, to: u64) -> Option<Envelope> {
-        let (identity, address) = (&self.parts.identity, self.parts.process.address.clone());
+        let identity = &self.parts.identity;
+        let address = self.parts.process.address.clone();
         Some(Envelope {
             cluster: identity.key.cluster_id(),
             generation: identity.file.generation,

@@ -58,9 +58,10 @@ pub async fn found_with_key(
     }
     // The other coordinators of a replicated cluster may still run. `first_start` then names the choices.
     let root = StoreRoot::open(&StoreLocation::parse(state)?, &StoreOptions::default(), RetryBudget::Brief)?;
-    match copy_store::replicated_clusters(&root).await?.contains(&key.cluster_id()) {
-        true => Ok(()),
-        false => restore(data_dir, state, key_file, name, false, now_ms).await,
+    if copy_store::replicated_clusters(&root).await?.contains(&key.cluster_id()) {
+        Ok(())
+    } else {
+        restore(data_dir, state, key_file, name, false, now_ms).await
     }
 }
 
@@ -105,8 +106,11 @@ pub async fn restore(
     stored_jobs::resume_all(&mut copy.metadata, now_ms).await?;
     warn_of_unknown_jobs(state, &copy.metadata).await?;
 
-    let (authority, always_tls, parent) = (copy.authority.clone(), copy.always_tls, copy.parent.clone());
-    let (index, metadata) = (copy.metadata.audit.index + 1, copy.metadata.encode());
+    let authority = copy.authority.clone();
+    let always_tls = copy.always_tls;
+    let parent = copy.parent.clone();
+    let index = copy.metadata.audit.index + 1;
+    let metadata = copy.metadata.encode();
     store.write(&key, &listed, file.generation, MetadataCopy { state: state.into(), ..copy }).await?;
     file.save(data_dir)?;
     save_key(data_dir, &key)?;
@@ -125,7 +129,8 @@ pub async fn recover(data_dir: &Path, state: &str, force: bool, now_ms: u64) -> 
         return Err(Error::invalid(format!("`{}` has no replicated log; use --restore instead", data_dir.display())));
     }
     let identity = GroupIdentity::open(data_dir, None)?;
-    let (key, log) = (&identity.key, StoppedLog::open(&data_dir.join("log"), identity.node)?);
+    let key = &identity.key;
+    let log = StoppedLog::open(&data_dir.join("log"), identity.node)?;
     let mut metadata = leader::replay(log.contents()?, &mut AuditLog::open(&data_dir.join(audit::FILE))?)?;
     let store = MetadataStore::open(state, &StoreOptions::default(), &key.cluster_id())?;
     let listed = store.list().await?;
@@ -148,7 +153,8 @@ pub async fn recover(data_dir: &Path, state: &str, force: bool, now_ms: u64) -> 
 
     let audit_path = data_dir.join(audit::FILE);
     let unreadable = |e| Error::new(ErrorCode::Unavailable, format!("cannot read {}: {e}", audit_path.display()));
-    let (encoded, audit_tail) = (metadata.encode(), std::fs::read(&audit_path).map_err(unreadable)?);
+    let encoded = metadata.encode();
+    let audit_tail = std::fs::read(&audit_path).map_err(unreadable)?;
     let copy = MetadataCopy {
         format: FORMAT,
         written_at_ms: now_ms,

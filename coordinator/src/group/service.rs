@@ -46,7 +46,8 @@ impl peers_server::Peers for PeersService {
 
     async fn fetch_authority(&self, request: Request<AuthorityRequest>) -> Answer<SealedAuthority> {
         let AuthorityRequest { envelope, secret } = request.into_inner();
-        let (group, from) = (self.0.replica().group, envelope.as_ref().map_or(0, |envelope| envelope.from));
+        let group = self.0.replica().group;
+        let from = envelope.as_ref().map_or(0, |envelope| envelope.from);
         // The caller has no trusted certificate. A retired one is answered only with the reason.
         if !group.has_joined(from, &fingerprint(secret.as_bytes()).to_string()) && !group.retired.contains(&from) {
             return Err(Error::new(ErrorCode::Denied, "the caller is not a coordinator of this cluster").into());
@@ -58,7 +59,8 @@ impl peers_server::Peers for PeersService {
     async fn fetch_audit(&self, request: Request<AuditLinesRequest>) -> Answer<AuditLines> {
         let AuditLinesRequest { envelope, after } = request.into_inner();
         self.0.check_envelope(envelope.as_ref())?;
-        let (path, through) = (self.0.parts.data_dir.join(audit::FILE), self.0.audit().through());
+        let path = self.0.parts.data_dir.join(audit::FILE);
+        let through = self.0.audit().through();
         let read = tokio::task::spawn_blocking(move || audit::lines_after(&path, after, AUDIT_BYTES)).await;
         let failed = |e| Error::new(ErrorCode::Unavailable, format!("cannot read the audit log: {e}"));
         let (lines, cut_at) = read.map_err(std::io::Error::other).flatten().map_err(failed)?;
@@ -88,15 +90,17 @@ impl GroupMember {
         let JoinRequest { node, name, address, secret_hash, status, dry_run, .. } = request;
         let process = upkeep::process_of(address.clone(), &status.unwrap_or_default());
         let change = Box::new(GroupChange::JoinCoordinator { node, name, secret_hash, process, token });
-        let (identity, leader) = (&self.parts.identity, self.parts.leader.by(caller));
+        let identity = &self.parts.identity;
+        let leader = self.parts.leader.by(caller);
         leader.call(LeaderRequest::ChangeGroup { change: change.clone(), dry_run: true }).await?;
         let cluster = identity.key.cluster_id();
         if dry_run {
             return Ok(Joined { cluster, ..Joined::default() });
         }
         if self.replica().group.members.is_empty() {
-            let (name, secret_hash, process) =
-                (identity.name.clone(), identity.file.secret_hash(), self.parts.process.clone());
+            let name = identity.name.clone();
+            let secret_hash = identity.file.secret_hash();
+            let process = self.parts.process.clone();
             let record = CoordinatorRecord { name, role: CoordinatorRole::Voter, secret_hash, process };
             let state = self.parts.settings.state.trim_end_matches('/').into();
             self.change(GroupChange::FoundGroup { node: identity.node, record, state }).await?;
@@ -119,7 +123,9 @@ impl GroupMember {
             return Ok(String::new());
         }
         let AccessToken { id, secret, .. } = AccessToken::parse(&request.token)?;
-        let (token, hash, at_ms) = (id.clone(), secret.hash().to_string(), (self.parts.clocks.wall)());
+        let token = id.clone();
+        let hash = secret.hash().to_string();
+        let at_ms = (self.parts.clocks.wall)();
         self.parts.leader.call(LeaderRequest::CheckCoordinatorToken { token, hash, at_ms }).await.map(|_| id)
     }
 
@@ -164,9 +170,10 @@ impl GroupMember {
                 ));
             }
         }
-        match is_taken {
-            true => conflict(format!("coordinator `{name}` is running; choose another --id, or stop it to replace it")),
-            false => Ok(()),
+        if is_taken {
+            conflict(format!("coordinator `{name}` is running; choose another --id, or stop it to replace it"))
+        } else {
+            Ok(())
         }
     }
 }

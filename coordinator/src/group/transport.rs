@@ -18,7 +18,8 @@ const QUEUE: usize = 256;
 const BYTES_PER_SECOND_MIN: usize = 1 << 20;
 
 pub async fn run(member: Arc<GroupMember>, mut packets: mpsc::Receiver<RaftPacket>) {
-    let (mut queues, mut senders) = (BTreeMap::<u64, mpsc::Sender<RaftPacket>>::new(), JoinSet::new());
+    let mut queues = BTreeMap::<u64, mpsc::Sender<RaftPacket>>::new();
+    let mut senders = JoinSet::new();
     while let Some(packet) = packets.recv().await {
         if !queues.contains_key(&packet.to) {
             queues.retain(|node, _| !member.parts.replica.borrow().group.retired.contains(node));

@@ -71,9 +71,8 @@ impl<'a> TaskLoad<'a> {
     pub fn shares(&self, plan: &Plan, paces: RecentRates<'_>) -> Vec<(OperatorId, f64)> {
         let TaskLoad { task, index, pace, .. } = *self;
         let is_inside = |edge: &&PlanEdge| edge.to != task.root && task.operators.contains(&edge.to);
-        let with_callees = |id: OperatorId| match id == task.root {
-            true => pace.busy + pace.blocked,
-            false => paces.get(id, index).map_or(0.0, |pace| pace.work),
+        let with_callees = |id: OperatorId| {
+            if id == task.root { pace.busy + pace.blocked } else { paces.get(id, index).map_or(0.0, |pace| pace.work) }
         };
         let own = |id: &OperatorId| {
             let callees: f64 = plan.outputs_of(*id).filter(is_inside).map(|edge| with_callees(edge.to)).sum();
@@ -193,7 +192,8 @@ impl<'a> JobLoad<'a> {
         };
         let mut finding = if load.is_skewed() && load.hottest.0 == load.index {
             let text = format!("{text} Its rows are skewed: {}.", hot_subtask(load));
-            let (mut remedy, mut commands) = (self.skew_remedy(load.task), Vec::new());
+            let mut remedy = self.skew_remedy(load.task);
+            let mut commands = Vec::new();
             if matches!(op.kind, OperatorKind::Sink(_)) && op.id != load.task.root {
                 remedy += " Or give the sink a parallelism of its own, which spreads the rows over its subtasks; rows \
                  of the same key may then be written out of order.";
@@ -217,7 +217,8 @@ impl<'a> JobLoad<'a> {
     fn blocked(&self, job: FindingSubject<'_>, load: &TaskLoad<'_>, sends: bool) -> Option<Finding> {
         let operators = || load.task.operators.iter().filter_map(|id| self.plan.operator(*id));
         let sink = operators().find(|op| matches!(op.kind, OperatorKind::Sink(_))).filter(|_| !sends);
-        let (op, share) = (sink.or(operators().next_back())?, percent(load.pace.blocked));
+        let op = sink.or(operators().next_back())?;
+        let share = percent(load.pace.blocked);
         let (text, remedy) = match sink {
             Some(_) => (
                 format!(
@@ -272,7 +273,8 @@ impl<'a> JobLoad<'a> {
 }
 
 fn hot_subtask(load: &TaskLoad<'_>) -> String {
-    let ((index, rows), all) = (load.hottest, counted(load.measured.into(), "subtask"));
+    let (index, rows) = load.hottest;
+    let all = counted(load.measured.into(), "subtask");
     format!("subtask {index} gets {} of the rows of all {all}", percent(rows / load.rows))
 }
 

@@ -8,7 +8,8 @@ use ef_proto::wire::generated::control::{Coordinator, Finding};
 
 /// `sees_all` is whether the caller may see paths.
 pub fn findings(group: &GroupSummary, sees_all: bool, now_ms: u64) -> Vec<Finding> {
-    let (listed, list) = (&group.listing.coordinators, "efctl get coordinators -o wide".to_string());
+    let listed = &group.listing.coordinators;
+    let list = "efctl get coordinators -o wide".to_string();
     let voters = listed.iter().filter(|it| it.role != LEARNER).count();
     let is_fragile = voters > 1 && group.listing.tolerated_failures == 0;
     let mut findings = Vec::new();
@@ -39,7 +40,8 @@ pub fn findings(group: &GroupSummary, sees_all: bool, now_ms: u64) -> Vec<Findin
         add("two_coordinators", text, "Add a third coordinator.", &["efctl token create --role coordinator".into()]);
     }
     if let Some(other) = listed.iter().find(|it| it.version != listed[0].version) {
-        let (first, other) = ((&listed[0].name, &listed[0].version), (&other.name, &other.version));
+        let first = (&listed[0].name, &listed[0].version);
+        let other = (&other.name, &other.version);
         let text = format!(
             "An upgrade is half done: coordinator `{}` runs {}, and `{}` runs {}.",
             first.0, first.1, other.0, other.1

@@ -18,7 +18,8 @@ pub fn failures<'a>(events: impl IntoIterator<Item = &'a JobEventRecord>) -> Vec
             }
             None => continue,
         };
-        let (FailureDetail { worker, operator, error, .. }, at_ms) = (detail, event.at_ms);
+        let FailureDetail { worker, operator, error, .. } = detail;
+        let at_ms = event.at_ms;
         let causes = parts(&error).into_iter().map(String::from).collect();
         let mut failure = Failure {
             at_ms,
@@ -43,7 +44,10 @@ pub fn failures<'a>(events: impl IntoIterator<Item = &'a JobEventRecord>) -> Vec
 /// Splits an error message into its chain of causes at each `: `, except inside quotes and brackets, which may contain
 /// a row or a name.
 fn parts(text: &str) -> Vec<&str> {
-    let (mut parts, mut start, mut depth, mut quote) = (Vec::new(), 0, 0u32, None);
+    let mut parts = Vec::new();
+    let mut start = 0;
+    let mut depth = 0u32;
+    let mut quote = None;
     for (at, c) in text.char_indices() {
         match (quote, c) {
             (Some(open), _) => quote = (c != open).then_some(open),

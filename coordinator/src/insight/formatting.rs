@@ -30,8 +30,9 @@ pub fn counted(count: u64, noun: &str) -> String {
 
 /// Quotes a name, if necessary, so that a shell treats it as one word.
 pub fn quoted(name: &str) -> String {
-    match name.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"-_./".contains(&byte)) {
-        true => name.into(),
-        false => format!("'{}'", name.replace('\'', "'\\''")),
+    if name.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"-_./".contains(&byte)) {
+        name.into()
+    } else {
+        format!("'{}'", name.replace('\'', "'\\''"))
     }
 }

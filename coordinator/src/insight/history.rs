@@ -109,7 +109,8 @@ impl MetricHistory {
 
     /// Serializes the chart points after this time, and returns them with the time of the newest one.
     pub fn lines_after(&self, after_ms: u64) -> (String, u64) {
-        let (mut text, mut newest_ms) = (String::new(), after_ms);
+        let mut text = String::new();
+        let mut newest_ms = after_ms;
         for (key, series) in &self.0 {
             for (at_ms, values) in series.points().filter(|(at_ms, _)| after_ms == 0 || *at_ms > after_ms) {
                 write_line(&mut text, key, *at_ms, values);

@@ -289,7 +289,8 @@ fn well(facts: &JobDiagnosisInput<'_>) -> Finding {
             ("idle", "The job is idle: no rows are arriving.".into())
         }
         Some((Some(busy), _, tasks)) => {
-            let (busy, tasks) = (super::formatting::percent(busy.max(0.01)), counted(tasks as u64, "task"));
+            let busy = super::formatting::percent(busy.max(0.01));
+            let tasks = counted(tasks as u64, "task");
             ("keeps_up", format!("The job keeps up: it has {tasks}, busy for at most {busy} of the time."))
         }
         Some((None, ..)) => ("unmeasured", "The job is running; no load is measured in this cluster.".into()),

@@ -49,7 +49,9 @@ pub fn slow_clock_message(site: &str, time_ms: i64) -> String {
 
 /// Returns the most severe problem of a site, considering only the given jobs.
 pub fn finding(site: &Site, jobs: &[SiteJob], now_ms: u64) -> Option<Finding> {
-    let (name, subject, is_offline) = (&site.name, FindingSubject::named("site", &site.name), site.state == "AWAY");
+    let name = &site.name;
+    let subject = FindingSubject::named("site", &site.name);
+    let is_offline = site.state == "AWAY";
     let describe = || format!("efctl describe site {}", quoted(name));
     let offline_for = || format!("Site `{name}` has been offline for {}", span(now_ms.saturating_sub(site.seen_at_ms)));
     match site.state.as_str() {

@@ -105,8 +105,10 @@ impl RecordedTrace {
             let Some((subtask, parts)) = self.tasks.iter().find(|(task, _)| task.operator == op.id) else { continue };
             let mut start_ms = self.start_ms;
             for ((_, name), ms) in PARTS.iter().zip(parts) {
-                let (name, end_ms) = (name.to_string(), start_ms + u64::from(*ms));
-                let (operator, operator_name) = (op.id.to_string(), op.name.clone());
+                let name = name.to_string();
+                let end_ms = start_ms + u64::from(*ms);
+                let operator = op.id.to_string();
+                let operator_name = op.name.clone();
                 spans.push(Span { name, start_ms, end_ms, operator, operator_name, subtask: subtask.index });
                 start_ms = end_ms;
             }

@@ -132,7 +132,9 @@ impl PlanInput {
 
     async fn plan_in_edition(&self, options: PlanOptions, edition: PlannerEdition) -> Result<PlannedJob> {
         let options = serde_json::to_string(&PlanOptions { edition, ..options }).expect("plain data always serializes");
-        let (sql, vars, models) = (self.sql.clone(), self.vars.clone(), self.models.clone());
+        let sql = self.sql.clone();
+        let vars = self.vars.clone();
+        let models = self.models.clone();
         self.planner.plan(PlanRequest { sql, vars, models, options }).await
     }
 }
@@ -189,7 +191,8 @@ pub async fn submit(
         preview::harmless(&mut made)?;
     }
     if !caller.sees(&made.plan.name) {
-        let (who, jobs) = (&caller.name, caller.jobs.join(", "));
+        let who = &caller.name;
+        let jobs = caller.jobs.join(", ");
         let message = format!("`{who}` may submit jobs named {jobs}, but this job is named `{}`", made.plan.name);
         return Err(Error::new(ErrorCode::Denied, message));
     }
@@ -271,7 +274,8 @@ pub async fn submit(
         restore = Some((from.unwrap_or_default(), CheckpointRecord::restored(&manifest, now)));
     }
     let name = planned.name;
-    let (PlanInput { sql, vars, models, .. }, plan) = (text, encoded);
+    let PlanInput { sql, vars, models, .. } = text;
+    let plan = encoded;
     let models = written(&models);
     let submitted =
         SubmittedJob { job, at_ms: now, name, sql, vars, models, parallelism, plan, state, restore, part, owned: None };
@@ -316,9 +320,10 @@ impl StateLossReport {
 }
 
 fn check_length(what: &str, bytes: usize, most: usize) -> Result<()> {
-    match bytes <= most {
-        true => Ok(()),
-        false => Err(Error::invalid(format!("the {what} has {bytes} bytes; at most {most} are accepted"))),
+    if bytes <= most {
+        Ok(())
+    } else {
+        Err(Error::invalid(format!("the {what} has {bytes} bytes; at most {most} are accepted")))
     }
 }
 
@@ -447,7 +452,9 @@ pub async fn replace(
     check_length("plan", encoded.len(), PLAN_BYTES_MAX)?;
     let shown_part = part.as_ref().filter(|_| dry_run);
     let shown = tier_split::show(&text, &options, &plan, shown_part, division.as_ref(), "text").await?;
-    let (name, overrides, PlanInput { sql, vars, models, .. }) = (job.name, options.overrides, text);
+    let name = job.name;
+    let overrides = options.overrides;
+    let PlanInput { sql, vars, models, .. } = text;
     let StateLossReport { mapping, at_sites, .. } = lost;
     let job_id = job.id.0.clone();
     let response =

@@ -364,7 +364,8 @@ impl LeaderLoop {
                 }
             }
             LeaderEffect::Put { job, manifest } => {
-                let (stores, place) = (self.stores.clone(), self.place(&job));
+                let stores = self.stores.clone();
+                let place = self.place(&job);
                 let linger = self.options.config.reuse_epoch;
                 self.beside(async move {
                     let epoch = manifest.epoch;
@@ -378,7 +379,8 @@ impl LeaderLoop {
                 });
             }
             LeaderEffect::Load { job, epoch } => {
-                let (stores, place) = (self.stores.clone(), self.place(&job));
+                let stores = self.stores.clone();
+                let place = self.place(&job);
                 self.beside(async move {
                     let result = async { stores.manifest(&job, place?, epoch).await.map(Arc::new) }.await;
                     LeaderEvent::Loaded { job, epoch, result }
@@ -394,7 +396,8 @@ impl LeaderLoop {
                 });
             }
             LeaderEffect::Sweep { job, kept, last_completed } => {
-                let (stores, place) = (self.stores.clone(), self.place(&job));
+                let stores = self.stores.clone();
+                let place = self.place(&job);
                 self.beside(async move {
                     let result = async { stores.sweep(&job, place?, &kept, last_completed).await }.await;
                     if let Err(error) = &result {
@@ -415,7 +418,8 @@ impl LeaderLoop {
                 unreachable!("this build has no site support, so no request can cause this effect")
             }
             LeaderEffect::Copy { savepoint, job, epoch, path } => {
-                let (stores, place) = (self.stores.clone(), self.place(&job));
+                let stores = self.stores.clone();
+                let place = self.place(&job);
                 let about = self.core.meta().jobs.get(&job).map(|meta| SavepointMetadata {
                     job_name: meta.name.clone(),
                     sql: meta.sql.clone(),
@@ -436,7 +440,8 @@ impl LeaderLoop {
                 });
             }
             LeaderEffect::Plan { id, request, job, from, state, cut, owned } => {
-                let (stores, now) = (self.stores.clone(), (self.options.clock)());
+                let stores = self.stores.clone();
+                let now = (self.options.clock)();
                 let Some(caller) = self.replies.get(&id).map(|waiting| waiting.caller.clone()) else { return };
                 let saved = from.as_ref().and_then(|from| self.core.job_of(&request.from_savepoint, from)).cloned();
                 let before = (self.division(cut), saved);
@@ -458,7 +463,9 @@ impl LeaderLoop {
                 }
             },
             LeaderEffect::Replace { id, job, request, manifest, cut } => {
-                let (stores, place, division) = (self.stores.clone(), self.place(&job), self.division(cut));
+                let stores = self.stores.clone();
+                let place = self.place(&job);
+                let division = self.division(cut);
                 let meta = self.core.meta().jobs.get(&job).cloned();
                 self.answer_or(id, async move {
                     let meta = meta.ok_or_else(|| Error::new(ErrorCode::NotFound, "the job no longer exists"))?;

@@ -84,7 +84,10 @@ pub fn lead(
 }
 
 fn restored(epoch: Epoch) -> CheckpointRecord {
-    let (triggered_at_ms, completed_at_ms, bytes, new_bytes) = (0, 0, 0, 0);
+    let triggered_at_ms = 0;
+    let completed_at_ms = 0;
+    let bytes = 0;
+    let new_bytes = 0;
     CheckpointRecord {
         epoch,
         cause: "restored".into(),

@@ -52,9 +52,10 @@ pub fn contents(state: &OperatorState) -> Option<StateSummary> {
 
 /// Formats a subtask's key group range, both ends inclusive. Empty if it has no keyed state.
 fn key_groups(subtask: &SubtaskState) -> String {
-    match subtask.key_groups.is_empty() {
-        true => String::new(),
-        false => format!("{}..{}", subtask.key_groups.start, subtask.key_groups.end - 1),
+    if subtask.key_groups.is_empty() {
+        String::new()
+    } else {
+        format!("{}..{}", subtask.key_groups.start, subtask.key_groups.end - 1)
     }
 }
 

@@ -9,7 +9,8 @@ use serde_json::json;
 /// Rejects a checkpoint with a different number of key groups, or with state for which the plan has no operator.
 pub fn check(manifest: &Manifest, plan: &Plan) -> Result<()> {
     if manifest.max_parallelism != plan.max_parallelism {
-        let (was, is) = (manifest.max_parallelism, plan.max_parallelism);
+        let was = manifest.max_parallelism;
+        let is = plan.max_parallelism;
         return Err(Error::invalid(format!(
             "the checkpoint was taken with a maximum parallelism of {was}, and the job now has {is}; it cannot change"
         )));

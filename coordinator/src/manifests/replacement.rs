@@ -27,7 +27,8 @@ pub fn check_state(manifest: &Manifest, plan: &Plan, lets_state_go: bool) -> Res
 /// explains its effect.
 pub fn check_plans(old: &Plan, new: &Plan) -> Result<Vec<String>> {
     if old.max_parallelism != new.max_parallelism {
-        let (was, is) = (old.max_parallelism, new.max_parallelism);
+        let was = old.max_parallelism;
+        let is = new.max_parallelism;
         return Err(Error::invalid(format!(
             "the job has a maximum parallelism of {was}, and the new revision {is}; it cannot change: SET \
              'pipeline.max-parallelism' = '{was}'"

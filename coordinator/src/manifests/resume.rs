@@ -53,16 +53,15 @@ fn resume(meta: &mut ClusterMetadata, id: &JobId, stored: StoredCheckpoints, now
     let pending = job.pending.as_ref().and_then(|pending| pending.rescale.as_ref());
     let mut mismatch = None;
     if is_redeployed && !fits(&job.plan) {
-        match pending.is_some_and(|change| fits(&change.plan)) {
-            true => job.proceed(now_ms, manifest.epoch),
-            false => {
-                mismatch = Some(format!(
-                    "checkpoint {} belongs to SQL that is missing from the restored metadata; submit that SQL with --from-savepoint \
+        if pending.is_some_and(|change| fits(&change.plan)) {
+            job.proceed(now_ms, manifest.epoch)
+        } else {
+            mismatch = Some(format!(
+                "checkpoint {} belongs to SQL that is missing from the restored metadata; submit that SQL with --from-savepoint \
                  {}/jobs/{id}",
-                    manifest.epoch,
-                    job.state_root.trim_end_matches('/')
-                ))
-            }
+                manifest.epoch,
+                job.state_root.trim_end_matches('/')
+            ))
         }
     }
     if manifest.models != job.scoring.current {

@@ -55,7 +55,8 @@ pub fn mapping(manifest: &Manifest, plan: &Plan) -> Vec<StateMapping> {
 /// state for which the plan has no operator.
 pub fn check(manifest: &Manifest, plan: &Plan, allow_non_restored: bool) -> Result<()> {
     if manifest.max_parallelism != plan.max_parallelism {
-        let (was, is) = (manifest.max_parallelism, plan.max_parallelism);
+        let was = manifest.max_parallelism;
+        let is = plan.max_parallelism;
         return Err(Error::invalid(format!(
             "the savepoint was taken with a maximum parallelism of {was}, and the job has {is}; it cannot change: SET \
              'pipeline.max-parallelism' = '{was}'"

@@ -259,7 +259,8 @@ impl AccessState {
             && !replaces(known)
             && known.expires_at_ms + GRACE_MS > member.issued_at_ms
         {
-            let (role, name) = (member.role.name(), &member.name);
+            let role = member.role.name();
+            let name = &member.name;
             let message = format!(
                 "there is a {role} `{name}` already; `efctl revoke {role} {name}` frees the name, or use a token that was created with --takeover"
             );
@@ -280,12 +281,10 @@ impl AccessState {
     }
 
     pub fn check_token(&self, now_ms: u64) -> Result<(), Error> {
-        match self.tokens.values().filter(|token| !token.is_over(now_ms)).count() < KEPT_MAX {
-            true => Ok(()),
-            false => Err(Error::new(
-                ErrorCode::Conflict,
-                format!("the cluster already has the maximum of {KEPT_MAX} tokens"),
-            )),
+        if self.tokens.values().filter(|token| !token.is_over(now_ms)).count() < KEPT_MAX {
+            Ok(())
+        } else {
+            Err(Error::new(ErrorCode::Conflict, format!("the cluster already has the maximum of {KEPT_MAX} tokens")))
         }
     }
 

@@ -220,7 +220,9 @@ impl JobRecord {
     }
 
     pub fn text(&self) -> JobRevision {
-        let (sql, vars, models) = (self.sql.clone(), self.vars.clone(), self.models.clone());
+        let sql = self.sql.clone();
+        let vars = self.vars.clone();
+        let models = self.models.clone();
         JobRevision { revision: self.revision, sql, vars, models, lets_state_go: false, part: self.part.clone() }
     }
 }

@@ -65,12 +65,15 @@ impl FleetState {
     /// Checks a change against the state before it. A change that fails this check is not applied.
     pub fn check(&self, change: &FleetChange) -> Result<(), Error> {
         let conflict = |message: String| Err(Error::new(ErrorCode::Conflict, message));
-        let exists = |version: &str| match self.releases.iter().any(|release| release.version == version) {
-            true => Ok(()),
-            false => Err(Error::new(
-                ErrorCode::NotFound,
-                format!("there is no release `{version}`; see `efctl release list`"),
-            )),
+        let exists = |version: &str| {
+            if self.releases.iter().any(|release| release.version == version) {
+                Ok(())
+            } else {
+                Err(Error::new(
+                    ErrorCode::NotFound,
+                    format!("there is no release `{version}`; see `efctl release list`"),
+                ))
+            }
         };
         match (change, self.running_upgrade()) {
             (FleetChange::AddRelease { file, .. }, _) => {

@@ -159,9 +159,10 @@ impl CoordinatorGroup {
                 if self.staying().all(|(_, member)| member.name != *name) {
                     return Err(Error::new(ErrorCode::NotFound, format!("there is no coordinator `{name}`")));
                 }
-                match self.staying().any(|(_, member)| member.role == CoordinatorRole::Voter && member.name != *name) {
-                    true => Ok(()),
-                    false => conflict(format!("`{name}` is the last coordinator that votes")),
+                if self.staying().any(|(_, member)| member.role == CoordinatorRole::Voter && member.name != *name) {
+                    Ok(())
+                } else {
+                    conflict(format!("`{name}` is the last coordinator that votes"))
                 }
             }
             _ => Ok(()),

@@ -235,7 +235,9 @@ impl JobRecord {
         if self.events.len() == EVENTS_MAX {
             self.events.pop_front();
         }
-        let (sequence, kind, message) = (self.sequence, kind.to_string(), message.into());
+        let sequence = self.sequence;
+        let kind = kind.to_string();
+        let message = message.into();
         self.events.push_back(JobEventRecord { sequence, at_ms, kind, message, detail: None });
     }
 

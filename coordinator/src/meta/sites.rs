@@ -183,7 +183,8 @@ impl JobRecord {
     /// Builds this job's entry in the list of jobs that is sent to edge sites.
     pub fn told(&self) -> Option<SiteRevision> {
         let (revision, part) = self.offered()?;
-        let (ends, hold) = (self.awaits_sites() && !self.state.has_ended(), self.parts == SitePartsMode::Held);
+        let ends = self.awaits_sites() && !self.state.has_ended();
+        let hold = self.parts == SitePartsMode::Held;
         let drain = ends && self.stopping.as_ref().is_some_and(|stopping| stopping.drain);
         Some(SiteRevision { job: part.job.0.clone(), revision, drain, stop: ends && !drain, hold })
     }

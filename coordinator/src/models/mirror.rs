@@ -77,9 +77,12 @@ async fn report(models: &ModelCoordinator, reports: mpsc::Sender<ModelReport>) {
         if reports.send(ModelReport { site: site.clone(), ..sent.clone() }).await.is_err() {
             return;
         }
-        let is_urgent = |ParentReport { report, is_rolled_out, .. }: &ParentReport| match is_rolled_out {
-            true => *report != sent,
-            false => (&report.references, &report.uses) != (&sent.references, &sent.uses),
+        let is_urgent = |ParentReport { report, is_rolled_out, .. }: &ParentReport| {
+            if is_rolled_out {
+                *report != sent
+            } else {
+                (&report.references, &report.uses) != (&sent.references, &sent.uses)
+            }
         };
         // The watch channel cannot close here: its sender lives as long as `models`.
         let _ = timeout(COUNTS, async { upward.wait_for(is_urgent).await.is_ok() }).await;
@@ -89,7 +92,8 @@ async fn report(models: &ModelCoordinator, reports: mpsc::Sender<ModelReport>) {
 
 impl Mirror {
     async fn follow(&mut self, mut parent: SiteModelsClient<Channel>) -> Result<std::convert::Infallible, Error> {
-        let (models, (reports, sent)) = (self.models.clone(), mpsc::channel(1));
+        let models = self.models.clone();
+        let (reports, sent) = mpsc::channel(1);
         let ended = || Error::new(ErrorCode::Unavailable, "the parent coordinator has ended the stream of models");
         let take = async {
             let mut changes = parent.follow(ReceiverStream::new(sent)).await.map_err(failed)?.into_inner();
@@ -110,7 +114,8 @@ impl Mirror {
 
     async fn store(&mut self, mirrored: MirroredModel, parent: &mut SiteModelsClient<Channel>) -> Result<(), Error> {
         let MirroredModel { model, change, versions } = mirrored;
-        let (change, registry) = (change.unwrap_or_default(), self.models.open(RegistryKind::Mirror)?.clone());
+        let change = change.unwrap_or_default();
+        let registry = self.models.open(RegistryKind::Mirror)?.clone();
         let state = change.state.clone().unwrap_or_default();
         let reference_strings = self.models.0.upward.borrow().report.references.clone();
         let references: Vec<ModelReference> =

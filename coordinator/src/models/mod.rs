@@ -124,8 +124,8 @@ impl ModelCoordinator {
     }
 
     fn open(&self, origin: RegistryKind) -> Result<&ModelRegistry, Error> {
-        let (ModelServiceSettings { registry, options, .. }, opened) =
-            (&self.0.settings, &self.0.registries[origin as usize]);
+        let ModelServiceSettings { registry, options, .. } = &self.0.settings;
+        let opened = &self.0.registries[origin as usize];
         if let Some(opened) = opened.get() {
             return Ok(opened);
         }

@@ -66,7 +66,8 @@ struct ModelReconciler {
 pub(super) async fn run(models: ModelCoordinator, leader: LeaderHandle) {
     let mut reconciler = ModelReconciler { models: models.clone(), leader: leader.clone(), known: BTreeMap::new() };
     let watch = |at_once| Box::pin(leader.call(LeaderRequest::WatchModels { at_once }));
-    let (mut jobs, mut watching) = (Vec::new(), watch(true));
+    let mut jobs = Vec::new();
+    let mut watching = watch(true);
     loop {
         let is_local = || models.registry().is_ok_and(ModelRegistry::is_local);
         let pause = (!reconciler.known.is_empty()).then(|| if is_local() { LOCAL } else { REMOTE });
@@ -120,7 +121,8 @@ fn by_model<'a>(tallies: impl IntoIterator<Item = &'a Tally>) -> BTreeMap<String
 impl ModelReconciler {
     /// Recomputes which ML model versions each job should use. Returns the jobs for which they have changed.
     async fn look(&mut self, jobs: &mut [ModelJob]) -> Vec<(ef_proto::ids::JobId, DesiredModelVersions)> {
-        let (mut read, mut changed) = (BTreeSet::new(), Vec::new());
+        let mut read = BTreeSet::new();
+        let mut changed = Vec::new();
         for job in jobs.iter_mut() {
             let mut desired = DesiredModelVersions::new();
             for (reference, _) in &job.references {
@@ -135,8 +137,9 @@ impl ModelReconciler {
         }
         let users = self.users(jobs, &mut read).await;
         self.known.retain(|key, _| read.contains(key));
-        let (mut view, mut offers, mut upward) =
-            (ModelUsageSnapshot::default(), BTreeMap::new(), ParentReport::default());
+        let mut view = ModelUsageSnapshot::default();
+        let mut offers = BTreeMap::new();
+        let mut upward = ParentReport::default();
         for (key, mut users) in users {
             users.tallies = guard::sum(users.by_site.iter().flatten());
             let evidence = RolloutEvidence { tallies: &users.tallies, by_site: &users.by_site, uses: &users.uses };
@@ -200,7 +203,9 @@ impl ModelReconciler {
     /// Resolves a reference to an ML model to its versions, or to the reason why it has none. None while this site
     /// waits for the model from its parent coordinator.
     async fn resolve(&mut self, key: &Key, reference: &ModelReference) -> Option<Result<ServedModel, String>> {
-        let (known, model, is_mirror) = (self.known.get(key)?, &reference.model, key.0 == RegistryKind::Mirror);
+        let known = self.known.get(key)?;
+        let model = &reference.model;
+        let is_mirror = key.0 == RegistryKind::Mirror;
         match (known.change.number, &known.read_error) {
             (0, Some(read_error)) => return Some(Err(read_error.clone())),
             (0, None) if is_mirror && self.is_connected() => return None,
@@ -225,11 +230,12 @@ impl ModelReconciler {
         if champion.is_none() && !reference.optional {
             let alias = &reference.alias;
             let missing = async { self.models.open(key.0)?.find(model, alias).await };
-            return match is_mirror {
-                true => Some(Err(format!(
+            return if is_mirror {
+                Some(Err(format!(
                     "no version of model `{model}` with alias `{alias}` has come from the parent coordinator"
-                ))),
-                false => missing.await.err().map(|error| Err(error.message)),
+                )))
+            } else {
+                missing.await.err().map(|error| Err(error.message))
             };
         }
         let ServingVersions { share, rollout, .. } = serving;
@@ -253,7 +259,8 @@ impl ModelReconciler {
         let mut below: BTreeMap<String, ModelConsumers> = BTreeMap::new();
         let now_ms = self.models.now_ms();
         lock(&self.models.0.below).retain(|_, site| {
-            let (report, offline_ms) = (&site.report, site.away_since_ms.map(|since| now_ms.saturating_sub(since)));
+            let report = &site.report;
+            let offline_ms = site.away_since_ms.map(|since| now_ms.saturating_sub(since));
             for reference in report.references.iter().filter_map(|text| ModelReference::parse(text)) {
                 below.entry(reference.model.clone()).or_default().below.insert(reference);
             }
@@ -283,7 +290,9 @@ impl ModelReconciler {
     /// Advances the rollout of an ML model version and returns what the rollout is waiting for. An edge site acts on
     /// its own only while its parent is unreachable, and can then only stop the rollout.
     async fn judge(&self, key: &Key, evidence: RolloutEvidence<'_>) -> Result<Option<String>, Error> {
-        let ((origin, model), change, at_ms) = (key, &self.known[key].change, self.models.now_ms());
+        let (origin, model) = key;
+        let change = &self.known[key].change;
+        let at_ms = self.models.now_ms();
         let step = |next: ModelChangeBuilder| match origin {
             RegistryKind::Own => rollout::step(next, evidence),
             RegistryKind::Mirror if self.is_connected() => None,

@@ -5,7 +5,8 @@ use ef_proto::model::{ModelReference, PinnedVersion};
 use ef_proto::wire::generated::control::{ModelReport, ModelUse};
 
 pub fn of_job(job: &ModelJob, reference: &ModelReference, scores: bool) -> ModelUse {
-    let (text, current) = (reference.to_string(), job.scoring.current.of(reference));
+    let text = reference.to_string();
+    let current = job.scoring.current.of(reference);
     let refusal = job.refusals.iter().find(|refusal| refusal.served.reference == text);
     let (state, reason) = match (job.desired.get(&text), refusal) {
         (Some(Ok(desired)), _) if current == Some(desired) => ("CURRENT", ""),

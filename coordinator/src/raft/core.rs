@@ -170,9 +170,10 @@ impl<S: RaftLogStorage> RaftCore<S> {
 
     /// Starts an election at once if this node is the only voter, because there is no other leader to wait for.
     pub fn campaign_if_alone(&mut self) -> Result<(), Error> {
-        match self.status().members.voters.into_iter().eq([self.raft.raft.id]) {
-            true => self.raft.campaign().map_err(|e| internal("start an election", &e)),
-            false => Ok(()),
+        if self.status().members.voters.into_iter().eq([self.raft.raft.id]) {
+            self.raft.campaign().map_err(|e| internal("start an election", &e))
+        } else {
+            Ok(())
         }
     }
 
@@ -232,7 +233,8 @@ impl<S: RaftLogStorage> RaftCore<S> {
             return Ok(());
         };
         // A heartbeat commits only entries that this node has acknowledged. raft-rs panics if they are missing.
-        let (term, last) = (self.raft.raft.term, self.raft.raft.raft_log.last_index());
+        let term = self.raft.raft.term;
+        let last = self.raft.raft.raft_log.last_index();
         if message.get_msg_type() == MessageType::MsgHeartbeat && message.term >= term && message.commit > last {
             let message = format!(
                 "this data directory is an old copy: its log ends at entry {last}, but this coordinator has acknowledged \
@@ -249,7 +251,8 @@ impl<S: RaftLogStorage> RaftCore<S> {
 
     fn transfer_leadership(&mut self) {
         let Some(leadership) = &self.leadership else { return };
-        let (raft, voters) = (&self.raft.raft, self.status().members.voters);
+        let raft = &self.raft.raft;
+        let voters = self.status().members.voters;
         let is_wanted = |node: &u64| leadership.wanted.as_ref().is_none_or(|wanted| wanted.voters.contains(node));
         let others = voters.into_iter().filter(|node| *node != raft.id && is_wanted(node));
         let best = others.max_by_key(|node| raft.prs().get(*node).map(|peer| (peer.matched, peer.recent_active)));
@@ -361,7 +364,8 @@ impl<S: RaftLogStorage> RaftCore<S> {
 
     /// Notifies the consumer if this node has lost the leadership.
     fn watch_leadership(&mut self) {
-        let (term, role) = (self.raft.raft.term, self.raft.raft.state);
+        let term = self.raft.raft.term;
+        let role = self.raft.raft.state;
         if self.leadership.take_if(|led| led.term != term || role != StateRole::Leader).is_some() {
             tracing::warn!(term, "this node has lost the leadership of the replicated log");
             self.outputs.push(LogOutput::Follower { term });

@@ -15,8 +15,10 @@ pub fn next_change(current: &ConfState, wanted: &LogMembers) -> Option<ConfChang
         return None;
     }
     let set = |nodes: &[u64]| nodes.iter().copied().collect::<BTreeSet<u64>>();
-    let (voters, learners) = (set(&current.voters), set(&current.learners));
-    let (known, kept) = (&voters | &learners, &wanted.voters | &wanted.learners);
+    let voters = set(&current.voters);
+    let learners = set(&current.learners);
+    let known = &voters | &learners;
+    let kept = &wanted.voters | &wanted.learners;
     // Every node starts as a learner, so that it receives a snapshot before a majority depends on it.
     let steps = match &kept - &known {
         new if !new.is_empty() => vec![(ConfChangeType::AddLearnerNode, new)],

@@ -103,10 +103,12 @@ impl RaftNode {
         let log = RaftStorage::open(directory, config.id, counters.clone())?;
         let inbox = Arc::new(RaftInbox::default());
         let (sender, outputs) = mpsc::channel(OUTPUTS);
-        let ((outbox, packets), lost) = (mpsc::channel(PACKETS), inbox.clone());
+        let (outbox, packets) = mpsc::channel(PACKETS);
+        let lost = inbox.clone();
         let directory = directory.to_path_buf();
         let core = RaftCore::new(log, config.id, config.seed)?;
-        let (status, failure) = (watch::Sender::new(core.status()), watch::Sender::new(None));
+        let status = watch::Sender::new(core.status());
+        let failure = watch::Sender::new(None);
         let port = RaftPeerPort { inbox: inbox.clone(), status: status.subscribe(), failure: failure.subscribe() };
         let driver = RaftDriver {
             core,

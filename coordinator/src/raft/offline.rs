@@ -56,7 +56,8 @@ impl StoppedLog {
     /// Atomically replaces the log with `state`, and makes this node the only voter.
     pub fn continue_alone(mut self, state: Vec<u8>) -> Result<(), Error> {
         let (last, term) = self.last()?;
-        let (index, term) = (last + 1, term + 1);
+        let index = last + 1;
+        let term = term + 1;
         let hard_state = HardState { term, vote: raft::INVALID_ID, commit: index };
         let snapshot = alone(self.id, index, term, state);
         self.log.save(RaftWrite { snapshot: Some(&snapshot), entries: &[], hard_state: Some(&hard_state) }, true)

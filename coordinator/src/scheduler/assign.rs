@@ -126,7 +126,8 @@ impl SlotMatching {
     fn least_loaded(&self, group: usize) -> Option<usize> {
         let open = (0..self.workers.len()).filter(|w| self.groups[group].fits[*w] && self.workers[*w].free() > 0);
         open.reduce(|best, other| {
-            let (a, b) = (&self.workers[best], &self.workers[other]);
+            let a = &self.workers[best];
+            let b = &self.workers[other];
             let share = |worker: &Worker, of: &Worker| u64::from(worker.free()) * u64::from(of.slots);
             let better = (share(b, a), a.used) > (share(a, b), b.used);
             if better { other } else { best }
@@ -163,7 +164,8 @@ impl SlotMatching {
     /// that has just been freed. Returns
     /// the worker that is free at the start.
     fn shift(&mut self, end: usize, free: usize, from: &[Option<(usize, usize)>], movable: Movable) -> usize {
-        let (mut here, mut free) = (end, free);
+        let mut here = end;
+        let mut free = free;
         while let Some((before, worker)) = from[here] {
             let slot =
                 self.movable(here, worker, movable).expect("the search came by it, and a chain visits a group once");

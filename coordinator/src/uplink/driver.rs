@@ -42,7 +42,8 @@ pub fn start(
 ) -> JoinSet<()> {
     let path = parent.directory.join(WANTED);
     let reconciler = SiteReconciler::new(&parent.site, load(&path));
-    let (program, replicate) = (parent.program.clone(), parent.replicate.clone());
+    let program = parent.program.clone();
+    let replicate = parent.replicate.clone();
     let coordinators = CoordinatorList::open(&parent.directory, parent.urls.clone());
     let (events, heard) = mpsc::channel(EVENTS);
     let (reports, reported) = watch::channel(None);
@@ -51,7 +52,8 @@ pub fn start(
     let mut tasks = JoinSet::new();
     tasks.spawn(ParentLink { parent, coordinators, clocks, events, reports: reported, up, outage }.run());
     tasks.spawn(async move {
-        let (mut reconciler, mut heard) = (reconciler, heard);
+        let mut reconciler = reconciler;
+        let mut heard = heard;
         let mut tick = interval(TICK);
         tick.set_missed_tick_behavior(MissedTickBehavior::Delay);
         let mut asked = None;
@@ -153,7 +155,8 @@ async fn ask(
             Ok(SiteActionResult::Jobs(jobs.jobs, SiteReportDetails { backlogs, ..descendants::report(sites) }))
         }
         SiteReconcilerAction::Submit(request) => {
-            let (name, submitted) = (request.name.clone(), handle.call(LeaderRequest::Submit(request)).await);
+            let name = request.name.clone();
+            let submitted = handle.call(LeaderRequest::Submit(request)).await;
             match submitted
                 .inspect_err(|error| tracing::warn!(%error, "job `{name}` from the parent cannot be started"))?
             {

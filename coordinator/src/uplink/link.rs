@@ -82,7 +82,8 @@ impl ParentLink {
             }
         };
         let mut random = SmallRng::seed_from_u64(self.parent.boot);
-        let (mut pause, mut logged_reasons) = (PAUSE_MIN, BTreeMap::new());
+        let mut pause = PAUSE_MIN;
+        let mut logged_reasons = BTreeMap::new();
         loop {
             // Read the list again after each attempt, which may have learned more addresses.
             let mut attempts = 0..;
@@ -138,8 +139,8 @@ impl ParentLink {
     async fn talk(&mut self, url: &str, member: Option<&MemberHandle>, welcomed: &mut bool) -> Result<(), Error> {
         let broken = |e: tonic::transport::Error| unavailable(&causes(&e));
         let endpoint = Endpoint::from_shared(url.to_string()).map_err(broken)?;
-        let (endpoint, way) =
-            (endpoint.connect_timeout(CONNECT), member.map_or(ClientTransport::Plain, MemberHandle::way));
+        let endpoint = endpoint.connect_timeout(CONNECT);
+        let way = member.map_or(ClientTransport::Plain, MemberHandle::way);
         let connected = timeout(CONNECT, way.connect_heard(&endpoint, ARRIVAL)).await;
         let (channel, heard) = connected.map_err(|_| silent(CONNECT))?.map_err(broken)?;
         let (reports, sent) = mpsc::channel(REPORTS);
@@ -198,7 +199,8 @@ impl ParentLink {
         let interval = if beats { Duration::from_millis(welcome.heartbeat_interval_ms) } else { Duration::MAX };
         let heartbeat = || report(Body::State(SiteState { is_heartbeat: true, ..SiteState::default() }));
         let up = async {
-            let (mut below, mut has_reported) = (None, false);
+            let mut below = None;
+            let mut has_reported = false;
             loop {
                 match timeout(interval, states.changed()).await {
                     Ok(Ok(())) => {}

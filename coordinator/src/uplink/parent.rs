@@ -183,12 +183,13 @@ async fn join(
 
 /// Checks that the name in the certificate matches the site's name.
 fn check_name(name: &str, site: &str) -> Result<(), Error> {
-    match name == site {
-        true => Ok(()),
-        false => Err(Error::invalid(format!(
+    if name == site {
+        Ok(())
+    } else {
+        Err(Error::invalid(format!(
             "--site {site}: the certificate of this site names it `{name}`; to change its name, the site \
              must join again with another token"
-        ))),
+        )))
     }
 }
 
@@ -209,7 +210,8 @@ impl UplinkConfig {
         clocks: &RenewalClocks,
         tasks: &mut JoinSet<()>,
     ) -> Result<Option<MemberHandle>, Error> {
-        let (directory, name) = (self.directory.clone(), self.site.clone());
+        let directory = self.directory.clone();
+        let name = self.site.clone();
         let kept = match std::mem::replace(&mut self.access, SiteCredentials::Plain) {
             SiteCredentials::Plain => return Ok(None),
             SiteCredentials::Files(files, current) => {
@@ -230,7 +232,8 @@ impl UplinkConfig {
             SiteCredentials::Kept(kept) => kept,
         };
         let member = MemberHandle::new(ReloadableCredentials::new(kept.credentials.clone())?);
-        let (role, clocks) = (MemberRole::Site, clocks.clone());
+        let role = MemberRole::Site;
+        let clocks = clocks.clone();
         tasks.spawn(CertificateRenewer { directory, kept: *kept, role, name, member: member.clone(), clocks }.run());
         Ok(Some(member))
     }

@@ -351,7 +351,9 @@ impl SiteReconciler {
         if !is_kept || self.kept.site.is_empty() {
             return None;
         }
-        let (jobs, wanted, ended) = (self.jobs.as_mut()?, &self.kept.jobs, &self.kept.ended);
+        let jobs = self.jobs.as_mut()?;
+        let wanted = &self.kept.jobs;
+        let ended = &self.kept.ended;
         let unwanted = |job: &Job| match wanted.get(above(job)) {
             // A different local id means that the job was started before the site was renamed.
             Some(text) => !text.here.is_empty() && text.here != job.id,
@@ -382,7 +384,8 @@ impl SiteReconciler {
             // A paused job resumes when the parent no longer wants it paused. If there is new SQL that can run here, it
             // resumes with that.
             let resumes = !text.hold && (!text.here.is_empty() || text.ends() || is_refused);
-            let (state, job) = (here.state.as_str(), here.id.clone());
+            let state = here.state.as_str();
+            let job = here.id.clone();
             let (next, action) = match state {
                 "STOPPED" if resumes => ("PENDING", SiteReconcilerAction::Hold { job, hold: false }),
                 "STOPPED" => continue,
@@ -405,7 +408,8 @@ impl SiteReconciler {
         if matches!(self.asked, Some(PendingAction::Keep(_) | PendingAction::ListJobs)) {
             return None;
         }
-        let (link, jobs) = (self.link.as_ref()?, self.jobs.as_ref()?);
+        let link = self.link.as_ref()?;
+        let jobs = self.jobs.as_ref()?;
         let due = link.last_sent.as_ref().map_or(0, |(at_ms, _)| at_ms + REPORT_MS_MIN);
         if now_ms < due {
             return None;
@@ -530,7 +534,8 @@ fn with_jobs(state: &SiteState, job: impl Fn(&SiteJob) -> SiteJob) -> SiteState 
 
 /// The lost rows counted here since this site's leader started. The parent accumulates them.
 fn counted(job: &Job) -> Losses {
-    let (all, kept) = (job.losses.clone().unwrap_or_default(), job.kept_losses.clone().unwrap_or_default());
+    let all = job.losses.clone().unwrap_or_default();
+    let kept = job.kept_losses.clone().unwrap_or_default();
     all.with_counts(&all.counts().with(&kept.counts(), u64::saturating_sub))
 }
 

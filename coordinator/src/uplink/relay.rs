@@ -216,11 +216,12 @@ fn check(message: &Up, stream: &str, caller: Option<&ApiCaller>) -> Result<(), S
     }
     let Some(ApiCaller { right: CallerRole::Member(MemberRole::Site), name, .. }) = caller else { return Ok(()) };
     let action = if matches!(message.body, Some(Body::Subscribe(_))) { "receive" } else { "send" };
-    match is_within(site, name) {
-        true => Ok(()),
-        false => Err(Status::permission_denied(format!(
+    if is_within(site, name) {
+        Ok(())
+    } else {
+        Err(Status::permission_denied(format!(
             "the site `{name}` may not {action} rows on behalf of the site `{site}`"
-        ))),
+        )))
     }
 }
 

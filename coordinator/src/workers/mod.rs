@@ -62,7 +62,8 @@ impl agents_server::Agents for AgentsService {
     ) -> Result<Response<Self::SessionStream>, Status> {
         let id = SessionId(self.sessions.fetch_add(1, Ordering::Relaxed) + 1);
         let peer = request.extensions().get::<PeerInfo>();
-        let (heard, silence) = (peer.map(|peer| peer.heard.clone()), self.silence);
+        let heard = peer.map(|peer| peer.heard.clone());
+        let silence = self.silence;
         let address = peer.and_then(|peer| peer.address);
         let from = address.map_or_else(|| "an unknown address".into(), |address| address.to_string());
         // A worker with a certificate may only use the name in that certificate.
@@ -71,7 +72,9 @@ impl agents_server::Agents for AgentsService {
         let name = request.extensions().get().and_then(member);
         // Capacity 1 is enough: commands are buffered in the worker session's queue, and HTTP/2 has its own buffers.
         let (out, orders) = mpsc::channel(1);
-        let (handle, closing, mut signs) = (self.handle.clone(), self.closing.clone(), self.signs.clone());
+        let handle = self.handle.clone();
+        let closing = self.closing.clone();
+        let mut signs = self.signs.clone();
         let root = *signs.borrow_and_update();
         let session = session::WorkerStreamSession { id, from, name, handle, closing, signs, heard, silence, out };
         // Serve the worker's stream in a separate task, so that the leader is notified of its end even if the gRPC

@@ -106,7 +106,8 @@ impl WorkerStreamSession {
     }
 
     async fn farewell(self, end: SessionEnd, worker: &str, term: u64) {
-        let (session, from) = (self.id.0, &self.from);
+        let session = self.id.0;
+        let from = &self.from;
         let last = match end {
             SessionEnd::Gone(why) => {
                 tracing::info!(worker, session, from, why, "worker disconnected");

@@ -46,16 +46,18 @@ pub(crate) struct TapLayer;
 
 impl<S: Subscriber> Layer<S> for TapLayer {
     fn on_event(&self, event: &Event<'_>, _: Context<'_, S>) {
-        let (level, target) = (*event.metadata().level(), event.metadata().target());
+        let level = *event.metadata().level();
+        let target = event.metadata().target();
         if lock().level.is_none_or(|tapped| level > tapped) {
             return;
         }
         let mut fields = Fields::default();
         event.record(&mut fields);
         let mut tap = lock();
-        match tap.lines.len() < LINES_MAX {
-            true => tap.lines.push(TappedLine { level, target, message: fields.message + &fields.others }),
-            false => tap.dropped += 1,
+        if tap.lines.len() < LINES_MAX {
+            tap.lines.push(TappedLine { level, target, message: fields.message + &fields.others })
+        } else {
+            tap.dropped += 1
         }
     }
 }

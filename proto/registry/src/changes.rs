@@ -48,7 +48,8 @@ impl ModelChangeBuilder {
         let newest = champion(&self.state).max(self.state.rollout.as_ref().map(|rollout| rollout.candidate));
         let is_candidate = self.state.rollout.as_ref().is_some_and(|rollout| rollout.candidate == request.version);
         let is_older = alias == CHAMPION && !is_candidate && Some(request.version) < newest;
-        let (was_paused, has_learner) = (self.state.learner_paused, self.state.learned > 0);
+        let was_paused = self.state.learner_paused;
+        let has_learner = self.state.learned > 0;
         let pauses = request.action == "rollback" || request.action == "promote" && is_older && !was_paused;
         let mut entry = match request.action.as_str() {
             "promote" => self.promote(alias, request.version),
@@ -63,9 +64,10 @@ impl ModelChangeBuilder {
         let state = entry.state.get_or_insert_default();
         state.learner_paused |= pauses;
         if has_learner && state.learner_paused != was_paused {
-            entry.message.push_str(match was_paused {
-                false => "; until the next promotion, newly learned versions are registered but not rolled out",
-                true => "; publishing of learned versions resumes",
+            entry.message.push_str(if was_paused {
+                "; publishing of learned versions resumes"
+            } else {
+                "; until the next promotion, newly learned versions are registered but not rolled out"
             });
         }
         Ok(entry)
@@ -130,7 +132,9 @@ impl ModelChangeBuilder {
             }
             _ => {}
         }
-        let (id, since_ms, plan) = (self.number, self.at_ms, Some(plan));
+        let id = self.number;
+        let since_ms = self.at_ms;
+        let plan = Some(plan);
         let started = Rollout { id, candidate, plan, since_ms, ..Rollout::default() };
         let message = rollout::shown(&started);
         self.state.rollout = Some(started);

@@ -60,7 +60,8 @@ pub fn is_worse(candidate: BadRowRate, champion: BadRowRate, harm: f64, tests: u
     let spread = |share: f64| share * (1.0 - share);
     let apart = spread(candidate.share()) / rows[0] + spread(champion.share()) / rows[1];
     let variance = apart.max(spread(pooled) * (1.0 / rows[0] + 1.0 / rows[1]));
-    let (z2, tau2) = ((candidate.share() - champion.share()).powi(2) / variance, harm * harm);
+    let z2 = (candidate.share() - champion.share()).powi(2) / variance;
+    let tau2 = harm * harm;
     let log_ratio = 0.5 * (variance / (variance + tau2)).ln() + z2 * tau2 / (2.0 * (variance + tau2));
     log_ratio > (tests.max(1) as f64 / ALPHA).ln()
 }

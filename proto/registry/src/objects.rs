@@ -56,11 +56,10 @@ fn numbered(model: &str, series: &str, number: u32) -> Result<String> {
 }
 
 fn blob_path(sha256: &str) -> Result<String> {
-    match sha256.len() == 64 && sha256.bytes().all(|byte| matches!(byte, b'0'..=b'9' | b'a'..=b'f')) {
-        true => Ok(format!("blobs/sha256/{sha256}")),
-        false => {
-            Err(Error::invalid("the model's sha256 is not valid: 64 hexadecimal digits in lower case are expected"))
-        }
+    if sha256.len() == 64 && sha256.bytes().all(|byte| matches!(byte, b'0'..=b'9' | b'a'..=b'f')) {
+        Ok(format!("blobs/sha256/{sha256}"))
+    } else {
+        Err(Error::invalid("the model's sha256 is not valid: 64 hexadecimal digits in lower case are expected"))
     }
 }
 
@@ -162,9 +161,10 @@ impl ModelRegistry {
     pub async fn file(&self, sha256: &str) -> Result<Bytes> {
         let path = blob_path(sha256)?;
         let bytes = self.root.read(&path).await?;
-        match hashed(bytes.clone()).await? == sha256 {
-            true => Ok(bytes),
-            false => Err(Error::corrupt(format!("`{}` is damaged: its sha256 does not match", self.root.show(&path)))),
+        if hashed(bytes.clone()).await? == sha256 {
+            Ok(bytes)
+        } else {
+            Err(Error::corrupt(format!("`{}` is damaged: its sha256 does not match", self.root.show(&path))))
         }
     }
 
@@ -237,7 +237,8 @@ impl ModelRegistry {
     /// and may be published before its checkpoint, so its window identifies it. Its `number` is where a replay expects it,
     /// or 0.
     async fn already_published(&self, version: &ModelVersion) -> Result<Option<ModelVersion>> {
-        let (last, end_ms) = (self.last(&version.model, VERSIONS).await?, version.window_end_ms);
+        let last = self.last(&version.model, VERSIONS).await?;
+        let end_ms = version.window_end_ms;
         let expected = Some(version.number).filter(|number| (1..last).contains(number));
         let mut unrelated = 0;
         for number in expected.into_iter().chain((1..=last).rev()) {
@@ -324,7 +325,8 @@ impl ModelRegistry {
     /// The newest entries of a model's log, the oldest first.
     pub async fn history(&self, model: &str, most: u32) -> Result<Vec<ModelChange>> {
         self.check_known(model).await?;
-        let (last, mut changes) = (self.last(model, LOG).await?, Vec::new());
+        let last = self.last(model, LOG).await?;
+        let mut changes = Vec::new();
         for number in last.saturating_sub(most.min(HISTORY_MAX)) + 1..=last {
             match self.read(&numbered(model, LOG, number)?).await {
                 // A site's mirror of the registry keeps only the newest log entries, so older ones may be missing.
@@ -354,7 +356,8 @@ impl ModelRegistry {
     }
 
     async fn described(&self, model: &str, newest: u32) -> Result<ModelDescription> {
-        let (last, change) = (self.check_known(model).await?, self.latest(model).await?);
+        let last = self.check_known(model).await?;
+        let change = self.latest(model).await?;
         let mut numbers: BTreeSet<u32> = (last.saturating_sub(newest) + 1..=last).collect();
         if let Some(state) = &change.state {
             numbers.extend(state.aliases.values().chain(state.rollout.iter().map(|rollout| &rollout.candidate)));
@@ -392,9 +395,10 @@ impl ModelRegistry {
                 self.root.delete(&numbered(&model, LOG, number)?).await?;
             }
             for (age, number) in self.numbers(&model, VERSIONS).await?.into_iter().rev().enumerate() {
-                match age < newest || is_needed(&model, number) {
-                    true => drop(files.insert(blob_path(&self.version(&model, number).await?.sha256)?)),
-                    false => self.root.delete(&numbered(&model, VERSIONS, number)?).await?,
+                if age < newest || is_needed(&model, number) {
+                    drop(files.insert(blob_path(&self.version(&model, number).await?.sha256)?))
+                } else {
+                    self.root.delete(&numbered(&model, VERSIONS, number)?).await?
                 }
             }
         }

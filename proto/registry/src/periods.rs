@@ -37,7 +37,8 @@ pub fn clear(tally: &mut Tally) {
 
 /// Returns the tally's counts in periods of 2^`bits` ms, oldest first. `bits` is at least the tally's own.
 pub(crate) fn widened(tally: &Tally, bits: u32) -> Vec<TallyPeriod> {
-    let (shift, mut wider) = (bits.saturating_sub(tally.period_bits).min(BITS_MAX), Vec::new());
+    let shift = bits.saturating_sub(tally.period_bits).min(BITS_MAX);
+    let mut wider = Vec::new();
     tally.periods.iter().for_each(|period| add(&mut wider, TallyPeriod { index: period.index >> shift, ..*period }));
     wider
 }

@@ -85,7 +85,8 @@ pub fn harm(rollout: &Rollout, champion: u32, evidence: RolloutEvidence<'_>) -> 
         let at = if refused.site.is_empty() { String::new() } else { format!(" at site `{}`", refused.site) };
         return Some(format!("job `{}`{at}: {}", refused.job, refused.reason));
     }
-    let (plan, guards) = (rollout.plan.as_ref()?, guards(rollout, evidence));
+    let plan = rollout.plan.as_ref()?;
+    let guards = guards(rollout, evidence);
     let never_splits = plan.stages.iter().all(|stage| [0, BUCKETS].contains(&stage.share));
     let of_guard = |guard: &String| {
         let (all, _) = rates(rollout, rollout.candidate, guard, evidence);
@@ -93,13 +94,12 @@ pub fn harm(rollout: &Rollout, champion: u32, evidence: RolloutEvidence<'_>) -> 
         // Built-in guards count rows as they are scored, so the counts of the whole rollout cover the same span.
         let whole = VersionComparison { candidate: all, champion: during, ..VersionComparison::default() };
         let found = comparison::of(rollout, champion, guard, evidence).unwrap_or(whole);
-        let pairs = match found.champion.rows < ROWS_MIN && never_splits {
+        let pairs = if found.champion.rows < ROWS_MIN && never_splits {
             // The versions never score side by side, so only the champion's earlier rows are left to compare with.
-            true => [Some((all, ever)), None],
-            false => {
-                let is_far = found.unmatched.share() > ever.share() + BEYOND_DRIFT;
-                [Some((found.candidate, found.champion)), is_far.then_some((found.unmatched, ever))]
-            }
+            [Some((all, ever)), None]
+        } else {
+            let is_far = found.unmatched.share() > ever.share() + BEYOND_DRIFT;
+            [Some((found.candidate, found.champion)), is_far.then_some((found.unmatched, ever))]
         };
         let (new, old) =
             pairs.into_iter().flatten().find(|(new, old)| is_worse(*new, *old, plan.harm, guards.len()))?;

@@ -4,7 +4,8 @@ use ef_proto::wire::generated::control::ModelVersion;
 
 /// A warning for a user who replaces `old` by `new`, if no job can load both.
 pub fn mismatch(new: &ModelVersion, old: &ModelVersion) -> Option<String> {
-    let (found, expected) = (input_values(&new.signature)?, input_values(&old.signature)?);
+    let found = input_values(&new.signature)?;
+    let expected = input_values(&old.signature)?;
     (found != expected).then(|| {
         format!(
             "version {} has {found} inputs and version {} has {expected}, so jobs that declare {expected} cannot load it",

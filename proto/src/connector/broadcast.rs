@@ -40,7 +40,8 @@ impl BroadcastOptions {
     /// `stream` is the name by which the two ends find each other.
     pub fn to_spec(&self, stream: String) -> ConnectorSpec {
         let options = [(Self::KEY.to_owned(), serde_json::to_string(self).expect("names and numbers"))].into();
-        let (name, text) = (BROADCAST.to_owned(), format!("{BROADCAST} '{stream}'"));
+        let name = BROADCAST.to_owned();
+        let text = format!("{BROADCAST} '{stream}'");
         ConnectorSpec { name, options, columns: Schema::default(), primary_key: Vec::new(), identity: stream, text }
     }
 

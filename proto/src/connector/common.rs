@@ -186,7 +186,8 @@ impl DataResidency {
         })?;
         let min_rows = RESIDENCY_ROWS.read(options, |text| units::parse_number(text).filter(|rows| *rows >= 2))?;
         if min_rows.is_some() && columns.is_none() {
-            let (rows, columns) = (RESIDENCY_ROWS.name, RESIDENCY_COLUMNS.name);
+            let rows = RESIDENCY_ROWS.name;
+            let columns = RESIDENCY_COLUMNS.name;
             let what =
                 format!("option '{rows}' applies to the columns of '{columns}', which is missing; set both options");
             return Err(RESIDENCY_ROWS.error(options, what));

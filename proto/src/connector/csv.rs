@@ -185,7 +185,8 @@ pub(super) fn csv(options: &mut TableOptions, schema: &Schema, usage: TableUsage
     let reading = match usage {
         TableUsage::Read => found,
         TableUsage::Written => {
-            let (text, marks) = (found.charset, found.decimal);
+            let text = found.charset;
+            let marks = found.decimal;
             for (option, refused) in [
                 (own(CHARSET), !matches!(text, TextCharset::Auto | TextCharset::Utf8)),
                 (own(DECIMAL), marks == Some(DecimalMark::Comma)),

@@ -220,9 +220,10 @@ impl DeferredOptions {
             if let (Some(written), Some(text)) = (self.options.get(key), texts.get(key))
                 && written != text
             {
-                error.message = match self.is_revealed(key) {
-                    true => error.message.replace(&found(text), &found(written)),
-                    false => format!("{}; the table definition has '{written}'", error.message),
+                error.message = if self.is_revealed(key) {
+                    error.message.replace(&found(text), &found(written))
+                } else {
+                    format!("{}; the table definition has '{written}'", error.message)
                 };
             }
             error

@@ -219,7 +219,8 @@ impl LookupOptions {
         let of_cache = [CACHE_ROWS, CACHE_BYTES, EXPIRE_AFTER_WRITE, EXPIRE_AFTER_ACCESS, CACHE_MISSING];
         let given = of_cache.iter().find(|option| option.peek(options).is_some());
         if let Some(option) = given.filter(|_| !partial) {
-            let (key, cache) = (option.name, CACHE.name);
+            let key = option.name;
+            let cache = CACHE.name;
             let what =
                 format!("option '{key}' is set and '{cache}' is not; enable the cache with '{cache}' = 'PARTIAL'");
             return Err(option.error(options, what));

@@ -124,7 +124,8 @@ pub enum TopicPiece<'a> {
 impl MqttSinkOptions {
     /// Splits a topic into literal text and `{column}` placeholders.
     pub fn pieces(topic: &str) -> Option<Vec<TopicPiece<'_>>> {
-        let (mut pieces, mut rest) = (Vec::new(), topic);
+        let mut pieces = Vec::new();
+        let mut rest = topic;
         while let Some((text, behind)) = rest.split_once('{') {
             let (column, after) = behind.split_once('}')?;
             if !text.is_empty() {

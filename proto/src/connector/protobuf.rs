@@ -133,9 +133,8 @@ impl ProtobufType {
 /// error names the column that does not fit.
 pub fn compile(descriptor: &str, message: &str, schema: &Schema) -> Result<ProtobufMessage, String> {
     let pool = DescriptorIndex::parse(&descriptor::from_text(descriptor)?)?;
-    compile_message(&pool, message, schema).map_err(|Mismatch { path, reason }| match path.is_empty() {
-        true => reason,
-        false => format!("column `{}`: {reason}", path.join(".")),
+    compile_message(&pool, message, schema).map_err(|Mismatch { path, reason }| {
+        if path.is_empty() { reason } else { format!("column `{}`: {reason}", path.join(".")) }
     })
 }
 

@@ -204,7 +204,8 @@ pub(super) fn raw(options: &mut TableOptions, prefix: &str, schema: &Schema) -> 
         TextCharset::Utf8 => TextCharset::Auto,
         other => other,
     };
-    let (endianness, encoding) = (ENDIANNESS.of_format(prefix), ENCODING.of_format(prefix));
+    let endianness = ENDIANNESS.of_format(prefix);
+    let encoding = ENCODING.of_format(prefix);
     let has_order = endianness.peek(options).is_some();
     let big_endian = endianness.choice(options, [("big-endian", true), ("little-endian", false)])?;
     let text = encoding.given(options, word([("text", true), ("binary", false)]))?;
@@ -289,9 +290,10 @@ pub(super) fn avro(options: &mut TableOptions, prefix: &str, schema: &Schema) ->
 
 fn avro_name(name: &str) -> Result<(), String> {
     let first = name.chars().next().is_some_and(|c| c.is_ascii_alphabetic() || c == '_');
-    match first && name.chars().all(|c| c.is_ascii_alphanumeric() || c == '_') {
-        true => Ok(()),
-        false => Err(format!("'{name}' is not a valid avro field name, expected letters, digits and '_' in its name")),
+    if first && name.chars().all(|c| c.is_ascii_alphanumeric() || c == '_') {
+        Ok(())
+    } else {
+        Err(format!("'{name}' is not a valid avro field name, expected letters, digits and '_' in its name"))
     }
 }
 
@@ -332,7 +334,8 @@ pub(super) fn confluent(
     let rest = url.strip_prefix("http://").or(url.strip_prefix("https://")).unwrap_or("");
     if rest.is_empty() || rest.starts_with('/') || rest.contains(['@', ',', ' ', '?', '#']) {
         // The registry's URL may contain a password, so the error message does not repeat it.
-        let (key, expected) = (&registry.name, registry.accepts);
+        let key = &registry.name;
+        let expected = registry.accepts;
         let what = format!(
             "option '{key}': the value is not accepted, expected {expected}, without user or password in the URL"
         );
@@ -345,7 +348,8 @@ pub(super) fn confluent(
     }
     own(BASIC_SOURCE).choice(options, [("USER_INFO", ())])?;
     own(BEARER_SOURCE).choice(options, [("STATIC_TOKEN", ())])?;
-    let (basic, bearer) = (own(BASIC), own(BEARER));
+    let basic = own(BASIC);
+    let bearer = own(BEARER);
     let auth = match (basic.secret(options)?, bearer.secret(options)?) {
         (None, None) => SchemaRegistryAuth::None,
         (Some(user), None) => SchemaRegistryAuth::Basic(user),

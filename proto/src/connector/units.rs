@@ -85,10 +85,13 @@ pub fn parse_instant_ms(text: &str) -> Option<i64> {
         None => (text, "00:00:00"),
     };
     let mut parts = date.split('-');
-    let (year, month, day) = (digits(parts.next()?, 4)?, digits(parts.next()?, 2)?, digits(parts.next()?, 2)?);
+    let year = digits(parts.next()?, 4)?;
+    let month = digits(parts.next()?, 2)?;
+    let day = digits(parts.next()?, 2)?;
     let (clock, fraction) = time.split_once('.').unwrap_or((time, "0"));
     let mut clock = clock.split(':');
-    let (hour, minute) = (digits(clock.next()?, 2)?, digits(clock.next()?, 2)?);
+    let hour = digits(clock.next()?, 2)?;
+    let minute = digits(clock.next()?, 2)?;
     let second = clock.next().map_or(Some(0), |second| digits(second, 2))?;
     if parts.next().is_some() || clock.next().is_some() || fraction.len() > 3 {
         return None;

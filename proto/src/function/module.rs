@@ -107,12 +107,14 @@ pub fn read(module: &[u8]) -> Result<Vec<UdfDeclaration>, String> {
         ));
     }
     let Some(mut rest) = module.strip_prefix(b"\0asm\x01\0\0\0") else {
-        return Err(match module.starts_with(b"\0asm") {
-            true => "the file is a WebAssembly component or a later version; expected: a module of version 1".into(),
-            false => "not a WebAssembly module".into(),
+        return Err(if module.starts_with(b"\0asm") {
+            "the file is a WebAssembly component or a later version; expected: a module of version 1".into()
+        } else {
+            "not a WebAssembly module".into()
         });
     };
-    let (mut text, mut exports) = (String::new(), Vec::new());
+    let mut text = String::new();
+    let mut exports = Vec::new();
     while let Some((id, after)) = rest.split_first() {
         rest = after;
         let mut section = taken(&mut rest)?;

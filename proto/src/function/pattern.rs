@@ -212,10 +212,7 @@ impl RegexTranslator<'_> {
                 let quoted: String = self.rest.clone().collect();
                 let end = quoted.find("\\E").unwrap_or(quoted.len());
                 for c in quoted[..end].chars() {
-                    match in_class {
-                        true => self.out.push_str(&escaped(c)),
-                        false => self.letter(c),
-                    }
+                    if in_class { self.out.push_str(&escaped(c)) } else { self.letter(c) }
                 }
                 let skipped = quoted[..end].chars().count() + if end < quoted.len() { 2 } else { 0 };
                 self.rest.by_ref().take(skipped).for_each(drop);
@@ -285,7 +282,8 @@ impl RegexTranslator<'_> {
                 }
                 // In a character class, `-` between two characters forms a range.
                 '-' if last.is_some() && self.rest.peek().is_some_and(|c| !matches!(c, ']' | '[' | '\\')) => {
-                    let (from, to) = (last.unwrap_or(c), self.rest.next().unwrap_or(c));
+                    let from = last.unwrap_or(c);
+                    let to = self.rest.next().unwrap_or(c);
                     let _ = write!(self.out, "-{}", escaped(to));
                     if self.flags.ignores_case {
                         self.other_case(from, to);
@@ -325,7 +323,8 @@ impl RegexTranslator<'_> {
     /// For case-insensitive matching: adds the letters of `from..=to` in the opposite case to the current character class.
     fn other_case(&mut self, from: char, to: char) {
         for (low, high, other) in [('a', 'z', 'A'), ('A', 'Z', 'a')] {
-            let (first, last) = (from.max(low), to.min(high));
+            let first = from.max(low);
+            let last = to.min(high);
             if first <= last {
                 let shifted = |c: char| char::from((c as u8 - low as u8) + other as u8);
                 let _ = write!(self.out, "{}-{}", shifted(first), shifted(last));

@@ -125,7 +125,8 @@ impl RestartStrategy {
                 options.read(key, "a duration greater than 0, like '1 s'", positive)?.unwrap_or(default),
             )
         };
-        let (initial_ms, max_ms) = (duration(INITIAL, INITIAL_MS)?, duration(MAX, MAX_MS)?);
+        let initial_ms = duration(INITIAL, INITIAL_MS)?;
+        let max_ms = duration(MAX, MAX_MS)?;
         if initial_ms > max_ms {
             let (key, other) = if options.is_set(INITIAL) { (INITIAL, MAX) } else { (MAX, INITIAL) };
             return Err(ConfigError {
@@ -151,9 +152,10 @@ impl RestartStrategy {
                 .unwrap_or(JITTER_DEFAULT),
             attempts: options
                 .read(ATTEMPTS, "an integer greater than 0, or 'infinite'", |text| {
-                    match text.eq_ignore_ascii_case("infinite") {
-                        true => Some(None),
-                        false => text.parse().ok().filter(|n| *n > 0).map(Some),
+                    if text.eq_ignore_ascii_case("infinite") {
+                        Some(None)
+                    } else {
+                        text.parse().ok().filter(|n| *n > 0).map(Some)
                     }
                 })?
                 .flatten(),

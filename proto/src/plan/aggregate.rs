@@ -59,7 +59,8 @@ impl AggregateCall {
                 return Err(format!("FILTER column {filter} is {ty}, not BOOLEAN"));
             }
         }
-        let (arg, ty) = (&self.arg_ty, &self.ty);
+        let arg = &self.arg_ty;
+        let ty = &self.ty;
         let fits = match (function, function.result(arg)) {
             (AggregateFunction::Own, _) => self.own.is_some() && matches!(arg, DataType::Row(_) | DataType::Null),
             // SUM and AVG may read a wider numeric type than they return.

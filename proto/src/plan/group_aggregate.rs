@@ -45,8 +45,8 @@ impl DescribeOperator for GroupAggregate {
 
     fn text(&self, inputs: &[Schema], output: &Schema, _: Option<String>) -> String {
         let calls = explain::calls(&self.aggregates, &inputs[0], output, self.keys.len());
-        let (keys, retracting) =
-            (column_names(&inputs[0], &self.keys), if self.retracting { ", retracting" } else { "" });
+        let keys = column_names(&inputs[0], &self.keys);
+        let retracting = if self.retracting { ", retracting" } else { "" };
         format!("GroupAggregate(by=[{keys}], select=[{calls}]{retracting}{})", lasting(self.ttl_ms))
     }
 }

@@ -66,7 +66,8 @@ pub fn expression(Expr { kind, ty }: &Expr) -> String {
             format!("InList {{ input: {}, list: {}, negated: {negated} }}", expression(input), list(items, expression))
         }
         ExprKind::Like { input, pattern, escape, negated, case_insensitive } => {
-            let (input, pattern) = (expression(input), expression(pattern));
+            let input = expression(input);
+            let pattern = expression(pattern);
             format!(
                 "Like {{ input: {input}, pattern: {pattern}, escape: {escape:?}, negated: {negated}, \
                  case_insensitive: {case_insensitive} }}"
@@ -82,7 +83,8 @@ pub fn expression(Expr { kind, ty }: &Expr) -> String {
 
 pub fn aggregate(call: &AggregateCall) -> String {
     let AggregateCall { function, own, arg, arg_ty, filter, distinct, ty } = call;
-    let (arg_ty, ty) = (data_type(arg_ty), data_type(ty));
+    let arg_ty = data_type(arg_ty);
+    let ty = data_type(ty);
     let own = own.as_ref().map_or_else(String::new, |_| format!(" own: {:?},", call.sql()));
     format!(
         "Aggregate {{ function: {function:?},{own} arg: {arg:?}, arg_ty: {arg_ty}, filter: {filter:?}, distinct: {distinct}, \
@@ -109,7 +111,9 @@ pub fn over(calls: &[OverCall]) -> String {
             )
         }
         OverCall::Lag(lag) => {
-            let (column, offset, default) = (lag.column, lag.offset, lag.default);
+            let column = lag.column;
+            let offset = lag.offset;
+            let default = lag.default;
             format!("Lag(Lag {{ column: {column}, offset: {offset}, default: {default:?} }})")
         }
     })

@@ -90,7 +90,8 @@ impl OperatorKind {
 
 /// The properties of a join whose inputs are partitioned by its keys. `changelogs` marks the inputs that are changelogs.
 pub(super) fn meet(keys: &[(usize, usize)], changelogs: [bool; 2]) -> OperatorProperties {
-    let (left, right) = (keys.iter().map(|pair| pair.0), keys.iter().map(|pair| pair.1));
+    let left = keys.iter().map(|pair| pair.0);
+    let right = keys.iter().map(|pair| pair.1);
     let inputs = vec![InputRequirement::by_key(left, changelogs[0]), InputRequirement::by_key(right, changelogs[1])];
     OperatorProperties { sql: "a join", ..OperatorProperties::new(inputs) }
 }
@@ -118,7 +119,8 @@ pub(super) fn joined(
     right: &Schema,
 ) -> Result<Vec<OutputColumn>, String> {
     for (l, r) in keys {
-        let (l, r) = (column(left, *l, "left key")?, column(right, *r, "right key")?);
+        let l = column(left, *l, "left key")?;
+        let r = column(right, *r, "right key")?;
         if l != r {
             return Err(format!("a join key is {l} on the left and {r} on the right; the types must match"));
         }
@@ -156,7 +158,8 @@ impl DescribeOperator for Join {
         if self.keys.is_empty() {
             return Err("the join has no key".into());
         }
-        let (left, right) = (plain(&inputs[0], self.left_retracting), plain(&inputs[1], self.right_retracting));
+        let left = plain(&inputs[0], self.left_retracting);
+        let right = plain(&inputs[1], self.right_retracting);
         if let Some(interval) = &self.interval {
             TimeDomain::Event { column: interval.left_time }.check(&left)?;
             TimeDomain::Event { column: interval.right_time }.check(&right)?;
@@ -193,8 +196,10 @@ impl DescribeOperator for Join {
         let kept = match (self.ttls_ms(), self.interval) {
             ([None, None], None) => String::new(),
             ([None, None], Some(interval)) => {
-                let (left, right) = (name(&inputs[0], interval.left_time), name(&inputs[1], interval.right_time));
-                let (least, most) = (duration(interval.least_ms), duration(interval.most_ms));
+                let left = name(&inputs[0], interval.left_time);
+                let right = name(&inputs[1], interval.right_time);
+                let least = duration(interval.least_ms);
+                let most = duration(interval.most_ms);
                 let held = if interval.awaits_horizon { ", emits after the horizon" } else { "" };
                 format!(", {left} - {right} = {least} to {most}{held}")
             }

@@ -150,9 +150,10 @@ impl DescribeOperator for Learn {
         let input = &inputs[0];
         let summary = || Federation::summary().fields.into_iter().map(|field| field.ty);
         if self.federation.as_ref().is_some_and(|federation| federation.merges) {
-            return match input.fields.iter().map(|field| field.ty.clone()).eq(summary()) {
-                true => Ok(summary().map(OutputColumn::new).collect()),
-                false => Err("the input does not have the columns of a site's summary".into()),
+            return if input.fields.iter().map(|field| field.ty.clone()).eq(summary()) {
+                Ok(summary().map(OutputColumn::new).collect())
+            } else {
+                Err("the input does not have the columns of a site's summary".into())
             };
         }
         OutputColumn::picked(input, &self.keys, "key")?;
@@ -260,7 +261,8 @@ impl DescribeOperator for Change {
     }
 
     fn text(&self, inputs: &[Schema], _: &Schema, _: Option<String>) -> String {
-        let (value, keys) = (column_names(&inputs[0], &[self.value]), column_names(&inputs[0], &self.keys));
+        let value = column_names(&inputs[0], &[self.value]);
+        let keys = column_names(&inputs[0], &self.keys);
         format!("Change({:?}, value={value}, keys=[{keys}]{})", self.detector, lasting(self.ttl_ms))
     }
 }

@@ -145,7 +145,8 @@ impl PatchMemorySettings {
     ];
 
     pub fn parse(model: &str, steps: &BTreeMap<String, String>) -> Result<PatchMemorySettings, OptionError> {
-        let ([backbone, memory, sample], options) = (Self::OPTIONS, &mut TableOptions::new(model, steps.clone()));
+        let [backbone, memory, sample] = Self::OPTIONS;
+        let options = &mut TableOptions::new(model, steps.clone());
         let count = |most| move |text: &str| text.trim().parse().ok().filter(|count| (1..=most).contains(count));
         Ok(PatchMemorySettings {
             backbone: backbone.text(options)?,

@@ -159,7 +159,9 @@ impl DescribeOperator for LookupJoin {
         let key = |key: &LookupKey| format!("{} {}", key.field.name, identity::lookup(&key.value));
         let keys: Vec<String> = self.keys.iter().map(key).collect();
         let columns: Vec<&str> = self.right.fields.iter().map(|field| field.name.as_str()).collect();
-        let (kind, table, filter) = (self.kind, &self.table, filter_identity(&self.filter));
+        let kind = self.kind;
+        let table = &self.table;
+        let filter = filter_identity(&self.filter);
         let stored_types: String =
             self.right.fields.iter().filter(|_| self.takes_changelog()).map(|field| format!(" {}", field.ty)).collect();
         format!("lookup join {kind:?} {table} on {keys:?} select {columns:?}{stored_types} where {filter}")

@@ -123,7 +123,8 @@ impl DescribeOperator for Over {
     }
 
     fn text(&self, inputs: &[Schema], output: &Schema, _: Option<String>) -> String {
-        let (input, keys) = (&inputs[0], column_names(&inputs[0], &self.keys));
+        let input = &inputs[0];
+        let keys = column_names(&inputs[0], &self.keys);
         if self.calls.is_empty() {
             return format!("Sort(by=[{keys}], order=[{}])", self.time.text(input));
         }

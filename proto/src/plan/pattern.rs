@@ -186,13 +186,16 @@ impl DescribeOperator for Match {
     }
 
     fn identity(&self) -> String {
-        let (variables, items) =
-            (list(&self.variables, PatternVariable::identity), list(&self.items, PatternItem::identity));
+        let variables = list(&self.variables, PatternVariable::identity);
+        let items = list(&self.items, PatternItem::identity);
         let measures = list(&self.measures, identity::expression);
         // The operator's id is hashed from this string. Add nothing if there are no tie-breaking sort columns, so that
         // older ids stay the same.
         let ties = if self.ties.is_empty() { String::new() } else { format!(" order {}", identity::order(&self.ties)) };
-        let (keys, by, variable, within) = (&self.keys, self.time.identity(), self.skip_variable, self.within_ms);
+        let keys = &self.keys;
+        let by = self.time.identity();
+        let variable = self.skip_variable;
+        let within = self.within_ms;
         format!("match by {keys:?} {by} {variables} {items} {measures} {:?} {variable:?} {within:?}{ties}", self.skip)
     }
 

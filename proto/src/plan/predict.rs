@@ -109,7 +109,8 @@ impl DescribeOperator for Predict {
 
     fn text(&self, inputs: &[Schema], _: &Schema, _: Option<String>) -> String {
         let ModelSpec { name, provider, path, outputs, .. } = &self.model;
-        let (args, outputs) = (column_names(&inputs[0], &self.args), field_names(outputs));
+        let args = column_names(&inputs[0], &self.args);
+        let outputs = field_names(outputs);
         format!("Predict(model={name} ({provider} {path}), inputs=[{args}], outputs=[{outputs}])")
     }
 

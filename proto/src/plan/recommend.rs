@@ -55,7 +55,8 @@ impl DescribeOperator for Recommend {
     }
 
     fn text(&self, inputs: &[Schema], _: &Schema, _: Option<String>) -> String {
-        let (item, keys) = (name(&inputs[0], self.item), column_names(&inputs[0], &self.keys));
+        let item = name(&inputs[0], self.item);
+        let keys = column_names(&inputs[0], &self.keys);
         format!("Recommend({item}, keys=[{keys}]{})", lasting(self.ttl_ms))
     }
 }

@@ -68,8 +68,10 @@ impl DescribeOperator for Resample {
     }
 
     fn text(&self, inputs: &[Schema], _: &Schema, _: Option<String>) -> String {
-        let (keys, linear) = (column_names(&inputs[0], &self.keys), column_names(&inputs[0], &self.linear));
-        let (time, step) = (name(&inputs[0], self.time), duration(self.step_ms));
+        let keys = column_names(&inputs[0], &self.keys);
+        let linear = column_names(&inputs[0], &self.linear);
+        let time = name(&inputs[0], self.time);
+        let step = duration(self.step_ms);
         format!("Resample(by=[{keys}], time={time}, every {step}, linear=[{linear}])")
     }
 }

@@ -102,7 +102,8 @@ impl DescribeOperator for Score {
     }
 
     fn text(&self, inputs: &[Schema], _: &Schema, _: Option<String>) -> String {
-        let (args, outputs) = (column_names(&inputs[0], &self.args), field_names(&self.model.outputs));
+        let args = column_names(&inputs[0], &self.args);
+        let outputs = field_names(&self.model.outputs);
         let keys = column_names(&inputs[0], &self.split_keys);
         format!("Predict(model={}, inputs=[{args}], outputs=[{outputs}], split by=[{keys}])", self.reference)
     }
@@ -187,7 +188,8 @@ impl DescribeOperator for Guard {
     }
 
     fn output(&self, inputs: &[Schema]) -> Result<Vec<OutputColumn>, String> {
-        let (input, counts) = (&inputs[0], 2 + self.guards.len());
+        let input = &inputs[0];
+        let counts = 2 + self.guards.len();
         if input.len() != counts + usize::from(self.changelog)
             || input.fields[..counts].iter().any(|field| field.ty != DataType::Int64)
         {

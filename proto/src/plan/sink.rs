@@ -62,7 +62,8 @@ impl DescribeOperator for Sink {
         let schema = if is_between { &inputs[0] } else { output };
         let connector = given.unwrap_or(connector);
         let format = self.format.as_ref().map(|format| format!(", {}", format.name())).unwrap_or_default();
-        let (columns, guarantee) = (field_names(schema), self.connector.guarantee().name());
+        let columns = field_names(schema);
+        let guarantee = self.connector.guarantee().name();
         let keys =
             if self.keys.is_empty() { String::new() } else { format!(", key=[{}]", column_names(schema, &self.keys)) };
         format!("Sink({}, {connector}{format}, columns=[{columns}]{keys}, {guarantee})", self.table)

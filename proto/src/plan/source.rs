@@ -50,7 +50,8 @@ impl Source {
 
     /// Returns the columns that the format decodes, and the METADATA columns in schema order as (position, field, key).
     pub fn decoded_and_metadata(&self) -> (Schema, Vec<(usize, Field, String)>) {
-        let (mut decoded, mut metadata) = (Vec::new(), Vec::new());
+        let mut decoded = Vec::new();
+        let mut metadata = Vec::new();
         for (index, field) in self.physical.fields.iter().enumerate() {
             match self.metadata.iter().find(|(at, _)| *at == index) {
                 Some((_, key)) => metadata.push((index, field.clone(), key.clone())),

@@ -103,7 +103,8 @@ impl Plan {
         };
         for edge in &self.edges {
             let (Some(from), Some(to)) = (roots.get(&edge.from), roots.get(&edge.to)) else { continue };
-            let (a, b) = (find(&first, position[from]), find(&first, position[to]));
+            let a = find(&first, position[from]);
+            let b = find(&first, position[to]);
             first[a.max(b)] = a.min(b);
         }
         let mut numbers: BTreeMap<usize, u32> = BTreeMap::new();

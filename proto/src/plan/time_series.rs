@@ -145,7 +145,8 @@ impl DescribeOperator for Figures {
     fn identity(&self) -> String {
         let window = self.window.as_ref().map(WindowKind::to_string).unwrap_or_default();
         let figures = self.figures.iter().map(|figure| format!("{}({})", figure.measure.sql(), figure.value));
-        let (zone, figures) = (zone_identity(self.zone.as_deref()), figures.collect::<String>());
+        let zone = zone_identity(self.zone.as_deref());
+        let figures = figures.collect::<String>();
         format!("figures {window}{zone} {} by {:?} {figures}", self.time, self.keys)
     }
 
@@ -157,7 +158,8 @@ impl DescribeOperator for Figures {
         let input = &inputs[0];
         let call = |figure: &TimeSeriesCall| format!("{}({})", figure.measure.sql(), name(input, figure.value));
         let calls = self.figures.iter().map(call).collect::<Vec<_>>().join(", ");
-        let (keys, time) = (column_names(input, &self.keys), name(input, self.time));
+        let keys = column_names(input, &self.keys);
+        let time = name(input, self.time);
         format!("Figures(by=[{keys}], time={time}, select=[{calls}]{})", lasting(self.ttl_ms))
     }
 }

@@ -153,7 +153,8 @@ impl DescribeOperator for TopN {
     fn text(&self, inputs: &[Schema], output: &Schema, _: Option<String>) -> String {
         let input = &inputs[0];
         let order = self.order.iter().map(|order| order.text(input)).collect::<Vec<_>>().join(", ");
-        let (keys, ttl) = (column_names(input, &self.keys), lasting(self.ttl_ms));
+        let keys = column_names(input, &self.keys);
+        let ttl = lasting(self.ttl_ms);
         if self.normalizes || self.materializes {
             return format!("{}(by=[{keys}]{ttl})", self.label(output));
         }

@@ -102,7 +102,8 @@ impl DescribeOperator for Crossings {
     }
 
     fn output(&self, inputs: &[Schema]) -> Result<Vec<OutputColumn>, String> {
-        let (input, position) = (&inputs[0], vec![self.x, self.y]);
+        let input = &inputs[0];
+        let position = vec![self.x, self.y];
         let has_line =
             OutputColumn::picked(input, &self.keys, "key")?.last().is_some_and(|line| line.ty == DataType::String);
         let has_position =
@@ -148,7 +149,10 @@ impl CountingLine {
 
     /// The distance of a point from the segment.
     pub fn distance(&self, [x, y]: [f64; 2]) -> f64 {
-        let (dx, dy, x, y) = (self.to[0] - self.from[0], self.to[1] - self.from[1], x - self.from[0], y - self.from[1]);
+        let dx = self.to[0] - self.from[0];
+        let dy = self.to[1] - self.from[1];
+        let x = x - self.from[0];
+        let y = y - self.from[1];
         let along = ((x * dx + y * dy) / (dx * dx + dy * dy)).clamp(0.0, 1.0);
         (x - along * dx).hypot(y - along * dy)
     }

@@ -12,7 +12,8 @@ impl Plan {
     pub fn updates(&self) -> Vec<(OperatorId, OperatorId)> {
         let inserting = self.inserting();
         let is_updated = |edge: &&PlanEdge| edge.changelog && !inserting.contains(&edge.from);
-        let (mut pairs, mut behind) = (Vec::new(), BTreeMap::<OperatorId, BTreeSet<OperatorId>>::new());
+        let mut pairs = Vec::new();
+        let mut behind = BTreeMap::<OperatorId, BTreeSet<OperatorId>>::new();
         for op in &self.operators {
             let has_retractions = self.inputs_of(op.id).any(|edge| is_updated(&edge));
             let edges = self.inputs_of(op.id).filter(|edge| !has_retractions || is_updated(edge));

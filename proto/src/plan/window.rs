@@ -103,10 +103,12 @@ impl WindowKind {
             return calendar.check();
         }
         let (name, lengths, _) = self.to_sql();
-        let (part, whole) = (lengths[0], lengths[lengths.len() - 1]);
-        match part > 0 && whole > 0 && whole % part == 0 {
-            true => Ok(()),
-            false => Err(format!("{name}: the size of {whole} ms is not a positive multiple of the step of {part} ms")),
+        let part = lengths[0];
+        let whole = lengths[lengths.len() - 1];
+        if part > 0 && whole > 0 && whole % part == 0 {
+            Ok(())
+        } else {
+            Err(format!("{name}: the size of {whole} ms is not a positive multiple of the step of {part} ms"))
         }
     }
 

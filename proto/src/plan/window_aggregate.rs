@@ -133,7 +133,9 @@ impl DescribeOperator for WindowAggregate {
     }
 
     fn identity(&self) -> String {
-        let (window, time, calls) = (&self.window, self.time.identity(), identity::calls(&self.aggregates));
+        let window = &self.window;
+        let time = self.time.identity();
+        let calls = identity::calls(&self.aggregates);
         format!("window aggregate {window}{} {time} by {:?} {calls}", zone_identity(self.zone.as_deref()), self.keys)
     }
 
@@ -148,7 +150,8 @@ impl DescribeOperator for WindowAggregate {
     }
 
     fn text(&self, inputs: &[Schema], output: &Schema, _: Option<String>) -> String {
-        let (phase, input) = (self.phase.prefix(), &inputs[0]);
+        let phase = self.phase.prefix();
+        let input = &inputs[0];
         let mut window = self.window.text(input, self.zone.as_deref());
         let calls = if self.phase.merges() {
             // The global phase receives only partial results, so show the names of the result columns instead of the

@@ -40,7 +40,8 @@ impl DescribeOperator for WindowJoin {
     }
 
     fn output(&self, inputs: &[Schema]) -> Result<Vec<OutputColumn>, String> {
-        let (left, right) = (&inputs[0], &inputs[1]);
+        let left = &inputs[0];
+        let right = &inputs[1];
         check_bounds(left, self.left_window).map_err(|error| format!("left {error}"))?;
         check_bounds(right, self.right_window).map_err(|error| format!("right {error}"))?;
         if column(left, self.left_window.0, "window")? != column(right, self.right_window.0, "window")? {
@@ -53,8 +54,11 @@ impl DescribeOperator for WindowJoin {
     }
 
     fn identity(&self) -> String {
-        let (kind, keys, windows) = (self.kind, &self.keys, (self.left_window, self.right_window));
-        let (zone, filter) = (zone_identity(self.zone.as_deref()), filter_identity(&self.filter));
+        let kind = self.kind;
+        let keys = &self.keys;
+        let windows = (self.left_window, self.right_window);
+        let zone = zone_identity(self.zone.as_deref());
+        let filter = filter_identity(&self.filter);
         format!("window join {kind:?} on {keys:?} {windows:?}{zone} where {filter}")
     }
 

@@ -43,7 +43,8 @@ impl JobStallTracker {
     pub fn resumed(last_event: Option<(&str, u64)>, now_ms: u64) -> JobStallTracker {
         let stands = last_event.filter(|(text, _)| !text.starts_with(RESUMED) && !text.starts_with(LEGACY_RESUMED));
         let Some((text, at_ms)) = stands else { return JobStallTracker::default() };
-        let (told, unsure_until_ms) = (Some(text.into()), now_ms + FOUND_WITHIN_MS);
+        let told = Some(text.into());
+        let unsure_until_ms = now_ms + FOUND_WITHIN_MS;
         JobStallTracker { told, stands_ms: at_ms, unsure_until_ms, ..JobStallTracker::default() }
     }
 
@@ -64,7 +65,8 @@ impl JobStallTracker {
         if self.now.as_ref().is_none_or(|now| now.matter != found.matter) {
             self.since_ms = Some(now_ms);
         }
-        let (matter, text) = (found.matter.clone(), found.text.clone());
+        let matter = found.matter.clone();
+        let text = found.text.clone();
         self.now = Some(found);
         self.matters.retain(|_, at_ms| now_ms.saturating_sub(*at_ms) < AGAIN_MS);
         // If the same cause of a stall was reported recently, defer the report instead of dropping it, because the

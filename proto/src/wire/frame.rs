@@ -31,7 +31,8 @@ impl MessageFraming {
         let (content, crc) = bytes
             .split_last_chunk::<CRC_BYTES>()
             .ok_or_else(|| format!("a {what} of {} bytes is truncated", bytes.len()))?;
-        let (written, found) = (u32::from_le_bytes(*crc), crc32fast::hash(content));
+        let written = u32::from_le_bytes(*crc);
+        let found = crc32fast::hash(content);
         let Some([of, body @ ..]) = content.strip_prefix(magic.as_bytes()) else {
             return Err(format!("not a {what}: it does not start with `{magic}`"));
         };

@@ -78,7 +78,8 @@ fn primitive(number: i32) -> Result<DataType, WireError> {
 }
 
 fn decimal_type(decimal: wire::Decimal) -> Result<DataType, WireError> {
-    let (precision, scale) = (narrow(decimal.precision, "precision")?, narrow(decimal.scale, "scale")?);
+    let precision = narrow(decimal.precision, "precision")?;
+    let scale = narrow(decimal.scale, "scale")?;
     if !(1..=38).contains(&precision) {
         return Err(WireError::new("precision", format!("{precision} is not in 1..=38")));
     }

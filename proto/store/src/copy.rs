@@ -26,7 +26,9 @@ pub async fn copy<'a>(from: &StoreRoot, to: &StoreRoot, files: impl IntoIterator
         if failed.is_some() {
             break;
         }
-        let (from, to, file) = (from.clone(), to.clone(), file.clone());
+        let from = from.clone();
+        let to = to.clone();
+        let file = file.clone();
         copies.spawn(async move { copy_one(&from, &to, &file).await });
     }
     while !copies.is_empty() {

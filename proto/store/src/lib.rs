@@ -255,10 +255,11 @@ impl StoreRoot {
     pub async fn create(&self, path: &str, bytes: Bytes) -> Result<CreateOutcome> {
         if let Some(top) = self.top().map(Path::to_owned) {
             let target = top.join(self.object(path).as_ref());
-            let created = match self.is_temporary {
-                true => std::fs::create_dir_all(target.parent().unwrap_or(&top))
-                    .and_then(|()| publish::create(&publish::UnsyncedDisk, &target, &top, &bytes)),
-                false => blocking(move || publish::create(&SyncedDisk, &target, &top, &bytes)).await,
+            let created = if self.is_temporary {
+                std::fs::create_dir_all(target.parent().unwrap_or(&top))
+                    .and_then(|()| publish::create(&publish::UnsyncedDisk, &target, &top, &bytes))
+            } else {
+                blocking(move || publish::create(&SyncedDisk, &target, &top, &bytes)).await
             };
             let failed = |e| write_failed(self.show(path), &e);
             return created.map_err(failed);
@@ -276,7 +277,8 @@ impl StoreRoot {
     async fn put_whole(&self, path: &str, bytes: Bytes) -> Result<CreateOutcome> {
         let object = self.object(path);
         let failed = |e| unavailable(&format!("cannot write `{object}`"), &e);
-        let (mut attempt, mut pauses) = (1, pauses(self.retry_timeout));
+        let mut attempt = 1;
+        let mut pauses = pauses(self.retry_timeout);
         loop {
             let error = match self.store.put_opts(&object, PutPayload::from(bytes.clone()), create_only()).await {
                 Ok(_) => return Ok(CreateOutcome::Ours),
@@ -476,9 +478,10 @@ fn write_failed(file: impl std::fmt::Display, error: &std::io::Error) -> Error {
 
 fn unavailable(what: &str, error: &object_store::Error) -> Error {
     let mut causes = std::iter::successors(Some(error as &dyn std::error::Error), |error| error.source());
-    let kind = match causes.any(is_unreachable) {
-        true => ErrorKind::StateStoreUnreachable,
-        false => ErrorKind::of(error).unwrap_or(ErrorKind::StateStore),
+    let kind = if causes.any(is_unreachable) {
+        ErrorKind::StateStoreUnreachable
+    } else {
+        ErrorKind::of(error).unwrap_or(ErrorKind::StateStore)
     };
     Error::new(ErrorCode::Unavailable, format!("{what}: {}", describe(error))).or_kind(kind)
 }

@@ -86,7 +86,8 @@ impl StateFileReader {
         match &self.origin {
             ContentOrigin::Object(root) => self.read_object(root, range).await,
             ContentOrigin::File(path) => {
-                let (from, mut piece) = (path.clone(), vec![0; (range.end - range.start) as usize]);
+                let from = path.clone();
+                let mut piece = vec![0; (range.end - range.start) as usize];
                 let read = blocking(move || File::open(from)?.read_exact_at(&mut piece, range.start).map(|()| piece));
                 let failed = |e| Error::new(ErrorCode::Unavailable, format!("cannot read `{}`: {e}", path.display()));
                 read.await.map(Bytes::from).map_err(failed)
@@ -114,10 +115,12 @@ impl StateFileReader {
     }
 
     fn check_crc(&self) -> Result<()> {
-        let (found, expected) = (self.crc.clone().finalize(), self.file.crc32);
-        match found == expected {
-            true => Ok(()),
-            false => Err(self.damaged(&format!("its crc32 is {found:08x} instead of {expected:08x}"))),
+        let found = self.crc.clone().finalize();
+        let expected = self.file.crc32;
+        if found == expected {
+            Ok(())
+        } else {
+            Err(self.damaged(&format!("its crc32 is {found:08x} instead of {expected:08x}")))
         }
     }
 

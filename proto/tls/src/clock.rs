@@ -24,7 +24,10 @@ pub fn explain(error: io::Error, host: &str) -> io::Error {
 fn minute(at: &UnixTime) -> String {
     let at = i64::try_from(at.as_secs()).ok().and_then(|at| OffsetDateTime::from_unix_timestamp(at).ok());
     let at = at.unwrap_or(OffsetDateTime::UNIX_EPOCH);
-    let (month, day, hour, minute) = (at.month() as u8, at.day(), at.hour(), at.minute());
+    let month = at.month() as u8;
+    let day = at.day();
+    let hour = at.hour();
+    let minute = at.minute();
     format!("{}-{month:02}-{day:02} {hour:02}:{minute:02} UTC", at.year())
 }
 

@@ -47,7 +47,8 @@ impl ClusterKey {
     pub fn open(&self, purpose: &str, sealed: &[u8]) -> Result<Vec<u8>, Error> {
         let damaged = || Error::corrupt(format!("the {purpose} is damaged, or was sealed with another cluster key"));
         let (nonce, rest) = sealed.split_first_chunk().ok_or_else(damaged)?;
-        let (nonce, mut plain) = (Nonce::assume_unique_for_key(*nonce), rest.to_vec());
+        let nonce = Nonce::assume_unique_for_key(*nonce);
+        let mut plain = rest.to_vec();
         let length = self.cipher().open_in_place(nonce, Aad::from(purpose), &mut plain).map_err(|_| damaged())?.len();
         plain.truncate(length);
         Ok(plain)

@@ -46,7 +46,9 @@ impl TlsCredentials {
             let failed = |e| Error::invalid(format!("cannot read {}: {e}", path.display()));
             std::fs::read_to_string(path).map_err(failed)
         };
-        let (certificate, key, roots) = (read(certificate)?, read(key)?, read(roots)?);
+        let certificate = read(certificate)?;
+        let key = read(key)?;
+        let roots = read(roots)?;
         Ok(TlsCredentials { certificate, key, roots, by_host: true, ..TlsCredentials::default() })
     }
 

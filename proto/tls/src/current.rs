@@ -68,7 +68,8 @@ impl ReloadableCredentials {
 
 impl ActiveTlsConfig {
     fn new(credentials: TlsCredentials) -> Result<ActiveTlsConfig, Error> {
-        let (chain, key) = (credentials.chain()?, credentials.private_key()?);
+        let chain = credentials.chain()?;
+        let key = credentials.private_key()?;
         let identity = chain.first().and_then(MemberIdentity::of);
         let provider = provider();
         let mut roots = RootCertStore::empty();

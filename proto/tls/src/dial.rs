@@ -130,9 +130,12 @@ fn tls(
     Future = Connecting<CountingStream<ClientTlsStream>>,
 > + Send
 + 'static {
-    let (connector, name) = (TlsConnector::from(config.clone()), name.clone());
+    let connector = TlsConnector::from(config.clone());
+    let name = name.clone();
     service_fn(move |uri: Uri| -> Connecting<CountingStream<ClientTlsStream>> {
-        let (connector, name, link) = (connector.clone(), name.clone(), link.clone());
+        let connector = connector.clone();
+        let name = name.clone();
+        let link = link.clone();
         Box::pin(async move {
             let invalid = |what: &str| io::Error::new(io::ErrorKind::InvalidInput, format!("{uri}: {what}"));
             let host = uri.host().ok_or_else(|| invalid("no host"))?;

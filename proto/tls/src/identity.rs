@@ -64,8 +64,11 @@ impl MemberIdentity {
 
     pub fn parse(uri: &str) -> Option<MemberIdentity> {
         let mut parts = uri.strip_prefix(SCHEME)?.splitn(3, '/');
-        let (cluster, role, name) = (parts.next()?, MemberRole::parse(parts.next()?)?, parts.next()?);
-        let (cluster, name) = (cluster.to_string(), decoded(name)?);
+        let cluster = parts.next()?;
+        let role = MemberRole::parse(parts.next()?)?;
+        let name = parts.next()?;
+        let cluster = cluster.to_string();
+        let name = decoded(name)?;
         (!cluster.is_empty() && !name.is_empty()).then_some(MemberIdentity { cluster, role, name })
     }
 

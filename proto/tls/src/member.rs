@@ -118,9 +118,10 @@ pub fn identity(current: &ReloadableCredentials, role: MemberRole) -> Result<Mem
 /// Checks that a reloaded certificate names the same member as the old one.
 pub fn is_same(new: &ActiveTlsConfig, old: &ActiveTlsConfig) -> Result<()> {
     let named = |at: &ActiveTlsConfig| at.identity.as_ref().map_or_else(|| "no member".into(), MemberIdentity::uri);
-    match new.identity == old.identity {
-        true => Ok(()),
-        false => Err(Error::invalid(format!("the new certificate is for `{}`, not for `{}`", named(new), named(old)))),
+    if new.identity == old.identity {
+        Ok(())
+    } else {
+        Err(Error::invalid(format!("the new certificate is for `{}`, not for `{}`", named(new), named(old))))
     }
 }
 

@@ -30,7 +30,8 @@ pub fn fingerprint(bytes: &[u8]) -> Fingerprint {
 
 /// The SHA-256 hash of all that `reader` yields.
 pub fn fingerprint_of(mut reader: impl std::io::Read) -> std::io::Result<Fingerprint> {
-    let (mut digest, mut buffer) = (ring::digest::Context::new(&ring::digest::SHA256), vec![0; 64 << 10]);
+    let mut digest = ring::digest::Context::new(&ring::digest::SHA256);
+    let mut buffer = vec![0; 64 << 10];
     loop {
         match reader.read(&mut buffer)? {
             0 => return Ok(Fingerprint(digest.finish().as_ref().try_into().expect("SHA-256 has 32 bytes"))),

@@ -58,10 +58,8 @@ impl<'a> DetectionsReader<'a> {
         let numbers = [1, 2, 3, 4, 5].map(|field| self.items.column(field).as_primitive::<Float32Type>());
         let object = |at: usize| {
             let [score, x1, y1, x2, y2] = numbers.map(|numbers| numbers.is_valid(at).then(|| numbers.value(at)));
-            let (label, area) = (
-                if labels.is_valid(at) { labels.value(at) } else { "" },
-                BoundingBox { x1: x1?, y1: y1?, x2: x2?, y2: y2? },
-            );
+            let label = if labels.is_valid(at) { labels.value(at) } else { "" };
+            let area = BoundingBox { x1: x1?, y1: y1?, x2: x2?, y2: y2? };
             self.items.is_valid(at).then_some(Detection { label, score: score.unwrap_or(1.0), area })
         };
         let items = self.lists.value_offsets()[row] as usize..self.lists.value_offsets()[row + 1] as usize;

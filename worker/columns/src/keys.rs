@@ -230,7 +230,8 @@ impl KeyTable {
                 converter
                     .append(encoded, &columns)
                     .invalid(|| "these columns cannot be a key for grouping or joining".into())?;
-                let (big, n) = (index.big(), rows.len());
+                let big = index.big();
+                let n = rows.len();
                 rows.each(|i, row| {
                     if big && i + AHEAD < n {
                         index.prefetch(hashes[rows.at(i + AHEAD)]);

@@ -39,7 +39,8 @@ pub fn interleave(parts: &[&dyn Array], places: &[(usize, usize)]) -> Result<Arr
 
 /// Gathers the rows at these positions. A NULL position gives NULL. A NULL list or map keeps none of its items.
 pub fn take(values: &dyn Array, rows: &UInt32Array) -> Result<ArrayRef, ArrowError> {
-    let (ty, gaps) = (values.data_type(), rows.nulls().filter(|gaps| gaps.null_count() > 0));
+    let ty = values.data_type();
+    let gaps = rows.nulls().filter(|gaps| gaps.null_count() > 0);
     if rows.null_count() == rows.len() || *ty == DataType::Null {
         return Ok(new_null_array(ty, rows.len()));
     }
@@ -101,8 +102,10 @@ fn take_bytes<T: ByteArrayType<Offset = i32>>(
     nulls: Option<NullBuffer>,
 ) -> Result<ArrayRef, ArrowError> {
     let values = values.as_bytes::<T>();
-    let (starts, bytes) = (values.value_offsets(), values.value_data());
-    let (mut offsets, mut total) = (vec![0; at.len() + 1], 0);
+    let starts = values.value_offsets();
+    let bytes = values.value_data();
+    let mut offsets = vec![0; at.len() + 1];
+    let mut total = 0;
     for (i, (end, row)) in offsets[1..].iter_mut().zip(at).enumerate() {
         if nulls.as_ref().is_none_or(|nulls| nulls.is_valid(i)) {
             total += (starts[*row as usize + 1] - starts[*row as usize]) as usize;

@@ -92,7 +92,8 @@ impl IpcBatchEncoder {
     /// Checks that the batch has the plan's types. The receiver decodes with those types, and could misinterpret any others.
     fn check(&self, batch: &RecordBatch) -> Result<()> {
         let schema = batch.schema_ref();
-        let (found, wanted) = (schema.fields(), self.schema.fields());
+        let found = schema.fields();
+        let wanted = self.schema.fields();
         if found.len() != wanted.len() || !found.iter().zip(wanted).all(|(a, b)| alike(a.data_type(), b.data_type())) {
             let message = format!(
                 "a batch with the column types {} was sent on a channel for the types {}",

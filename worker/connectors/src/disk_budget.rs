@@ -116,7 +116,8 @@ impl DiskBudget {
 
     /// The budget for the disk that holds this directory.
     pub fn on(directory: &Path, limit: Option<u64>) -> DiskBudget {
-        let (shown, directory) = (directory.to_path_buf(), directory.to_path_buf());
+        let shown = directory.to_path_buf();
+        let directory = directory.to_path_buf();
         DiskBudget::of(Some(shown), Box::new(move || ef_store::space(&directory)), limit)
     }
 
@@ -127,9 +128,10 @@ impl DiskBudget {
             shared.directory.as_ref().map_or(String::new(), |directory| format!(" of `{}`", directory.display()));
         let free = |limit: u64| limit.saturating_sub(shared.taken.load(Ordering::Relaxed));
         let disk_free = (shared.disk)().map_or(0, |disk| disk.free);
-        match shared.limit.is_some_and(|limit| free(limit) < disk_free) {
-            true => format!("the disk budget{place} is used up ('--disk')"),
-            false => format!("the disk{place} is full"),
+        if shared.limit.is_some_and(|limit| free(limit) < disk_free) {
+            format!("the disk budget{place} is used up ('--disk')")
+        } else {
+            format!("the disk{place} is full")
         }
     }
 

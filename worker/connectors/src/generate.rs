@@ -154,7 +154,8 @@ impl<R: RowGenerator> GeneratorSource<R> {
     ) -> Result<GeneratorSource<R>> {
         let pace = rows_per_second.map(|rate| rate as f64 / 1000.0 / place.parallelism.max(1) as f64);
         let share = AssignedRows::restored(place, blobs)?;
-        let (rows_max, phase) = (BATCH_ROWS as u64, Phase::Unopened);
+        let rows_max = BATCH_ROWS as u64;
+        let phase = Phase::Unopened;
         Ok(GeneratorSource { rows, share, total, pace, paced_from: None, paced: 0, rows_max, clock, phase })
     }
 

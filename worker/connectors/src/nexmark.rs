@@ -68,7 +68,8 @@ pub fn source(
 
 /// Number of rows of a table among the first `events` events.
 fn rows_of(table: Option<NexmarkTable>, events: u64) -> u64 {
-    let (groups, rest) = (events / TOTAL, events % TOTAL);
+    let groups = events / TOTAL;
+    let rest = events % TOTAL;
     match table {
         None => events,
         Some(NexmarkTable::Person) => groups + rest.min(1),
@@ -108,7 +109,8 @@ struct Events {
 
 impl Events {
     fn new(spec: &NexmarkOptions, physical: &Schema) -> Events {
-        let (fields, arrow) = (physical.fields.clone(), physical.to_arrow());
+        let fields = physical.fields.clone();
+        let arrow = physical.to_arrow();
         Events { table: spec.table, fields, arrow, model: NexmarkModel::new(spec), events: Vec::new() }
     }
 }
@@ -285,7 +287,8 @@ impl NexmarkModel {
     fn price(&self, bits: u64) -> u64 {
         let at = unit(bits) * PRICES as f64;
         let entry = at as usize;
-        let (low, high) = (self.prices[entry], self.prices[entry + 1]);
+        let low = self.prices[entry];
+        let high = self.prices[entry + 1];
         (low + (high - low) * (at - entry as f64) + 0.5) as u64
     }
 

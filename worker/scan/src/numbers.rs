@@ -56,7 +56,8 @@ pub fn extend<T>(
     one: impl Fn(ValueSpan) -> Option<T>,
 ) -> usize {
     values.reserve(spans.len());
-    let (slots, mut count) = (&mut values.spare_capacity_mut()[..spans.len()], 0);
+    let slots = &mut values.spare_capacity_mut()[..spans.len()];
+    let mut count = 0;
     'values: while count < spans.len() {
         if let Some(parsed) = spans[count..].first_chunk().and_then(&four) {
             slots[count..count + 4].iter_mut().zip(parsed).for_each(|(slot, value)| _ = slot.write(value));
@@ -91,7 +92,8 @@ pub fn number(input: &[u8], (start, end): ValueSpan) -> Option<ShortJsonNumber> 
     let digits = (u64::from_le_bytes(*word) ^ (ONES * u64::from(b'0'))) << (64 - 8 * length);
     // The lowest bit of each byte that is no digit. Only a point may be such.
     let point = ((digits.wrapping_add(ONES * 0x76) | digits) & HIGH) >> 7;
-    let (has_point, before_point) = (usize::from(point != 0), point.saturating_sub(1));
+    let has_point = usize::from(point != 0);
+    let before_point = point.saturating_sub(1);
     let decimals = (point.leading_zeros() as usize / 8) % 8;
     let whole = length - decimals - has_point;
     let is_valid = (point & before_point == 0)
@@ -107,7 +109,8 @@ pub fn number(input: &[u8], (start, end): ValueSpan) -> Option<ShortJsonNumber> 
 fn long_integer(text: &[u8], length: usize) -> Option<u64> {
     let (9..=16, Some(last)) = (length, text.last_chunk::<16>()) else { return None };
     let digits = u128::from_le_bytes(*last) ^ u128::from_le_bytes([b'0'; 16]);
-    let (high, low) = (digits as u64 & u64::MAX << (128 - 8 * length), (digits >> 64) as u64);
+    let high = digits as u64 & u64::MAX << (128 - 8 * length);
+    let low = (digits >> 64) as u64;
     let others = (high.wrapping_add(ONES * 0x76) | high | low.wrapping_add(ONES * 0x76) | low) & HIGH;
     (others == 0 && last[16 - length] != b'0').then(|| eight_digits(high) * 100_000_000 + eight_digits(low))
 }
@@ -138,14 +141,16 @@ mod avx2 {
         let half = |at: usize| i64::from(spans[at].0) | i64::from(spans[at].1) << 32;
         let spans = _mm256_setr_epi64x(half(0), half(1), half(2), half(3));
         let lengths = _mm256_srli_epi64::<32>(_mm256_sub_epi32(spans, _mm256_slli_epi64::<32>(spans)));
-        let (zero, all) = (_mm256_setzero_si256(), _mm256_set1_epi8(-1));
+        let zero = _mm256_setzero_si256();
+        let all = _mm256_set1_epi8(-1);
         let is = |byte: u8| _mm256_cmpeq_epi8(text, _mm256_set1_epi8(byte as i8));
         let lowest_byte = |bytes| _mm256_andnot_si256(_mm256_slli_epi64::<8>(bytes), bytes);
         // A shift by 64 or more gives 0, so an empty or a long value has no bytes.
         let bytes = _mm256_sllv_epi64(all, _mm256_sub_epi64(_mm256_set1_epi64x(64), _mm256_slli_epi64::<3>(lengths)));
         let minus = _mm256_and_si256(is(b'-'), lowest_byte(bytes));
         let bytes = _mm256_andnot_si256(minus, bytes);
-        let (first, point) = (lowest_byte(bytes), _mm256_and_si256(is(b'.'), bytes));
+        let first = lowest_byte(bytes);
+        let point = _mm256_and_si256(is(b'.'), bytes);
         let digits = _mm256_and_si256(_mm256_xor_si256(text, _mm256_set1_epi8(b'0' as i8)), bytes);
         let digits = _mm256_andnot_si256(point, digits);
         let faults = [

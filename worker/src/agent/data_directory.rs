@@ -50,7 +50,8 @@ impl WorkerDataDir {
         }
         create_directory(&work).unavailable(failed)?;
         let durable = Some(directory.join("durable"));
-        let (room, state_copies) = (DiskBudget::on(directory, None), Some(directory.join("state-copies")));
+        let room = DiskBudget::on(directory, None);
+        let state_copies = Some(directory.join("state-copies"));
         Ok(WorkerDataDir {
             directory: Some(directory.to_path_buf()),
             work,

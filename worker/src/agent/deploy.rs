@@ -155,11 +155,14 @@ fn to_download(command: &DeployRequest, plan: &Plan, wiring: &TaskWiring) -> Vec
         let is_connector = matches!(op.kind, OperatorKind::Sink(_) | OperatorKind::Source(_));
         for subtask in subtasks.filter(|subtask| wiring.is_here(*subtask)) {
             let range = range_of(subtask.index, op.parallelism, plan.max_parallelism);
-            let old = state.subtasks.iter().filter(|old| match is_connector {
-                // A sink's state files hold rows that it has not published. They go to the subtask that wrote them or,
-                // after rescaling, to the subtask that replaces it.
-                true => !old.keyed.is_empty() && old.index % op.parallelism == subtask.index,
-                false => overlaps(&old.key_groups, &range),
+            let old = state.subtasks.iter().filter(|old| {
+                if is_connector {
+                    // A sink's state files hold rows that it has not published. They go to the subtask that wrote them or,
+                    // after rescaling, to the subtask that replaces it.
+                    !old.keyed.is_empty() && old.index % op.parallelism == subtask.index
+                } else {
+                    overlaps(&old.key_groups, &range)
+                }
             });
             wanted.extend(old.map(|old| (subtask, old.clone())));
         }
@@ -284,14 +287,17 @@ impl<'a> Builder<'a> {
         let mut started: Vec<StartedTask> = Vec::new();
         for BuiltTask { root, control, task, subtasks } in self.build_tasks()? {
             let clock = self.with.clock.clone();
-            let (events, held, hidden) = (self.with.events.clone(), self.held.clone(), self.values.hidden());
+            let events = self.with.events.clone();
+            let held = self.held.clone();
+            let hidden = self.values.hidden();
             let name = self.plan.operator(root.operator).map_or("", |op| op.name.as_str());
             let thread = std::thread::Builder::new().name(format!("{name}/{}", root.index));
             // The `job` field of this tracing span routes the task's log lines to the job's log.
             let span = tracing::info_span!("task", job = %self.with.id.job, operator = name, subtask = root.index);
             let metrics = self.metered.iter().find(|of| of.subtask == root).map(|of| of.metrics.clone());
             let metrics = metrics.unwrap_or_else(OperatorMetrics::new);
-            let (first, priority) = (metrics.clone(), self.priority);
+            let first = metrics.clone();
+            let priority = self.priority;
             let private_operators = self.list_private_operators();
             let run = move || {
                 crate::resources::prioritize_thread(priority);

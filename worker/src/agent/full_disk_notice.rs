@@ -14,7 +14,8 @@ pub fn startup_notice(plan: &Plan) -> Option<String> {
     let (up, here): (Vec<&Sink>, Vec<&Sink>) =
         sinks.partition(|sink| matches!(sink.connector, SinkConnector::Bridge(_)));
     let waits = |sink: &&&Sink| matches!(&sink.connector, SinkConnector::Bridge(bridge) if !bridge.drops_oldest);
-    let (up, here) = (up.iter().find(waits)?, here.first()?);
+    let up = up.iter().find(waits)?;
+    let here = here.first()?;
     Some(format!(
         "when the disk has no space for more rows of `{}`, the job waits and also stops writing to table \
          `{}`; 'offline.on-full' = 'drop-oldest' lets the job continue",

@@ -104,9 +104,11 @@ impl WorkerHost {
         let (mut run, coordinator) = HostLoop::new(self, events, ready);
         let mut link = link::dial(coordinator, boot);
         let mut shutdown = std::pin::pin!(shutdown);
-        let (mut is_draining, mut leave_by) = (false, None);
+        let mut is_draining = false;
+        let mut leave_by = None;
         while leave_by.is_none() || run.session.agents() > 0 {
-            let (reports, wake_at) = (run.waiting_reports(), run.wake_at());
+            let reports = run.waiting_reports();
+            let wake_at = run.wake_at();
             tokio::select! {
                 within = &mut shutdown, if !is_draining => {
                     is_draining = true;
@@ -457,7 +459,8 @@ impl<'a> HostLoop<'a> {
     fn start(&mut self, id: DeploymentId, deploy: Box<DeployRequest>) -> Option<session::Event> {
         self.started += 1;
         let number = self.started;
-        let (region, incarnation) = (id.region, id.incarnation);
+        let region = id.region;
+        let incarnation = id.incarnation;
         tracing::info!(job = %id.job, region, %incarnation, slots = deploy.slots, "a deployment starts");
         let copies = self.recovery.take_over(&id.job, self.clock.steady_ms());
         let clock = Arc::new(DeploymentClock::new(self.agent_context.clock.clone()));
@@ -465,7 +468,8 @@ impl<'a> HostLoop<'a> {
         let context =
             AgentContext { copies, clock: Arc::new(move || task_clock.now_ms()), ..self.agent_context.clone() };
         let mut agent = DeploymentAgent::start(id.clone(), context);
-        let (events, of) = (self.events.clone(), id.clone());
+        let events = self.events.clone();
+        let of = id.clone();
         tokio::spawn(async move {
             while let Some(event) = agent.events.recv().await {
                 if events.send((number, of.clone(), Some(event))).await.is_err() {
@@ -475,7 +479,8 @@ impl<'a> HostLoop<'a> {
             // A send error only means that the worker's main loop has already stopped, so it is ignored.
             let _ = events.send((number, of, None)).await;
         });
-        let (commands, metered) = (agent.commands, agent.metered);
+        let commands = agent.commands;
+        let metered = agent.metered;
         if let Some(seen) = &self.seen {
             let mut seen = lock(seen);
             seen.insert((id.job.clone(), region), metered.clone());

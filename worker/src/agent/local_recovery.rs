@@ -39,8 +39,8 @@ impl LocalRecovery {
     pub fn prefetch(&mut self, request: PrefetchRequest, now_ms: u64) {
         let PrefetchRequest { job, epoch, plan, state, files } = request;
         self.started += 1;
-        let (copies, directory) =
-            (self.take_over(&job, now_ms), self.work_dir.join(format!("prefetch.{}", self.started)));
+        let copies = self.take_over(&job, now_ms);
+        let directory = self.work_dir.join(format!("prefetch.{}", self.started));
         let of = job.clone();
         // Boxed, because the compiler cannot otherwise prove that a future with streams is `Send`.
         let download: Pin<Box<dyn Future<Output = _> + Send>> = Box::pin(async move {

@@ -50,11 +50,13 @@ impl DeploymentModels {
         let operators = operators.map(|op| (op.id, op.kind.clone())).collect();
         // The job's object store options are meant for its checkpoint location, so use them only if the model registry
         // lies inside that location.
-        let options = match command.registry.starts_with(&command.state) {
-            true => StoreOptions::parse(&plan.config),
-            false => Ok(StoreOptions::default()),
+        let options = if command.registry.starts_with(&command.state) {
+            StoreOptions::parse(&plan.config)
+        } else {
+            Ok(StoreOptions::default())
         };
-        let (location, assignment) = (command.registry.clone(), command.models.clone());
+        let location = command.registry.clone();
+        let assignment = command.models.clone();
         Box::pin(async move {
             let models = DeploymentModels {
                 registry: ModelRegistry::open(&location, &options?)?,

@@ -106,7 +106,9 @@ impl DeploymentAgent {
         let span = tracing::info_span!("deployment", job = %id.job, region = id.region, incarnation = %id.incarnation);
         let counters = metered.clone();
         let last = Arc::new(AtomicBool::new(!agent_context.config.resumable));
-        let (tasks, stage, leaving) = (Some(tasks), AgentStage::Idle, false);
+        let tasks = Some(tasks);
+        let stage = AgentStage::Idle;
+        let leaving = false;
         let agent = DeploymentAgent {
             id,
             agent_context,
@@ -260,7 +262,8 @@ impl DeploymentAgent {
     fn deploy(&mut self, command: DeployRequest) {
         // A duplicate `DeployRequest` is ignored.
         let Some(tasks) = self.tasks.take() else { return };
-        let (id, last) = (self.id.clone(), self.last.clone());
+        let id = self.id.clone();
+        let last = self.last.clone();
         let AgentContext { config, clock, exchange, bridges, .. } = self.agent_context.clone();
         let copies = self.copies();
         self.stage = AgentStage::Starting(tokio::spawn(async move {
@@ -326,7 +329,8 @@ impl DeploymentAgent {
         let task = task.map(|task| (task.control.clone(), task.metrics.clone()));
         let metrics = job.metered.iter().find(|of| of.subtask == subtask).map(|of| of.metrics.clone());
         let server = metrics.map(|metrics| metrics.stall_reasons.state_store_reporter()).unwrap_or_default();
-        let (root, events) = (job.root.clone(), self.events.clone());
+        let root = job.root.clone();
+        let events = self.events.clone();
         let origin = UploadOrigin {
             operator: subtask.operator,
             subtask: subtask.index,
@@ -363,7 +367,8 @@ impl DeploymentAgent {
 
 /// Opens the job's checkpoint location, as given by the coordinator.
 pub(super) async fn open_job_root(plan: Vec<u8>, state: String, job: &JobId) -> Result<StoreRoot> {
-    let (shown, job) = (state.clone(), job.0.clone());
+    let shown = state.clone();
+    let job = job.0.clone();
     // Opening a directory on a network file system can block.
     let opening = tokio::task::spawn_blocking(move || {
         let options = StoreOptions::parse(&Plan::decode(&plan)?.config)?;

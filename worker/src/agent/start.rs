@@ -84,7 +84,8 @@ impl WorkerStartFlags {
             let home = WorkerDataDir::open(&directory)?;
             let exchange = NetworkExchange::start(listen)?;
             let worker = self.id.clone().map_or_else(|| home.id(), |id| Ok(WorkerId(id)))?;
-            let (tier, site) = (self.tier.unwrap_or(Tier::Cloud), self.site.unwrap_or_default());
+            let tier = self.tier.unwrap_or(Tier::Cloud);
+            let site = self.site.unwrap_or_default();
             return Ok(ResolvedWorkerSetup {
                 home,
                 worker,
@@ -96,7 +97,8 @@ impl WorkerStartFlags {
             });
         }
         let home = WorkerDataDir::open(&directory)?;
-        let (wall, steady) = (clock.clone(), clock.clone());
+        let wall = clock.clone();
+        let steady = clock.clone();
         let clocks = RenewalClocks {
             wall: Arc::new(move || wall.wall_ms().max(0) as u64),
             steady: Arc::new(move || steady.steady_ms()),
@@ -121,7 +123,8 @@ impl WorkerStartFlags {
                     None => {}
                 }
                 let member = MemberHandle::new(ReloadableCredentials::new(kept.credentials.clone())?);
-                let (role, name) = (MemberRole::Worker, member::identity(member.current(), MemberRole::Worker)?.name);
+                let role = MemberRole::Worker;
+                let name = member::identity(member.current(), MemberRole::Worker)?.name;
                 self.check_name(&name)?;
                 tokio::spawn(
                     CertificateRenewer { directory, kept: kept.clone(), role, name, member: member.clone(), clocks }
@@ -195,7 +198,8 @@ impl WorkerStartFlags {
     /// Returns the worker's tier (device, gateway, regional or cloud) and site: from its join token, or else from the
     /// command-line flags.
     fn place(&self, kept: &StoredIdentity) -> Result<(Tier, String)> {
-        let (tier, sites) = (kept.tier(MemberRole::Worker, self.tier)?, kept.site.as_str());
+        let tier = kept.tier(MemberRole::Worker, self.tier)?;
+        let sites = kept.site.as_str();
         let exact = if sites.contains('*') { "" } else { sites };
         let site = self.site.clone().unwrap_or_else(|| exact.into());
         if !sites.is_empty() && !fits(sites, &site) {

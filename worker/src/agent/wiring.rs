@@ -65,7 +65,8 @@ impl TaskWiring {
         placement: RegionPlacement,
     ) -> Result<(TaskWiring, Option<GateRegistration>)> {
         let job = JobConfig::parse(&plan.config).map_err(|error| Error::invalid(error.to_string()))?;
-        let (tasks, debloat_target_ms) = (plan.tasks(), job.debloat_target_ms);
+        let tasks = plan.tasks();
+        let debloat_target_ms = job.debloat_target_ms;
         let mut wiring =
             TaskWiring { tasks, placement, gates: BTreeMap::new(), senders: HashMap::new(), debloat_target_ms };
         let mut inbound = HashMap::new();
@@ -118,7 +119,8 @@ impl TaskWiring {
     /// Describes the input channels of the task that starts at `root`. Returns the operator input that each channel
     /// feeds, and the schema and sender of each remote channel.
     fn channels(&self, plan: &Plan, root: SubtaskId) -> Result<(Vec<usize>, Vec<Option<RemoteInputChannel>>)> {
-        let (mut inputs, mut channels) = (Vec::new(), Vec::new());
+        let mut inputs = Vec::new();
+        let mut channels = Vec::new();
         for edge in plan.inputs_of(root.operator) {
             let from = operator(plan, edge.from)?;
             for index in senders_of(edge, from, root.index) {
@@ -165,7 +167,8 @@ impl TaskWiring {
         outlets: &mut Vec<Arc<RemoteSendQueue>>,
     ) -> Result<Vec<OutputChannel<TaskControlMessage>>> {
         let edge = &plan.edges[position];
-        let (from, to) = (operator(plan, edge.from)?, operator(plan, edge.to)?);
+        let from = operator(plan, edge.from)?;
+        let to = operator(plan, edge.to)?;
         // All channels of this edge share one batch encoder, so that scratch space is needed for only one batch.
         let mut encoders: HashMap<BatchCompression, Arc<Mutex<IpcBatchEncoder>>> = HashMap::new();
         let mut channels = Vec::new();

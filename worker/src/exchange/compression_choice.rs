@@ -23,7 +23,8 @@ pub fn compression(config: &BTreeMap<String, String>, own: &str, peer: &str) -> 
 }
 
 fn is_same_host(own: &str, peer: &str) -> bool {
-    let (own, peer) = (host(own), host(peer));
+    let own = host(own);
+    let peer = host(peer);
     let loopback = peer == "localhost" || peer.parse::<IpAddr>().is_ok_and(|address| address.is_loopback());
     loopback || own == peer
 }

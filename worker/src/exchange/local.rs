@@ -219,7 +219,8 @@ impl<C> GateSender<C> {
 
     /// Blocks until the receiver has credit. Err: the receiving task has ended.
     pub fn send(&self, frame: StreamElement) -> Result<(), GateClosed> {
-        let (bytes, rows) = (frame_bytes(&frame), frame_rows(&frame));
+        let bytes = frame_bytes(&frame);
+        let rows = frame_rows(&frame);
         let mut state = self.shared.lock();
         loop {
             if state.closed {

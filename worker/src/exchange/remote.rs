@@ -78,7 +78,8 @@ impl NetworkExchange {
         let registry = Arc::new(GateRegistry::default());
         let service = ExchangeServer::new(ExchangeService { registry: registry.clone(), timing, own: own.clone() })
             .max_decoding_message_size(MESSAGE_BYTES_MAX);
-        let (bridges, member) = (BridgeRegistry::default(), own.clone());
+        let bridges = BridgeRegistry::default();
+        let member = own.clone();
         let sites = InterceptedService::new(bridges.service(), move |request: Request<()>| {
             caller(member.as_ref(), MemberRole::Coordinator, request.extensions().get()).map(|_| request)
         });

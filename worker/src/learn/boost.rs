@@ -79,11 +79,13 @@ pub fn truncate(trees: &mut Vec<Vec<TreeNode>>, nodes_max: usize) {
 
 /// Returns the ONNX file of a regression, or of a classifier with two classes.
 pub fn write(learner: &LearnerConfig, trees: &[Vec<TreeNode>], base: f64, inputs: usize) -> Vec<u8> {
-    let (mut writer, constant) = (OnnxGraphWriter::new(learner.algorithm.name(), inputs), [vec![TreeNode::Leaf(0.0)]]);
+    let mut writer = OnnxGraphWriter::new(learner.algorithm.name(), inputs);
+    let constant = [vec![TreeNode::Leaf(0.0)]];
     writer.trees(if trees.is_empty() { &constant } else { trees }, base);
-    match learner.classes.is_empty() {
-        true => writer.value(),
-        false => writer.classes(&[0.0, 1.0], &[0.0, 0.0], &labels(learner), true),
+    if learner.classes.is_empty() {
+        writer.value()
+    } else {
+        writer.classes(&[0.0, 1.0], &[0.0, 0.0], &labels(learner), true)
     }
 }
 
@@ -158,7 +160,8 @@ pub(super) mod library {
     pub fn grow(learner: &LearnerConfig, columns: &[f64], targets: &[f64]) -> Result<BoostedTrees> {
         let booster = booster(learner, columns, targets)?;
         let from_the_root = |tree: &perpetual::tree::core::Tree| {
-            let (mut order, mut nodes) = (vec![0], Vec::new());
+            let mut order = vec![0];
+            let mut nodes = Vec::new();
             while let Some(node) = order.get(nodes.len()).map(|number| &tree.nodes[number]) {
                 if node.is_leaf {
                     nodes.push(TreeNode::Leaf(node.weight_value));
@@ -167,7 +170,8 @@ pub(super) mod library {
                 // Round the split threshold up to an `f32`. For any `f32` input, `input < threshold` keeps its result.
                 let near = node.split_value as f32;
                 let threshold = if f64::from(near) < node.split_value { near.next_up() } else { near };
-                let (feature, missing_is_yes) = (node.split_feature, node.missing_node == node.left_child);
+                let feature = node.split_feature;
+                let missing_is_yes = node.missing_node == node.left_child;
                 nodes.push(TreeNode::Branch {
                     feature,
                     threshold,

@@ -66,10 +66,12 @@ impl AdwinDetector {
 
     fn has_cut(&self, delta: f64) -> bool {
         let values = self.values as f64;
-        let (variance, confidence) = (self.squares / values, (2.0 * values.ln() / delta).ln());
+        let variance = self.squares / values;
+        let confidence = (2.0 * values.ln() / delta).ln();
         let sizes = self.sizes.iter().enumerate().rev();
         let sizes = sizes.flat_map(|(size, count)| std::iter::repeat_n((1u64 << size) as f64, *count as usize));
-        let (mut old, mut old_sum) = (0.0, 0.0);
+        let mut old = 0.0;
+        let mut old_sum = 0.0;
         sizes.zip(&self.buckets).any(|(size, sum)| {
             (old, old_sum) = (old + size, old_sum + sum);
             let new = values - old;

@@ -125,7 +125,8 @@ impl SiteSums {
 
     /// Checks sums that a site has sent. A site cannot weigh more than a full training window.
     pub fn check(&self, learner: &LearnerConfig, inputs: usize) -> std::result::Result<(), &'static str> {
-        let (layouts, mut values) = (layouts(learner, inputs), &self.values[..]);
+        let layouts = layouts(learner, inputs);
+        let mut values = &self.values[..];
         let extra = usize::from(matches!(learner.algorithm, Linear | Logistic | BoostedTrees));
         if values.len() != layouts.iter().map(|layout| layout.length()).sum::<usize>() + extra {
             return Err("they have the wrong length");
@@ -173,7 +174,8 @@ impl SiteTreeNode {
 /// Merges checked sums of at least one site. `previous` are the parameters of the last merge. None while the rows make no model,
 /// for example because they have only one class.
 pub fn merge(learner: &LearnerConfig, sites: &[SiteSums], names: &[String], previous: &[f64]) -> Option<MergedModel> {
-    let (inputs, rows) = (names.len(), sites.iter().map(|site| site.rows as f64).sum::<f64>());
+    let inputs = names.len();
+    let rows = sites.iter().map(|site| site.rows as f64).sum::<f64>();
     let values: Vec<&[f64]> = sites.iter().map(|site| &site.values[..]).collect();
     let merged =
         |(at, layout): (usize, MomentLayout)| layout.merge(values.iter().map(|values| &values[at * layout.length()..]));
@@ -194,7 +196,8 @@ pub fn merge(learner: &LearnerConfig, sites: &[SiteSums], names: &[String], prev
 
 /// The mean of the sites' margins, each weighted by its rows.
 fn mean_of_trees(learner: &LearnerConfig, sites: &[SiteSums], inputs: usize, rows: f64) -> MergedModel {
-    let (mut all, mut base) = (Vec::new(), 0.0);
+    let mut all = Vec::new();
+    let mut base = 0.0;
     for site in sites {
         let share = site.rows as f64 / rows;
         let mut trees = site.trees(share);

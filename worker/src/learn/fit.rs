@@ -120,7 +120,8 @@ fn fit_online(
 
 /// The candidates of `auto`, with their names.
 fn candidates(auto: &LearnerConfig, inputs: usize) -> Vec<(String, LearnerConfig)> {
-    let (classes, mut all) = (auto.classes.len(), Vec::new());
+    let classes = auto.classes.len();
+    let mut all = Vec::new();
     if (1..=BAYES_COLUMNS_MAX).contains(&(classes * inputs)) {
         all.push((NaiveBayes.name().into(), LearnerConfig { algorithm: NaiveBayes, scales: false, ..auto.clone() }));
     }
@@ -181,7 +182,8 @@ fn match_base_rate(probabilities: &mut [f64], labels: &[f64], shares: &[f64]) {
     let shifted = |[first, second]: [f64; 2], shift: f64| {
         1.0 / (1.0 + first.max(PROBABILITY_MIN) / second.max(PROBABILITY_MIN) * (-shift).exp())
     };
-    let (rate, mut shift) = (super::dot(labels, shares), 0.0);
+    let rate = super::dot(labels, shares);
+    let mut shift = 0.0;
     for step in (0..24).map(|halvings| SHIFT_MAX / f64::from(2 << halvings)) {
         let predicted: f64 = rows.iter().zip(shares).map(|(row, share)| shifted(*row, shift) * share).sum();
         shift += step.copysign(rate - predicted);
@@ -192,7 +194,8 @@ fn match_base_rate(probabilities: &mut [f64], labels: &[f64], shares: &[f64]) {
 /// Whether the losses of `rival` are lower than those of `leader` by more than their noise.
 fn is_clearly_better(rival: &[f64], leader: &[f64]) -> bool {
     let gains = || leader.iter().zip(rival).map(|(leader, rival)| leader - rival);
-    let (total, count) = (gains().sum::<f64>(), rival.len() as f64);
+    let total = gains().sum::<f64>();
+    let count = rival.len() as f64;
     total > STANDARD_ERRORS * gains().map(|gain| (gain - total / count).powi(2)).sum::<f64>().sqrt()
 }
 

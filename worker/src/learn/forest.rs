@@ -108,7 +108,8 @@ impl TreeGrower {
         tree.push(TreeNode::Leaf(((f64::from(depth) + path_length(rows.len())) * self.step) as f32));
         if let Some((feature, threshold)) = self.split(rows, depth) {
             let (below, above): (Vec<&[f32]>, _) = rows.iter().partition(|row| row[feature] < threshold);
-            let (yes, no) = (self.grow(&below, depth + 1, tree), self.grow(&above, depth + 1, tree));
+            let yes = self.grow(&below, depth + 1, tree);
+            let no = self.grow(&above, depth + 1, tree);
             tree[at] = TreeNode::Branch { feature, threshold, yes, no, missing_is_yes: false };
         }
         at
@@ -119,7 +120,8 @@ impl TreeGrower {
 pub fn fit(learner: &LearnerConfig, rows: &[f32], inputs: usize) -> Option<Vec<u8>> {
     let mut numbers: Vec<usize> = (0..rows.len() / (inputs + 1)).collect();
     let count = Some(numbers.len().min(TREE_ROWS)).filter(|count| *count > 1)?;
-    let (depth_max, step) = (count.next_power_of_two().ilog2(), -LN_2 / (TREES as f64 * path_length(count)));
+    let depth_max = count.next_power_of_two().ilog2();
+    let step = -LN_2 / (TREES as f64 * path_length(count));
     let mut grower = TreeGrower { random: SeededRandom(0), decks: vec![Vec::new(); depth_max as usize], inputs, step };
     let mut trees: Vec<Vec<TreeNode>> = (0..TREES).map(|_| Vec::new()).collect();
     for tree in &mut trees {

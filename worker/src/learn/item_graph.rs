@@ -137,9 +137,10 @@ impl ItemGraph {
 
     /// Adds 1 to the count of `other` among the neighbours of `number`. A full list first loses a quarter.
     fn pair(&mut self, number: usize, other: u32) {
-        let (item, most) = (&mut self.items[number], self.settings.max_neighbours as usize);
-        let (neighbours, find) =
-            (&mut item.neighbours, |all: &[(u32, f32)]| all.binary_search_by_key(&other, |(other, _)| *other));
+        let item = &mut self.items[number];
+        let most = self.settings.max_neighbours as usize;
+        let neighbours = &mut item.neighbours;
+        let find = |all: &[(u32, f32)]| all.binary_search_by_key(&other, |(other, _)| *other);
         item.is_dirty = true;
         let mut at = match find(neighbours) {
             Ok(at) => return neighbours[at].1 += 1.0,
@@ -197,9 +198,12 @@ impl ItemGraph {
     pub fn propose(&mut self, history: &[ItemHandle], mut proposed: impl FnMut(&[u8])) {
         self.set_scores(history, f32::NEG_INFINITY);
         let latest = self.latest(history);
-        let (items, scores, norms) = (&self.items, &mut self.scores[..], &self.norms[..]);
+        let items = &self.items;
+        let scores = &mut self.scores[..];
+        let norms = &self.norms[..];
         latest.iter().for_each(|number| add_scores(scores, &items[*number].neighbours, norms[*number]));
-        let (count, key) = (self.settings.count as usize, |number: usize| &*items[number].key);
+        let count = self.settings.count as usize;
+        let key = |number: usize| &*items[number].key;
         let mut best = Vec::<(u64, usize)>::with_capacity(count + 1);
         let mut least = f32::MIN_POSITIVE;
         let mut offer = |score: f32, number: usize| {

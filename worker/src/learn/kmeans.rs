@@ -24,7 +24,8 @@ pub fn nearness(clusters: &[f64], row: &[f64], out: &mut [f64]) {
 
 pub fn learn(clusters: &mut [f64], row: &[f64], rate: f64, scores: &mut [f64]) {
     nearness(clusters, row, scores);
-    let (length, nearest) = (1 + row.len(), winner(scores));
+    let length = 1 + row.len();
+    let nearest = winner(scores);
     let empty = clusters.chunks_exact(length).position(|cluster| cluster[0] == 0.0);
     let chosen = match empty {
         Some(empty) if scores[nearest] < 0.0 => empty,
@@ -46,7 +47,8 @@ fn merge_closest(clusters: &mut [f64], length: usize, row_distance: f64) -> Opti
     let (_, first, second) =
         apart.min_by(|a, b| a.0.total_cmp(&b.0)).filter(|(apart, ..)| row_distance > FAR * apart)?;
     let (before, freed) = clusters.split_at_mut(second * length);
-    let (kept, freed) = (&mut before[first * length..][..length], &mut freed[..length]);
+    let kept = &mut before[first * length..][..length];
+    let freed = &mut freed[..length];
     kept[0] += freed[0];
     let step = freed[0] / kept[0];
     kept[1..].iter_mut().zip(&freed[1..]).for_each(|(centre, other)| *centre += step * (other - *centre));
@@ -65,7 +67,8 @@ pub fn write(
 ) -> Vec<u8> {
     let origin = &clusters[1..=inputs];
     writer.scale(origin.iter().copied(), vec![1.0; inputs]);
-    let (mut coefficients, mut intercepts) = (Vec::new(), Vec::new());
+    let mut coefficients = Vec::new();
+    let mut intercepts = Vec::new();
     for cluster in clusters.chunks_exact(1 + inputs) {
         let centre: Vec<f64> = cluster[1..].iter().zip(origin).map(|(centre, origin)| centre - origin).collect();
         intercepts.push(if cluster[0] > 0.0 { -dot(&centre, &centre) } else { NEVER });

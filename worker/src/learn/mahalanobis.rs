@@ -91,7 +91,8 @@ fn distance(baseline: &[f64], row: &[f64], terms: &mut [f64]) -> (f64, usize) {
 
 /// Exports the baseline as ONNX. The inputs are standardized before they are whitened, so that `f32` suffices for the matrix.
 pub fn write(mut writer: OnnxGraphWriter, baseline: &[f64], names: &[String], threshold: f64) -> Vec<u8> {
-    let (inputs, mut baseline) = (names.len(), baseline.to_vec());
+    let inputs = names.len();
+    let mut baseline = baseline.to_vec();
     freeze(&mut baseline, inputs);
     let (means, factor) = baseline[1..].split_at(inputs);
     let mut covariance = factor.to_vec();
@@ -104,7 +105,8 @@ pub fn write(mut writer: OnnxGraphWriter, baseline: &[f64], names: &[String], th
     }
     let whitening: Vec<f64> = (0..inputs * inputs).map(|at| transposed[at % inputs * inputs + at / inputs]).collect();
     writer.scale(means.iter().copied(), deviations.iter().map(|deviation| deviation.recip().min(1e30)));
-    let (standardized, zeros) = (writer.current(), vec![0.0; inputs]);
+    let standardized = writer.current();
+    let zeros = vec![0.0; inputs];
     writer.linear(&whitening, &zeros);
     let whitened = writer.current();
     writer.norm(inputs, 1.0 / inputs as f64);

@@ -166,7 +166,8 @@ impl OnlineLearner {
 
     /// The length of the model's parameter vector. In a new model all parameters are 0.
     pub fn parameters(&self) -> usize {
-        let (inputs, classes) = (self.inputs, self.scores.len());
+        let inputs = self.inputs;
+        let classes = self.scores.len();
         let own = match self.learner.algorithm {
             LearningAlgorithm::Linear | LearningAlgorithm::Logistic => 1 + inputs,
             LearningAlgorithm::Softmax => classes * (2 + inputs),
@@ -216,7 +217,8 @@ impl OnlineLearner {
     /// predict yet.
     pub fn predict(&mut self, parameters: &[f64], input: &[f64], out: &mut [f64]) -> bool {
         self.scale(parameters, input);
-        let (own, row) = (&parameters[self.head()..], &self.scaled);
+        let own = &parameters[self.head()..];
+        let row = &self.scaled;
         match self.learner.algorithm {
             LearningAlgorithm::Linear => out[0] = sgd::score(own, row),
             LearningAlgorithm::Logistic => sgd::probabilities(own, row, out),
@@ -245,7 +247,8 @@ impl OnlineLearner {
     /// Learns from one row. `label` is the class index or the regression target; an unsupervised model ignores it.
     pub fn learn(&mut self, parameters: &mut [f64], row: &[f64], label: f64) {
         parameters[0] += 1.0;
-        let (rows, head) = (parameters[0], self.head());
+        let rows = parameters[0];
+        let head = self.head();
         if self.learner.algorithm == LearningAlgorithm::Mahalanobis {
             mahalanobis::learn(&mut parameters[head..], row, rows, &mut self.scaled);
             if self.is_final(parameters) {
@@ -258,7 +261,9 @@ impl OnlineLearner {
             add_moments(means, variances, row, rows);
         }
         self.scale(parameters, row);
-        let (own, row, learner) = (&mut parameters[head..], &self.scaled, &self.learner);
+        let own = &mut parameters[head..];
+        let row = &self.scaled;
+        let learner = &self.learner;
         match learner.algorithm {
             LearningAlgorithm::Linear => sgd::learn_number(learner, own, row, label),
             LearningAlgorithm::Logistic => sgd::learn_flag(learner, own, row, label),
@@ -275,7 +280,8 @@ impl OnlineLearner {
         if !parameters.iter().all(|value| (*value as f32).is_finite() || self.learner.anomalies.is_some()) {
             return None;
         }
-        let (inputs, labels) = (self.inputs, labels(&self.learner));
+        let inputs = self.inputs;
+        let labels = labels(&self.learner);
         let mut writer = OnnxGraphWriter::new(self.learner.algorithm.name(), inputs);
         if self.learner.scales {
             let (means, variances) = parameters[1..self.head()].split_at(inputs);

@@ -27,7 +27,8 @@ impl MomentLayout {
 
     /// Computes the moments of rows with their weights. Without any weight, all are 0.
     pub fn of_rows<R: AsRef<[f64]>>(self, rows: impl Iterator<Item = (f64, R)> + Clone) -> Vec<f64> {
-        let (total, mut moments) = (rows.clone().map(|(weight, _)| weight).sum::<f64>(), vec![0.0; self.length()]);
+        let total = rows.clone().map(|(weight, _)| weight).sum::<f64>();
+        let mut moments = vec![0.0; self.length()];
         if total <= 0.0 {
             return moments;
         }
@@ -63,7 +64,8 @@ impl MomentLayout {
 
     /// The moments of all the rows of `parts`, each of which starts with its moments.
     pub fn merge<'a>(self, parts: impl Iterator<Item = &'a [f64]> + Clone) -> Vec<f64> {
-        let (columns, length) = (self.columns(), self.length());
+        let columns = self.columns();
+        let length = self.length();
         let mut all = self.of_rows(parts.clone().map(|part| (part[0], &part[1..=columns])));
         for part in parts.filter(|part| part[0] > 0.0) {
             let share = part[0] / all[0];

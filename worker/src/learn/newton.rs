@@ -47,7 +47,8 @@ fn margin(parameters: &[f64], row: &[f32]) -> f64 {
 
 /// A site's sums at the parameters `base`. Without usable ones, the site first fits its own.
 pub fn sums(learner: &LearnerConfig, rows: &[f32], inputs: usize, base: &[f64]) -> Vec<f64> {
-    let ([scaler, weighted], rows) = (layouts(inputs), rows.chunks_exact(inputs + 1));
+    let [scaler, weighted] = layouts(inputs);
+    let rows = rows.chunks_exact(inputs + 1);
     let widened = |row: &[f32]| Vec::from_iter(row.iter().map(|value| f64::from(*value)));
     let scaler = scaler.of_rows(rows.clone().map(|row| (1.0, widened(row))));
     let mean = |of: &dyn Fn(&[f32]) -> f64| rows.clone().map(of).sum::<f64>() / rows.len() as f64;
@@ -58,8 +59,10 @@ pub fn sums(learner: &LearnerConfig, rows: &[f32], inputs: usize, base: &[f64]) 
     let sums_at = |parameters: &[f64]| {
         let margins: Vec<f64> = rows.clone().map(|row| margin(parameters, row)).collect();
         with_scaler(weighted.of_rows(rows.clone().zip(&margins).map(|(row, margin)| {
-            let (mut row, probability) = (widened(row), 1.0 / (1.0 + (-margin).exp()));
-            let (label, curvature) = (row[inputs], (probability * (1.0 - probability)).max(WEIGHT_MIN));
+            let mut row = widened(row);
+            let probability = 1.0 / (1.0 + (-margin).exp());
+            let label = row[inputs];
+            let curvature = (probability * (1.0 - probability)).max(WEIGHT_MIN);
             row[inputs] = margin + (label - probability) / curvature;
             (curvature * weight(learner, label), row)
         })))
@@ -81,10 +84,12 @@ pub fn sums(learner: &LearnerConfig, rows: &[f32], inputs: usize, base: &[f64]) 
 /// Merges the sums of the sites, and solves `(ΣH + l2 I) w = Σ(H w - gradient)` for inputs that are standardized over all sites.
 /// Returns the parameters of an [`OnlineLearner`](super::OnlineLearner). `previous` are the last ones, if any.
 pub fn solve(learner: &LearnerConfig, sites: &[&[f64]], inputs: usize, previous: &[f64]) -> Vec<f64> {
-    let ([scaler, weighted], is_logistic) = (layouts(inputs), learner.algorithm == LearningAlgorithm::Logistic);
+    let [scaler, weighted] = layouts(inputs);
+    let is_logistic = learner.algorithm == LearningAlgorithm::Logistic;
     let weighted = weighted.merge(sites.iter().map(|sums| &sums[scaler.length()..]));
     let scaler = scaler.merge(sites.iter().copied());
-    let (total, (means, products)) = (weighted[0], weighted[1..].split_at(inputs + 1));
+    let total = weighted[0];
+    let (means, products) = weighted[1..].split_at(inputs + 1);
     // The columns are a constant, the inputs and the target. These are their scales, and their weighted means after scaling.
     let scales: Vec<f64> =
         [0.0].into_iter().chain(scaler[1 + inputs..].iter().copied().map(scale)).chain([1.0]).collect();

@@ -173,7 +173,8 @@ impl PublishTrigger {
         let values = |input: usize| self.sample.iter().skip(input).step_by(names.len()).copied().collect();
         let profile: Vec<_> = names.iter().enumerate().map(|(input, name)| profile::of(name, values(input))).collect();
         let loss = (self.losses > 0).then(|| self.loss_sum / self.losses as f64);
-        let (rows, adwin) = (self.rows, std::mem::take(&mut self.adwin));
+        let rows = self.rows;
+        let adwin = std::mem::take(&mut self.adwin);
         *self = PublishTrigger {
             rows,
             adwin,

@@ -49,8 +49,10 @@ impl QTable {
             let target = reward + policy.discount * self.value(self.best(policy, state));
             self.values[last] = self.value(last) + rate * (target - self.value(last));
         }
-        let (actions, mut random) = (policy.actions as usize, SeededRandom(self.random));
-        let (explores, action) = (random.fraction() < policy.explore, random.below(actions));
+        let actions = policy.actions as usize;
+        let mut random = SeededRandom(self.random);
+        let explores = random.fraction() < policy.explore;
+        let action = random.below(actions);
         let chosen = if explores { state * actions + action } else { self.best(policy, state) };
         (self.last, self.random) = (Some(chosen as u32), random.0);
         ((chosen % actions) as u32, self.value(chosen))

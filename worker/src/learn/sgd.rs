@@ -55,7 +55,8 @@ pub fn class_probabilities(classes: &[f64], row: &[f64], out: &mut [f64]) {
 pub fn learn_class(learner: &LearnerConfig, classes: &mut [f64], row: &[f64], label: f64, scores: &mut [f64]) {
     class_probabilities(classes, row, scores);
     for (at, (class, probability)) in classes.chunks_exact_mut(2 + row.len()).zip(scores).enumerate() {
-        let (was_seen, is_label) = (class[0] > 0.0, f64::from(at == label as usize));
+        let was_seen = class[0] > 0.0;
+        let is_label = f64::from(at == label as usize);
         class[0] += is_label;
         if class[0] > 0.0 {
             let probability = if was_seen { *probability } else { 0.0 };

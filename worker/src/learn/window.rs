@@ -31,7 +31,8 @@ pub struct TrainingWindow {
 impl TrainingWindow {
     pub fn push(&mut self, row: &[f64], label: f64, rows_max: u64) {
         let values = row.iter().chain([&label]).map(|value| *value as f32);
-        let (length, most) = (row.len() + 1, rows_max as usize * (row.len() + 1));
+        let length = row.len() + 1;
+        let most = rows_max as usize * (row.len() + 1);
         if self.values.len() != most && self.oldest != 0 || self.values.len() > most {
             // The job's SQL was changed to use a training window of another size.
             let all = self.ordered();
@@ -94,7 +95,8 @@ impl EventTimeWindow {
     /// The rows from the start of the window that ends at `end_ms`, each as its priority, its class and its position.
     fn ranked(&self, learner: &LearnerConfig, end_ms: i64) -> impl DoubleEndedIterator<Item = (u64, usize, usize)> {
         let start_ms = end_ms.saturating_sub_unsigned(learner.window_ms.unwrap_or(u64::MAX));
-        let (is_binary, mut bytes) = (learner.is_classifier() && learner.classes.len() == 2, Vec::new());
+        let is_binary = learner.is_classifier() && learner.classes.len() == 2;
+        let mut bytes = Vec::new();
         (self.times.partition_point(|time| *time < start_ms)..self.times.len()).map(move |at| {
             bytes.clear();
             bytes.extend(self.times[at].to_le_bytes());
@@ -106,7 +108,8 @@ impl EventTimeWindow {
 
     /// Drops the rows that no sample of a window that ends at `end_ms` or later can need.
     fn compact(&mut self, learner: &LearnerConfig, end_ms: i64) {
-        let (mut lowest, mut kept) = ([BinaryHeap::new(), BinaryHeap::new()], Vec::new());
+        let mut lowest = [BinaryHeap::new(), BinaryHeap::new()];
+        let mut kept = Vec::new();
         for (priority, class, at) in self.ranked(learner, end_ms).rev() {
             // The first row that a sample leaves out gives its rate, so one more is kept.
             let lowest = &mut lowest[class];
@@ -129,9 +132,11 @@ impl EventTimeWindow {
         let end_ms = end_ms.or(self.times.last().map(|newest| newest.saturating_add(1))).unwrap_or_default();
         let mut classes = [Vec::new(), Vec::new()];
         self.ranked(learner, end_ms).for_each(|(priority, class, at)| classes[class].push((priority, at)));
-        let (most, counts) = (learner.window_rows as usize, classes.each_ref().map(Vec::len));
+        let most = learner.window_rows as usize;
+        let counts = classes.each_ref().map(Vec::len);
         let rates = [0, 1].map(|class| {
-            let (rows, quota) = (&mut classes[class], most.saturating_sub(counts[1 - class]).max(most / 2).max(1));
+            let rows = &mut classes[class];
+            let quota = most.saturating_sub(counts[1 - class]).max(most / 2).max(1);
             rows.sort_unstable();
             let rate = rows.get(quota).map_or(1.0, |(priority, _)| *priority as f64 / u64::MAX as f64);
             rows.truncate(quota);

@@ -147,7 +147,9 @@ impl ModelGeneration {
                 }
                 (OperatorKind::Bins(bins), Some(PinnedVersion { number, .. })) => {
                     loaded.profile = registry.version(&reference.model, *number).await?.profile;
-                    let (found, wanted, model) = (loaded.profile.len(), bins.features.len(), &reference.model);
+                    let found = loaded.profile.len();
+                    let wanted = bins.features.len();
+                    let model = &reference.model;
                     if found != 0 && found != wanted {
                         let message = format!(
                             "version {number} of `{model}` has a feature profile (the distribution of its \

@@ -74,7 +74,8 @@ impl PatchBackbone {
 
     /// The vectors of an image's patches, one after the other.
     pub fn patches(&self, image: &RgbImage<'_>) -> Result<Vec<f32>, String> {
-        let (outputs, count) = (self.model.outputs(image)?, self.rows * self.columns);
+        let outputs = self.model.outputs(image)?;
+        let count = self.rows * self.columns;
         let features = outputs[0]
             .values
             .float32()
@@ -93,7 +94,9 @@ impl PatchBackbone {
 
     /// The file of a version with this memory. Its outputs are `score`, `x` and `y`.
     pub fn version(&self, memory: &[f32]) -> Result<Vec<u8>, String> {
-        let (mut written, mut rest, mut graph) = (Vec::new(), 0..self.file.len(), Vec::new());
+        let mut written = Vec::new();
+        let mut rest = 0..self.file.len();
+        let mut graph = Vec::new();
         // The bytes are copied, because decoding would drop the fields that EdgeFlow does not read.
         while let (start, Some(field)) = (rest.start, wire::next_field(&self.file, &mut rest)?) {
             let (GRAPH, Some(mut inner)) = (field.number, field.content) else {
@@ -112,7 +115,9 @@ impl PatchBackbone {
 
     /// Computes `|f - m|² = |f|² - (2 f·m - |m|²)`, with operators that are the same in all opsets since 7.
     fn search(&self, memory: &[f32]) -> OnnxGraph {
-        let (length, patches, vectors) = (self.length, self.rows * self.columns, memory.len() / self.length);
+        let length = self.length;
+        let patches = self.rows * self.columns;
+        let vectors = memory.len() / self.length;
         let own = |name: &str| match name {
             "features" => self.output.clone(),
             "score" | "x" | "y" => name.into(),

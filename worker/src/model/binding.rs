@@ -26,7 +26,8 @@ pub fn bind(
     found: &[Tensor],
     option: Option<&str>,
 ) -> std::result::Result<Vec<ModelOutputBinding>, String> {
-    let (names, width) = (&graph.outputs[..], |output: usize| found[output].width());
+    let names = &graph.outputs[..];
+    let width = |output: usize| found[output].width();
     let listed = || {
         let all = names.iter().zip(found).map(|(name, Tensor { shape, values })| {
             let dims: Vec<_> = shape.iter().enumerate().map(|(i, dim)| (i > 0).then_some(*dim)).collect();
@@ -49,7 +50,8 @@ pub fn bind(
     } else if let Some(wanted) = of_classifier(outputs, graph, found) {
         wanted.iter().filter_map(|name| by_name(name)).collect()
     } else {
-        let (mut output, mut column) = (0, 0);
+        let mut output = 0;
+        let mut column = 0;
         let mut bounds = Vec::new();
         for field in &outputs.fields {
             if output >= found.len() {
@@ -64,7 +66,8 @@ pub fn bind(
         }
         // Refuse to guess: the first of several scores is often not the one that the column means.
         if let (1, Some(field)) = (column, outputs.fields.last()) {
-            let (name, last) = (&names[output], width(output) - 1);
+            let name = &names[output];
+            let last = width(output) - 1;
             return Err(format!(
                 "OUTPUT column `{}` could be any of `{name}[0]` to `{name}[{last}]`; declare a column for each, or \
                  choose one with 'onnx.outputs'; the graph has {}",
@@ -148,7 +151,8 @@ pub fn bound_columns(
         let wrong =
             || Error::invalid(format!("model output `{}` cannot be mapped to the ONNX output `{binding}`", field.name));
         let bound = ModelOutputBinding::named(binding, names).ok_or_else(wrong)?;
-        let (mut column, tensor) = (OutputColumnBuilder::new(&field.ty)?, &tensors[bound.output]);
+        let mut column = OutputColumnBuilder::new(&field.ty)?;
+        let tensor = &tensors[bound.output];
         let width = column.extend(tensor, bound, tensor.shape[0]).ok_or_else(wrong)?;
         Ok(column.finish(matches!(field.ty, DataType::Array(_)), width, valid.clone()))
     };

@@ -108,8 +108,10 @@ impl DenseNetwork {
     /// Fuses as many of the first `nodes` as possible, one per layer. None if they include no matrix product. `columns` is
     /// the width of the first node's input, if that is known to be a float matrix.
     pub fn parse(nodes: &[OnnxNode], columns: Option<usize>, context: &DenseNetworkContext) -> Option<DenseNetwork> {
-        let (mut layers, mut widths) = (Vec::new(), Vec::from_iter(columns));
-        let (mut last, mut weights) = (None, 0);
+        let mut layers = Vec::new();
+        let mut widths = Vec::from_iter(columns);
+        let mut last = None;
+        let mut weights = 0;
         for node in nodes {
             let ([input, ..], [output]) = (&node.input[..], &node.output[..]) else { break };
             if last.is_some_and(|last| last != input || !(context.is_read_once)(input)) {
@@ -148,7 +150,8 @@ impl DenseNetwork {
     /// Runs the network. `FUSED` selects fused multiply-add instructions.
     #[inline(always)]
     fn run<const FUSED: bool>(&self, values: &[f32], out: &mut [f32]) {
-        let (mut from, mut to) = (vec![[0.0; ROWS]; self.widest], vec![[0.0; ROWS]; self.widest]);
+        let mut from = vec![[0.0; ROWS]; self.widest];
+        let mut to = vec![[0.0; ROWS]; self.widest];
         for (block, out) in values.chunks(ROWS * self.inputs).zip(out.chunks_mut(ROWS * self.outputs)) {
             for (at, row) in block.chunks_exact(self.inputs).enumerate() {
                 from.iter_mut().zip(row).for_each(|(simd, value)| simd[at] = *value);

@@ -198,8 +198,8 @@ impl ModelGraph {
                     declared: kind,
                     shape: Some(shape.into_iter().map(Some).collect()),
                 };
-                let (inputs, outputs) =
-                    (inputs.into_iter().map(input).collect(), outputs.into_iter().map(|it| it.name).collect());
+                let inputs = inputs.into_iter().map(input).collect();
+                let outputs = outputs.into_iter().map(|it| it.name).collect();
                 let graph = ModelGraph::of_onnx(&onnx::OnnxGraph::default(), inputs, vec![Box::new(Arc::new(model))]);
                 Ok(ModelGraph { outputs, is_shared_library: true, ..graph })
             }

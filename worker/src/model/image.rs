@@ -115,7 +115,8 @@ impl ImageModel {
 
     /// The objects in an image, the best first.
     pub fn detect(&self, image: &RgbImage<'_>) -> Result<Vec<Detection<String>>, String> {
-        let (decoder, mut found) = (self.decoder.as_ref().ok_or("the model is not a detector")?, Vec::new());
+        let decoder = self.decoder.as_ref().ok_or("the model is not a detector")?;
+        let mut found = Vec::new();
         for tile in tiles(self.tiles) {
             let (mut outputs, placement) = self.run(image, tile)?;
             decoder.decode(&floats(&mut outputs), placement, &mut found)?;
@@ -132,7 +133,8 @@ impl ImageModel {
         fn repeated<T: Copy>(values: Vec<T>, rows: usize) -> Vec<T> {
             if rows == 1 { values } else { values.repeat(rows) }
         }
-        let (steps @ ImageSteps { scale, mean, std, .. }, rows) = (&self.steps, self.shape[0]);
+        let steps @ ImageSteps { scale, mean, std, .. } = &self.steps;
+        let rows = self.shape[0];
         let (values, placement) = if self.declared.widened() == TensorElementType::Float32 {
             let convert = |channel: usize, byte| (f32::from(byte) * scale - mean[channel]) / std[channel];
             let (values, placement) = self.geometry.fill(image, tile, steps, convert);

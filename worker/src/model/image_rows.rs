@@ -46,9 +46,10 @@ impl ImageScorer {
         let row = |image: &ef_vision::RgbImage<'_>| {
             let tensors = self.model.outputs(image)?;
             let cell = |(ty, bound): (&DataType, &ModelOutputBinding)| {
-                let (mut cell, tensor) = (OutputColumnBuilder::new(ty).ok()?, &tensors[bound.output]);
-                let (width, is_array) =
-                    (cell.extend(tensor, *bound, *tensor.shape.first()?)?, matches!(ty, DataType::Array(_)));
+                let mut cell = OutputColumnBuilder::new(ty).ok()?;
+                let tensor = &tensors[bound.output];
+                let width = cell.extend(tensor, *bound, *tensor.shape.first()?)?;
+                let is_array = matches!(ty, DataType::Array(_));
                 Some(cell.finish(is_array, width, None)).filter(|cell| cell.len() == 1)
             };
             let cells = outputs.iter().zip(bounds).map(cell).collect::<Option<Vec<ArrayRef>>>();
@@ -58,7 +59,8 @@ impl ImageScorer {
             self.model.map_images(images, row).into_iter().map(|row| row?.map_err(|error| errors.push(error)).ok());
         let rows: Vec<Option<Vec<ArrayRef>>> = rows.collect();
         let column = |(at, ty): (usize, &DataType)| {
-            let (none, null) = (new_null_array(&ty.to_arrow(), 0), new_null_array(&ty.to_arrow(), 1));
+            let none = new_null_array(&ty.to_arrow(), 0);
+            let null = new_null_array(&ty.to_arrow(), 1);
             let cells = rows.iter().map(|row| row.as_ref().map_or(&null, |cells| &cells[at]));
             concat(&[&none].into_iter().chain(cells).map(|cell| cell.as_ref()).collect::<Vec<_>>())
                 .internal(|| "a model's outputs".into())

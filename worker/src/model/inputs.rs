@@ -47,7 +47,8 @@ impl ModelInputLayout {
     ) -> std::result::Result<Self, String> {
         let fields = &columns.fields[..];
         let named = if ports.len() == fields.len() { by_name(ports, fields)? } else { None };
-        let (mut inputs, mut next) = (Vec::new(), 0);
+        let mut inputs = Vec::new();
+        let mut next = 0;
         for (at, port) in ports.iter().enumerate() {
             // An input of unknown width takes the columns that the inputs after it leave.
             let open =
@@ -85,9 +86,11 @@ impl ModelInputLayout {
 
     /// Removes the rows whose array has another shape than the graph takes from `valid`. Returns the error of the first.
     pub fn remove_misfits(&self, args: &[ArrayRef], valid: &mut Option<NullBuffer>) -> Option<Error> {
-        let (mut error, mut found) = (None, Vec::new());
+        let mut error = None;
+        let mut found = Vec::new();
         for BoundInput { port, columns, shape } in &self.inputs {
-            let (column, width) = (&args[columns.start], shape.iter().product::<usize>());
+            let column = &args[columns.start];
+            let width = shape.iter().product::<usize>();
             if column.as_list_opt::<i32>().is_none() {
                 continue;
             }
@@ -99,7 +102,8 @@ impl ModelInputLayout {
                 // [16, 3] and [3, 16] have the same size, so only a flat array is reshaped.
                 let fits = is_regular && (found == *shape || found == [width]);
                 if !fits && error.is_none() {
-                    let (found, port) = (arrays::shown(is_regular.then_some(&found)), port.shown());
+                    let found = arrays::shown(is_regular.then_some(&found));
+                    let port = port.shown();
                     let takes = format!(
                         "takes {width} values{}",
                         if shape.len() > 1 { format!(" as {shape:?}") } else { String::new() }
@@ -133,8 +137,10 @@ impl ModelInputLayout {
     /// Builds the graph's inputs from these `rows` of the columns, whose arrays fit.
     pub fn tensors(&self, args: &[ArrayRef], converted: &[Vec<f64>], rows: &[usize]) -> Vec<Tensor> {
         let tensor = |BoundInput { port, columns, shape }: &BoundInput| {
-            let (args, converted) = (&args[columns.clone()], &converted[columns.clone()]);
-            let (width, shape) = (shape.iter().product::<usize>(), [&[rows.len()], &shape[..]].concat());
+            let args = &args[columns.clone()];
+            let converted = &converted[columns.clone()];
+            let width = shape.iter().product::<usize>();
+            let shape = [&[rows.len()], &shape[..]].concat();
             if port.kind == TensorElementType::Text {
                 let string = |arg: &ArrayRef, row| {
                     if arg.is_valid(row) { arg.as_string::<i32>().value(row).into() } else { String::new() }

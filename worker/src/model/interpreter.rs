@@ -66,7 +66,8 @@ impl GraphInterpreter {
         for name in graph.node.iter().flat_map(|node| &node.input).chain(graph.output.iter().map(|it| &it.name)) {
             *readers.entry(name).or_default() += 1;
         }
-        let (mut steps, mut last_readers) = (Vec::new(), vec![0; constants.len() + inputs.len()]);
+        let mut steps = Vec::new();
+        let mut last_readers = vec![0; constants.len() + inputs.len()];
         let mut nodes = &graph.node[..];
         while let Some(node) = nodes.first() {
             let context = DenseNetworkContext {
@@ -97,7 +98,8 @@ impl GraphInterpreter {
             let output = &nodes[count - 1].output;
             numbers.extend(output.iter().map(String::as_str).zip(last_readers.len()..));
             last_readers.resize(last_readers.len() + output.len(), 0);
-            let (name, op_type) = (node.label().into(), node.op_type.clone());
+            let name = node.label().into();
+            let op_type = node.op_type.clone();
             let node = OnnxNode { name, op_type, output: output.clone(), ..OnnxNode::default() };
             steps.push(Step { node, operator, inputs: read });
             nodes = &nodes[count..];
@@ -224,7 +226,8 @@ fn scan(node: &OnnxNode, body: &OnnxGraph, opset: i64) -> OperatorResult<Operato
     let states = states.ok_or("has a body graph that does not match its attribute `num_scan_inputs`")?;
     let body = GraphInterpreter::new(body, &inputs, opset, false)?;
     Ok(Box::new(move |operands| {
-        let (inputs, budget) = (operands.all(), operands.budget);
+        let inputs = operands.all();
+        let budget = operands.budget;
         let (state, scanned) = inputs.split_at_checked(states).ok_or("has too few inputs")?;
         let lengths: Option<Vec<usize>> = scanned.iter().map(|input| input.shape.first().copied()).collect();
         let length = lengths.and_then(|lengths| lengths.into_iter().max()).ok_or("has no input to iterate over")?;

@@ -129,8 +129,12 @@ struct OutlineWriter<'a> {
 impl OutlineWriter<'_> {
     /// Returns the encoded outline of the message in `file[rest]`.
     fn message(&mut self, message: OnnxMessageType, mut rest: Range<usize>) -> Result<Vec<u8>, String> {
-        let (file, is_large, mut start) = (self.file, rest.len() > SMALL_MESSAGE_BYTES, rest.start);
-        let (mut outline, mut listed, mut raw_bytes) = (Vec::new(), 0, 0);
+        let file = self.file;
+        let is_large = rest.len() > SMALL_MESSAGE_BYTES;
+        let mut start = rest.start;
+        let mut outline = Vec::new();
+        let mut listed = 0;
+        let mut raw_bytes = 0;
         self.has_all_attributes &= !(is_large && message == OnnxMessageType::Attribute);
         while let Some(field) = wire::next_field(file, &mut rest)? {
             let encoded = std::mem::replace(&mut start, rest.start)..rest.start;

@@ -200,8 +200,8 @@ impl ModelRunner {
         if model.takes_image() {
             let names = Some(model.bindings.join(",")).filter(|names| !names.is_empty());
             let images = Some(image_scorer(model, &graph, _file, names.as_deref())?);
-            let (name, outputs) =
-                (model.name.clone(), model.outputs.fields.iter().map(|field| field.ty.clone()).collect());
+            let name = model.name.clone();
+            let outputs = model.outputs.fields.iter().map(|field| field.ty.clone()).collect();
             let (names, layout, bounds, plans) = Default::default();
             return Ok(ModelRunner { name, names, layout, bounds, outputs, plans, open: None, images });
         }
@@ -259,7 +259,8 @@ impl ModelRunner {
         array_shape: Option<&[usize]>,
     ) -> std::result::Result<ModelRunner, String> {
         let layout = ModelInputLayout::new(&graph.inputs, &model.inputs, array_shape, model.null_is_missing)?;
-        let (shapes, names) = (layout.shapes(), Some(model.bindings.join(",")).filter(|names| !names.is_empty()));
+        let shapes = layout.shapes();
+        let names = Some(model.bindings.join(",")).filter(|names| !names.is_empty());
         let (single, found) = BatchPlan::single(graph, &shapes)?;
         let bounds = binding::bind(&model.outputs, graph, &found, names.as_deref())?;
         let used: Vec<usize> = bounds.iter().map(|bound| bound.output).collect();
@@ -291,7 +292,8 @@ impl ModelRunner {
     pub fn outputs_of(&self, row: &[f64]) -> Result<Vec<(String, Vec<serde_json::Value>)>> {
         use super::tensor::TensorValues;
         let column = |value: &f64| std::sync::Arc::new(arrow_array::Float64Array::from(vec![*value])) as ArrayRef;
-        let (args, rows) = (row.iter().map(column).collect::<Vec<ArrayRef>>(), self.plans[0].padded(&[0]));
+        let args = row.iter().map(column).collect::<Vec<ArrayRef>>();
+        let rows = self.plans[0].padded(&[0]);
         let inputs = self.layout.tensors(&args, &ModelInputLayout::convert(&args)?, &rows);
         let values = |tensor: Tensor| match tensor.first_row(rows.len()).values {
             TensorValues::Float32(values) => values.into_iter().map(Into::into).collect(),
@@ -340,7 +342,8 @@ impl ModelRunner {
         }
         let half =
             |from, rows| self.predict_or_null(&Vec::from_iter(args.iter().map(|arg| arg.slice(from, rows))), rows);
-        let (first, second) = (half(0, rows / 2)?, half(rows / 2, rows - rows / 2)?);
+        let first = half(0, rows / 2)?;
+        let second = half(rows / 2, rows - rows / 2)?;
         let columns = first.columns.iter().zip(&second.columns).map(|(first, second)| concat(&[first, second]));
         let columns = columns.collect::<std::result::Result<_, _>>().internal(|| "a model's outputs".into())?;
         Ok(ModelPredictions {
@@ -372,10 +375,12 @@ impl ModelRunner {
         for rows in scored.chunks(self.batch_rows()) {
             let plan = self.plans.iter().find(|plan| plan.rows_max >= rows.len()).expect("the last plan takes a chunk");
             let padded = plan.padded(rows);
-            let (inputs, size) = (self.layout.tensors(args, &converted, &padded), padded.len());
+            let inputs = self.layout.tensors(args, &converted, &padded);
+            let size = padded.len();
             let found = plan.run(inputs, size, false).map_err(Error::invalid)?;
             for ((column, bound), width) in columns.iter_mut().zip(&self.bounds).zip(&mut widths) {
-                let (name, tensor) = (&self.names[bound.output], &found[bound.output]);
+                let name = &self.names[bound.output];
+                let tensor = &found[bound.output];
                 let misfit = || {
                     Error::invalid(format!(
                         "model output `{name}` has shape {:?}, which does not match the {size} input rows",

@@ -40,7 +40,8 @@ pub fn with_steps(file: &[u8], steps: &BTreeMap<String, String>) -> Vec<u8> {
 }
 
 fn entry(json: &[u8]) -> Vec<u8> {
-    let (mut content, mut entry) = (KEY.to_vec(), vec![ENTRY]);
+    let mut content = KEY.to_vec();
+    let mut entry = vec![ENTRY];
     encode_varint(json.len() as u64, &mut content);
     content.extend_from_slice(json);
     encode_varint(content.len() as u64, &mut entry);

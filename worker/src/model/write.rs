@@ -184,7 +184,8 @@ impl OnnxGraphWriter {
     fn node(&mut self, domain: &str, op_type: &str, attribute: Vec<OnnxAttribute>) -> &mut OnnxNode {
         let name = self.unused_name(format!("{op_type}{}", self.graph.node.len()));
         let input = vec![std::mem::replace(&mut self.last, name.clone())];
-        let (op_type, domain) = (op_type.into(), domain.into());
+        let op_type = op_type.into();
+        let domain = domain.into();
         self.graph.node.push(OnnxNode { input, output: vec![name.clone()], name, op_type, attribute, domain });
         self.graph.node.last_mut().expect("it was just added")
     }
@@ -218,7 +219,9 @@ impl OnnxGraphWriter {
     /// Appends a node that sorts the `columns` values of each row in ascending order.
     pub fn sort(&mut self, columns: usize) {
         let [count, positions] = ["columns", "positions"].map(|name| self.unused_name(name.into()));
-        let (name, dims, int64_data) = (count.clone(), vec![1], vec![columns as i64]);
+        let name = count.clone();
+        let dims = vec![1];
+        let int64_data = vec![columns as i64];
         self.graph.initializer.push(OnnxInitializer { name, dims, data_type: INT64, int64_data, ..Default::default() });
         let node = self.node("", "TopK", vec![int("largest", 0)]);
         node.input.push(count);
@@ -288,9 +291,10 @@ impl OnnxGraphWriter {
         let of_nodes = |name, field: fn(&EnsembleNode) -> u32| ints(name, nodes.iter().map(|it| field(it).into()));
         let of_leaves = |name, field: fn(&LeafWeight) -> u32| ints(name, weights.iter().map(|it| field(it).into()));
         let thresholds = nodes.iter().map(|node| node.threshold);
-        let thresholds = match std::mem::take(&mut self.is_double) {
-            true => doubles("nodes_values_as_tensor", thresholds.collect()),
-            false => floats("nodes_values", thresholds.map(|threshold| rounded_down(threshold).into())),
+        let thresholds = if std::mem::take(&mut self.is_double) {
+            doubles("nodes_values_as_tensor", thresholds.collect())
+        } else {
+            floats("nodes_values", thresholds.map(|threshold| rounded_down(threshold).into()))
         };
         let attributes = vec![
             int("n_targets", base.len()),
@@ -380,7 +384,8 @@ impl OnnxGraphWriter {
     /// Returns the file of a graph whose outputs are declared.
     pub fn file(self) -> Vec<u8> {
         let opsets = [("", 17), (ML, 3)].map(|(domain, version)| onnx::OnnxOpset { domain: domain.into(), version });
-        let (graph, producer_name) = (Some(self.graph), PRODUCER.into());
+        let graph = Some(self.graph);
+        let producer_name = PRODUCER.into();
         onnx::OnnxModel { ir_version: 8, producer_name, graph, opset_import: opsets.into() }.encode_to_vec()
     }
 }

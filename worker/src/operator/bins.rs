@@ -30,7 +30,8 @@ impl DriftBinsOperator {
 
 impl StreamOperator for DriftBinsOperator {
     fn on_batch(&mut self, _input: usize, batch: RecordBatch, scope: &mut OperatorContext<'_>) -> Result<()> {
-        let (loaded, rows) = (self.versions.loaded(), batch.num_rows());
+        let loaded = self.versions.loaded();
+        let rows = batch.num_rows();
         let version = loaded.served.champion.as_ref().map(|champion| i64::from(champion.number));
         for (input, (name, arg)) in self.plan.features.iter().zip(&self.plan.args).enumerate() {
             let profile = loaded.profile.get(input);

@@ -132,12 +132,11 @@ impl BroadcastJoinOperator {
     /// Receives a batch of changes to the broadcast table.
     fn change(&mut self, batch: &RecordBatch, now_ms: i64) -> Result<()> {
         let width = self.right.len();
-        let keys = match self.primary.is_empty() {
-            true => None,
-            false => {
-                let key: Vec<ArrayRef> = self.primary.iter().map(|column| batch.column(*column).clone()).collect();
-                Some(self.keys.encode(&key, "encoding keys")?)
-            }
+        let keys = if self.primary.is_empty() {
+            None
+        } else {
+            let key: Vec<ArrayRef> = self.primary.iter().map(|column| batch.column(*column).clone()).collect();
+            Some(self.keys.encode(&key, "encoding keys")?)
         };
         let rows = self.values.encode(&batch.columns()[..width], "encoding rows")?;
         let kinds = batch.column(width).as_primitive::<Int8Type>().values();
@@ -223,10 +222,7 @@ impl BroadcastJoinOperator {
         let Some(BroadcastTable { columns: table, sizes, places }) = &self.table else { return Ok(()) };
         let all: Vec<u32> = if self.plan.keys.is_empty() { (0..self.rows.len() as u32).collect() } else { Vec::new() };
         let equal: Vec<ArrayRef> = self.plan.keys.iter().map(|(left, _)| batch.column(*left).clone()).collect();
-        let keys = match equal.is_empty() {
-            true => None,
-            false => Some(self.equal.encode(&equal, "encoding keys")?),
-        };
+        let keys = if equal.is_empty() { None } else { Some(self.equal.encode(&equal, "encoding keys")?) };
         let nulls = super::batches::null_keys(&equal);
         let candidates = |row: usize| match keys.as_ref().map(|keys| keys.row(row).data()) {
             None => all.as_slice(),
@@ -293,7 +289,8 @@ fn emit(
     if left.is_empty() {
         return Ok(());
     }
-    let (left, right) = (UInt32Array::from(left), UInt32Array::from(right));
+    let left = UInt32Array::from(left);
+    let right = UInt32Array::from(right);
     let mut columns = pick(batch.columns(), &left, "cannot select the rows of a join")?;
     columns.extend(pick(table, &right, "cannot select the rows of a join")?);
     let mut fits: Vec<u32> = (0..left.len() as u32).collect();

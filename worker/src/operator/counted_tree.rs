@@ -57,7 +57,8 @@ impl<T: Clone> CountedTree<T> {
 
     /// The value of the row with this rank, counted from 0, and the number of rows up to and including that value.
     pub fn at_rank(&self, rank: i64) -> Option<(&T, i64)> {
-        let (mut node, mut rows) = (&self.0, 0);
+        let mut node = &self.0;
+        let mut rows = 0;
         loop {
             let mut holds = |count: i64| {
                 rows += count.max(0);

@@ -107,7 +107,9 @@ impl StreamOperator for CrossingsOperator {
     fn on_batch(&mut self, _input: usize, batch: RecordBatch, scope: &mut OperatorContext<'_>) -> Result<()> {
         let keys: Vec<ArrayRef> = self.plan.keys.iter().map(|key| batch.column(*key).clone()).collect();
         let [xs, ys] = [self.plan.x, self.plan.y].map(|at| batch.column(at).as_primitive::<Float64Type>());
-        let (mut times, mut rows, mut directions) = (Vec::new(), Vec::new(), Vec::new());
+        let mut times = Vec::new();
+        let mut rows = Vec::new();
+        let mut directions = Vec::new();
         times_ms(batch.column(self.plan.time), &mut times)?;
         self.positions.tick(scope.now_ms);
         let slots = self.positions.find(&keys, RowSelection::All(batch.num_rows()), scope.store)?;

@@ -162,7 +162,8 @@ impl DeduplicateOperator {
             }
         }
         candidates.sort_unstable_by_key(|(time_ms, row, _)| (*time_ms, *row));
-        let (mut released, mut waiting) = (Vec::new(), Vec::new());
+        let mut released = Vec::new();
+        let mut waiting = Vec::new();
         for (time_ms, row, id) in candidates {
             let state = match self.first.entry(id) {
                 FirstRowState::Left => continue,

@@ -56,7 +56,8 @@ impl KeyedValues for GroupAggregateValues {
     }
 
     fn load(&mut self, slot: u32, value: &[u8]) -> Result<()> {
-        let (rows, mut rest) = (number_at(value, 0)?, &value[HEAD..]);
+        let rows = number_at(value, 0)?;
+        let mut rest = &value[HEAD..];
         if self.retracting {
             self.rows[slot as usize] = rows;
         }
@@ -206,7 +207,9 @@ impl StreamOperator for GroupAggregateOperator {
         for (old, new) in old.iter().zip(&new) {
             mark_changes(old, new, &positions, &mut changed);
         }
-        let (mut values, mut keys, mut kinds) = (Vec::new(), Vec::new(), Vec::new());
+        let mut values = Vec::new();
+        let mut keys = Vec::new();
+        let mut kinds = Vec::new();
         let mut at_old = 0u32;
         let mut gone = Vec::new();
         for (i, group) in touched.iter().enumerate() {

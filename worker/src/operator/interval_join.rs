@@ -239,7 +239,8 @@ impl IntervalJoinOperator {
 
     /// Emits rows whose interval has passed, in the given order. Each comes with its index in [`IntervalJoinRows::sides`].
     fn release(&self, rows: &[(usize, BufferedJoinRow)], scope: &mut OperatorContext<'_>) -> Result<()> {
-        let (mut parts, mut places) = (Vec::new(), vec![(0, 0); rows.len()]);
+        let mut parts = Vec::new();
+        let mut places = vec![(0, 0); rows.len()];
         for side in (0..=HELD).filter(|side| rows.iter().any(|(of, _)| of == side)) {
             let own = || rows.iter().enumerate().filter(move |(_, (of, _))| *of == side);
             own().enumerate().for_each(|(row, (at, _))| places[at] = (parts.len(), row));
@@ -290,15 +291,17 @@ impl StreamOperator for IntervalJoinOperator {
         for (at, (row, key)) in there.iter().zip(&ids).enumerate() {
             self.prefetch(&ids, at, 1 - side, if is_behind { VecDeque::front } else { VecDeque::back });
             let Some(time_ms) = times[*row as usize] else { continue };
-            let (entry, until_ms) = (self.rows.entry(*key), time_ms.saturating_add(width_ms));
+            let entry = self.rows.entry(*key);
+            let until_ms = time_ms.saturating_add(width_ms);
             if entry.first_ms[1 - side].is_none_or(|first_ms| first_ms > until_ms) {
                 continue;
             }
             let others = &entry.sides[1 - side];
             // The matches of the side that is behind are among the oldest rows of the other.
-            let first = match is_behind {
-                true => first_not_from_start(others.len(), |at| others[at].until_ms < time_ms),
-                false => first_not(others.len(), |at| others[at].until_ms < time_ms),
+            let first = if is_behind {
+                first_not_from_start(others.len(), |at| others[at].until_ms < time_ms)
+            } else {
+                first_not(others.len(), |at| others[at].until_ms < time_ms)
             };
             let last = first + first_not_from_start(others.len() - first, |at| others[first + at].until_ms <= until_ms);
             let mut next = first;
@@ -314,14 +317,16 @@ impl StreamOperator for IntervalJoinOperator {
         self.meet(side, &batch, &mut pairs, &mut met, scope)?;
         let encoded = self.converters[side].encode(batch.columns(), "encoding rows")?;
         let is_outer = self.is_outer(side);
-        let (mut alone, mut far) = (Vec::<u32>::new(), Vec::new());
+        let mut alone = Vec::<u32>::new();
+        let mut far = Vec::new();
         if is_outer {
             alone.extend((0..batch.num_rows() as u32).filter(|row| !is_kept(*row as usize)));
         }
         for (at, (row, key)) in there.iter().zip(&ids).enumerate() {
             self.prefetch(&ids, at, side, VecDeque::back);
             let Some(time_ms) = times[*row as usize] else { continue };
-            let (until_ms, matched) = (time_ms.saturating_add(self.keep_ms[side]), met[*row as usize]);
+            let until_ms = time_ms.saturating_add(self.keep_ms[side]);
+            let matched = met[*row as usize];
             if self.is_half() && side == 0 && matched {
                 continue;
             }

@@ -126,7 +126,8 @@ impl<E: KeyedStateEntry> KeyedEntries<E> {
     /// Updates the recorded heap size and timer of a key whose state has changed.
     fn measure(&mut self, slot: u32) {
         let at = &mut self.slots[slot as usize];
-        let (heap, due_ms) = (at.entry.heap_bytes(), at.entry.due_ms());
+        let heap = at.entry.heap_bytes();
+        let due_ms = at.entry.due_ms();
         self.heap = self.heap + heap - std::mem::replace(&mut at.heap, heap);
         let before = std::mem::replace(&mut at.due_ms, due_ms);
         if before == due_ms {

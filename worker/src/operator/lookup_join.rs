@@ -164,8 +164,12 @@ impl LookupJoinOperator {
         let nulls = null_keys(&keys);
         let encoded = self.key_rows.convert_columns(&keys).internal(|| "cannot encode the keys of a lookup".into())?;
         let mut places: HashMap<&[u8], u32, RandomState> = HashMap::default();
-        let (mut key_of, mut answers, mut asked, mut first_rows) = (Vec::with_capacity(rows), vec![], vec![], vec![]);
-        let (id, mut missing) = (self.next_id, 0);
+        let mut key_of = Vec::with_capacity(rows);
+        let mut answers = vec![];
+        let mut asked = vec![];
+        let mut first_rows = vec![];
+        let id = self.next_id;
+        let mut missing = 0;
         self.next_id += 1;
         for row in 0..rows {
             if nulls.as_ref().is_some_and(|nulls| nulls.is_null(row)) {

@@ -104,9 +104,10 @@ impl OverWindowOperator {
     fn buffer_pending(&mut self, store: &mut dyn KeyedStateStore) -> Result<()> {
         let Some(TimedBatch { batch, rows }) = self.pending.take() else { return Ok(()) };
         let there = UInt32Array::from_iter_values(rows.iter().map(|(_, row)| *row));
-        let columns = match there.len() == batch.num_rows() {
-            true => batch.columns().to_vec(),
-            false => pick(batch.columns(), &there, "cannot select the rows of an OVER window")?,
+        let columns = if there.len() == batch.num_rows() {
+            batch.columns().to_vec()
+        } else {
+            pick(batch.columns(), &there, "cannot select the rows of an OVER window")?
         };
         let keys: Vec<ArrayRef> = self.plan.keys.iter().map(|key| columns[*key].clone()).collect();
         let slots = self.state.find(&keys, RowSelection::All(there.len()), store)?;

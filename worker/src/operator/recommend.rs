@@ -96,15 +96,17 @@ impl RecommendOperator {
 
     fn process(&mut self, batch: &RecordBatch, scope: &mut OperatorContext<'_>) -> Result<()> {
         let keys: Vec<ArrayRef> = self.plan.keys.iter().map(|key| batch.column(*key).clone()).collect();
-        let (column, slots) = (
-            batch.column(self.plan.item),
-            self.customers.find(&keys, RowSelection::All(batch.num_rows()), scope.store)?,
-        );
+        let column = batch.column(self.plan.item);
+        let slots = self.customers.find(&keys, RowSelection::All(batch.num_rows()), scope.store)?;
         let items = self.format.encode(std::slice::from_ref(column), "the items of ML_RECOMMEND")?;
         // The encoded proposals, where each ends, and how many each row has.
-        let (mut bytes, mut ends, mut lengths, mut valid) = (Vec::new(), vec![0], Vec::new(), Vec::new());
+        let mut bytes = Vec::new();
+        let mut ends = vec![0];
+        let mut lengths = Vec::new();
+        let mut valid = Vec::new();
         for (row, (slot, item)) in slots.into_iter().zip(&items).enumerate() {
-            let (before, item) = (ends.len(), item.data());
+            let before = ends.len();
+            let item = item.data();
             let is_click =
                 keys.iter().chain([column]).all(|column| column.is_valid(row)) && item.len() <= ITEM_BYTES_MAX;
             if is_click {
@@ -138,7 +140,9 @@ fn put_item(item: &ItemCounts, out: &mut Vec<u8>) {
 
 fn get_item(value: &[u8]) -> Result<ItemCounts> {
     let value = &mut value.strip_prefix(&NEVER_EXPIRES).unwrap_or_default();
-    let (generation, clicks, key) = (take_u32(value)?, f32::from_bits(take_u32(value)?), take_bytes(value)?.into());
+    let generation = take_u32(value)?;
+    let clicks = f32::from_bits(take_u32(value)?);
+    let key = take_bytes(value)?.into();
     let mut neighbours = Vec::with_capacity(value.len() / 8);
     while !value.is_empty() {
         neighbours.push((take_u32(value)?, f32::from_bits(take_u32(value)?)));
@@ -149,13 +153,15 @@ fn get_item(value: &[u8]) -> Result<ItemCounts> {
 impl StreamOperator for RecommendOperator {
     fn on_batch(&mut self, _input: usize, batch: RecordBatch, scope: &mut OperatorContext<'_>) -> Result<()> {
         self.customers.tick(scope.now_ms);
-        let (rows, part) = (batch.num_rows(), (BATCH_ITEMS_MAX / self.plan.settings.count.max(1) as usize).max(1));
+        let rows = batch.num_rows();
+        let part = (BATCH_ITEMS_MAX / self.plan.settings.count.max(1) as usize).max(1);
         (0..rows).step_by(part).try_for_each(|from| self.process(&batch.slice(from, part.min(rows - from)), scope))
     }
 
     fn snapshot(&mut self, store: &mut dyn KeyedStateStore) -> Result<Vec<u8>> {
         self.customers.write(store)?;
-        let (writes_all, mut value) = (store.kind() != StateStoreKind::Disk, Vec::new());
+        let writes_all = store.kind() != StateStoreKind::Disk;
+        let mut value = Vec::new();
         for (number, item) in (0u32..).zip(&mut self.graph.items) {
             if std::mem::take(&mut item.is_dirty) || writes_all {
                 value.clear();

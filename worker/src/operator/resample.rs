@@ -47,7 +47,8 @@ impl ResampleKeyState {
     /// row after each output time is retained too, for interpolation.
     fn add(&mut self, held: ResampleInputRow, next_ms: i64, keeps_first: bool) {
         self.next_ms = if self.rows.is_empty() { next_ms } else { self.next_ms.min(next_ms) };
-        let (point_ms, at) = (held.point_ms, self.rows.partition_point(|row| row.time_ms <= held.time_ms));
+        let point_ms = held.point_ms;
+        let at = self.rows.partition_point(|row| row.time_ms <= held.time_ms);
         self.row_bytes += held.row.len();
         if self.rows.is_empty() {
             self.rows.reserve_exact(2);
@@ -105,7 +106,8 @@ impl KeyedStateEntry for ResampleKeyState {
     }
 
     fn get(bytes: &mut &[u8]) -> Result<ResampleKeyState> {
-        let (next_ms, count) = (take_i64(bytes)?, take_u32(bytes)?);
+        let next_ms = take_i64(bytes)?;
+        let count = take_u32(bytes)?;
         let held =
             |_| Ok(ResampleInputRow { time_ms: take_i64(bytes)?, point_ms: take_i64(bytes)?, row: take_bytes(bytes)? });
         let rows: VecDeque<ResampleInputRow> = (0..count).map(held).collect::<Result<_>>()?;
@@ -217,7 +219,8 @@ impl ResampleOperator {
     fn draw_lines(&self, tracks: &[&ResampleKeyState], columns: &mut [ArrayRef]) -> Result<()> {
         let next = self.format.decode(tracks.iter().map(|track| &*track.around().1.row), "rows")?;
         let share = |track: &ResampleKeyState| {
-            let (from, to) = (track.around().0.time_ms, track.around().1.time_ms);
+            let from = track.around().0.time_ms;
+            let to = track.around().1.time_ms;
             let is_between = from < track.next_ms && (1..=self.plan.delay_ms()).contains(&to.saturating_sub(from));
             is_between.then(|| (track.next_ms - from) as f64 / (to - from) as f64)
         };

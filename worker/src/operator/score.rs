@@ -48,7 +48,8 @@ impl RegistryPredictOperator {
         output: &Schema,
         switches_at_once: bool,
     ) -> RegistryPredictOperator {
-        let (tallies, schema) = (ModelGuardCounts::new(&plan.reference.model, subtask), output.to_arrow());
+        let tallies = ModelGuardCounts::new(&plan.reference.model, subtask);
+        let schema = output.to_arrow();
         RegistryPredictOperator {
             plan: plan.clone(),
             versions,
@@ -91,7 +92,8 @@ impl RegistryPredictOperator {
             ty if ty.is_numeric() => counted(&outputs[0], |value| value > 0.5)?,
             _ => 0,
         };
-        let (rollout, slow) = (self.versions.loaded().served.rollout, if is_slow { rows } else { 0 });
+        let rollout = self.versions.loaded().served.rollout;
+        let slow = if is_slow { rows } else { 0 };
         for (guard, bad) in plan::Score::GUARDS.into_iter().zip([failed + not_numbers, slow, alerts]) {
             self.tallies.count(version, guard, rollout, (rows as i64, bad as i64));
         }
@@ -102,7 +104,9 @@ impl RegistryPredictOperator {
     /// rather than the one in production. That list is empty if no row was.
     fn outputs(&mut self, batch: &RecordBatch) -> Result<(Vec<ArrayRef>, Vec<bool>)> {
         let columns = |at: &[usize]| at.iter().map(|column| batch.column(*column).clone()).collect::<Vec<_>>();
-        let (loaded, args, rows) = (self.versions.loaded().clone(), columns(&self.plan.args), batch.num_rows());
+        let loaded = self.versions.loaded().clone();
+        let args = columns(&self.plan.args);
+        let rows = batch.num_rows();
         let Some((champion, runner)) = loaded.served.champion.as_ref().zip(loaded.champion.as_ref()) else {
             self.unscored += rows as u64;
             return Ok((self.nulls(rows), Vec::new()));
@@ -122,7 +126,8 @@ impl RegistryPredictOperator {
         hash_rows(&columns(&self.plan.split_keys), &mut hashes)?;
         let is_chosen = |hash: &u64| bucket(loaded.served.rollout, *hash) < loaded.served.share;
         let chosen: Vec<bool> = hashes.iter().map(is_chosen).collect();
-        let (mut parts, mut places) = ([Vec::new(), Vec::new()], Vec::with_capacity(rows));
+        let mut parts = [Vec::new(), Vec::new()];
+        let mut places = Vec::with_capacity(rows);
         for (row, part) in (0..).zip(chosen.iter().map(|chosen| usize::from(*chosen))) {
             places.push((part, parts[part].len()));
             parts[part].push(row);
@@ -181,7 +186,8 @@ impl StreamOperator for RegistryPredictOperator {
             _ => (served.champion.as_ref(), "champion"),
         });
         let number = |(version, _): (Option<&PinnedVersion>, _)| version.map(|version| i64::from(version.number));
-        let (mut outputs, mut columns) = (outputs.into_iter(), batch.columns().to_vec());
+        let mut outputs = outputs.into_iter();
+        let mut columns = batch.columns().to_vec();
         columns.extend(self.plan.metadata.iter().filter_map(|key| -> Option<ArrayRef> {
             Some(match key.as_str() {
                 plan::Score::VERSION => Arc::new(variants.clone().map(number).collect::<Int64Array>()),

@@ -3,7 +3,9 @@
 /// Returns the first index below `len` for which `is_before` is false, like `slice::partition_point`.
 #[inline]
 pub fn first_not(len: usize, is_before: impl Fn(usize) -> bool) -> usize {
-    let (mut low, mut high, mut step) = (0, len, 1);
+    let mut low = 0;
+    let mut high = len;
+    let mut step = 1;
     while high > 0 {
         let probe = high.saturating_sub(step);
         if is_before(probe) {

@@ -29,7 +29,8 @@ impl SliceBoundaries {
     pub fn after(&self, instant: i64) -> i64 {
         let offset = self.zone.offset_ms(instant);
         let end = self.slicer.slice_end(instant.saturating_add(offset)).saturating_sub(offset);
-        let (mut same, mut changed) = (instant, end.saturating_sub(1));
+        let mut same = instant;
+        let mut changed = end.saturating_sub(1);
         if self.zone.offset_ms(changed) == offset {
             return end;
         }

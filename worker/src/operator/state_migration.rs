@@ -72,7 +72,9 @@ impl AggregateMigration {
     /// Returns None if the state needs no migration.
     pub fn new(kind: &OperatorKind, heir: &StateInheritance) -> Result<Option<AggregateMigration>> {
         let Some(now) = kind.aggregates().filter(|_| heir.rewrites()) else { return Ok(None) };
-        let (mut written, mut now, mut from) = (heir.written.clone(), now.to_vec(), heir.from.clone());
+        let mut written = heir.written.clone();
+        let mut now = now.to_vec();
+        let mut from = heir.from.clone();
         let (layout, retracting) = match kind {
             OperatorKind::GroupAggregate(group) => (StoredValueLayout::Head(GROUP_HEAD), group.retracting),
             OperatorKind::WindowAggregate(window) if matches!(window.window, WindowKind::Session { .. }) => {

@@ -32,7 +32,8 @@ impl SortedStoreKeys {
         write(&mut self.bytes);
         let key = &self.bytes[from..];
         let mut head = [0; 16];
-        let (before, after) = (&key[..self.common.start], &key[self.common.end..]);
+        let before = &key[..self.common.start];
+        let after = &key[self.common.end..];
         let after = &after[..after.len().min(16 - before.len())];
         head[..before.len()].copy_from_slice(before);
         head[before.len()..before.len() + after.len()].copy_from_slice(after);

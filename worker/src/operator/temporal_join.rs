@@ -208,7 +208,8 @@ impl TemporalJoinOperator {
             return Ok(());
         }
         leaving.sort_by_key(|(time_ms, ..)| *time_ms);
-        let ([left, right], what) = (&self.converters, "cannot read the rows of a temporal join");
+        let [left, right] = &self.converters;
+        let what = "cannot read the rows of a temporal join";
         let mut columns = left.decode(leaving.iter().map(|(_, row, _)| &**row), what)?;
         let versions = right.decode(leaving.iter().filter_map(|(.., version)| version.as_deref()), what)?;
         let mut places = spread(leaving.iter().map(|(.., version)| version.is_some()));
@@ -299,9 +300,10 @@ impl StreamOperator for TemporalJoinOperator {
             self.rows.change(id, |rows| rows.merge_left(far));
         }
         // In an outer join, a left row with a NULL key can never match, so emit it at once.
-        let lost: Vec<u32> = match input == 0 && self.plan.outer {
-            true => (0..batch.num_rows() as u32).filter(|row| !has_key(*row as usize)).collect(),
-            false => vec![],
+        let lost: Vec<u32> = if input == 0 && self.plan.outer {
+            (0..batch.num_rows() as u32).filter(|row| !has_key(*row as usize)).collect()
+        } else {
+            vec![]
         };
         let lost = lost.iter().map(|row| (times[*row as usize].unwrap_or(i64::MIN), encoded.row(*row as usize)));
         let lost = lost.map(|(time_ms, row)| (time_ms, row.as_ref().into(), None)).collect();

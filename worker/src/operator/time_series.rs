@@ -106,7 +106,9 @@ impl TimeSeriesOperator {
         self.series.tick(scope.now_ms);
         self.jumps.approach(until_ms.min(last_ms));
         while let Some(due) = self.series.due(until_ms, scope.store)? {
-            let (mut slots, mut times, mut tallies) = (Vec::new(), Vec::new(), Vec::<TimeSeriesTally>::new());
+            let mut slots = Vec::new();
+            let mut times = Vec::new();
+            let mut tallies = Vec::<TimeSeriesTally>::new();
             for slot in due {
                 let send = |time_ms, sent: &[TimeSeriesTally]| {
                     slots.push(slot);
@@ -134,7 +136,8 @@ impl TimeSeriesOperator {
         tallies: &[TimeSeriesTally],
         scope: &mut OperatorContext<'_>,
     ) -> Result<()> {
-        let (fields, figures) = (self.output.fields(), &self.rules.figures);
+        let fields = self.output.fields();
+        let figures = &self.rules.figures;
         let nulls =
             fields.iter().take(self.input.len() + 1).map(|field| new_null_array(field.data_type(), slots.len()));
         let mut columns: Vec<ArrayRef> = nulls.collect();

@@ -14,7 +14,8 @@ pub struct TimedBatch {
 impl TimedBatch {
     /// Merges these rows with stored ones, which come first among equal times. Both must be in time order.
     pub fn merged_with(&self, stored: &[ArrayRef], stored_ms: impl Iterator<Item = i64>) -> Result<Vec<ArrayRef>> {
-        let (mut stored_ms, mut places) = (stored_ms.enumerate().peekable(), Vec::with_capacity(self.batch.num_rows()));
+        let mut stored_ms = stored_ms.enumerate().peekable();
+        let mut places = Vec::with_capacity(self.batch.num_rows());
         for (time_ms, row) in &self.rows {
             while let Some((at, _)) = stored_ms.next_if(|(_, stored_ms)| stored_ms <= time_ms) {
                 places.push((0, at));

@@ -238,16 +238,19 @@ impl StreamOperator for TopNOperator {
         let by: Vec<ArrayRef> = self.plan.order.iter().map(|order| batch.column(order.column).clone()).collect();
         let orders = self.orders.encode(&by, "encoding an order")?;
         let candidates = UInt32Array::from(self.candidates(&slots, &orders));
-        let rows = match candidates.len() == slots.len() {
-            true => self.rows.encode(batch.columns(), "encoding rows")?,
-            false => self.rows.encode(&pick(batch.columns(), &candidates, "selecting rows")?, "encoding rows")?,
+        let rows = if candidates.len() == slots.len() {
+            self.rows.encode(batch.columns(), "encoding rows")?
+        } else {
+            self.rows.encode(&pick(batch.columns(), &candidates, "selecting rows")?, "encoding rows")?
         };
         // The keys whose rows changed, each with its previous top N.
         let mut touched: Vec<(u32, Vec<RankedRow>)> = Vec::new();
         let mut known: HashSet<u32, RandomState> = HashSet::default();
         let mut bytes = Vec::new();
         for (at, row) in candidates.values().iter().map(|at| *at as usize).zip(&rows) {
-            let (slot, order, row) = (slots[at], orders.row(at).data(), row.data());
+            let slot = slots[at];
+            let order = orders.row(at).data();
+            let row = row.data();
             let held = &self.state.values.rows[slot as usize];
             if self.is_final && !retracts[at] && held.len() >= self.limit {
                 if self.plan.strict {
@@ -334,7 +337,8 @@ fn put_row(bytes: &[u8], order: u32, out: &mut Vec<u8>) {
 
 fn take_row<'a>(value: &mut &'a [u8]) -> Result<(&'a [u8], u32)> {
     let mut number = || value.try_get_u32_le().map_err(|_| damaged());
-    let (order, row) = (number()?, number()?);
+    let order = number()?;
+    let row = number()?;
     Ok((value.split_off(..order as usize + row as usize).ok_or_else(damaged)?, order))
 }
 

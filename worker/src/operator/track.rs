@@ -80,7 +80,8 @@ impl KeyedStateEntry for CameraTracks {
         let restored = |StoredTrack { id, first_ms, seen_ms, frames, filter, labels, votes }| {
             let (position, rest) = filter.split_first_chunk()?;
             let (speed, rest) = rest.split_first_chunk()?;
-            let (covariance, votes) = (rest.try_into().ok()?, labels.into_iter().zip(votes).collect());
+            let covariance = rest.try_into().ok()?;
+            let votes = labels.into_iter().zip(votes).collect();
             Some(TrackState { id, first_ms, seen_ms, frames, position: *position, speed: *speed, covariance, votes })
         };
         let damaged = || "cannot decode the state of a TRACK".to_string();
@@ -134,7 +135,8 @@ impl TrackColumns {
         let (DataType::Timestamp(unit) | DataType::TimestampLtz(unit)) = time else {
             unreachable!("the plan is valid")
         };
-        let (ticks, ty) = (self.first_seen.finish(), time.to_arrow());
+        let ticks = self.first_seen.finish();
+        let ty = time.to_arrow();
         let tick = |ms: i64| ms.saturating_mul(unit.per_milli());
         let first_seen: ArrayRef = match unit {
             TimestampUnit::Milli => Arc::new(ticks.unary::<_, TimestampMillisecondType>(tick).with_data_type(ty)),
@@ -143,8 +145,9 @@ impl TrackColumns {
         };
         let [score, x1, y1, x2, y2, x, y] =
             self.numbers.each_mut().map(|numbers| Arc::new(numbers.finish()) as ArrayRef);
-        let (label, id, is_new) =
-            (Arc::new(self.labels.finish()), Arc::new(self.ids.finish()), Arc::new(self.is_new.finish()));
+        let label = Arc::new(self.labels.finish());
+        let id = Arc::new(self.ids.finish());
+        let is_new = Arc::new(self.is_new.finish());
         vec![label, score, x1, y1, x2, y2, id, first_seen, is_new, x, y]
     }
 }
@@ -175,8 +178,10 @@ impl TrackOperator {
 
     /// Emits the collected rows, in batches whose copies of the input's images and boxes have a bounded size.
     fn emit(&mut self, batch: &RecordBatch, sizes: &[usize], scope: &mut OperatorContext<'_>) -> Result<()> {
-        let (rows, added) = (UInt32Array::from(std::mem::take(&mut self.added.rows)), self.added.finish(&self.time));
-        let (mut from, mut bytes) = (0, 0);
+        let rows = UInt32Array::from(std::mem::take(&mut self.added.rows));
+        let added = self.added.finish(&self.time);
+        let mut from = 0;
+        let mut bytes = 0;
         for (at, row) in rows.values().iter().enumerate() {
             bytes += sizes[*row as usize];
             if bytes >= OUTPUT_BYTES || at + 1 == rows.len() {
@@ -194,8 +199,9 @@ impl TrackOperator {
 impl StreamOperator for TrackOperator {
     fn on_batch(&mut self, _input: usize, batch: RecordBatch, scope: &mut OperatorContext<'_>) -> Result<()> {
         let keys: Vec<ArrayRef> = self.plan.keys.iter().map(|key| batch.column(*key).clone()).collect();
-        let (settings, sizes, mut times) =
-            (self.plan.settings, row_bytes(batch.columns(), batch.num_rows()), Vec::new());
+        let settings = self.plan.settings;
+        let sizes = row_bytes(batch.columns(), batch.num_rows());
+        let mut times = Vec::new();
         times_ms(batch.column(self.plan.time), &mut times)?;
         self.cameras.tick(scope.now_ms);
         let slots = self.cameras.find(&keys, RowSelection::All(batch.num_rows()), scope.store)?;

@@ -43,7 +43,8 @@ impl UnnestOperator {
         scope: &mut OperatorContext<'_>,
     ) -> Result<()> {
         let UnnestOutputRows { of, mut at, numbers, .. } = std::mem::take(rows);
-        let (of, at) = (UInt32Array::from(of), at.finish());
+        let of = UInt32Array::from(of);
+        let at = at.finish();
         let what = "cannot read the rows of an UNNEST";
         let mut columns = pick(&batch.columns()[..self.spec.column], &of, what)?;
         columns.extend(pick(&items.columns, &at, what)?);
@@ -114,8 +115,8 @@ impl UnnestOutputRows {
 impl StreamOperator for UnnestOperator {
     fn on_batch(&mut self, _input: usize, batch: RecordBatch, scope: &mut OperatorContext<'_>) -> Result<()> {
         let array = batch.column(self.spec.column);
-        let (mut rows, sizes) =
-            (UnnestOutputRows::default(), row_bytes(&batch.columns()[..self.spec.column], batch.num_rows()));
+        let mut rows = UnnestOutputRows::default();
+        let sizes = row_bytes(&batch.columns()[..self.spec.column], batch.num_rows());
         if let Some(times) = array.as_primitive_opt::<Int64Type>() {
             let none = UnnestElements { columns: vec![], offsets: OffsetBuffer::new_empty() };
             for (row, times) in times.iter().enumerate() {

@@ -76,7 +76,8 @@ impl WindowJoinOperator {
         let stored_by = |keys: &[usize], window: (usize, usize)| {
             if keys.is_empty() { vec![window.0, window.1] } else { keys.to_vec() }
         };
-        let (left, right) = (left.to_arrow(), right.to_arrow());
+        let left = left.to_arrow();
+        let right = right.to_arrow();
         Ok(WindowJoinOperator {
             codecs: [
                 WindowJoinCodec::new(0, stored_by(&left_keys, spec.left_window), left.clone(), max_parallelism)?,
@@ -141,7 +142,8 @@ impl WindowJoinOperator {
                 self.fire_stored(window, &mut sides, scope)?;
             } else {
                 let [left, right] = &mut sides;
-                let (left, right) = (left.take_rows(&self.codecs[0].schema)?, right.take_rows(&self.codecs[1].schema)?);
+                let left = left.take_rows(&self.codecs[0].schema)?;
+                let right = right.take_rows(&self.codecs[1].schema)?;
                 self.pairs.join(&left, &right, scope.now_ms, scope.out)?;
             }
             for (side, codec) in sides.iter().zip(&self.codecs) {
@@ -169,7 +171,8 @@ impl WindowJoinOperator {
         for group in groups {
             let mut read = |codec: &WindowJoinCodec| {
                 let mut chunks = Vec::new();
-                let (from, to) = (codec.key(group, window, 0), codec.key(group, window, u64::MAX));
+                let from = codec.key(group, window, 0);
+                let to = codec.key(group, window, u64::MAX);
                 scope.store.scan(&from, &to, &mut |_, value| {
                     chunks.extend_from_slice(value);
                     Ok(true)
@@ -177,7 +180,8 @@ impl WindowJoinOperator {
                 concat_batches(&codec.schema, &codec.decode(&chunks)?)
                     .internal(|| "cannot combine the rows that a window join has stored for a key group".into())
             };
-            let (left, right) = (read(&self.codecs[0])?, read(&self.codecs[1])?);
+            let left = read(&self.codecs[0])?;
+            let right = read(&self.codecs[1])?;
             self.pairs.join(&left, &right, scope.now_ms, scope.out)?;
         }
         Ok(())
@@ -190,7 +194,8 @@ impl StreamOperator for WindowJoinOperator {
             return Ok(());
         }
         let (start, end) = self.window_columns[input];
-        let (starts, ends) = (times(&batch, start)?, times(&batch, end)?);
+        let starts = times(&batch, start)?;
+        let ends = times(&batch, end)?;
         let first = (ends[0], starts[0]);
         // Fast path: upstream aggregates fire window by window, so most batches belong to a single window.
         if starts.iter().all(|start| *start == first.1) && ends.iter().all(|end| *end == first.0) {
@@ -287,7 +292,8 @@ impl StreamOperator for WindowJoinOperator {
         let reached = watermarks.into_iter().min().filter(|time| *time != i64::MIN);
         self.event_time = reached.map_or(i64::MIN, |time| self.wall.instant(time));
 
-        let (from, to) = (self.key_groups.start.to_be_bytes(), self.key_groups.end.to_be_bytes());
+        let from = self.key_groups.start.to_be_bytes();
+        let to = self.key_groups.end.to_be_bytes();
         let mut values: HashMap<(WindowId, u8), Vec<u8>> = HashMap::new();
         store.scan(&from, &to, &mut |key, value| {
             let (group, side, window, sequence) = parse_key(key)?;

@@ -79,7 +79,9 @@ async fn obtain(
     // Only SSTs are hard-linked: they are immutable, and RocksDB deletes only its own link.
     let copies = copies.filter(|_| file.is_sst());
     let in_store = root.local.as_ref().filter(|_| file.is_sst()).map(|local| local.join(&file.path));
-    let (own, to, wanted) = (copies.clone(), target.clone(), file.clone());
+    let own = copies.clone();
+    let to = target.clone();
+    let wanted = file.clone();
     let is_linked = blocking(move || {
         if let Some((copies, _)) = own {
             if linked(&copies.path(&wanted), &to, &wanted).unwrap_or(false) {
@@ -103,14 +105,17 @@ fn linked(from: &Path, to: &Path, file: &StateFile) -> Result<bool> {
     if std::fs::hard_link(from, to).is_err() {
         return Ok(false); // fall back to a copy, which reports any real error
     }
-    let verified = checksum(to).and_then(|(bytes, crc32)| match (bytes, crc32) == (file.bytes, file.crc32) {
-        true => Ok(true),
-        false => Err(Error::corrupt(format!(
-            "state file `{}` is damaged: it has {bytes} bytes with the crc32 {crc32:08x} instead of {} with {:08x}",
-            from.display(),
-            file.bytes,
-            file.crc32
-        ))),
+    let verified = checksum(to).and_then(|(bytes, crc32)| {
+        if (bytes, crc32) == (file.bytes, file.crc32) {
+            Ok(true)
+        } else {
+            Err(Error::corrupt(format!(
+                "state file `{}` is damaged: it has {bytes} bytes with the crc32 {crc32:08x} instead of {} with {:08x}",
+                from.display(),
+                file.bytes,
+                file.crc32
+            )))
+        }
     });
     // Remove the link, or a download to the same path would write into the linked file.
     verified.inspect_err(|_| drop(std::fs::remove_file(to)))

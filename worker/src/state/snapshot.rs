@@ -139,7 +139,9 @@ pub fn read(mut file: impl Read, name: &str, visit: StoreVisitor<'_>) -> Result<
     if &magic != MAGIC {
         return Err(damaged("the file does not start with `EFST` and version 1".into()));
     }
-    let (mut stored, mut raw, mut total) = (Vec::new(), Vec::new(), 0u64);
+    let mut stored = Vec::new();
+    let mut raw = Vec::new();
+    let mut total = 0u64;
     loop {
         let mut head = [0; HEADER_BYTES];
         fill(&mut file, &mut head)?;

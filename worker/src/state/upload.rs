@@ -125,7 +125,8 @@ fn link(from: &Path, target: &Path) -> Result<Option<(u64, u32)>> {
     match std::fs::hard_link(from, target) {
         Ok(()) => {}
         Err(e) if e.kind() == ErrorKind::AlreadyExists => {
-            let (ours, theirs) = (checksum(from)?, checksum(target)?);
+            let ours = checksum(from)?;
+            let theirs = checksum(target)?;
             if ours != theirs {
                 let message = format!("`{}` exists already with another content", target.display());
                 return Err(Error::new(ErrorCode::Conflict, message));
@@ -140,7 +141,9 @@ fn link(from: &Path, target: &Path) -> Result<Option<(u64, u32)>> {
 pub(super) fn checksum(path: &Path) -> Result<(u64, u32)> {
     let failed = || format!("cannot read `{}`", path.display());
     let mut file = File::open(path).unavailable(failed)?;
-    let (mut crc, mut length, mut buffer) = (crc32fast::Hasher::new(), 0, vec![0; 256 << 10]);
+    let mut crc = crc32fast::Hasher::new();
+    let mut length = 0;
+    let mut buffer = vec![0; 256 << 10];
     loop {
         match file.read(&mut buffer).unavailable(failed)? {
             0 => return Ok((length, crc.finalize())),

@@ -68,9 +68,8 @@ impl SteppedTask for InputGateTask {
     }
 
     fn receive(&self, timeout: Duration, delayed: &dyn Fn(usize) -> bool) -> TaskInput {
-        let is_held = |channel| match self.preload.is_over() {
-            true => self.first_frames.holds(channel),
-            false => self.preload.holds(channel),
+        let is_held = |channel| {
+            if self.preload.is_over() { self.first_frames.holds(channel) } else { self.preload.holds(channel) }
         };
         self.gate
             .receive(&|channel| self.alignment.is_blocked(channel) || is_held(channel) || delayed(channel), timeout)

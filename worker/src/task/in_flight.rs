@@ -30,7 +30,8 @@ impl InFlightBatches {
         }
         let added = bytes.saturating_sub(COUNTED.get());
         COUNTED.set(COUNTED.get() + added);
-        let (total, batch) = (self.0.fetch_add(added, Ordering::Relaxed) + added, InFlightBatch(&self.0, added));
+        let total = self.0.fetch_add(added, Ordering::Relaxed) + added;
+        let batch = InFlightBatch(&self.0, added);
         if total <= budget.saturating_mul(2) {
             return Ok(Some(batch));
         }

@@ -25,14 +25,18 @@ pub fn best_pairs(gains: &[f32], rows: usize, columns: usize) -> Vec<(usize, usi
 fn cheapest(rows: usize, columns: usize, cost: impl Fn(usize, usize) -> f64) -> Vec<Option<usize>> {
     // The extra column holds the row that is being added.
     let mut owners = vec![None; columns + 1];
-    let (mut row_potentials, mut column_potentials) = (vec![0.0; rows], vec![0.0; columns + 1]);
+    let mut row_potentials = vec![0.0; rows];
+    let mut column_potentials = vec![0.0; columns + 1];
     for added in 0..rows {
         owners[columns] = Some(added);
-        let (mut slacks, mut previous) = (vec![f64::INFINITY; columns], vec![columns; columns]);
-        let (mut is_visited, mut current) = (vec![false; columns + 1], columns);
+        let mut slacks = vec![f64::INFINITY; columns];
+        let mut previous = vec![columns; columns];
+        let mut is_visited = vec![false; columns + 1];
+        let mut current = columns;
         while let Some(row) = owners[current] {
             is_visited[current] = true;
-            let (mut step, mut next) = (f64::INFINITY, 0);
+            let mut step = f64::INFINITY;
+            let mut next = 0;
             for column in (0..columns).filter(|column| !is_visited[*column]) {
                 let reduced = cost(row, column) - row_potentials[row] - column_potentials[column];
                 if reduced < slacks[column] {

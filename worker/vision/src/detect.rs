@@ -102,8 +102,8 @@ impl DetectionDecoder {
                 Err(format!("'detect.keep' names `{label}`, but the model has no labels; accepted: numbers of classes"))
             }
             Some(label) => {
-                let (first, more) =
-                    (labels[..labels.len().min(20)].join(", "), if labels.len() > 20 { ", …" } else { "" });
+                let first = labels[..labels.len().min(20)].join(", ");
+                let more = if labels.len() > 20 { ", …" } else { "" };
                 Err(format!(
                     "'detect.keep' names `{label}`, which is not a label of the model; accepted: {first}{more}"
                 ))
@@ -143,9 +143,12 @@ impl DetectionDecoder {
         let mut kept: Vec<Detection<usize>> = Vec::new();
         for object in found.into_iter().take(CANDIDATES_MAX) {
             // The border of a tile cuts objects, and a cut box is mostly inside the whole one.
-            let overlap = |better: BoundingBox| match is_tiled {
-                true => better.intersection(object.area) / better.area().min(object.area.area()),
-                false => better.iou(object.area),
+            let overlap = |better: BoundingBox| {
+                if is_tiled {
+                    better.intersection(object.area) / better.area().min(object.area.area())
+                } else {
+                    better.iou(object.area)
+                }
             };
             let hides = |better: &Detection<usize>| {
                 (across_classes || better.label == object.label) && overlap(better.area) > iou
@@ -238,7 +241,8 @@ impl DetectionDecoder {
             return None;
         };
         let (sides, scores) = values.split_at(4 * boxes);
-        let (in_shares, mut highest) = (sides[..boxes].iter().all(|x| *x <= 2.0), vec![0f32; boxes]);
+        let in_shares = sides[..boxes].iter().all(|x| *x <= 2.0);
+        let mut highest = vec![0f32; boxes];
         for class in scores.chunks_exact(boxes) {
             highest.iter_mut().zip(class).for_each(|(highest, score)| *highest = highest.max(*score));
         }
@@ -269,7 +273,8 @@ impl DetectionDecoder {
     fn ssd(&self, outputs: &[OutputTensor<'_>], add: &mut dyn FnMut(Detection<usize>)) -> Option<()> {
         let boxes = outputs.iter().find(|output| matches!(output.shape, [1, _, 4]))?;
         let mut lists = outputs.iter().filter(|output| output.shape == &boxes.shape[..2]).map(|output| output.values);
-        let (mut classes, mut scores) = (lists.next()?, lists.next()?);
+        let mut classes = lists.next()?;
+        let mut scores = lists.next()?;
         // TensorFlow 1 and 2 export the two lists in different orders, and their names mean nothing.
         if classes.iter().any(|class| class.fract() != 0.0) || scores.iter().any(|score| *score > 1.0) {
             std::mem::swap(&mut classes, &mut scores);
@@ -337,7 +342,8 @@ pub fn matched_share(one: &[Detection<String>], other: &[Detection<String>]) -> 
         };
         (sure().filter(is_found).count(), sure().count())
     };
-    let (forth, back) = (count(one, other), count(other, one));
+    let forth = count(one, other);
+    let back = count(other, one);
     (forth.0 + back.0, forth.1 + back.1)
 }
 

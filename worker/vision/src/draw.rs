@@ -35,7 +35,8 @@ impl<'a> Canvas<'a> {
     /// Draws an object's box, with its label and score.
     pub fn object(&mut self, object: &Detection<impl AsRef<str>>) {
         let Some(PixelRegion { x, y }) = self.image.region(object.area) else { return };
-        let (label, pen) = (object.label.as_ref(), self.pen);
+        let label = object.label.as_ref();
+        let pen = self.pen;
         let colour = PALETTE[label.bytes().map(usize::from).sum::<usize>() % PALETTE.len()];
         for (left, top, width, height) in [
             (x.start, y.start, x.len(), pen),
@@ -55,7 +56,9 @@ impl<'a> Canvas<'a> {
         let side = x.len().max(y.len()).div_ceil(BLUR_BLOCKS);
         for (left, top) in y.clone().step_by(side).flat_map(|top| x.clone().step_by(side).map(move |left| (left, top)))
         {
-            let (width, height, mut sums) = (side.min(x.end - left), side.min(y.end - top), [0u64; 3]);
+            let width = side.min(x.end - left);
+            let height = side.min(y.end - top);
+            let mut sums = [0u64; 3];
             for pixel in (top..top + height).flat_map(|row| &self.image.row(row).as_chunks::<3>().0[left..][..width]) {
                 sums = [0, 1, 2].map(|channel| sums[channel] + u64::from(pixel[channel]));
             }
@@ -68,9 +71,11 @@ impl<'a> Canvas<'a> {
         let pixels = |[x, y]: [f64; 2]| {
             [x.clamp(-1.0, 2.0) * self.image.width as f64, y.clamp(-1.0, 2.0) * self.image.height as f64]
         };
-        let (from, to) = (pixels(from), pixels(to));
+        let from = pixels(from);
+        let to = pixels(to);
         let unit = 6.0 * self.pen as f64 / (to[0] - from[0]).hypot(to[1] - from[1]).max(1.0);
-        let (dx, dy) = ((to[0] - from[0]) * unit, (to[1] - from[1]) * unit);
+        let dx = (to[0] - from[0]) * unit;
+        let dy = (to[1] - from[1]) * unit;
         let point = |along: f64, right: f64| {
             [(from[0] + to[0]) / 2.0 + along * dx - right * dy, (from[1] + to[1]) / 2.0 + along * dy + right * dx]
         };
@@ -82,9 +87,11 @@ impl<'a> Canvas<'a> {
 
     /// Draws dotted lines at every tenth, with their values.
     pub fn grid(&mut self) {
-        let (width, height) = (self.image.width, self.image.height);
+        let width = self.image.width;
+        let height = self.image.height;
         for tenth in 1..10 {
-            let (x, y) = (width * tenth / 10, height * tenth / 10);
+            let x = width * tenth / 10;
+            let y = height * tenth / 10;
             for (step, colour) in (0..width.max(height)).step_by(3).zip([WHITE, BLACK].into_iter().cycle()) {
                 self.fill(x, step, 1, 1, colour);
                 self.fill(step, y, 1, 1, colour);
@@ -105,7 +112,8 @@ impl<'a> Canvas<'a> {
     }
 
     fn text(&mut self, left: usize, top: usize, text: &str, (colour, background): ([u8; 3], [u8; 3])) {
-        let (pen, advance) = (self.pen, (GLYPH_WIDTH + 1) * self.pen);
+        let pen = self.pen;
+        let advance = (GLYPH_WIDTH + 1) * self.pen;
         for (letter, left) in text.chars().zip((left..self.image.width).step_by(advance)) {
             self.fill(left, top, advance + pen, (GLYPH_HEIGHT + 2) * pen, background);
             for (x, y) in (0..GLYPH_HEIGHT).flat_map(|y| (0..GLYPH_WIDTH).map(move |x| (x, y))) {

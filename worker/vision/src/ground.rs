@@ -14,8 +14,8 @@ impl GroundPlane {
             let numbers = text.split([',', ':', ' ']).filter(|part| !part.is_empty()).take(17);
             let numbers: Vec<f64> = numbers.map(|number| number.parse().ok()).collect::<Option<_>>()?;
             let pairs: [[f64; 4]; 4] = numbers.as_chunks().0.try_into().ok().filter(|_| numbers.len() == 16)?;
-            let (image, ground) =
-                (basis(pairs.map(|[x, y, ..]| [x, y, 1.0]))?, basis(pairs.map(|[.., x, y]| [x, y, 1.0]))?);
+            let image = basis(pairs.map(|[x, y, ..]| [x, y, 1.0]))?;
+            let ground = basis(pairs.map(|[.., x, y]| [x, y, 1.0]))?;
             // The image's basis is inverted by Cramer's rule.
             let inverse = [0, 1, 2].map(|at| cross(image[(at + 1) % 3], image[(at + 2) % 3]));
             let entry = |row: usize, column: usize| (0..3).map(|at| ground[at][row] * inverse[at][column]).sum::<f64>();

@@ -178,7 +178,9 @@ fn walk_jpeg(bytes: &[u8], mut on_padding: impl FnMut(Range<usize>)) -> Result<I
 }
 
 fn png(bytes: &[u8]) -> Result<ImageHeader, String> {
-    let (mut rest, mut header, mut orientation) = (&bytes[PNG_SIGNATURE.len()..], None, 1);
+    let mut rest = &bytes[PNG_SIGNATURE.len()..];
+    let mut header = None;
+    let mut orientation = 1;
     let short = || truncated("PNG", bytes);
     loop {
         let length = rest.get(..4).map(big_endian).ok_or_else(short)?;
@@ -226,7 +228,8 @@ fn ppm(bytes: &[u8]) -> Result<ImageHeader, String> {
         return Err("the PPM image is damaged: its header lacks the width, the height or the largest value".into());
     };
     let header = ImageHeader::new(ImageKind::Ppm, width, height)?;
-    let (channels, start) = (if bytes[1] == b'6' { 3 } else { 1 }, bytes.len() - rest.len() + 1);
+    let channels = if bytes[1] == b'6' { 3 } else { 1 };
+    let start = bytes.len() - rest.len() + 1;
     if bytes.len() - start < width * height * channels * (1 + usize::from(largest > 255)) {
         return Err(truncated("PPM", bytes));
     }

@@ -79,12 +79,14 @@ impl<'a> RgbImage<'a> {
         if orientation == 1 {
             return self;
         }
-        let (swaps, flips_x, flips_y) =
-            (orientation >= 5, matches!(orientation, 2 | 3 | 7 | 8), matches!(orientation, 3 | 4 | 6 | 7));
+        let swaps = orientation >= 5;
+        let flips_x = matches!(orientation, 2 | 3 | 7 | 8);
+        let flips_y = matches!(orientation, 3 | 4 | 6 | 7);
         let (width, height) = if swaps { (self.height, self.width) } else { (self.width, self.height) };
         let mut pixels = Vec::with_capacity(self.pixels.len());
         for (x, y) in (0..height).flat_map(|y| (0..width).map(move |x| if swaps { (y, x) } else { (x, y) })) {
-            let (x, y) = (if flips_x { self.width - 1 - x } else { x }, if flips_y { self.height - 1 - y } else { y });
+            let x = if flips_x { self.width - 1 - x } else { x };
+            let y = if flips_y { self.height - 1 - y } else { y };
             pixels.extend_from_slice(&self.row(y)[x * 3..][..3]);
         }
         RgbImage::new(width, height, pixels)

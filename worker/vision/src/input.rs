@@ -57,7 +57,8 @@ pub fn tiles((columns, rows): (usize, usize)) -> impl Iterator<Item = BoundingBo
         (from, from + length)
     };
     (0..rows * columns).map(move |at| {
-        let ((x1, x2), (y1, y2)) = (span(at % columns, columns), span(at / columns, rows));
+        let (x1, x2) = span(at % columns, columns);
+        let (y1, y2) = span(at / columns, rows);
         BoundingBox { x1, y1, x2, y2 }
     })
 }
@@ -77,9 +78,10 @@ impl InputGeometry {
         let (channel_step, pixel_step) = if self.is_planar { (plane, 1) } else { (1, self.channels) };
         let padding: Vec<T> = (0..self.channels).map(|channel| convert(channel, PADDING)).collect();
         let mut values = Vec::with_capacity(plane * self.channels);
-        match self.is_planar {
-            true => padding.iter().for_each(|value| values.resize(values.len() + plane, *value)),
-            false => values = padding.repeat(plane),
+        if self.is_planar {
+            padding.iter().for_each(|value| values.resize(values.len() + plane, *value))
+        } else {
+            values = padding.repeat(plane)
         }
         for channel in 0..self.channels {
             let table: [T; 256] = std::array::from_fn(|byte| convert(channel, byte as u8));
@@ -92,9 +94,11 @@ impl InputGeometry {
                 }
             }
         }
-        let (width, height) = (image.width as f32, image.height as f32);
+        let width = image.width as f32;
+        let height = image.height as f32;
         let scale = [from.x.len() as f32 / to.x.len() as f32 / width, from.y.len() as f32 / to.y.len() as f32 / height];
-        let (x1, y1) = (from.x.start as f32 / width, from.y.start as f32 / height);
+        let x1 = from.x.start as f32 / width;
+        let y1 = from.y.start as f32 / height;
         let seen = BoundingBox { x1, y1, x2: from.x.end as f32 / width, y2: from.y.end as f32 / height };
         let offset = [x1 - to.x.start as f32 * scale[0], y1 - to.y.start as f32 * scale[1]];
         (values, ImagePlacement { scale, offset, seen })

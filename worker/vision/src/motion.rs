@@ -19,7 +19,8 @@ impl MotionSignature {
             let from = at * length / cells;
             from..((at + 1) * length / cells).max(from + 1)
         };
-        let (mut cells, mut sums) = (Vec::with_capacity(COLUMNS * ROWS), vec![0u32; image.width * 3]);
+        let mut cells = Vec::with_capacity(COLUMNS * ROWS);
+        let mut sums = vec![0u32; image.width * 3];
         for rows in (0..ROWS).map(|row| span(row, ROWS, image.height)) {
             sums.fill(0);
             for y in rows.clone() {

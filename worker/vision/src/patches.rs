@@ -32,7 +32,8 @@ impl PatchSample {
         if self.values.len() <= count * length {
             return self.values.clone();
         }
-        let (mut memory, mut next) = (Vec::with_capacity(count * length), 0);
+        let mut memory = Vec::with_capacity(count * length);
+        let mut next = 0;
         let mut nearest = vec![f32::INFINITY; self.values.len() / length];
         while memory.len() < count * length {
             let chosen = &self.values[next * length..][..length];
@@ -72,7 +73,8 @@ pub fn farthest_patch(patches: &[f32], memory: &[f32], length: usize) -> (usize,
 
 /// Sums in 16 independent parts, which the compiler vectorizes.
 fn squared_distance(a: &[f32], b: &[f32]) -> f32 {
-    let ((a_blocks, a_rest), (b_blocks, b_rest)) = (a.as_chunks::<16>(), b.as_chunks::<16>());
+    let (a_blocks, a_rest) = a.as_chunks::<16>();
+    let (b_blocks, b_rest) = b.as_chunks::<16>();
     let mut sums = [0f32; 16];
     for (a, b) in a_blocks.iter().zip(b_blocks) {
         (0..16).for_each(|at| sums[at] += (a[at] - b[at]) * (a[at] - b[at]));

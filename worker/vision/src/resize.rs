@@ -29,14 +29,16 @@ impl AxisWeights {
         let step = from as f64 / to as f64;
         let radius = if filter == ResizeFilter::Smooth { step.max(1.0) } else { 1.0 };
         let taps = ((2.0 * radius).ceil() as usize).min(from);
-        let (mut starts, mut weights) = (Vec::with_capacity(to), Vec::with_capacity(to * taps));
+        let mut starts = Vec::with_capacity(to);
+        let mut weights = Vec::with_capacity(to * taps);
         for at in 0..to {
             let centre = ((at as f64 + 0.5) * step - 0.5).clamp(0.0, (from - 1) as f64);
             let start = (((centre - radius).floor() + 1.0).max(0.0) as usize).min(from - taps);
             let weight = |tap: usize| (1.0 - ((start + tap) as f64 - centre).abs() / radius).max(0.0);
             let total: f64 = (0..taps).map(weight).sum();
             // Rounding the running sum keeps the total exact.
-            let (mut sum, mut given) = (0.0, 0);
+            let mut sum = 0.0;
+            let mut given = 0;
             for tap in 0..taps {
                 sum += weight(tap) / total;
                 let rounded = (sum * f64::from(1 << WEIGHT_BITS)).round() as u32;
@@ -61,10 +63,12 @@ impl RgbImage<'_> {
     pub(crate) fn region(&self, area: BoundingBox) -> Option<PixelRegion> {
         // The slack keeps a share such as 0.1, which no float is exactly, from touching one more pixel.
         let range = |from: f32, to: f32, length: usize| {
-            let (from, to) = (from * length as f32 + 0.01, to * length as f32 - 0.01);
+            let from = from * length as f32 + 0.01;
+            let to = to * length as f32 - 0.01;
             from as usize..(to.ceil() as usize).min(length)
         };
-        let (x, y) = (range(area.x1, area.x2, self.width), range(area.y1, area.y2, self.height));
+        let x = range(area.x1, area.x2, self.width);
+        let y = range(area.y1, area.y2, self.height);
         (!x.is_empty() && !y.is_empty()).then_some(PixelRegion { x, y })
     }
 
@@ -88,9 +92,10 @@ impl RgbImage<'_> {
         height: usize,
         filter: ResizeFilter,
     ) -> RgbImage<'static> {
-        let (across, down) =
-            (AxisWeights::new(region.x.len(), width, filter), AxisWeights::new(region.y.len(), height, filter));
-        let (mut pixels, mut blended) = (vec![0; width * height * 3], vec![[0u32; 3]; region.x.len()]);
+        let across = AxisWeights::new(region.x.len(), width, filter);
+        let down = AxisWeights::new(region.y.len(), height, filter);
+        let mut pixels = vec![0; width * height * 3];
+        let mut blended = vec![[0u32; 3]; region.x.len()];
         for (out, (top, weights)) in pixels.chunks_exact_mut(width * 3).zip(down.each()) {
             blended.fill([0; 3]);
             for (y, weight) in (region.y.start + top..).zip(weights) {

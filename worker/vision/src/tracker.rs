@@ -79,7 +79,8 @@ impl Tracker {
             usable.partition(|at| f64::from(objects[*at].score) >= settings.min_score);
         let predicted: Vec<BoundingBox> =
             self.tracks.iter().map(|track| track.predicted(time_ms).grown(GROWTH)).collect();
-        let (mut track_of, mut is_taken) = (vec![None; objects.len()], vec![false; predicted.len()]);
+        let mut track_of = vec![None; objects.len()];
+        let mut is_taken = vec![false; predicted.len()];
         for group in [&high, &low] {
             let mut gains = Vec::with_capacity(group.len() * predicted.len());
             for area in group.iter().map(|at| objects[*at].area.grown(GROWTH)) {
@@ -144,17 +145,21 @@ impl TrackState {
 
     /// The expected box. Its size is not extrapolated: an object that something starts to hide would shrink to nothing.
     fn predicted(&self, time_ms: i64) -> BoundingBox {
-        let ([x, y, width, height], seconds) = (self.position, self.seconds_until(time_ms));
+        let [x, y, width, height] = self.position;
+        let seconds = self.seconds_until(time_ms);
         BoundingBox::around([x + self.speed[0] * seconds, y + self.speed[1] * seconds, width, height])
     }
 
     fn update(&mut self, object: &Detection<&str>, time_ms: i64) {
-        let (dt, noise) = (self.seconds_until(time_ms), ACCELERATION_NOISE.powi(2));
+        let dt = self.seconds_until(time_ms);
+        let noise = ACCELERATION_NOISE.powi(2);
         let [position, both, speed] = self.covariance;
         let position = position + dt * (2.0 * both + dt * speed) + noise * dt.powi(3) / 3.0;
-        let (both, speed) = (both + dt * speed + noise * dt * dt / 2.0, speed + noise * dt);
+        let both = both + dt * speed + noise * dt * dt / 2.0;
+        let speed = speed + noise * dt;
         let total = position + MEASUREMENT_NOISE.powi(2);
-        let (position_gain, speed_gain) = (position / total, both / total);
+        let position_gain = position / total;
+        let speed_gain = both / total;
         for (side, measured) in object.area.centred().into_iter().enumerate() {
             let expected = self.position[side] + self.speed[side] * dt;
             self.position[side] = expected + position_gain * (measured - expected);

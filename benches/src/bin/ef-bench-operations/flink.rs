@@ -55,8 +55,8 @@ impl FlinkJob {
         // The S3 client must not ask a cloud's metadata service for a region or for credentials.
         command.env("FLINK_CONF_DIR", work).env("AWS_EC2_METADATA_DISABLED", "true").env("AWS_REGION", "us-east-1");
         let mut process = command.stdout(Stdio::piped()).spawn()?;
-        let (lines, output) =
-            (BufReader::new(process.stdout.take().context("it is piped")?).lines(), workload.output());
+        let lines = BufReader::new(process.stdout.take().context("it is piped")?).lines();
+        let output = workload.output();
         let row = |line: String| {
             let (key, count) = line.split_once("+I[")?.1.trim_end_matches(']').split_once(", ")?;
             Some((key.parse().ok()?, count.parse().ok()?))

@@ -73,22 +73,26 @@ fn now() -> std::time::Instant {
 
 fn main() -> Result<()> {
     let args = Args::parse();
-    let (work, server) = (tempfile::tempdir()?, TestS3Server::start());
+    let work = tempfile::tempdir()?;
+    let server = TestS3Server::start();
     let link = ThrottledLink::start(server.address(), args.bandwidth * 1_000_000)?;
     let mut workload = CountingWorkload::new(&work.path().join("in"), args.keys)?;
-    let mut job: Box<dyn BenchedJob> = match args.flink {
-        true => Box::new(flink::FlinkJob::start(work.path(), &workload, link.address())?),
-        false => Box::new(edgeflow::EdgeFlowJob::start(work.path(), &workload, &server, link.address())),
+    let mut job: Box<dyn BenchedJob> = if args.flink {
+        Box::new(flink::FlinkJob::start(work.path(), &workload, link.address())?)
+    } else {
+        Box::new(edgeflow::EdgeFlowJob::start(work.path(), &workload, &server, link.address()))
     };
     workload.fill()?;
     job.checkpoint()?;
-    let (full, changed) = (link.uploaded_bytes(), args.keys / 200);
+    let full = link.uploaded_bytes();
+    let changed = args.keys / 200;
     for _ in 0..args.checkpoints {
         workload.change(changed)?;
         workload.await_output()?;
         job.checkpoint()?;
     }
-    let (uploaded, changed) = (link.uploaded_bytes() - full, args.checkpoints * changed * ROW_BYTES);
+    let uploaded = link.uploaded_bytes() - full;
+    let changed = args.checkpoints * changed * ROW_BYTES;
     let ratio = uploaded as f64 / changed.max(1) as f64;
     println!(
         "{}",
@@ -115,7 +119,8 @@ fn measure(
     backpressure: bool,
 ) -> Result<(Duration, Duration)> {
     job.checkpoint()?;
-    let (output, is_done) = (workload.output(), AtomicBool::new(false));
+    let output = workload.output();
+    let is_done = AtomicBool::new(false);
     if backpressure {
         output.set_row_delay(ROW_DELAY);
         workload.change(BACKLOG_ROWS)?;

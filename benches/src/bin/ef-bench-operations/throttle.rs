@@ -24,7 +24,8 @@ impl ThrottledLink {
         let link = ThrottledLink { address: listener.local_addr()?, up: up.clone() };
         std::thread::spawn(move || -> io::Result<()> {
             for client in listener.incoming() {
-                let (client, server) = (client?, TcpStream::connect(server)?);
+                let client = client?;
+                let server = TcpStream::connect(server)?;
                 for (from, to, direction) in
                     [(client.try_clone()?, server.try_clone()?, up.clone()), (server, client, down.clone())]
                 {

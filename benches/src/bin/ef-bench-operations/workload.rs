@@ -79,7 +79,8 @@ pub struct CountingWorkload {
 impl CountingWorkload {
     pub fn new(directory: &Path, keys: u64) -> Result<CountingWorkload> {
         std::fs::create_dir_all(directory)?;
-        let (counts, random) = (vec![0; keys as usize], SmallRng::seed_from_u64(1));
+        let counts = vec![0; keys as usize];
+        let random = SmallRng::seed_from_u64(1);
         Ok(CountingWorkload {
             directory: directory.into(),
             counts,

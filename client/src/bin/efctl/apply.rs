@@ -118,7 +118,8 @@ async fn converge(mut request: ApplyRequest, args: &ApplyArgs, session: &mut Cli
             Some(_) if Instant::now() < deadline => sleep(session.refresh / 4).await,
             _ if !refused.is_empty() => return Err(Exit::Failed(format!("not applied: {}", refused.join(", ")))),
             Some(result) if !args.timeout.is_zero() => {
-                let (name, message) = (&result.name, &result.message);
+                let name = &result.name;
+                let message = &result.message;
                 return Err(Exit::GoesOn(format!(
                     "job {name} is not as specified yet: {message}; apply again to continue"
                 )));

@@ -105,7 +105,8 @@ pub fn run(args: BuildArgs) -> Result<(), Exit> {
         models: files.for_submission().map_err(Exit::Usage)?,
         ..SubmitRequest::default()
     };
-    let (plans, tier) = (editions.iter().map(PlannedJob::to_wire).collect(), args.tier.map(|tier| tier.name().into()));
+    let plans = editions.iter().map(PlannedJob::to_wire).collect();
+    let tier = args.tier.map(|tier| tier.name().into());
     let job = Job { text, plans, variables: free, tier, models: Vec::new() };
     let program = file::join(bytes, job, models.into_iter().collect());
     write(&output, &program).map_err(|error| Exit::Failed(format!("cannot write {}: {error}", output.display())))?;

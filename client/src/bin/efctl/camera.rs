@@ -60,9 +60,11 @@ pub fn run(CameraCommand::Look(args): CameraCommand) -> Result<(), Exit> {
         let loaded = ModelRunner::detector(&ImportedModel::read(path)?.onnx, args.steps.all()?);
         loaded.map_err(|error| Exit::from(error.with_message(format!("{}: {error}", path.display()))))
     });
-    let (detector, (ppm, fps)) = (detector.transpose()?, frame(&args)?);
+    let detector = detector.transpose()?;
+    let (ppm, fps) = frame(&args)?;
     let image = RgbImage::decode(&ppm).map_err(Exit::Failed)?;
-    let (mut canvas, mut lines) = (Canvas::new(image.clone()), Vec::new());
+    let mut canvas = Canvas::new(image.clone());
+    let mut lines = Vec::new();
     canvas.grid();
     if let Some(detector) = detector {
         let objects = detector.detect(&image).map_err(Exit::Failed)?;
@@ -75,7 +77,9 @@ pub fn run(CameraCommand::Look(args): CameraCommand) -> Result<(), Exit> {
                 it.label, it.score, it.area.x1, it.area.y1, it.area.x2, it.area.y2
             )
         }));
-        let (before, mut calls, mut seconds) = (resources::usage().cpu_seconds, 0.0, 0.0);
+        let before = resources::usage().cpu_seconds;
+        let mut calls = 0.0;
+        let mut seconds = 0.0;
         while seconds < MEASURED_SECONDS {
             detector.detect(&image).map_err(Exit::Failed)?;
             (calls, seconds) = (calls + 1.0, resources::usage().cpu_seconds - before);

@@ -29,12 +29,15 @@ pub fn run(args: ConnectorsArgs) -> Result<(), Exit> {
         }
         (_, Some(about)) => document(&value(about), output),
         (_, None) => {
-            let (connectors, formats) = (all().map(value), FORMATS.iter().map(value));
-            let (connectors, formats): (Vec<Value>, Vec<Value>) = (connectors.collect(), formats.collect());
+            let connectors = all().map(value);
+            let formats = FORMATS.iter().map(value);
+            let connectors: Vec<Value> = connectors.collect();
+            let formats: Vec<Value> = formats.collect();
             let every = |options: &[&OptionSpec]| {
                 options.iter().map(|option| option_value(option.name, option)).collect::<Vec<_>>()
             };
-            let (tables, lookups) = (every(option_lists::EVERY_TABLE), every(option_lists::EVERY_LOOKUP));
+            let tables = every(option_lists::EVERY_TABLE);
+            let lookups = every(option_lists::EVERY_LOOKUP);
             let all = json!({
                 "connectors": connectors,
                 "formats": formats,

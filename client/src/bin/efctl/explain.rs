@@ -37,7 +37,9 @@ pub async fn ask(args: ExplainArgs, session: &mut CliSession) -> Result<(), Exit
         ExplainOutputFormat::Json => "json",
         ExplainOutputFormat::Dot => "dot",
     };
-    let (vars, parallelism, format) = (args.job.vars(), args.job.parallelism, format.into());
+    let vars = args.job.vars();
+    let parallelism = args.job.parallelism;
+    let format = format.into();
     let explained = session.client.explain(ExplainRequest { sql, name, vars, parallelism, format, models }).await?;
     session.print(&format!("{}\n", explained.text.trim_end()))
 }

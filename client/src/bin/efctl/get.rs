@@ -101,9 +101,10 @@ pub async fn run(args: GetArgs, session: &mut CliSession) -> Result<(), Exit> {
         }
         ListFormat::Json | ListFormat::Yaml => {
             let mut documents = found.documents();
-            let value = match what.is_one() {
-                true => documents.pop().map_or(Value::Null, |(_, value)| value),
-                false => documents.into_iter().map(|(_, value)| value).collect(),
+            let value = if what.is_one() {
+                documents.pop().map_or(Value::Null, |(_, value)| value)
+            } else {
+                documents.into_iter().map(|(_, value)| value).collect()
             };
             session.print(&document(&value, output))
         }

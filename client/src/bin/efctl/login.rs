@@ -102,7 +102,8 @@ pub async fn keep(mut context: Context, store: &Store, session: &mut CliSession)
     if let Some(root) = session.client.newer_root() {
         context.follow(root)?;
     }
-    let (name, coordinator) = (context.name.clone(), context.coordinator.clone());
+    let name = context.name.clone();
+    let coordinator = context.coordinator.clone();
     store.change(|contexts| {
         contexts.keep(context);
         Ok(())

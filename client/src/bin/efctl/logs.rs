@@ -56,7 +56,8 @@ pub async fn run(args: LogsArgs, session: &mut CliSession) -> Result<(), Exit> {
 }
 
 async fn of_sites(site: String, follow: bool, tail: Option<usize>, session: &mut CliSession) -> Result<(), Exit> {
-    let (mut request, mut tail) = (SiteLogsRequest { site, ..SiteLogsRequest::default() }, tail.unwrap_or(usize::MAX));
+    let mut request = SiteLogsRequest { site, ..SiteLogsRequest::default() };
+    let mut tail = tail.unwrap_or(usize::MAX);
     loop {
         let SiteLogLines { lines, upto } = session.client.site_logs(request.clone()).await?;
         let skipped = lines.len().saturating_sub(tail);

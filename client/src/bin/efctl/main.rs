@@ -291,9 +291,10 @@ fn main() -> ExitCode {
         _ => {}
     }
     #[cfg(feature = "embedded")]
-    let cli: Cli = match std::env::args_os().any(|argument| argument == "serve") {
-        true => ef_logs::parse_with_environment(Some("serve")),
-        false => Cli::parse(),
+    let cli: Cli = if std::env::args_os().any(|argument| argument == "serve") {
+        ef_logs::parse_with_environment(Some("serve"))
+    } else {
+        Cli::parse()
     };
     #[cfg(not(feature = "embedded"))]
     let cli = Cli::parse();

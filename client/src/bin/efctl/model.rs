@@ -100,13 +100,14 @@ fn open(args: &ModelArgs, session: &CliSession) -> Result<Models, Exit> {
     if !creates && !location.contains("://") && !std::path::Path::new(location).is_dir() {
         return Err(Exit::NotFound(format!("--registry {location}: there is no such directory")));
     }
-    let (registry, by) =
-        (ModelRegistry::open(location, &Default::default())?, std::env::var("USER").unwrap_or_default());
+    let registry = ModelRegistry::open(location, &Default::default())?;
+    let by = std::env::var("USER").unwrap_or_default();
     Ok(Models::Own { registry, by, now_ms: session.now_ms() })
 }
 
 pub async fn run(args: ModelArgs, session: &mut CliSession) -> Result<(), Exit> {
-    let (registry, now_ms) = (open(&args, session)?, session.now_ms());
+    let registry = open(&args, session)?;
+    let now_ms = session.now_ms();
     let knows_jobs = args.registry.is_none();
     match args.what {
         #[cfg(feature = "small")]

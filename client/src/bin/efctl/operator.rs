@@ -62,9 +62,10 @@ pub async fn run(args: OperatorArgs, connection: &ConnectionArgs) -> Result<(), 
     tracing_subscriber::registry().with(args.log.layer("info")).init();
     let mut terminate =
         signal(SignalKind::terminate()).map_err(|error| Exit::Failed(format!("cannot handle signals: {error}")))?;
-    let (session, kubernetes) = (CliSession::open(connection)?, KubernetesApi::of_pod()?);
-    let (mut operator, mut pools) =
-        (Operator { args, session, kubernetes, jobs: BTreeMap::new() }, pools::PoolScaler::default());
+    let session = CliSession::open(connection)?;
+    let kubernetes = KubernetesApi::of_pod()?;
+    let mut operator = Operator { args, session, kubernetes, jobs: BTreeMap::new() };
+    let mut pools = pools::PoolScaler::default();
     let rounds = async {
         let mut logged = [None, None];
         loop {

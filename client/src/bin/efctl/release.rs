@@ -90,7 +90,8 @@ pub async fn run(args: ReleaseArgs, connection: &ConnectionArgs) -> Result<(), E
     let wrong = |path: &Path, error: ef_proto::error::Error| Exit::Usage(format!("{}: {error}", path.display()));
     match args.command {
         ReleaseCommand::Keygen { file } => {
-            let (key, public) = (ReleaseSigningKey::new()?, file.with_added_extension("pub"));
+            let key = ReleaseSigningKey::new()?;
+            let public = file.with_added_extension("pub");
             create(&file, 0o600, format!("{}\n", key.reveal()).as_bytes())?;
             create(&public, 0o644, format!("{}\n", key.public()).as_bytes())?;
             exit::print(&format!(
@@ -115,9 +116,11 @@ pub async fn run(args: ReleaseArgs, connection: &ConnectionArgs) -> Result<(), E
         ReleaseCommand::Add { file } => {
             let content = read(&file)?;
             let (release, payload) = package::split(&content).map_err(|error| wrong(&file, error))?;
-            let (mut session, mut rest) = (CliSession::for_change(connection)?, payload);
+            let mut session = CliSession::for_change(connection)?;
+            let mut rest = payload;
             while !rest.is_empty() {
-                let (offset, data) = ((payload.len() - rest.len()) as u64, rest[..rest.len().min(PART_BYTES)].to_vec());
+                let offset = (payload.len() - rest.len()) as u64;
+                let data = rest[..rest.len().min(PART_BYTES)].to_vec();
                 let answer = session
                     .client
                     .add_release(AddReleaseRequest { release: Some(release.clone()), offset, data })

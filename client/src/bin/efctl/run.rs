@@ -44,7 +44,8 @@ pub fn run(args: RunArgs) -> Result<(), Exit> {
     let (options, labels) = args.run.options(plan)?;
     start_log(args.log);
     service::prepare_process();
-    let (http, insecure) = (args.http, args.insecure);
+    let http = args.http;
+    let insecure = args.insecure;
     let grpc = args.listen.or(http.map(|_| SocketAddr::from((Ipv4Addr::LOCALHOST, 0))));
     let ports = grpc.map(|grpc| Ports { grpc, http, insecure });
     let ended = live::shown(!args.run.quiet, |watch| embedded::run_in(options, labels, ports, &sql, watch));

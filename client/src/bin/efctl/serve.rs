@@ -96,7 +96,8 @@ pub fn run(args: ServeArgs) -> Result<(), Exit> {
         let launched = async { std::process::exit(launcher::run(&args.data_dir, args.upgrade_timeout).await?.into()) };
         return super::block_on(launched);
     }
-    let (is_launched, restarts) = (launcher_state.is_some(), Arc::new(AtomicBool::new(false)));
+    let is_launched = launcher_state.is_some();
+    let restarts = Arc::new(AtomicBool::new(false));
     let serving = serve(args, clock, logs, keys.zip(launcher_state), restarts.clone());
     service::run(tokio::runtime::Builder::new_multi_thread().worker_threads(2), serving)?;
     match restarts.load(Ordering::Relaxed) {

@@ -207,9 +207,10 @@ fn dry_run(response: &SubmitResponse, savepoint: Option<&str>) -> String {
         lost.iter().chain(&changed).for_each(|line| text.push_str(&format!("{line}\n")));
     }
     let name = &response.name;
-    text + &match replaces {
-        true => format!("{replaced} ({name}) not replaced (dry run)\n"),
-        false => format!("job {name} not submitted (dry run)\n"),
+    text + &if replaces {
+        format!("{replaced} ({name}) not replaced (dry run)\n")
+    } else {
+        format!("job {name} not submitted (dry run)\n")
     }
 }
 

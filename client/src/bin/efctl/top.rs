@@ -61,7 +61,8 @@ fn fit(text: &str, size: Option<(usize, usize)>) -> String {
 }
 
 async fn page(what: Option<TopView>, session: &CliSession) -> Result<String, Error> {
-    let (client, now_ms) = (&session.client, session.now_ms());
+    let client = &session.client;
+    let now_ms = session.now_ms();
     let mut parts = vec![];
     let cluster = client.cluster(ClusterRequest {}).await?;
     let workers = client.list_workers(ListWorkersRequest {}).await?.workers;

@@ -63,7 +63,8 @@ pub async fn run(args: UpgradeArgs, session: &mut CliSession) -> Result<(), Exit
                 UpgradeSitesRequest { version: to, selector: selector.unwrap_or_default(), waves: wave, dry_run };
             let upgrade = session.client.upgrade_sites(request).await?;
             let waves: Vec<String> = upgrade.waves.iter().map(u32::to_string).collect();
-            let (sites, waves) = (upgrade.sites.len(), waves.join(", then "));
+            let sites = upgrade.sites.len();
+            let waves = waves.join(", then ");
             session.line(format_args!("upgrading to {}: {waves} of {sites} sites{}", upgrade.version, dry(dry_run)))?;
             match (dry_run, wait.is_wanted()) {
                 (true, _) => upgrade.sites.keys().try_for_each(|site| session.line(human::line(site))),
@@ -84,7 +85,8 @@ pub async fn run(args: UpgradeArgs, session: &mut CliSession) -> Result<(), Exit
 }
 
 async fn follow(wait: WaitArgs, session: &mut CliSession) -> Result<(), Exit> {
-    let (deadline, mut printed) = (wait.limit().map(|limit| Instant::now() + limit), String::new());
+    let deadline = wait.limit().map(|limit| Instant::now() + limit);
+    let mut printed = String::new();
     loop {
         let upgrade = session.client.get_upgrade(GetUpgradeRequest {}).await?;
         if std::mem::replace(&mut printed, summary(&upgrade)) != printed {
@@ -105,7 +107,8 @@ fn summary(upgrade: &SiteUpgrade) -> String {
     let mut stages: BTreeMap<&str, Vec<&str>> = BTreeMap::new();
     upgrade.sites.iter().for_each(|(site, stage)| stages.entry(stage).or_default().push(site));
     let reason = if upgrade.reason.is_empty() { String::new() } else { format!(": {}", human::line(&upgrade.reason)) };
-    let (wave, waves) = (upgrade.wave + 1, upgrade.waves.len());
+    let wave = upgrade.wave + 1;
+    let waves = upgrade.waves.len();
     let mut text = format!("upgrade to {} is {} in wave {wave} of {waves}{reason}\n", upgrade.version, upgrade.state);
     for (stage, sites) in stages {
         let more = if sites.len() > NAMED_MAX { ", …" } else { "" };

@@ -50,7 +50,8 @@ pub fn now_ms() -> u64 {
 
 /// Issues TLS credentials for a coordinator of this cluster.
 pub fn coordinator(authority: &ef_tls::CertificateAuthority) -> ReloadableCredentials {
-    let (key, now_ms) = (MemberKeyPair::new().expect("a key"), now_ms());
+    let key = MemberKeyPair::new().expect("a key");
+    let now_ms = now_ms();
     let identity =
         MemberIdentity { cluster: authority.cluster.clone(), role: MemberRole::Coordinator, name: "1".into() };
     let day = Duration::from_secs(86_400);

@@ -316,7 +316,8 @@ impl ExprPlanner for FlinkExpressions {
     }
 
     fn plan_make_map(&self, args: Vec<Expr>) -> Result<PlannerResult<Vec<Expr>>> {
-        let (mut keys, mut values) = (Vec::new(), Vec::new());
+        let mut keys = Vec::new();
+        let mut values = Vec::new();
         for (i, arg) in args.into_iter().enumerate() {
             if i % 2 == 0 { keys.push(arg) } else { values.push(arg) }
         }

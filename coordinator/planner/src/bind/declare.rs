@@ -45,7 +45,8 @@ pub fn create_table(catalog: &SqlCatalog, def: CreateTable, span: SqlSpan) -> Re
     let mut scope = TableScope::new(catalog, &def)?;
     let mut columns = Vec::with_capacity(def.columns.len());
     for column in def.columns {
-        let (name, fit) = (column.name, column.fit);
+        let name = column.name;
+        let fit = column.fit;
         columns.push(match column.kind {
             ColumnDefKind::Physical(mut field) => {
                 field.nullable &= !def.primary_key.iter().any(|key| key.text == field.name);

@@ -171,9 +171,12 @@ impl Binder<'_> {
                 self.bound.notices.push(format!("line {}: {text}", span.line));
             }
             StatementKind::Show(shown) => {
-                let list = |names: Vec<&String>| match names.is_empty() {
-                    true => "none".to_string(),
-                    false => names.into_iter().cloned().collect::<Vec<_>>().join(", "),
+                let list = |names: Vec<&String>| {
+                    if names.is_empty() {
+                        "none".to_string()
+                    } else {
+                        names.into_iter().cloned().collect::<Vec<_>>().join(", ")
+                    }
                 };
                 let text = match shown {
                     ShowTarget::Tables => format!("tables: {}", list(catalog.tables.keys().collect())),

@@ -12,7 +12,8 @@ use ef_proto::function::Builtin;
 const SIDES: [&str; 2] = ["__ef_left", "__ef_right"];
 
 pub fn plan(function: &str, left: LogicalPlan, right: LogicalPlan, span: SqlSpan) -> Result<LogicalPlan> {
-    let (wanted, found) = (left.schema().fields().len(), right.schema().fields().len());
+    let wanted = left.schema().fields().len();
+    let found = right.schema().fields().len();
     if wanted != found {
         let message = format!(
             "{function} of a query with {wanted} columns and one with {found}: both need the same number of columns"

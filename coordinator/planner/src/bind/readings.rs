@@ -85,7 +85,8 @@ pub fn resample(call: &TableCall, input: LogicalPlan, zone: Option<String>) -> R
             _ => args.push(column),
         }
     }
-    let (step_ms, max_age_ms) = (length(call, "STEP", 1)?.unwrap_or(1), length(call, "MAX_AGE", 0)?);
+    let step_ms = length(call, "STEP", 1)?.unwrap_or(1);
+    let max_age_ms = length(call, "MAX_AGE", 0)?;
     if !linear.is_empty() && max_age_ms.is_none() {
         let hint =
             "accepted: max_age => INTERVAL '5' MINUTE; this is how long an interpolated point waits for the next row";

@@ -35,7 +35,8 @@ pub fn plan(
     let columns = input.schema().columns().into_iter().map(Expr::Column);
     let mut exprs: Vec<Expr> = columns.collect();
     let schema = input.schema().clone();
-    let (mut items, mut fields) = (Vec::new(), Vec::new());
+    let mut items = Vec::new();
+    let mut fields = Vec::new();
     for (number, item) in recognize.items.iter().enumerate() {
         let ParsedPatternItem { variable, read, expr } = item;
         let at = span(datafusion_sql::sqlparser::ast::Spanned::span(expr));
@@ -65,9 +66,10 @@ pub fn plan(
         fields.push(ArrowField::new(format!("{ITEM}{number}"), ty, true));
         items.push(ReadItem { variable: *variable, read: *read, column, function });
     }
-    let input = match exprs.len() > schema.fields().len() {
-        true => LogicalPlanBuilder::from(input).project(exprs).and_then(LogicalPlanBuilder::build).map_err(fail)?,
-        false => input,
+    let input = if exprs.len() > schema.fields().len() {
+        LogicalPlanBuilder::from(input).project(exprs).and_then(LogicalPlanBuilder::build).map_err(fail)?
+    } else {
+        input
     };
     let item_schema: DFSchemaRef =
         Arc::new(DFSchema::from_unqualified_fields(fields.into(), HashMap::new()).map_err(fail)?);
@@ -79,10 +81,13 @@ pub fn plan(
     let mut variables = Vec::new();
     for variable in &recognize.variables {
         let condition = variable.condition.as_ref().map(&mut over_items).transpose()?;
-        let (least, most, greedy) = (variable.least, variable.most, variable.greedy);
+        let least = variable.least;
+        let most = variable.most;
+        let greedy = variable.greedy;
         variables.push(LogicalPatternVariable { least, most, greedy, condition });
     }
-    let (mut measures, mut made) = (Vec::new(), Vec::new());
+    let mut measures = Vec::new();
+    let mut made = Vec::new();
     for (expr, name) in &recognize.measures {
         let measure = over_items(expr)?;
         let ty = measure.get_type(&item_schema).map_err(|error| from_datafusion(error, place(name)))?;
@@ -102,7 +107,8 @@ pub fn plan(
     let keys = keys.collect::<Result<Vec<ArrowField>>>().map_err(fail)?;
     let fields: Vec<ArrowField> = keys.into_iter().chain(made).collect();
     let schema = Arc::new(DFSchema::from_unqualified_fields(fields.into(), HashMap::new()).map_err(fail)?);
-    let (input, pattern) = (Arc::new(input), Arc::new(pattern));
+    let input = Arc::new(input);
+    let pattern = Arc::new(pattern);
     let node = MatchNode { input, partition_by, time, ties, items, pattern, schema, span: call.span };
     Ok(LogicalPlan::Extension(Extension { node: Arc::new(node) }))
 }

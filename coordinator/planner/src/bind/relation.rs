@@ -55,15 +55,14 @@ impl RelationPlanner for TableCalls {
             return Ok(RelationPlanning::Original(Box::new(relation)));
         };
         if version.is_some() {
-            let plan = match self.is_looked_up(name) {
-                true => self.lookup(name)?,
-                false => {
-                    let mut plain = relation.clone();
-                    if let TableFactor::Table { version, alias, .. } = &mut plain {
-                        (*version, *alias) = (None, None);
-                    }
-                    context.plan(plain)?
+            let plan = if self.is_looked_up(name) {
+                self.lookup(name)?
+            } else {
+                let mut plain = relation.clone();
+                if let TableFactor::Table { version, alias, .. } = &mut plain {
+                    (*version, *alias) = (None, None);
                 }
+                context.plan(plain)?
             };
             return Ok(RelationPlanning::Planned(Box::new(PlannedRelation::new(plan, alias.clone()))));
         }

@@ -20,7 +20,8 @@ pub fn window(
     zone: Option<String>,
 ) -> Result<LogicalPlan, PlannerError> {
     let name = &call.function;
-    let (mut column, mut lengths) = (None, Vec::new());
+    let mut column = None;
+    let mut lengths = Vec::new();
     for arg in &call.args {
         match &arg.value {
             ArgumentValue::Descriptor(columns) => column = Some((columns, arg.span)),
@@ -33,9 +34,10 @@ pub fn window(
         return Err(PlannerError::new(format!("{name} takes one time column"), at).hint("accepted: DESCRIPTOR(ts)"));
     };
     let time = time_attribute(&input, ident)?;
-    let window = match call.args.iter().any(|arg| matches!(arg.value, ArgumentValue::Months(_))) {
-        true => calendar(call)?,
-        false => fixed(name, parameters, make, &lengths)?,
+    let window = if call.args.iter().any(|arg| matches!(arg.value, ArgumentValue::Months(_))) {
+        calendar(call)?
+    } else {
+        fixed(name, parameters, make, &lengths)?
     };
     // Windows follow UTC, unless the session has another time zone.
     let zone = zone.or(Some("UTC".into()));

@@ -18,7 +18,8 @@ pub struct BuiltinUdf {
 /// The common supertype of the arguments. For arrays and maps it is built from the supertypes of their elements.
 fn common(kind: u32, args: &[DataType]) -> Option<DataType> {
     let union = |types: Vec<Arrow>| DataType::from_arrow(&type_union_resolution(&types)?).map(Box::new);
-    let (mut first, mut second) = (Vec::new(), Vec::new());
+    let mut first = Vec::new();
+    let mut second = Vec::new();
     for arg in args {
         match arg {
             DataType::Array(item) if kind & kinds::SAME_ARRAYS != 0 => first.push(item.to_arrow()),

@@ -39,7 +39,8 @@ pub fn node(
         let columns = expr.column_refs();
         !columns.is_empty() && columns.iter().all(|column| schema.maybe_index_of_column(column).is_some())
     };
-    let (mut on, mut others) = (join.on, Vec::new());
+    let mut on = join.on;
+    let mut others = Vec::new();
     for condition in conditions.into_iter().flat_map(split_conjunction_owned) {
         match condition {
             Expr::BinaryExpr(BinaryExpr { left, op: Operator::Eq, right })
@@ -60,7 +61,9 @@ pub fn node(
             "a join with FOR SYSTEM_TIME AS OF without an equality condition on the key is not supported".into(),
         );
     }
-    let (left, right, filter) = (join.left, join.right, conjunction(others));
+    let left = join.left;
+    let right = join.right;
+    let filter = conjunction(others);
     let node = TemporalNode { left, right, outer, on, versions, filter, schema: join.schema, span };
     Ok(LogicalPlan::Extension(Extension { node: Arc::new(node) }))
 }

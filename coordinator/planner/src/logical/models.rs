@@ -124,8 +124,10 @@ impl TableOperator for LearnTableFunction {
     }
 
     fn federated_scoring(&self, args: &[usize]) -> Option<Score> {
-        let (reference, model) = (self.learn.federation.as_ref()?.reference.clone(), self.learn.model.clone());
-        let (metadata, args) = (vec![String::new(); model.outputs.len()], args[..model.inputs.len()].to_vec());
+        let reference = self.learn.federation.as_ref()?.reference.clone();
+        let model = self.learn.model.clone();
+        let metadata = vec![String::new(); model.outputs.len()];
+        let args = args[..model.inputs.len()].to_vec();
         Some(Score { reference, model, metadata, split_keys: args.clone(), args, slow_ms: self.slow_ms })
     }
 }

@@ -312,7 +312,8 @@ impl UserDefinedLogicalNodeCore for OperatorNode {
     }
 
     fn necessary_children_exprs(&self, output_columns: &[usize]) -> Option<Vec<Vec<usize>>> {
-        let (input, mut needed) = (self.input.schema(), self.arg_indices().ok()?);
+        let input = self.input.schema();
+        let mut needed = self.arg_indices().ok()?;
         let shared = self.shared.iter().flat_map(|shared| &shared.columns);
         needed.extend(shared.filter_map(|column| input.maybe_index_of_column(column)));
         Some(vec![below(output_columns, needed, input.fields().len())])

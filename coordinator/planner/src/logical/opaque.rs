@@ -153,7 +153,8 @@ fn parse(text: &str) -> Option<((OpaqueOperation, SqlSpan), &str)> {
             known.into_iter().find(|form| word.as_str() == Some(form.word()))?
         }
         Some(to) => {
-            let (to, safe) = (serde_json::from_value(to.clone()).ok()?, form.get("safe")?.as_bool()?);
+            let to = serde_json::from_value(to.clone()).ok()?;
+            let safe = form.get("safe")?.as_bool()?;
             match form.get("digits") {
                 Some(digits) => OpaqueOperation::CastDigits { to, safe, digits: digits.as_u64()?.try_into().ok()? },
                 None => OpaqueOperation::Cast { to, safe },
@@ -178,7 +179,8 @@ fn shown(text: &str) -> String {
         depth == 0
     });
     let (args, after) = rest.split_at(close.unwrap_or(rest.len()));
-    let (args, after) = (shown(args), shown(after.strip_prefix(')').unwrap_or(after)));
+    let args = shown(args);
+    let after = shown(after.strip_prefix(')').unwrap_or(after));
     match &form {
         OpaqueOperation::Cast { to, .. } | OpaqueOperation::CastDigits { to, .. } => {
             format!("{before}{}({args} AS {to}){after}", form.word())

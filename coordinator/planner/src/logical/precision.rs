@@ -75,7 +75,9 @@ pub fn resolve(plan: LogicalPlan) -> Result<LogicalPlan> {
         if !has_cast {
             return Ok(Transformed::no(node));
         }
-        let (reader, schema, names) = (node.clone(), merge_schema(&node.inputs()), NamePreserver::new(&node));
+        let reader = node.clone();
+        let schema = merge_schema(&node.inputs());
+        let names = NamePreserver::new(&node);
         let traced = |expr: &Expr| {
             let time = cast_to_string(expr)?;
             let ty = time.get_type(&schema).ok()?;

@@ -20,13 +20,16 @@ const INLINED_PARTS_MAX: usize = 50_000;
 
 /// Rejects an expression that expands to many more nodes than its `written` form has.
 pub fn expression(expr: &Expr, written: &Expr) -> Result<(), PlannerError> {
-    let ((written, _), (_, made)) = (size(written), size(expr));
+    let (written, _) = size(written);
+    let (_, made) = size(expr);
     if made > PARTS_MAX.max(written.saturating_mul(16)) { Err(too_large(span_of(expr))) } else { Ok(()) }
 }
 
 /// The number of nodes of an expression as written, and after lowering has duplicated arguments (as for COALESCE or BETWEEN).
 fn size(expr: &Expr) -> (usize, usize) {
-    let (mut written, mut made, mut at) = (1, 1, 0);
+    let mut written = 1;
+    let mut made = 1;
+    let mut at = 0;
     let _ = expr.apply_children(|child| {
         let (of_text, of_all) = size(child);
         written += of_text;

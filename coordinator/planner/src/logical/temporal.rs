@@ -109,7 +109,9 @@ impl UserDefinedLogicalNodeCore for TemporalNode {
         }
 
         let schema = Arc::new(build_join_schema(left.schema(), &table, &kind)?);
-        let (left, right, filter) = (Arc::new(left), Arc::new(right), exprs.next());
+        let left = Arc::new(left);
+        let right = Arc::new(right);
+        let filter = exprs.next();
         Ok(TemporalNode { left, right, outer: self.outer, on, versions, filter, schema, span: self.span })
     }
 

@@ -196,7 +196,9 @@ impl UserFunctionAdapter {
             return Ok(wanted.iter().map(DataType::to_arrow).collect());
         }
         let list = |types: &[DataType]| types.iter().map(DataType::to_string).collect::<Vec<_>>().join(", ");
-        let (name, wanted, given) = (&self.function.name, list(wanted), list(&given));
+        let name = &self.function.name;
+        let wanted = list(wanted);
+        let given = list(&given);
         Err(DataFusionError::Plan(format!("{name} takes ({wanted}), found ({given})")))
     }
 }

@@ -122,7 +122,8 @@ fn node(join: Join) -> Result<LogicalPlan> {
         _ => return Err(PlannerError::new("this join with UNNEST is not supported", items.span).hint(ACCEPTED).into()),
     };
     let array = read_outer_row(items.array.clone())?;
-    let (numbered, span) = (items.numbered, items.span);
+    let numbered = items.numbered;
+    let span = items.span;
     let width = left.schema().fields().len();
     let added = schema.iter().skip(width).map(|(table, field)| (table.cloned(), field.clone())).collect();
     let columns = left.schema().columns().into_iter().map(Expr::Column);

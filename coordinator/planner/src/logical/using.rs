@@ -148,7 +148,8 @@ fn own(column: &Column) -> Column {
 }
 
 fn merged(join: &Join, node: &LogicalPlan) -> Result<LogicalPlan> {
-    let (mut exprs, mut alone) = (Vec::new(), Vec::new());
+    let mut exprs = Vec::new();
+    let mut alone = Vec::new();
     for column in node.schema().columns() {
         let pair = join.on.iter().find(|(left, _)| matches!(left, Expr::Column(left) if *left == column));
         let Some((left, right)) = pair else {

@@ -94,7 +94,8 @@ pub fn lower(bound: BoundScript, options: &PlanOptions) -> Result<LoweredPlan, P
         time_zone::localize(&mut graph, zone)?;
     }
     graph::normalize::extend_ttls(&mut graph, &sources.normalizers);
-    let (ids, notices) = (id::ids(&graph), labels::notices(&graph));
+    let ids = id::ids(&graph);
+    let notices = labels::notices(&graph);
     let given = std::mem::take(&mut graph.given);
     let nulls = bound.config.get("table.exec.sink.not-null-enforcer");
     let placement = place::PlacementInput {
@@ -126,7 +127,8 @@ pub fn lower(bound: BoundScript, options: &PlanOptions) -> Result<LoweredPlan, P
     let mut config = config::normalised(bound.config);
     config::for_sites(&mut config, &operators, settings.at_site);
     config::for_cameras(&mut config, &operators);
-    let (name, max_parallelism) = (settings.name.clone(), settings.max_parallelism);
+    let name = settings.name.clone();
+    let max_parallelism = settings.max_parallelism;
     let functions = bound.catalog.functions.values();
     let modules = functions.map(|own| (digest_of(&own.reference), own.module.as_ref().clone())).collect();
     let given = given.into_iter().map(|(node, given)| DeferredOptions { operator: ids[node.0], ..given });

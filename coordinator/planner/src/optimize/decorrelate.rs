@@ -32,10 +32,8 @@ pub fn plan(plan: LogicalPlan, all: bool) -> Result<LogicalPlan> {
                 count += 1;
                 // Only LATERAL reads the left side. Other outer references belong to the enclosing query, even if a
                 // table there has the same name.
-                let domain = match is_lateral(&join.right) {
-                    true => CorrelationDomain::of(&join.right, &join.left, count)?,
-                    false => None,
-                };
+                let domain =
+                    if is_lateral(&join.right) { CorrelationDomain::of(&join.right, &join.left, count)? } else { None };
                 let Some(domain) = domain else { return Ok(Transformed::no(node)) };
                 return domain.join_rows(join).and_then(fitting).map(Transformed::yes);
             }
@@ -46,7 +44,8 @@ pub fn plan(plan: LogicalPlan, all: bool) -> Result<LogicalPlan> {
         }
         let mut joined = input.as_ref().clone();
         // DataFusion does not decorrelate subqueries inside an aggregate, so compute them as columns of the aggregate's input.
-        let (is_aggregate, mut below) = (matches!(node, LogicalPlan::Aggregate(_)), Vec::new());
+        let is_aggregate = matches!(node, LogicalPlan::Aggregate(_));
+        let mut below = Vec::new();
         let names = NamePreserver::new(&node);
         let mut replace = |expr: Expr| -> Result<Expr> {
             let name = names.save(&expr);
@@ -371,14 +370,13 @@ impl CorrelationDomain {
         let joined = joined.build()?;
         let values = columns.into_iter().zip(empty).map(|(column, empty)| {
             let value = Expr::Column(column.clone());
-            match empty.is_null() {
-                true => Ok(value),
+            if empty.is_null() {
+                Ok(value)
+            } else {
                 // An aggregate like COUNT is never NULL itself, so a NULL from the decorrelating outer join means that
                 // its input was empty.
-                false => {
-                    let value = when(value.clone().is_null(), lit(empty)).otherwise(value)?;
-                    Ok(value.alias_qualified(column.relation, column.name))
-                }
+                let value = when(value.clone().is_null(), lit(empty)).otherwise(value)?;
+                Ok(value.alias_qualified(column.relation, column.name))
             }
         });
         let mut exprs = values.collect::<Result<Vec<Expr>>>()?;
@@ -411,7 +409,8 @@ impl CorrelationDomain {
         }
         let is_always = |condition: &Expr| *condition == lit(true);
         let is_value = join.join_type == JoinType::Left && join.on.is_empty() && join.filter.iter().all(is_always);
-        let (left, right) = (self.lift(&join.left, false)?, self.lift(&join.right, is_value)?);
+        let left = self.lift(&join.left, false)?;
+        let right = self.lift(&join.right, is_value)?;
         let other = |name: &str| format!("{name}_right");
         let keys = self.keys(right.schema())?.into_iter().zip(&self.columns);
         let keys = keys.map(|(key, (_, name))| key.alias(other(name)));

@@ -21,7 +21,9 @@ type TracedInput = (DFSchemaRef, Vec<bool>);
 /// `outer`: the inputs of the queries around `plan`, if that is a subquery.
 fn guard_plan(plan: LogicalPlan, counts: &HashSet<String>, outer: &[TracedInput]) -> Result<Transformed<LogicalPlan>> {
     plan.transform_up(|node| {
-        let (schema, names, before) = (merge_schema(&node.inputs()), NamePreserver::new(&node), node.clone());
+        let schema = merge_schema(&node.inputs());
+        let names = NamePreserver::new(&node);
+        let before = node.clone();
         let inputs = LazyCell::new(|| trace_inputs(&before, counts, outer));
         let node = node.map_subqueries(|subquery| guard_plan(subquery, counts, &[&inputs[..], outer].concat()))?;
         let guarded = node.transform_data(|node| {
@@ -58,7 +60,8 @@ fn trace_inputs(node: &LogicalPlan, counts: &HashSet<String>, outer: &[TracedInp
 
 /// For each column of a plan, whether it is computed from a count. A name alone does not show this: two tables may share it.
 fn trace(plan: &LogicalPlan, counts: &HashSet<String>, outer: &[TracedInput]) -> Vec<bool> {
-    let (inputs, exprs) = (trace_inputs(plan, counts, outer), plan.expressions());
+    let inputs = trace_inputs(plan, counts, outer);
+    let exprs = plan.expressions();
     let reads = |expr: &Expr| reads_count(expr, counts, &inputs, outer);
     let is_count = |(at, column): (usize, Column)| {
         counts.contains(&column.name)

@@ -49,8 +49,9 @@ fn join_as(plan: LogicalPlan, prefix: &str) -> Result<Transformed<LogicalPlan>> 
         if !matches!(node, Aggregate(_) | Filter(_) | Join(_) | Projection(_)) || !has_subquery() {
             return Ok(Transformed::no(node));
         }
-        let (schema, names, columns) =
-            (merge_schema(&node.inputs()), NamePreserver::new(&node), node.schema().columns());
+        let schema = merge_schema(&node.inputs());
+        let names = NamePreserver::new(&node);
+        let columns = node.schema().columns();
         let mut outer = OuterQuery { schema, prefix, first: number, aggregates: Vec::new(), counts: &mut counts };
         let replaced = node.map_expressions(|expr| {
             let name = names.save(&expr);
@@ -82,7 +83,8 @@ struct GlobalSubquery {
 
 impl GlobalSubquery {
     fn of(subquery: &LogicalPlan) -> Result<Option<GlobalSubquery>> {
-        let (mut chain, mut node) = (Vec::new(), subquery);
+        let mut chain = Vec::new();
+        let mut node = subquery;
         while keeps_single_row(node) {
             chain.push(node);
             node = node.inputs()[0];
@@ -92,7 +94,8 @@ impl GlobalSubquery {
             _ => return Ok(None),
         };
         let Some(first) = subquery.schema().columns().into_iter().next() else { return Ok(None) };
-        let (mut value, mut condition) = (Expr::Column(first), None::<Expr>);
+        let mut value = Expr::Column(first);
+        let mut condition = None::<Expr>;
         for node in chain {
             let exprs = match node {
                 LogicalPlan::Projection(projection) => projection.expr.iter().cloned().map(Expr::unalias).collect(),

@@ -44,7 +44,8 @@ pub fn fingerprint(bridges: &PlannedBridges) -> u64 {
 /// Whether a bridge (stream between tiers) of the job's new revision takes over the buffered rows of an old one. It
 /// does if it feeds all of the old bridge's sink tables that still exist, and no other old bridge feeds them.
 fn is_continued_by(old: (&PlannedBridges, &PlannedBridge), new: (&PlannedBridges, &PlannedBridge)) -> bool {
-    let ((all_old, old), (all_new, new)) = (old, new);
+    let (all_old, old) = old;
+    let (all_new, new) = new;
     let meets = |a: &PlannedBridge, b: &PlannedBridge| a.from == b.from && !a.tables.is_disjoint(&b.tables);
     let alone = |all: &PlannedBridges, one: &PlannedBridge| all.values().filter(|other| meets(other, one)).count() == 1;
     meets(old, new) && (old.tables == new.tables || alone(all_old, new) && alone(all_new, old))

@@ -56,9 +56,10 @@ pub fn inherit_state(
         let was = &old[&heir.old];
         let is = &new[&heir.new];
         let before = names.get(&heir.old).cloned().unwrap_or_else(|| number_columns(was));
-        let mut now = match was.outputs.is_empty() || was.outputs == is.outputs {
-            true => name_by_position(heir, was, is, &before),
-            false => name_by_lineage(heir, was, is, &before),
+        let mut now = if was.outputs.is_empty() || was.outputs == is.outputs {
+            name_by_position(heir, was, is, &before)
+        } else {
+            name_by_lineage(heir, was, is, &before)
         };
         for (name, old_key) in now.iter_mut().zip(key_order) {
             name.clone_from(&before[*old_key]);

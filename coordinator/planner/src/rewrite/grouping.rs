@@ -217,7 +217,8 @@ impl UngroupedToNull<'_, '_> {
         if self.subqueries == 0 {
             return is_missing;
         }
-        let (was, is) = (self.written.contains(expr), is_missing && self.reads_only_outside(expr));
+        let was = self.written.contains(expr);
+        let is = is_missing && self.reads_only_outside(expr);
         if was == is || since(PlannerEdition::Third) { is } else { was }
     }
 

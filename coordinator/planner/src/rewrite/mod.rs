@@ -337,9 +337,10 @@ impl QueryRewriter<'_> {
             TableFactor::Function { name, args, .. } => {
                 // `LATERAL TABLE(f(x))` is parsed as a call of TABLE, and `LATERAL f(x)` as a call of f.
                 let list: Vec<String> = args.iter().map(ToString::to_string).collect();
-                let what = match name.to_string().eq_ignore_ascii_case("TABLE") {
-                    true => format!("LATERAL TABLE({})", list.join(", ")),
-                    false => format!("LATERAL {name}({})", list.join(", ")),
+                let what = if name.to_string().eq_ignore_ascii_case("TABLE") {
+                    format!("LATERAL TABLE({})", list.join(", "))
+                } else {
+                    format!("LATERAL {name}({})", list.join(", "))
                 };
                 Err(unsupported(what, at, "table functions in joins are not supported yet"))
             }

@@ -110,7 +110,8 @@ pub fn recognize(
     }
     let names: Vec<String> = variables.iter().map(|variable| variable.name.clone()).collect();
     let mut reader = PatternItemCollector { variables: &names, order_by: &order_by, items: Vec::new(), is_unit: false };
-    let (mut within_ms, mut table) = (None, *table);
+    let mut within_ms = None;
+    let mut table = *table;
     for definition in symbols {
         let mut condition = definition.definition;
         if let (INPUT, Expr::Subquery(subquery)) = (definition.symbol.value.as_str(), &condition) {

@@ -67,7 +67,8 @@ fn check(values: &[Expr], subquery: &Query, at: SqlSpan) -> Result<(), PlannerEr
         && select.projection.len() != values.len()
         && !select.projection.iter().any(is_wildcard)
     {
-        let (found, wanted) = (select.projection.len(), values.len());
+        let found = select.projection.len();
+        let wanted = values.len();
         return Err(PlannerError::new(format!("{wanted} values IN (SELECT …) of {found}"), at));
     }
     let aggregates = |expr: &Expr| match expr {
@@ -91,7 +92,8 @@ fn exists(
     let pairs: Vec<String> = columns.iter().map(|column| format!("TRUE = {column}")).collect();
     // NOT IN excludes a row if a comparison is TRUE or UNKNOWN.
     let unless = if negated { " IS NOT FALSE" } else { "" };
-    let (columns, pairs) = (columns.join(", "), pairs.join(" AND "));
+    let columns = columns.join(", ");
+    let pairs = pairs.join(" AND ");
     let text = format!("SELECT 1 FROM (SELECT 1) AS `__rows` ({columns}) WHERE ({pairs}){unless}");
     let mut query = Parser::new(&FlinkDialect::default()).try_with_sql(&text)?.parse_query()?;
     if let SetExpr::Select(select) = query.body.as_mut() {

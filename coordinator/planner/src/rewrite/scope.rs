@@ -118,7 +118,8 @@ impl<'a> RelationScope<'a> {
             SetExpr::SetOperation { left, .. } => return self.of_body(left),
             _ => return None,
         };
-        let (mut columns, mut tables) = (BTreeSet::new(), None);
+        let mut columns = BTreeSet::new();
+        let mut tables = None;
         for item in &select.projection {
             let qualifier = match item {
                 SelectItem::Wildcard(_) => None,

@@ -41,7 +41,8 @@ pub fn replace(body: &mut SetExpr, rewriter: &mut QueryRewriter) -> Result<(), P
         let mut factor = TableFactor::Derived { lateral: false, subquery: Box::new(query), alias: None, sample: None };
         visit(&mut factor, rewriter).map(|()| factor)
     };
-    let (input, other) = (side(left)?, side(right)?);
+    let input = side(left)?;
+    let other = side(right)?;
     let call = TableCall { other: Some(other), ..TableCall::new(function, input, at) };
     let factor = rewriter.replace(call, None);
     let query = Parser::new(&FlinkDialect::default())

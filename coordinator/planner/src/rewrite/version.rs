@@ -74,7 +74,8 @@ fn mark_tree(tree: &mut TableWithJoins) {
         else {
             continue;
         };
-        let (time, table) = (time.clone(), span(name.span()));
+        let time = time.clone();
+        let table = span(name.span());
         if let JoinOperator::Join(JoinConstraint::On(condition))
         | JoinOperator::Inner(JoinConstraint::On(condition))
         | JoinOperator::Left(JoinConstraint::On(condition))

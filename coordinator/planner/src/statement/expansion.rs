@@ -55,7 +55,8 @@ impl Size {
 
 pub fn check(statements: &[ParsedStatement]) -> Result<(), PlannerError> {
     let mut estimator = Estimator::default();
-    let (mut inserts, mut views) = (Size::default(), Size::default());
+    let mut inserts = Size::default();
+    let mut views = Size::default();
     for statement in statements {
         match &statement.kind {
             StatementKind::CreateTable(table) => {
@@ -78,7 +79,8 @@ pub fn check(statements: &[ParsedStatement]) -> Result<(), PlannerError> {
             StatementKind::Insert { query, .. } | StatementKind::Query(query) => inserts.add(estimator.query(query)),
             _ => continue,
         }
-        let (largest, at) = (estimator.largest, statement.span);
+        let largest = estimator.largest;
+        let at = statement.span;
         let parts_max = PARTS_ADDED_MAX + PARTS_PER_WRITTEN_MAX * estimator.written;
         if largest.operators > PLAN_NODES_MAX || largest.depth > PLAN_DEPTH_MAX {
             return Err(limits::too_many_operators(at));
@@ -254,7 +256,9 @@ impl Visitor for Estimator {
     fn post_visit_select(&mut self, select: &Select) -> ControlFlow<()> {
         let OpenQuery { mut size, windows, deepest, .. } = self.close();
         size.nesting += deepest;
-        let (mut aliases, mut columns, none) = (HashMap::new(), 0usize, HashMap::new());
+        let mut aliases = HashMap::new();
+        let mut columns = 0usize;
+        let none = HashMap::new();
         let has_references = select.having.is_some() || select.group_by != GroupByExpr::Expressions(vec![], vec![]);
         for item in &select.projection {
             columns = columns.saturating_add(match item {

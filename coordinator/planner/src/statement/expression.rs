@@ -130,19 +130,13 @@ pub fn infix(parser: &mut Parser, left: &Expr, level: u8) -> Option<Result<Expr>
         Some(negated) => (negated, json_kind(parser, left)),
         None => (takes(parser, "BETWEEN SYMMETRIC", "NOT BETWEEN SYMMETRIC")?, symmetric(parser, left, level)),
     };
-    Some(found.map(|expr| match negated {
-        true => Expr::UnaryOp { op: UnaryOperator::Not, expr: Box::new(expr) },
-        false => expr,
-    }))
+    Some(found.map(|expr| if negated { Expr::UnaryOp { op: UnaryOperator::Not, expr: Box::new(expr) } } else { expr }))
 }
 
 /// Parses the right side of IS DISTINCT FROM, in which sqlparser would wrongly include a following AND.
 fn distinct(parser: &mut Parser, left: &Expr, negated: bool, level: u8) -> Result<Expr> {
     let sides = (Box::new(left.clone()), Box::new(parser.parse_subexpr(level)?));
-    Ok(match negated {
-        true => Expr::IsNotDistinctFrom(sides.0, sides.1),
-        false => Expr::IsDistinctFrom(sides.0, sides.1),
-    })
+    Ok(if negated { Expr::IsNotDistinctFrom(sides.0, sides.1) } else { Expr::IsDistinctFrom(sides.0, sides.1) })
 }
 
 fn json_kind(parser: &mut Parser, left: &Expr) -> Result<Expr> {

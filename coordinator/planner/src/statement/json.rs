@@ -29,7 +29,9 @@ pub fn constructor(parser: &mut Parser, colon: u8) -> Option<Result<Expr>> {
 fn parse(parser: &mut Parser, name: &str, with_words: &str, default: &str, colon: u8) -> Result<Expr> {
     let at = parser.next_token().span;
     parser.expect_token(&Token::LParen)?;
-    let (mut args, mut has_words, mut mode) = (Vec::new(), false, default);
+    let mut args = Vec::new();
+    let mut has_words = false;
+    let mut mode = default;
     while parser.peek_token_ref().token != Token::RParen {
         if let Some(found) = on_null(parser) {
             (mode, has_words) = (found, true);

@@ -29,7 +29,9 @@ pub struct LookupHint {
 impl LookupHint {
     pub fn parse(options: WithOptions, select: Location, span: SqlSpan) -> Result<LookupHint, PlannerError> {
         let refuse = |what: String| Err(PlannerError::new(format!("the hint LOOKUP: {what}"), span).hint(ACCEPTED));
-        let (mut table, mut values, mut retry) = (None, BTreeMap::new(), 0);
+        let mut table = None;
+        let mut values = BTreeMap::new();
+        let mut retry = 0;
         for (key, value) in options.values {
             let (name, known) = match key.as_str() {
                 "table" => {
@@ -68,7 +70,8 @@ impl LookupHint {
     /// Finds the hinted table. Returns the index of its name among the tokens, and the options to apply.
     pub fn place(self, tokens: &[TokenWithSpan]) -> Result<(usize, WithOptions), PlannerError> {
         let select = tokens.iter().position(|token| token.span.start == self.select).unwrap_or(0);
-        let (mut open, mut known) = (0, Vec::new());
+        let mut open = 0;
+        let mut known = Vec::new();
         for (at, token) in tokens.iter().enumerate().skip(select + 1) {
             match &token.token {
                 Token::LParen => open += 1,
@@ -93,9 +96,10 @@ impl LookupHint {
             format!("the hint LOOKUP: the query has no lookup join with `{}`", self.table),
             self.span,
         );
-        Err(match known.is_empty() {
-            true => error.hint("accepted: the name of the lookup table t in JOIN t FOR SYSTEM_TIME AS OF o.proc_time"),
-            false => error.hint(format!("accepted: {}", known.join(", "))),
+        Err(if known.is_empty() {
+            error.hint("accepted: the name of the lookup table t in JOIN t FOR SYSTEM_TIME AS OF o.proc_time")
+        } else {
+            error.hint(format!("accepted: {}", known.join(", ")))
         })
     }
 }

@@ -153,7 +153,8 @@ fn create(parser: &mut Parser, at: SqlSpan) -> Result<StatementKind, PlannerErro
     } else if word(parser, "FUNCTION") {
         create_function(parser).map_err(located)
     } else {
-        let (text, at) = (what.token.to_string().to_uppercase(), span(what.span));
+        let text = what.token.to_string().to_uppercase();
+        let at = span(what.span);
         let known = matches!(text.as_str(), "SYSTEM" | "CATALOG" | "DATABASE" | "CONNECTION" | "MATERIALIZED");
         let message =
             if known { format!("CREATE {text} is not supported") } else { format!("unexpected `{}`", what.token) };

@@ -41,7 +41,8 @@ pub fn tokens(source: &SubstitutedSql) -> Result<(Vec<TokenWithSpan>, SqlHints),
         let (line, column) = source.original(location.line, location.column);
         PlannerError::new(message.to_lowercase(), SqlSpan::at(line, column))
     })?;
-    let (mut kept, mut hints) = (Vec::with_capacity(tokens.len()), SqlHints::default());
+    let mut kept = Vec::with_capacity(tokens.len());
+    let mut hints = SqlHints::default();
     for mut token in tokens {
         token.span = original(source, token.span);
         match token.token {

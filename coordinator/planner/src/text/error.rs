@@ -83,7 +83,8 @@ impl PlannerError {
         }
         let start = at.min(count).saturating_sub(SHOWN / 2);
         let middle: String = self.fragment.chars().skip(start).take(SHOWN).collect();
-        let (left, right) = (if start > 0 { "…" } else { "" }, if start + SHOWN < count { "…" } else { "" });
+        let left = if start > 0 { "…" } else { "" };
+        let right = if start + SHOWN < count { "…" } else { "" };
         (format!("{left}{middle}{right}"), at - start + left.chars().count())
     }
 

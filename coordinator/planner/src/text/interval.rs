@@ -102,8 +102,11 @@ fn length(literal: &Interval) -> Result<IntervalLength, String> {
         return already_canonical(&text, negative).ok_or_else(malformed);
     };
     let last = literal.last_field.as_ref().unwrap_or(leading);
-    let (first, last) = (rank(leading).ok_or_else(malformed)?, rank(last).ok_or_else(malformed)?);
-    let (year, month, second) = (0, 1, 5);
+    let first = rank(leading).ok_or_else(malformed)?;
+    let last = rank(last).ok_or_else(malformed)?;
+    let year = 0;
+    let month = 1;
+    let second = 5;
     if last < first || first <= month && last > month {
         return Err(malformed());
     }
@@ -112,7 +115,8 @@ fn length(literal: &Interval) -> Result<IntervalLength, String> {
     if parts.len() != last - first + 1 {
         return Err(malformed());
     }
-    let (mut millis, mut months) = (0i64, 0i64);
+    let mut millis = 0i64;
+    let mut months = 0i64;
     for (part, rank) in parts.iter().zip(first..=last) {
         let overflow = || format!("the interval `{shown}` is too long");
         if rank == second {

@@ -89,7 +89,8 @@ impl BracketLevel {
 
 /// Refuses a file with a statement whose tree could be deeper than [`DEPTH_MAX`].
 pub fn tokens(tokens: &[TokenWithSpan]) -> Result<(), PlannerError> {
-    let (mut level, mut outer) = (BracketLevel::default(), Vec::new());
+    let mut level = BracketLevel::default();
+    let mut outer = Vec::new();
     // The sum of the depths of the levels in `outer`.
     let mut base = 0;
     let mut last: Option<&TokenWithSpan> = None;

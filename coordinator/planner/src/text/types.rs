@@ -117,7 +117,8 @@ pub fn parse_sized_type(parser: &mut Parser) -> Result<(DataType, bool, LengthCo
         Token::Number(text, _) if parser.peek_nth_token_ref(n - 1).token == Token::LParen => text.parse::<u64>().ok(),
         _ => None,
     };
-    let (char, varying) = (word(parser, 0, &["CHAR", "CHARACTER"]), word(parser, 1, &["VARYING"]));
+    let char = word(parser, 0, &["CHAR", "CHARACTER"]);
+    let varying = word(parser, 1, &["VARYING"]);
     let varchar = word(parser, 0, &["VARCHAR"]);
     let length = number(parser, if varying { 3 } else { 2 });
     let digits = if word(parser, 0, &["TIMESTAMP", "TIMESTAMP_LTZ"]) { length } else { None };

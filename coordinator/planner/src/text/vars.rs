@@ -78,9 +78,12 @@ fn is_table_option(code: &str) -> bool {
 
 pub fn substitute(sql: &str, vars: &BTreeMap<String, String>) -> Result<SubstitutedSql, PlannerError> {
     scan(sql, &mut |name, _| {
-        vars.get(name).cloned().ok_or_else(|| match vars.is_empty() {
-            true => String::new(),
-            false => format!("; variables that are set: {}", vars.keys().cloned().collect::<Vec<_>>().join(", ")),
+        vars.get(name).cloned().ok_or_else(|| {
+            if vars.is_empty() {
+                String::new()
+            } else {
+                format!("; variables that are set: {}", vars.keys().cloned().collect::<Vec<_>>().join(", "))
+            }
         })
     })
 }
@@ -94,10 +97,15 @@ fn scan(
     let mut code = String::new();
     let chars: Vec<char> = sql.chars().collect();
     let mut text = String::with_capacity(sql.len());
-    let (mut written, mut edits, mut within, mut opened, mut i) = (0, Vec::new(), LexicalContext::Code, 0, 0);
+    let mut written = 0;
+    let mut edits = Vec::new();
+    let mut within = LexicalContext::Code;
+    let mut opened = 0;
+    let mut i = 0;
     let original_lines = line_starts(sql);
     while i < chars.len() {
-        let (c, next) = (chars[i], chars.get(i + 1).copied());
+        let c = chars[i];
+        let next = chars.get(i + 1).copied();
         let is_for_workers = chars[i..].starts_with(&SECRET) || chars[i..].starts_with(&SITE);
         let is_for_workers = is_for_workers && within == LexicalContext::Quoted('\'');
         if c == '$'

@@ -16,7 +16,8 @@ pub(super) async fn all(FlinkJobPath { handle, row, .. }: &FlinkJobPath) -> Resu
 }
 
 fn statistics(checkpoint: &Checkpoint, subtasks: u32) -> Value {
-    let (is_savepoint, end_ms) = (checkpoint.cause == "savepoint", checkpoint.triggered_at_ms + checkpoint.duration_ms);
+    let is_savepoint = checkpoint.cause == "savepoint";
+    let end_ms = checkpoint.triggered_at_ms + checkpoint.duration_ms;
     let mut shown = json!({
         "className": checkpoint.state.to_lowercase(), "id": checkpoint.epoch, "status": checkpoint.state,
         "is_savepoint": is_savepoint, "savepointFormat": is_savepoint.then_some("NATIVE"),
@@ -44,7 +45,8 @@ fn spread(mut values: Vec<u64>) -> Value {
 }
 
 pub async fn list(job: FlinkJobPath) -> Answer {
-    let (checkpoints, counts) = (all(&job).await?, describe(&job).await?.checkpoints.unwrap_or_default());
+    let checkpoints = all(&job).await?;
+    let counts = describe(&job).await?.checkpoints.unwrap_or_default();
     let shown = |checkpoint: &Checkpoint| statistics(checkpoint, job.row.subtasks);
     let latest = |is: fn(&Checkpoint) -> bool| checkpoints.iter().rfind(|checkpoint| is(checkpoint)).map(shown);
     let of = |value: fn(&Checkpoint) -> u64| {
@@ -89,7 +91,8 @@ pub async fn details(job: FlinkJobPath) -> Answer {
 }
 
 pub async fn config(job: FlinkJobPath) -> Answer {
-    let (options, interval_ms) = (describe(&job).await?.config, job.graph().await?.checkpoint_interval_ms);
+    let options = describe(&job).await?.config;
+    let interval_ms = job.graph().await?.checkpoint_interval_ms;
     let config =
         JobConfig::parse(&options).map_err(|error| Error::invalid(error.to_string()))?.checkpoints.config(interval_ms);
     Ok(Json(json!({

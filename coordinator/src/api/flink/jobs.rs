@@ -108,9 +108,11 @@ pub async fn status(FlinkJobPath { row, .. }: FlinkJobPath) -> Json<Value> {
 }
 
 pub async fn details(job: FlinkJobPath) -> Answer {
-    let (graph, row) = (job.graph().await?, &job.row);
+    let graph = job.graph().await?;
+    let row = &job.row;
     let vertex = |vertex: &FlinkVertex<'_>| {
-        let (first, last) = (CounterValues::from(&vertex.first.counters), CounterValues::from(&vertex.last.counters));
+        let first = CounterValues::from(&vertex.first.counters);
+        let last = CounterValues::from(&vertex.last.counters);
         let shown = json!({
             "id": vertex.id, "slotSharingGroupId": long_id(""), "name": vertex.name, "maxParallelism": graph.max_parallelism,
             "parallelism": vertex.task.parallelism, "status": states(row).1,
@@ -203,7 +205,8 @@ pub async fn exceptions(FlinkJobPath { handle, row, .. }: FlinkJobPath) -> Answe
 }
 
 pub async fn metrics(job: FlinkJobPath, Query(wanted): Query<FlinkMetricsQuery>) -> Answer {
-    let (described, checkpoints) = (describe(&job).await?, super::checkpoints::all(&job).await?);
+    let described = describe(&job).await?;
+    let checkpoints = super::checkpoints::all(&job).await?;
     let last = checkpoints.into_iter().rfind(|checkpoint| checkpoint.state == "COMPLETED");
     let metric_values = JobMetrics {
         job: described.job.unwrap_or_default(),

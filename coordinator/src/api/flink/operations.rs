@@ -115,7 +115,9 @@ fn status(result: Option<Value>) -> Answer {
 
 /// Starts a savepoint, and returns its id.
 async fn start_savepoint(job: &FlinkJobPath, body: &TriggerBody, stops: bool) -> Result<String, Error> {
-    let (handle, job, directory) = (&job.handle, job.row.id.clone(), body.directory.clone().unwrap_or_default());
+    let handle = &job.handle;
+    let job = job.row.id.clone();
+    let directory = body.directory.clone().unwrap_or_default();
     if stops || body.cancel == Some(true) {
         let drain = body.drain == Some(true);
         let stop = StopJobRequest { job, savepoint: Some(directory), drain, ..Default::default() };

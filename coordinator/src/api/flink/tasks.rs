@@ -32,7 +32,8 @@ async fn find(job: &FlinkJobPath) -> Result<Task, Error> {
             InsightResponse::Subtasks
         )
     };
-    let (first, last) = (of(&vertex.first.id).await?.subtasks, of(&vertex.last.id).await?.subtasks);
+    let first = of(&vertex.first.id).await?.subtasks;
+    let last = of(&vertex.last.id).await?.subtasks;
     let subtasks = first.into_iter().zip(last).collect();
     Ok(Task { id: vertex.id, name: vertex.name, max_parallelism: graph.max_parallelism, subtasks })
 }
@@ -115,7 +116,8 @@ pub async fn aggregated_metrics(job: FlinkJobPath, Query(wanted): Query<FlinkMet
     let task = find(&job).await?;
     Ok(wanted.of(FLINK_SUBTASKS.iter().filter_map(|(name, value)| {
         let values: Vec<f64> = task.subtasks.iter().filter_map(|(first, last)| value(first, last)).collect();
-        let (min, max) = (values.iter().copied().reduce(f64::min)?, values.iter().copied().reduce(f64::max)?);
+        let min = values.iter().copied().reduce(f64::min)?;
+        let max = values.iter().copied().reduce(f64::max)?;
         let sum: f64 = values.iter().sum();
         let mean = sum / values.len() as f64;
         // Flink's skew is the mean absolute deviation, in percent of the mean.

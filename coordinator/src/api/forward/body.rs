@@ -44,7 +44,8 @@ impl http_body::Body for UntilLeaderChange {
             }
         }
         this.body = None;
-        let (status, mut trailers) = (Status::from(Error::outcome_unknown()), HeaderMap::new());
+        let status = Status::from(Error::outcome_unknown());
+        let mut trailers = HeaderMap::new();
         Poll::Ready(Some(match this.protocol {
             Protocol::Grpc => status.add_header(&mut trailers).map(|()| Frame::trailers(trailers)),
             Protocol::Http => Err(status),

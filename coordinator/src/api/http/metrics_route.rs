@@ -37,7 +37,8 @@ pub async fn page(
         ))
         .into());
     }
-    let (own, flink) = (names.contains(&"edgeflow"), names.contains(&"flink"));
+    let own = names.contains(&"edgeflow");
+    let flink = names.contains(&"flink");
     let mut text = String::new();
     match within(PATIENCE, gather(&handle, &context, flink)).await {
         Ok(values) => {
@@ -97,7 +98,8 @@ fn of_process(context: &ApiContext) -> ClusterMetrics {
         let expires_at_ms = security.current.get().credentials.read_validity_ms().1;
         CertificateMetrics { expires_at_ms, failures: security.failures() }
     });
-    let (version, started_at_ms) = (env!("CARGO_PKG_VERSION").into(), context.started_at_ms);
+    let version = env!("CARGO_PKG_VERSION").into();
+    let started_at_ms = context.started_at_ms;
     let cluster = ClusterResponse { version, started_at_ms, ..ClusterResponse::default() };
     let health = HealthMetrics { disk: context.disk(), ..HealthMetrics::default() };
     ClusterMetrics { cluster, health, process: ProcessMetrics::read(), certificate, ..ClusterMetrics::default() }
@@ -123,7 +125,8 @@ async fn running(handle: &LeaderHandle, job: &Job, with_subtasks: bool) -> Resul
                     InsightResponse::Subtasks
                 )
             };
-            let (first, last) = (of(&task.first.id).await?.subtasks, of(&task.last.id).await?.subtasks);
+            let first = of(&task.first.id).await?.subtasks;
+            let last = of(&task.last.id).await?.subtasks;
             tasks.push(FlinkTaskMetrics {
                 id: task.id,
                 name: task.name,

@@ -4,7 +4,8 @@ use super::MetricsWriter;
 use crate::group_summary::{GroupSummary, LEARNER, LeaderRoute, READY};
 
 pub fn render_group(group: &GroupSummary) -> String {
-    let (mut page, listing) = (MetricsWriter::default(), &group.listing);
+    let mut page = MetricsWriter::default();
+    let listing = &group.listing;
     let voters = listing.coordinators.iter().filter(|it| it.role != LEARNER).count();
     let mut gauge =
         |name: &str, help, value: u64| page.one(&format!("edgeflow_coordinator_{name}"), "gauge", help, value);

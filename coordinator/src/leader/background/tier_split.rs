@@ -70,9 +70,11 @@ pub async fn part(
              installation, then submit the SQL to the parent again"
         )));
     }
-    let (continued, columns) = (cut.continued.clone(), cut.columns.clone());
+    let continued = cut.continued.clone();
+    let columns = cut.columns.clone();
     let origins = planned.bridges.iter().map(|(id, bridge)| (*id, bridge.place.clone())).collect();
-    let (job, slices) = (JobId(cut.job.clone()), cut.slices);
+    let job = JobId(cut.job.clone());
+    let slices = cut.slices;
     let mut labels: BTreeMap<String, BTreeSet<PlacementConstraint>> = BTreeMap::new();
     for RequiredLabel { place, label, .. } in &wants {
         labels.entry(label.clone()).or_default().insert(place.clone());

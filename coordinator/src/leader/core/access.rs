@@ -29,7 +29,8 @@ impl LeaderCore {
                 .filter(|old| AccessToken::is_shared_id(&old.id) && old.grants == grants && !old.revoked);
             let revocations: Vec<AccessChange> =
                 replaced.map(|old| AccessChange::RevokeToken { id: old.id.clone() }).collect();
-            let (created_by, created_at_ms) = ("--access-secrets".into(), now);
+            let created_by = "--access-secrets".into();
+            let created_at_ms = now;
             let token = TokenRecord {
                 id,
                 hash,
@@ -49,10 +50,11 @@ impl LeaderCore {
 
     pub(super) fn token(&self, id: &str) -> Result<&TokenRecord, Error> {
         self.meta.access.tokens.get(id).ok_or_else(|| {
-            match self.config.shared_tokens.iter().any(|shared| shared.id == id) {
+            if self.config.shared_tokens.iter().any(|shared| shared.id == id) {
                 // This leader has only just proposed the token, so the caller should try again.
-                true => super::not_leader(),
-                false => unknown_token(),
+                super::not_leader()
+            } else {
+                unknown_token()
             }
         })
     }

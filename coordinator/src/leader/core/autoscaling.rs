@@ -39,7 +39,8 @@ impl LeaderCore {
     pub(super) fn autoscale(&mut self, id: &JobId, now: u64) {
         let (Some(run), Some(job)) = (self.runs.get(id), self.meta.jobs.get(id)) else { return };
         let Some(options) = run.scheduling.autoscale.filter(|_| !id.is_preview()) else { return };
-        let (sample, current) = (self.load_sample(job, run, now), parallelism(job, run));
+        let sample = self.load_sample(job, run, now);
+        let current = parallelism(job, run);
         let shrunk = self.fit_to_slots(job, run, now);
         let Some(run) = self.runs.get_mut(id) else { return };
         if shrunk.is_some() {
@@ -79,7 +80,8 @@ impl LeaderCore {
             return None;
         }
         let loads = JobLoad::new(&run.plan, &run.tasks, self.paces(job, run, now));
-        let (busiest, parallelism) = (loads.busiest_task()?, parallelism(job, run));
+        let busiest = loads.busiest_task()?;
+        let parallelism = parallelism(job, run);
         let of_busiest = run.loads.values().filter(|load| load.subtask.operator == busiest.task.root);
         let partitions: u64 = of_busiest.map(|load| load.counts[Counter::Partitions]).sum();
         let key_groups = u32::from(run.plan.max_parallelism);

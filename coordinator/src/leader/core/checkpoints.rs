@@ -55,7 +55,8 @@ impl LeaderCore {
         let operators = self.runs.get(job).into_iter().flat_map(|run| &run.plan.operators);
         // An operator id after a slash is part of a path and stays unchanged.
         operators.fold(reason, |text, op| {
-            let (id, in_path) = (op.id.to_string(), format!("/{}", op.id));
+            let id = op.id.to_string();
+            let in_path = format!("/{}", op.id);
             text.split(&in_path).map(|part| part.replace(&id, &op.name)).collect::<Vec<_>>().join(&in_path)
         })
     }
@@ -137,7 +138,8 @@ impl LeaderCore {
         let mut operators: BTreeMap<OperatorId, OperatorState> = BTreeMap::new();
         for (subtask, state) in states {
             let Some(op) = run.plan.operator(subtask.operator) else { continue };
-            let (name, parallelism) = (op.name.clone(), op.parallelism);
+            let name = op.name.clone();
+            let parallelism = op.parallelism;
             let empty = || OperatorState { id: subtask.operator, name, parallelism, subtasks: Vec::new() };
             operators.entry(subtask.operator).or_insert_with(empty).subtasks.push(state);
         }
@@ -286,7 +288,8 @@ impl LeaderCore {
     pub(super) fn checkpoints_failed(&mut self, job: &JobId, cause: String, now: u64) {
         let Some(run) = self.runs.get_mut(job) else { return };
         let Some(meta) = self.meta.jobs.get(job) else { return };
-        let (all, sinks) = (run.subtasks(None), sinks(&run.plan));
+        let all = run.subtasks(None);
+        let sinks = sinks(&run.plan);
         let machine = CheckpointMachine::new(run.config.clone(), all, sinks, Some(run.machine.last()));
         run.machine = machine.retaining(meta.checkpoints.iter().map(|record| record.epoch)).paused();
         let failure = JobFailure::new(run.checkpoint_error, cause);

@@ -79,15 +79,17 @@ impl LeaderCore {
 
     pub(super) fn stop_sources(&mut self, job: &JobId, now: u64) {
         let Some(order) = self.stop_order(job) else { return };
-        match self.runs.get(job).is_some_and(|run| run.plan.operators.is_empty()) {
-            true => self.run_elsewhere(job, now),
-            false => self.broadcast(job, &order),
+        if self.runs.get(job).is_some_and(|run| run.plan.operators.is_empty()) {
+            self.run_elsewhere(job, now)
+        } else {
+            self.broadcast(job, &order)
         }
     }
 
     /// Returns the Stop command for the sources of a stopping job. None while they must still receive rows from edge sites.
     pub(super) fn stop_order(&self, job: &JobId) -> Option<rpc::AgentCommand> {
-        let (meta, run) = (self.meta.jobs.get(job)?, self.runs.get(job)?);
+        let meta = self.meta.jobs.get(job)?;
+        let run = self.runs.get(job)?;
         let drain = meta.stopping.as_ref()?.drain;
         let stops = run.end == JobEndPhase::SitesAreDone || !meta.awaits_sites() || meta.offered().is_none();
         stops.then_some(rpc::AgentCommand::Stop { drain })

@@ -47,7 +47,8 @@ impl LeaderCore {
     ) -> Vec<Finding> {
         let run = self.runs.get(&job.id);
         let (reason, waits) = self.reason(job, run);
-        let (mut losses, mut slow_clocks) = (Vec::new(), Vec::new());
+        let mut losses = Vec::new();
+        let mut slow_clocks = Vec::new();
         if let Some(run) = run.filter(|_| !job.state.has_ended()) {
             slow_clocks.extend(run.slow_clocks().into_iter().take(SITE_FINDINGS_MAX));
             for (counter, _) in run.observed.lost_at_ms.iter().filter(|(_, at_ms)| now < *at_ms + LOSS_MS) {
@@ -89,8 +90,10 @@ impl LeaderCore {
     }
 
     pub(super) fn graph(&self, job: &JobRecord, now: u64) -> Result<JobGraph, Error> {
-        let (plan, run) = (self.plan_of(job)?, self.runs.get(&job.id));
-        let (tasks, paces) = (plan.tasks(), run.map(|run| self.paces(job, run, now)));
+        let plan = self.plan_of(job)?;
+        let run = self.runs.get(&job.id);
+        let tasks = plan.tasks();
+        let paces = run.map(|run| self.paces(job, run, now));
         let loads = paces.map(|paces| JobLoad::new(&plan, &tasks, paces));
         let (sites, at_sites) = self.job_sites(job, now);
         let mut graph = JobGraph {
@@ -123,7 +126,8 @@ impl LeaderCore {
 
     /// Returns a job's sites, each with its backlog of unsent rows, and the most severe problems diagnosed at those sites.
     fn job_sites(&self, job: &JobRecord, now: u64) -> (Vec<SiteRow>, Vec<Finding>) {
-        let (mut rows, mut findings) = (Vec::new(), Vec::new());
+        let mut rows = Vec::new();
+        let mut findings = Vec::new();
         let Some(part) = job.part.as_ref().filter(|_| !job.state.has_ended()) else { return (rows, findings) };
         for site in self.list_sites(now).sites {
             if let Some(own) = site.jobs.iter().find(|at_site| at_site.job == part.job.0).map(std::slice::from_ref) {
@@ -160,12 +164,14 @@ impl LeaderCore {
     }
 
     pub(super) fn show_subtasks(&self, job: &JobRecord, operator: &str, now: u64) -> Result<Subtasks, Error> {
-        let (plan, run) = (self.plan_of(job)?, self.runs.get(&job.id));
-        let (op, tasks, paces) =
-            (operator_of(&plan, operator)?, plan.tasks(), run.map(|run| self.paces(job, run, now)));
+        let plan = self.plan_of(job)?;
+        let run = self.runs.get(&job.id);
+        let op = operator_of(&plan, operator)?;
+        let tasks = plan.tasks();
+        let paces = run.map(|run| self.paces(job, run, now));
         let task = tasks.of(op.id);
-        let (root, region) =
-            (task.map_or(op.id, |task| task.root), task.and_then(|task| job.regions.get(&task.region)));
+        let root = task.map_or(op.id, |task| task.root);
+        let region = task.and_then(|task| job.regions.get(&task.region));
         let row = |index: u32| {
             let load = run.and_then(|run| run.loads.get(&SubtaskId { operator: op.id, index }));
             let count = |counter| load.map_or(0, |load| load.counts[counter]);
@@ -219,6 +225,7 @@ fn show_edge(plan: &Plan, edge: &plan::PlanEdge) -> GraphEdge {
         ExchangeStrategy::Gather => "gather",
         ExchangeStrategy::Broadcast => "broadcast",
     };
-    let (from, to) = (edge.from.to_string(), edge.to.to_string());
+    let from = edge.from.to_string();
+    let to = edge.to.to_string();
     GraphEdge { from, to, exchange: exchange.into(), description: plan::edge_text(plan, edge) }
 }

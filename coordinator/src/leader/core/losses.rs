@@ -159,7 +159,8 @@ impl LeaderCore {
     pub(super) fn note_dropped_state(&mut self, id: &JobId, now: u64) {
         let (Some(run), Some(job)) = (self.runs.get(id), self.meta.jobs.get(id)) else { return };
         if let Some(manifest) = run.manifest.as_ref().filter(|_| job.before.is_some()) {
-            let (epoch, mapping) = (manifest.epoch, savepoint::mapping(manifest, &run.plan));
+            let epoch = manifest.epoch;
+            let mapping = savepoint::mapping(manifest, &run.plan);
             self.note_new_revision(id, epoch, &mapping, now);
         }
     }
@@ -259,7 +260,8 @@ pub(super) fn must_be_logged(remembered: &[SiteJob], now: &[SiteJob]) -> bool {
         Counter::ALL.map(|counter| sums[counter].leading_zeros())
     };
     let fell = |before: &Option<Losses>, now: &Option<Losses>| {
-        let (before, now) = (counts(before.as_ref()), counts(now.as_ref()));
+        let before = counts(before.as_ref());
+        let now = counts(now.as_ref());
         Counter::ALL.into_iter().any(|counter| now[counter] < before[counter])
     };
     now.iter().any(|job| {

@@ -120,16 +120,16 @@ impl LeaderCore {
         }
         let known =
             if stage == stage::DONE { Some(&upgrade.version) } else { reported.map(|release| &release.version) };
-        let (target, version) = (upgrade.version.clone(), known.cloned().unwrap_or_default());
+        let target = upgrade.version.clone();
+        let version = known.cloned().unwrap_or_default();
         Some(SiteRelease { version, upgrade: upgrade.id.clone(), target, stage: stage.clone(), reason: String::new() })
     }
 
     fn check_management(&self) -> Result<(), Error> {
-        match self.meta.group.members.is_empty() || self.supports(3) {
-            true => Ok(()),
-            false => {
-                Err(Error::new(ErrorCode::Conflict, "upgrade all coordinators first; see `efctl get coordinators`"))
-            }
+        if self.meta.group.members.is_empty() || self.supports(3) {
+            Ok(())
+        } else {
+            Err(Error::new(ErrorCode::Conflict, "upgrade all coordinators first; see `efctl get coordinators`"))
         }
     }
 

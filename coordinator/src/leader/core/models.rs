@@ -125,7 +125,8 @@ impl LeaderCore {
     /// checkpoint barrier, where it can be rejected.
     pub(super) fn has_models(&mut self, id: &JobId, now: u64) -> bool {
         let (Some(job), Some(run)) = (self.meta.jobs.get(id), self.runs.get(id)) else { return false };
-        let (switch, current) = (&run.switch, &job.scoring.current);
+        let switch = &run.switch;
+        let current = &job.scoring.current;
         if !Feature::Learning.is_built() || current.is_empty() && switch.references.is_empty() && !switch.is_proposed {
             return true;
         }
@@ -199,7 +200,8 @@ impl LeaderCore {
     /// Advances a job's switch to its desired ML model versions by one step.
     pub(super) fn steer(&mut self, id: &JobId, now: u64) {
         let (Some(job), Some(run)) = (self.meta.jobs.get(id), self.runs.get_mut(id)) else { return };
-        let (scoring, switch) = (&job.scoring, &run.switch);
+        let scoring = &job.scoring;
+        let switch = &run.switch;
         if !Feature::Learning.is_built() || scoring.current.is_empty() || switch.desired.is_empty() {
             return;
         }
@@ -268,9 +270,10 @@ impl LeaderCore {
             Some(ErrorSubject::Model { name, version }) => (Some(name.as_str()), *version),
             _ => (None, 0),
         };
-        let reason = match self.config.alone {
-            true => error.message.clone(),
-            false => format!("worker `{}`: {}", by.1, super::workers::cut(&error.message)),
+        let reason = if self.config.alone {
+            error.message.clone()
+        } else {
+            format!("worker `{}`: {}", by.1, super::workers::cut(&error.message))
         };
         // Reject only the models that the error names, so that the job's other models still switch.
         let new = || next.models.iter().filter(|served| !job.scoring.current.models.contains(served));

@@ -35,7 +35,8 @@ impl LeaderCore {
     }
 
     pub(super) fn overview(&self, now: u64) -> Overview {
-        let (tier, site) = (self.config.tier.name().into(), self.config.site.clone());
+        let tier = self.config.tier.name().into();
+        let site = self.config.site.clone();
         let mut all = Overview { cluster: Some(self.cluster()), tier, site, ..Overview::default() };
         let sites = self.list_sites(now).sites;
         let mut findings = self.machine_findings(&sites, now);
@@ -128,7 +129,10 @@ impl LeaderCore {
     }
 
     pub(super) fn pulse(&self, now: u64) -> Vec<(String, ChartValues)> {
-        let (mut points, mut all_in, mut all_out, mut running) = (Vec::new(), 0.0, 0.0, 0u32);
+        let mut points = Vec::new();
+        let mut all_in = 0.0;
+        let mut all_out = 0.0;
+        let mut running = 0u32;
         for job in self.meta.jobs.values().filter(|job| !job.state.has_ended() && !job.id.is_preview()) {
             let Some(run) = self.runs.get(&job.id) else { continue };
             let loads = self.loads(job, run, now);

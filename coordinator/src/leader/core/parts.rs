@@ -70,7 +70,8 @@ impl LeaderCore {
                 );
                 return Err(Error::invalid(message));
             }
-            let (site, labels) = (self.config.site.clone(), self.config.labels.clone());
+            let site = self.config.site.clone();
+            let labels = self.config.labels.clone();
             let continued = continued.iter().map(|(new, old)| (OperatorId(*new), OperatorId(*old))).collect();
             let names = |names: &String| names.split(' ').map(str::to_owned).collect();
             let columns = columns.iter().map(|(id, columns)| (OperatorId(*id), names(columns))).collect();
@@ -117,7 +118,8 @@ impl LeaderCore {
             None => (&job.id, vec![here], true),
         };
         let (continued, columns) = part.map(|part| (part.continued.clone(), part.columns.clone())).unwrap_or_default();
-        let (site, labels) = (self.config.rows_site.clone(), self.config.labels.clone());
+        let site = self.config.rows_site.clone();
+        let labels = self.config.labels.clone();
         Some(JobPartSpec { job: job.0.clone(), tiers, here, site, labels, slices, continued, columns })
             .filter(JobPartSpec::affects_plan)
     }
@@ -172,7 +174,8 @@ impl LeaderCore {
             return Err(Error::new(ErrorCode::NotFound, format!("job `{job}` is not running")));
         };
         let regions = (0..run.tasks.regions).collect();
-        let (job, at_ms) = (job.clone(), now);
+        let job = job.clone();
+        let at_ms = now;
         match hold {
             // Do not pause the job while another change to it is pending. The edge site repeats the pause request later.
             true if self.meta.jobs[&job].pending.is_some() => self.reply(id, Ok(LeaderResponse::Done)),
@@ -195,13 +198,11 @@ impl LeaderCore {
 
     /// Rejects a checkpoint or savepoint request for a job that runs entirely at edge sites.
     pub(super) fn check_runs_here(&self, job: &JobRecord, what: &str) -> Result<()> {
-        match self.runs.get(&job.id).is_some_and(|run| run.plan.operators.is_empty()) {
-            true => {
-                let message =
-                    format!("cannot {what} job `{}`: it has no operators here; sites run all of it", job.name);
-                Err(Error::new(ErrorCode::Conflict, message))
-            }
-            false => Ok(()),
+        if self.runs.get(&job.id).is_some_and(|run| run.plan.operators.is_empty()) {
+            let message = format!("cannot {what} job `{}`: it has no operators here; sites run all of it", job.name);
+            Err(Error::new(ErrorCode::Conflict, message))
+        } else {
+            Ok(())
         }
     }
 
@@ -213,7 +214,8 @@ impl LeaderCore {
             JobState::Stopping if self.stop_order(id).is_none() => {}
             JobState::Stopping => self.end(id, JobState::Finished, "stopped".into(), now),
             _ => {
-                let (state, reason) = (JobState::Running, String::new());
+                let state = JobState::Running;
+                let reason = String::new();
                 self.propose(MetaCommand::State { job: id.clone(), at_ms: now, state, reason, detail: None });
             }
         }
@@ -267,8 +269,8 @@ pub(super) fn copies(run: &super::JobExecution) -> Vec<TableCopy> {
         let Some(CopyStatus { rows, checksum, changed_ms, current_until_ms }) = status else {
             return Some(TableCopy { table, ..TableCopy::default() });
         };
-        let (changed_ms, current_until_ms) =
-            (changed_ms.max(0) as u64, current_until_ms.map_or(0, |ms| ms.max(1) as u64));
+        let changed_ms = changed_ms.max(0) as u64;
+        let current_until_ms = current_until_ms.map_or(0, |ms| ms.max(1) as u64);
         Some(TableCopy { table, rows, checksum: format!("{checksum:016x}"), changed_ms, current_until_ms })
     };
     run.plan.operators.iter().filter(|_| !run.is_over()).filter_map(copy).collect()

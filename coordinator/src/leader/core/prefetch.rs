@@ -76,7 +76,9 @@ impl LeaderCore {
         let encoded = pending.rescale.as_ref().map_or(&job.plan, |change| &change.plan);
         let Ok(plan) = Plan::decode(encoded) else { return false };
         let Some(planned) = self.future_placement(id, run, &plan, &pending.regions) else { return false };
-        let (encoded, state, epoch) = (job.plan.clone(), job.state_root.clone(), manifest.epoch);
+        let encoded = job.plan.clone();
+        let state = job.state_root.clone();
+        let epoch = manifest.epoch;
         let mut waiting = BTreeMap::new();
         for (worker, files) in files_by_worker(&manifest, &plan, &planned) {
             let known = self.workers.known.get(&worker).filter(|known| known.hello.prefetches);

@@ -235,7 +235,8 @@ impl LeaderCore {
         if meta.stopping.is_some() {
             self.stop_sources(job, now);
         } else if meta.state != JobState::Running {
-            let (state, reason) = (JobState::Running, String::new());
+            let state = JobState::Running;
+            let reason = String::new();
             self.propose(MetaCommand::State { job: job.clone(), at_ms: now, state, reason, detail: None });
         }
         // Request a checkpoint, unless the job's plan is about to change, or its SQL was just replaced and can still be

@@ -83,8 +83,10 @@ impl LeaderCore {
         now: u64,
     ) -> Result<()> {
         let meta = self.replaceable(&job.0)?;
-        let (old, revision) = (meta.revision, meta.next_revision().max(self.revision_at_sites(meta) + 1));
-        let (before, tasks) = (Plan::decode(&meta.plan)?.tasks(), Plan::decode(&change.plan)?.tasks());
+        let old = meta.revision;
+        let revision = meta.next_revision().max(self.revision_at_sites(meta) + 1);
+        let before = Plan::decode(&meta.plan)?.tasks();
+        let tasks = Plan::decode(&change.plan)?.tasks();
         let regions: Vec<u32> = (0..before.regions.max(tasks.regions)).collect();
         if !(CLUSTER && super::autoscaling::will_shrink(meta, &change.plan)) {
             self.check_fits(job, &tasks, &regions).map_err(|reason| {
@@ -135,9 +137,8 @@ impl LeaderCore {
         let will_wait = CLUSTER && self.will_wait_for_slots(job);
         let Some(run) = self.runs.get_mut(job).filter(|run| run.change == awaited) else { return false };
         let Some(meta) = self.meta.jobs.get(job) else { return false };
-        let phase = |publishes: bool| match publishes {
-            true => ChangePhase::Publishes { epoch, until_ms: now + PUBLISH_MS },
-            false => ChangePhase::Proceeds,
+        let phase = |publishes: bool| {
+            if publishes { ChangePhase::Publishes { epoch, until_ms: now + PUBLISH_MS } } else { ChangePhase::Proceeds }
         };
         let pending = meta.pending.as_ref();
         let Some((change, text)) = pending.and_then(|pending| Some((pending.rescale.as_ref()?, pending.text()?)))
@@ -219,9 +220,10 @@ impl LeaderCore {
         }
         run.change = ChangePhase::Proceeds;
         let is_held = self.meta.jobs.get(job).is_some_and(|job| job.parts == SitePartsMode::Held);
-        let (which, then) = match is_held || is_move {
-            true => ("sinks", "they publish the rest when the job resumes"),
-            false => ("sinks that the new revision does not have", "the unpublished rows are lost"),
+        let (which, then) = if is_held || is_move {
+            ("sinks", "they publish the rest when the job resumes")
+        } else {
+            ("sinks that the new revision does not have", "the unpublished rows are lost")
         };
         let within =
             if is_hurried { "before their worker's shutdown".into() } else { format!("within {PUBLISH_MS} ms") };

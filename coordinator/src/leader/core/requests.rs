@@ -193,7 +193,8 @@ impl LeaderCore {
             LeaderRequest::AuditHead => LeaderResponse::AuditHead(self.meta.audit.clone()),
             LeaderRequest::Events { job, after } => self.events(&job, after)?,
             LeaderRequest::Logs { job, worker, after } => {
-                let (lines, ended) = (self.logs(&job, &worker, after, usize::MAX)?, self.job(&job)?.state.has_ended());
+                let lines = self.logs(&job, &worker, after, usize::MAX)?;
+                let ended = self.job(&job)?.state.has_ended();
                 LeaderResponse::Logs { lines, upto: self.workers.log_number, ended }
             }
         };
@@ -314,7 +315,8 @@ impl LeaderCore {
             return self.reply(id, Ok(response));
         }
         let restored = submitted.restore.as_ref().map(|(_, record)| record.epoch);
-        let (job, at_ms) = (submitted.job.clone(), submitted.at_ms);
+        let job = submitted.job.clone();
+        let at_ms = submitted.at_ms;
         self.propose_and_reply(MetaCommand::Submit(Box::new(submitted)), id, response);
         if let Some(epoch) = restored {
             self.note_new_revision(&job, epoch, &mapping, at_ms);
@@ -489,7 +491,8 @@ impl LeaderCore {
         }
         let PendingJobChange { regions, rescale: Some(change), message } = pending else { return };
         let PlanChange { plan, parallelism, overrides, text } = change;
-        let (job, text) = (job.clone(), text.map(Box::new));
+        let job = job.clone();
+        let text = text.map(Box::new);
         let command = MetaCommand::Rescale { job, at_ms: now, plan, parallelism, overrides, text, regions, message };
         self.propose_and_reply(command, id, response);
     }
@@ -503,7 +506,8 @@ impl LeaderCore {
         now: u64,
     ) -> Result<()> {
         let job = self.live(&job_id.0)?;
-        let (old, new) = (Plan::decode(&job.plan)?, Plan::decode(&change.plan)?);
+        let old = Plan::decode(&job.plan)?;
+        let new = Plan::decode(&change.plan)?;
         let tasks = new.tasks();
         let changed = |op: &&ef_proto::plan::PlanOperator| {
             old.operator(op.id).is_none_or(|before| before.parallelism != op.parallelism)

@@ -184,7 +184,8 @@ impl LeaderCore {
         };
         let slots = deployed.slots.get(worker).copied().unwrap_or(1);
         let stop = stop.map(|order| matches!(order, rpc::AgentCommand::Stop { drain: true }));
-        let (plan, state) = (replace::plan_to_send(meta, &self.meta), meta.state_root.clone());
+        let plan = replace::plan_to_send(meta, &self.meta);
+        let state = meta.state_root.clone();
         let deploy = rpc::DeployRequest {
             plan,
             placement,

@@ -74,7 +74,9 @@ impl LeaderCore {
         let is_apart =
             |run: &JobExecution| !run.is_over() && (run.scheduling.is_isolated || run.sharing.is_suspect(now));
         let run = self.runs.get(job).filter(|_| self.runs.values().any(is_apart))?;
-        let (regions, mut apart, mut isolated) = (run.waiting_regions(), views.to_vec(), views.to_vec());
+        let regions = run.waiting_regions();
+        let mut apart = views.to_vec();
+        let mut isolated = views.to_vec();
         self.isolate(job, (&run.tasks, &regions), &mut apart, is_apart);
         if fits(&run.tasks, &regions, apart.clone()) {
             return Some(apart);

@@ -191,9 +191,10 @@ impl LeaderCore {
             return Err(Error::new(ErrorCode::Conflict, message));
         }
         let response = LeaderResponse::Site(Box::new(site));
-        match dry_run {
-            true => self.reply(id, Ok(response)),
-            false => self.propose_and_reply(MetaCommand::DeleteSite { name, at_ms: now }, id, response),
+        if dry_run {
+            self.reply(id, Ok(response))
+        } else {
+            self.propose_and_reply(MetaCommand::DeleteSite { name, at_ms: now }, id, response)
         }
         Ok(())
     }

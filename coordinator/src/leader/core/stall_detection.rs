@@ -38,7 +38,8 @@ impl LeaderCore {
         let sites = self.reasons_at_sites(job, now);
         let mut holding = self.reasons_without_stream(id, now);
         holding.extend(sites.clone());
-        let (away, unsent) = (self.all_sites_offline(job, now), self.sites_hold_rows(job, now));
+        let away = self.all_sites_offline(job, now);
+        let unsent = self.sites_hold_rows(job, now);
         let Some(run) = self.runs.get_mut(id) else { return };
         if job.is_held() || job.state.has_ended() {
             return run.watch.forget();

@@ -13,9 +13,12 @@ const IDLE_TICK_MS: u64 = 400;
 impl LeaderCore {
     /// The time from `now` until a tick is needed. Any other event may shorten it.
     pub fn tick_interval_ms(&self, now: u64) -> u64 {
-        let interval = |run: &JobExecution| match is_steady(run) {
-            true => run.machine.next_periodic_ms().map_or(IDLE_TICK_MS, |due_ms| due_ms.saturating_sub(now)),
-            false => TICK_MS,
+        let interval = |run: &JobExecution| {
+            if is_steady(run) {
+                run.machine.next_periodic_ms().map_or(IDLE_TICK_MS, |due_ms| due_ms.saturating_sub(now))
+            } else {
+                TICK_MS
+            }
         };
         self.runs.values().map(interval).min().unwrap_or(TICK_MS).clamp(TICK_MS, IDLE_TICK_MS)
     }

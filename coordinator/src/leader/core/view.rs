@@ -122,7 +122,8 @@ impl LeaderCore {
 
     /// The reason for a job's state, and the kind of stall, if any.
     pub(super) fn reason(&self, job: &meta::JobRecord, run: Option<&JobExecution>) -> (String, Option<StallKind>) {
-        let (stands, full) = (run.and_then(|run| run.watch.now()), self.full_disk(job));
+        let stands = run.and_then(|run| run.watch.now());
+        let full = self.full_disk(job);
         let stands = stands.into_iter().chain(&full).min_by_key(|stands| stands.kind);
         let reason = match stands {
             Some(stands) if job.reason.is_empty() => &stands.text,

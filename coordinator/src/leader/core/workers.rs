@@ -159,7 +159,8 @@ impl LeaderCore {
         }
         let held = hello.deployments.clone();
         let boot = hello.boot;
-        let (load, rows_in_per_second) = (WorkerLoad::default(), 0);
+        let load = WorkerLoad::default();
+        let rows_in_per_second = 0;
         let worker = RegisteredWorker {
             hello,
             session: Some(session),

@@ -19,7 +19,9 @@ pub fn decode(value: &[u8]) -> Result<HardState, Error> {
 }
 
 fn parse(mut payload: &[u8]) -> Option<HardState> {
-    let (term, vote, commit) = (payload.try_get_u64().ok()?, payload.try_get_u64().ok()?, payload.try_get_u64().ok()?);
+    let term = payload.try_get_u64().ok()?;
+    let vote = payload.try_get_u64().ok()?;
+    let commit = payload.try_get_u64().ok()?;
     payload.is_empty().then_some(HardState { term, vote, commit })
 }
 

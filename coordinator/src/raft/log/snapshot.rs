@@ -30,12 +30,16 @@ pub fn decode(value: &[u8]) -> Result<Snapshot, Error> {
 }
 
 fn parse(mut payload: &[u8]) -> Option<Snapshot> {
-    let (index, term) = (payload.try_get_u64().ok()?, payload.try_get_u64().ok()?);
+    let index = payload.try_get_u64().ok()?;
+    let term = payload.try_get_u64().ok()?;
     let mut members = || {
         let count = payload.try_get_u32().ok()?;
         (0..count).map(|_| payload.try_get_u64().ok()).collect::<Option<Vec<u64>>>()
     };
-    let (voters, learners, voters_outgoing, learners_next) = (members()?, members()?, members()?, members()?);
+    let voters = members()?;
+    let learners = members()?;
+    let voters_outgoing = members()?;
+    let learners_next = members()?;
     let (&[auto_leave], data) = payload.split_first_chunk()?;
     if auto_leave > 1 {
         return None;

@@ -96,7 +96,9 @@ impl RaftStorage {
         let metadata = snapshot.metadata.expect("decoded with it");
         let terms = check_entries(&disk, &metadata, hard_state.term)?;
         if !(terms.start()..=terms.last()).contains(&hard_state.commit) {
-            let (start, last, commit) = (terms.start(), terms.last(), hard_state.commit);
+            let start = terms.start();
+            let last = terms.last();
+            let commit = hard_state.commit;
             return Err(
                 disk.damaged(format!("entry {commit} is committed, but the log spans only indexes {start} to {last}"))
             );
@@ -166,7 +168,8 @@ impl RaftLogStorage for RaftStorage {
     }
 
     fn compact(&mut self, index: u64, state: &[u8]) -> Result<(), Error> {
-        let (start, commit) = (self.terms.start(), self.hard_state.commit);
+        let start = self.terms.start();
+        let commit = self.hard_state.commit;
         if index <= start {
             tracing::debug!(index, start, "ignoring a snapshot that is not newer than the stored one");
             return Ok(());
@@ -242,7 +245,8 @@ fn check_entries(disk: &RaftDatabase, snapshot: &SnapshotMetadata, own_term: u64
             return Err(disk.damaged(format!("found entry {} where entry {expected} was expected", entry.index)));
         }
         if entry.term < term || entry.term > own_term {
-            let (index, found) = (entry.index, entry.term);
+            let index = entry.index;
+            let found = entry.term;
             return Err(disk.damaged(format!(
                 "entry {index} has term {found}, which is outside the valid range of {term} to {own_term}"
             )));

@@ -33,7 +33,8 @@ impl TermRuns {
 
     /// Truncates the entries from `index` onwards and appends one at `index`.
     pub fn append(&mut self, index: u64, term: u64) {
-        let (start, last) = (self.start(), self.last);
+        let start = self.start();
+        let last = self.last;
         assert!(
             start < index && index <= last + 1,
             "cannot append raft entry {index} to a log that spans indexes {start} to {last}"
@@ -47,7 +48,8 @@ impl TermRuns {
 
     /// Drops the entries up to `index`, which a snapshot replaces.
     pub fn compact(&mut self, index: u64) {
-        let (start, last) = (self.start(), self.last);
+        let start = self.start();
+        let last = self.last;
         assert!(
             (start..=last).contains(&index),
             "cannot take a snapshot at index {index} of a raft log that spans indexes {start} to {last}"

@@ -36,7 +36,8 @@ pub fn of(rollout: &Rollout, champion: u32, guard: &str, evidence: RolloutEviden
     let sums = versions.map(|version| tally_during(rollout, version, guard, evidence.tallies));
     sums[0].filter(|sum| !sum.periods.is_empty())?;
     let bits = sums.iter().flatten().map(|sum| sum.period_bits).max()?;
-    let (mut strata, mut across_sites) = (Vec::new(), BTreeMap::<i64, Stratum>::new());
+    let mut strata = Vec::new();
+    let mut across_sites = BTreeMap::<i64, Stratum>::new();
     let mut found = VersionComparison::default();
     for tallies in evidence.by_site {
         let periods = of_site(versions.map(|version| tally_during(rollout, version, guard, tallies)), bits);
@@ -87,7 +88,9 @@ fn of_site(tallies: [Option<&Tally>; 2], bits: u32) -> BTreeMap<i64, Stratum> {
 }
 
 fn weighted(strata: &[Stratum], version: usize) -> BadRowRate {
-    let (mut weights, mut shares, mut variances) = (0.0, 0.0, 0.0);
+    let mut weights = 0.0;
+    let mut shares = 0.0;
+    let mut variances = 0.0;
     for stratum in strata {
         let weight = 1.0 / stratum.iter().map(|rate| 1.0 / rate.rows as f64).sum::<f64>();
         weights += weight;

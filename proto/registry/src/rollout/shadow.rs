@@ -20,7 +20,8 @@ const TESTS: usize = 3;
 /// Describes how the candidate's predictions are far from the champion's. None if they are not, or outside the shadow.
 pub fn difference(rollout: &Rollout, champion: u32, evidence: RolloutEvidence<'_>) -> Option<String> {
     stage(rollout).filter(|stage| stage.share == 0)?;
-    let (mut new, mut old) = (BadRowRate::default(), BadRowRate::default());
+    let mut new = BadRowRate::default();
+    let mut old = BadRowRate::default();
     for tallies in evidence.by_site {
         let [candidate, champion] =
             [rollout.candidate, champion].map(|version| rate_during(rollout, version, Score::ALERTS, tallies));

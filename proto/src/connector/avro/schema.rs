@@ -162,9 +162,10 @@ impl Parser {
             Value::Array(branches) => {
                 let branches: Vec<AvroType> =
                     branches.iter().map(|branch| self.parse(branch, namespace, depth + 1)).collect::<Result<_, _>>()?;
-                match branches.iter().any(|branch| matches!(branch, AvroType::Union(_))) || branches.is_empty() {
-                    true => Err("the schema has an empty union, or a union inside a union".into()),
-                    false => Ok(AvroType::Union(branches)),
+                if branches.iter().any(|branch| matches!(branch, AvroType::Union(_))) || branches.is_empty() {
+                    Err("the schema has an empty union, or a union inside a union".into())
+                } else {
+                    Ok(AvroType::Union(branches))
                 }
             }
             Value::Object(object) => self.object(object, namespace, depth),
@@ -358,9 +359,10 @@ fn record(fields: &[Field], name: &str, legacy: bool) -> Value {
         .iter()
         .map(|field| {
             let ty = ty(&field.ty, &format!("{name}_{}", field.name), legacy);
-            match field.nullable {
-                true => json!({"name": field.name, "type": ["null", ty], "default": null}),
-                false => json!({"name": field.name, "type": ty}),
+            if field.nullable {
+                json!({"name": field.name, "type": ["null", ty], "default": null})
+            } else {
+                json!({"name": field.name, "type": ty})
             }
         })
         .collect();

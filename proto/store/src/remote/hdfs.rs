@@ -29,7 +29,8 @@ impl PatientHdfs {
     }
 
     async fn retry<T, F: Future<Output = Result<T>>>(&self, request: impl Fn() -> F) -> Result<T> {
-        let (mut pauses, until) = (pauses(self.retry_timeout), Instant::now() + self.retry_timeout);
+        let mut pauses = pauses(self.retry_timeout);
+        let until = Instant::now() + self.retry_timeout;
         loop {
             let silent = |_| {
                 let source = format!("no answer within {} s", self.request_timeout.as_secs()).into();
@@ -83,7 +84,8 @@ impl ObjectStore for PatientHdfs {
     }
 
     fn list(&self, prefix: Option<&Path>) -> BoxStream<'static, Result<ObjectMeta>> {
-        let (hdfs, prefix) = (self.clone(), prefix.cloned());
+        let hdfs = self.clone();
+        let prefix = prefix.cloned();
         let listed = async move { hdfs.retry(|| hdfs.store.list(prefix.as_ref()).try_collect::<Vec<_>>()).await };
         stream::once(listed).map_ok(|objects| stream::iter(objects).map(Ok)).try_flatten().boxed()
     }

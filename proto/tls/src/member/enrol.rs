@@ -71,7 +71,8 @@ impl Enrolment<'_> {
     /// means that it rejected the request.
     pub async fn join(&self, kept: &mut StoredIdentity, clocks: &RenewalClocks) -> Result<()> {
         let (way, key) = self.prepare(kept)?;
-        let (mut pauses, mut logged) = (RenewalBackoff::default(), String::new());
+        let mut pauses = RenewalBackoff::default();
+        let mut logged = String::new();
         loop {
             pauses.begin((clocks.steady)());
             match self.ask(&way, &key).await {
@@ -116,10 +117,12 @@ impl Enrolment<'_> {
     }
 
     async fn ask(&self, way: &ClientTransport, key: &str) -> Result<Enrolled> {
-        let refused = |error: Error| match passes(&error) {
-            true => error,
-            false => {
-                let (kind, name) = (self.role.name(), self.name);
+        let refused = |error: Error| {
+            if passes(&error) {
+                error
+            } else {
+                let kind = self.role.name();
+                let name = self.name;
                 error.with_message(format!("{kind} `{name}` cannot join: {}", error.message))
             }
         };
@@ -127,7 +130,8 @@ impl Enrolment<'_> {
     }
 
     fn keep(&self, kept: &mut StoredIdentity, key: &str, enrolled: &Enrolled) -> Result<()> {
-        let (tier, site) = (enrolled.tier.clone(), enrolled.site.clone());
+        let tier = enrolled.tier.clone();
+        let site = enrolled.site.clone();
         let member = StoredIdentity {
             coordinator: self.urls.to_vec(),
             token: self.token.id.clone(),

@@ -65,15 +65,17 @@ impl CoordinatorFlags<'_> {
     /// Expands HOST or HOST:PORT to a coordinator's full URL. `known`: the machine has a certificate or a token for
     /// mutual authentication.
     fn url(&self, text: &str, known: bool) -> Result<String> {
-        let (flag, role) = (self.flag, self.role.name());
+        let flag = self.flag;
+        let role = self.role.name();
         let malformed = || {
             Error::invalid(format!(
                 "{flag} {text}: http://HOST:PORT, https://HOST:PORT, HOST:PORT and HOST are accepted"
             ))
         };
-        let full = match text.contains("://") {
-            true => text.to_string(),
-            false => format!("{}://{text}", if known { "https" } else { "http" }),
+        let full = if text.contains("://") {
+            text.to_string()
+        } else {
+            format!("{}://{text}", if known { "https" } else { "http" })
         };
         let uri: Uri = full.parse().map_err(|_| malformed())?;
         let authority = uri.authority().map_or("", |authority| authority.as_str());

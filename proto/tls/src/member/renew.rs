@@ -97,9 +97,11 @@ impl CertificateRenewer {
     /// Runs for the life of the process. An error is logged only if it differs from the previous one.
     pub async fn run(mut self) {
         let mut signs = self.member.signs.subscribe();
-        let (mut pauses, mut logged) = (RenewalBackoff::default(), String::new());
+        let mut pauses = RenewalBackoff::default();
+        let mut logged = String::new();
         loop {
-            let (now_ms, steady_ms) = ((self.clocks.wall)(), (self.clocks.steady)());
+            let now_ms = (self.clocks.wall)();
+            let steady_ms = (self.clocks.steady)();
             let due = due(&self.kept.credentials, now_ms, &signs.borrow_and_update());
             let wait_ms = match due {
                 RenewalAction::At(at_ms) => at_ms.saturating_sub(now_ms),

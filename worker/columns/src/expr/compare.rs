@@ -143,7 +143,8 @@ fn primitive<T: SqlOrd + PartialOrd>(
     right: &ColumnOrConstant,
     values: impl for<'a> Fn(&'a ArrayRef) -> &'a [T],
 ) -> BooleanBuffer {
-    let (l, r) = (values(left.array()), values(right.array()));
+    let l = values(left.array());
+    let r = values(right.array());
     match (left.is_constant(), right.is_constant()) {
         (_, true) => with_literal(op, l, r[0]),
         (true, false) => with_literal(flipped(op), r, l[0]),
@@ -161,7 +162,8 @@ fn bits(
 ) -> BooleanBuffer {
     match lt {
         DataType::Boolean => {
-            let (l, r) = (left.cells::<BooleanArray>(), right.cells::<BooleanArray>());
+            let l = left.cells::<BooleanArray>();
+            let r = right.cells::<BooleanArray>();
             by_row(rows, |row| Some(holds(op, l.get(row)?.cmp(&r.get(row)?))))
         }
         DataType::Int8 => primitive(op, left, right, |a| a.as_primitive::<Int8Type>().values()),
@@ -176,15 +178,19 @@ fn bits(
             primitive(op, left, right, |a| a.as_primitive::<Decimal128Type>().values())
         }
         DataType::String => {
-            let (l, r) = (left.texts(), right.texts());
+            let l = left.texts();
+            let r = right.texts();
             by_row(rows, |row| Some(holds(op, l.get(row)?.as_bytes().cmp(r.get(row)?.as_bytes()))))
         }
         _ => {
             let order = comparator(lt, rt, left.array().clone(), right.array().clone());
-            let (lc, rc) = (left.is_constant(), right.is_constant());
-            let (lv, rv) = (left.array(), right.array());
+            let lc = left.is_constant();
+            let rc = right.is_constant();
+            let lv = left.array();
+            let rv = right.array();
             by_row(rows, |row| {
-                let (l, r) = (if lc { 0 } else { row }, if rc { 0 } else { row });
+                let l = if lc { 0 } else { row };
+                let r = if rc { 0 } else { row };
                 (lv.is_valid(l) && rv.is_valid(r)).then(|| holds(op, order(l, r)))
             })
         }
@@ -209,9 +215,11 @@ fn comparator(lt: &DataType, rt: &DataType, left: ArrayRef, right: ArrayRef) -> 
     }
     match (lt, rt) {
         (DataType::Decimal { scale: a, .. }, DataType::Decimal { scale: b, .. }) => {
-            let (a, b) = (*a, *b);
+            let a = *a;
+            let b = *b;
             Box::new(move |l, r| {
-                let (left, right) = (left.as_primitive::<Decimal128Type>(), right.as_primitive::<Decimal128Type>());
+                let left = left.as_primitive::<Decimal128Type>();
+                let right = right.as_primitive::<Decimal128Type>();
                 decimal::compare(left.value(l), a, right.value(r), b)
             })
         }
@@ -224,7 +232,8 @@ fn comparator(lt: &DataType, rt: &DataType, left: ArrayRef, right: ArrayRef) -> 
         }),
         (DataType::Row(a), DataType::Row(b)) => {
             let columns = |array: &ArrayRef| array.as_any().downcast_ref::<StructArray>().map(|s| s.columns().to_vec());
-            let (left, right) = (columns(&left).unwrap_or_default(), columns(&right).unwrap_or_default());
+            let left = columns(&left).unwrap_or_default();
+            let right = columns(&right).unwrap_or_default();
             let fields: Vec<Comparator> = a
                 .iter()
                 .zip(b)
@@ -234,14 +243,16 @@ fn comparator(lt: &DataType, rt: &DataType, left: ArrayRef, right: ArrayRef) -> 
             Box::new(move |l, r| fields.iter().map(|f| f(l, r)).find(|o| o.is_ne()).unwrap_or(Ordering::Equal))
         }
         (DataType::Array(a), DataType::Array(b)) => {
-            let (lists, others) = (left.as_list::<i32>().clone(), right.as_list::<i32>().clone());
+            let lists = left.as_list::<i32>().clone();
+            let others = right.as_list::<i32>().clone();
             let order = item(a, b, lists.values().clone(), others.values().clone());
             Box::new(move |l, r| {
                 let range = |list: &arrow_array::ListArray, row| {
                     let offsets = list.value_offsets();
                     offsets[row] as usize..offsets[row + 1] as usize
                 };
-                let (l, r) = (range(&lists, l), range(&others, r));
+                let l = range(&lists, l);
+                let r = range(&others, r);
                 let lengths = l.len().cmp(&r.len());
                 l.zip(r).map(|(l, r)| order(l, r)).find(|o| o.is_ne()).unwrap_or(lengths)
             })
@@ -249,8 +260,8 @@ fn comparator(lt: &DataType, rt: &DataType, left: ArrayRef, right: ArrayRef) -> 
         (ty, _) => {
             let ty = ty.clone();
             Box::new(move |l, r| {
-                let (l, r) =
-                    (ColumnOrConstant::Constant(left.slice(l, 1)), ColumnOrConstant::Constant(right.slice(r, 1)));
+                let l = ColumnOrConstant::Constant(left.slice(l, 1));
+                let r = ColumnOrConstant::Constant(right.slice(r, 1));
                 let is = |op| bits(op, &l, &r, &ty, &ty, 1).value(0);
                 if is(BinaryOp::Lt) {
                     Ordering::Less
@@ -290,7 +301,8 @@ fn plain<T: Copy + PartialOrd>(
             _ => pack(values, |v| v >= literal),
         }
     }
-    let (l, r) = (values(left.array()), values(right.array()));
+    let l = values(left.array());
+    let r = values(right.array());
     match (left.is_constant(), right.is_constant()) {
         (_, true) => literal(op, l, r[0]),
         (true, false) => literal(flipped(op), r, l[0]),
@@ -326,7 +338,8 @@ fn nullable(
     bits: impl Fn(&ColumnOrConstant, &ColumnOrConstant, usize) -> BooleanBuffer + Send + Sync + 'static,
 ) -> Kernel {
     Box::new(move |args, rows| {
-        let (l, r) = (&args[0], &args[1]);
+        let l = &args[0];
+        let r = &args[1];
         if l.is_null_constant() || r.is_null_constant() {
             return Ok(nulls(&DataType::Boolean, rows));
         }
@@ -345,10 +358,12 @@ pub(crate) fn binary(op: BinaryOp, left: &DataType, right: &DataType) -> Option<
     if left != right && !decimals || !comparable(left) {
         return None;
     }
-    let (lt, rt) = (left.clone(), right.clone());
+    let lt = left.clone();
+    let rt = right.clone();
     if matches!(op, BinaryOp::IsDistinctFrom | BinaryOp::IsNotDistinctFrom) {
         return Some(Box::new(move |args, rows| {
-            let (l, r) = (valid(&args[0], rows), valid(&args[1], rows));
+            let l = valid(&args[0], rows);
+            let r = valid(&args[1], rows);
             let both = &l & &r;
             let neither = !&(&l | &r);
             let known = if args.iter().any(ColumnOrConstant::is_null_constant) {

@@ -112,7 +112,8 @@ fn apply(expr: &Expr, kernel: Kernel, args: Vec<ExprNode>) -> ExprNode {
 fn binary(expr: &Expr, op: BinaryOp, left: &Expr, right: &Expr) -> Result<ExprNode> {
     let wrong = |e: String| Error::invalid(format!("{expr}: {e}"));
     if matches!(op, BinaryOp::And | BinaryOp::Or) {
-        let (left, right_node) = (operand(left, &DataType::Boolean)?, operand(right, &DataType::Boolean)?);
+        let left = operand(left, &DataType::Boolean)?;
+        let right_node = operand(right, &DataType::Boolean)?;
         return Ok(ExprNode::Logic {
             and: op == BinaryOp::And,
             left: Box::new(left),
@@ -134,7 +135,8 @@ fn binary(expr: &Expr, op: BinaryOp, left: &Expr, right: &Expr) -> Result<ExprNo
         }
         _ => None,
     };
-    let (mut left, mut right) = (left.clone(), right.clone());
+    let mut left = left.clone();
+    let mut right = right.clone();
     match (&types.0, &types.1) {
         (DataType::Decimal { .. }, other) => {
             if let Some(ty) = whole(other) {

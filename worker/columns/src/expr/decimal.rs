@@ -40,7 +40,8 @@ fn divide_half_up(a: i256, b: i256) -> i256 {
         let quotient = ((dividend + divisor / 2) / divisor) as i128;
         return i256::from_i128(if a.is_negative() == b.is_negative() { quotient } else { -quotient });
     }
-    let (quotient, rest) = (a.wrapping_div(b), a.wrapping_rem(b).wrapping_abs());
+    let quotient = a.wrapping_div(b);
+    let rest = a.wrapping_rem(b).wrapping_abs();
     // Round up if the remainder is at least half the divisor. Subtract instead of doubling the remainder, which could
     // overflow 256 bits.
     if rest >= b.wrapping_abs().wrapping_sub(rest) {
@@ -59,7 +60,8 @@ pub(crate) fn rescale(value: i128, from: i8, to: i8) -> Option<i128> {
         up if up > 0 => (value == 0).then_some(0),
         down if down >= -38 => {
             let divisor = POWERS[-down as usize];
-            let (quotient, rest) = (value / divisor, value % divisor);
+            let quotient = value / divisor;
+            let rest = value % divisor;
             let half_or_more = rest.unsigned_abs() >= divisor.unsigned_abs() - divisor.unsigned_abs() / 2;
             Some(if half_or_more { quotient + value.signum() } else { quotient })
         }
@@ -123,7 +125,8 @@ pub(crate) fn round_double(value: f64, scale: i8) -> Option<i128> {
     let unit = *POWERS[..16].get(usize::try_from(scale).ok()?)? as i64 as f64;
     // The scaled value is within two units in the last place of the scaled decimal.
     let shifted = value.abs() * unit + 0.5;
-    let (whole, margin) = (shifted as i64, shifted * 1e-14);
+    let whole = shifted as i64;
+    let margin = shifted * 1e-14;
     let is_clear = shifted - whole as f64 > margin && whole as f64 + 1.0 - shifted > margin;
     is_clear.then(|| i128::from(if value < 0.0 { -whole } else { whole }))
 }
@@ -179,7 +182,10 @@ pub(crate) fn binary(op: BinaryOp, left: &DataType, right: &DataType, ty: &DataT
     else {
         return None;
     };
-    let (ls, rs, precision, scale) = (*ls as i32, *rs as i32, *precision, *scale as i32);
+    let ls = *ls as i32;
+    let rs = *rs as i32;
+    let precision = *precision;
+    let scale = *scale as i32;
     let common = ls.max(rs);
     let finish = move |value: i256, at: i32| -> Result<i128, String> {
         let value = rescale256(value, at, scale);
@@ -218,7 +224,8 @@ pub(crate) fn binary(op: BinaryOp, left: &DataType, right: &DataType, ty: &DataT
                 }
             }
             _ => {
-                let (a, b) = (rescale256(wide(a), ls, common), rescale256(wide(b), rs, common));
+                let a = rescale256(wide(a), ls, common);
+                let b = rescale256(wide(b), rs, common);
                 match op {
                     BinaryOp::Add => finish(a.wrapping_add(b), common),
                     BinaryOp::Sub => finish(a.wrapping_sub(b), common),

@@ -58,15 +58,16 @@ pub(crate) fn binary(op: BinaryOp, left: &DataType, right: &DataType, ty: &DataT
         (DataType::Date, BinaryOp::Sub, DataType::Date) if matches!(ty, DataType::Int32 | DataType::Int64) => {
             let ty = ty.clone();
             Some(Box::new(move |args, rows| {
-                let (a, b) = (longs(&args[0], &DataType::Date)?, longs(&args[1], &DataType::Date)?);
+                let a = longs(&args[0], &DataType::Date)?;
+                let b = longs(&args[1], &DataType::Date)?;
                 from_longs(rows, &ty, |row| Ok(a.get(row).zip(b.get(row)).map(|(a, b)| a - b)))
             }))
         }
         (DataType::Interval, BinaryOp::Add | BinaryOp::Sub, DataType::Interval) => {
             let minus = op == BinaryOp::Sub;
             Some(Box::new(move |args, rows| {
-                let (a, b) =
-                    (args[0].cells::<IntervalMonthDayNanoArray>(), args[1].cells::<IntervalMonthDayNanoArray>());
+                let a = args[0].cells::<IntervalMonthDayNanoArray>();
+                let b = args[1].cells::<IntervalMonthDayNanoArray>();
                 build::<IntervalMonthDayNanoType>(rows, &DataType::Interval, |row| {
                     let Some((a, b)) = a.get(row).zip(b.get(row)) else { return Ok(None) };
                     let b = if minus { negate(b) } else { b };
@@ -167,7 +168,8 @@ fn nanos(value: i64, ty: &DataType) -> i128 {
 
 fn difference(a: DataType, b: DataType) -> Kernel {
     Box::new(move |args, rows| {
-        let (left, right) = (longs(&args[0], &a)?, longs(&args[1], &b)?);
+        let left = longs(&args[0], &a)?;
+        let right = longs(&args[1], &b)?;
         build::<IntervalMonthDayNanoType>(rows, &DataType::Interval, |row| {
             let Some((l, r)) = left.get(row).zip(right.get(row)) else { return Ok(None) };
             let between = i64::try_from(nanos(l, &a) - nanos(r, &b));

@@ -81,7 +81,8 @@ impl Matcher {
 
 /// Matches a general LIKE pattern, backtracking only to the last `%`. Needs linear memory, and at worst text × pattern time.
 fn general(parts: &[PatternToken], text: &str) -> bool {
-    let (mut part, mut rest) = (0, text);
+    let mut part = 0;
+    let mut rest = text;
     let mut back: Option<(usize, &str)> = None;
     loop {
         let step = match parts.get(part) {
@@ -136,7 +137,8 @@ pub(crate) fn kernel(
         }));
     }
     Ok(Box::new(move |args, rows| {
-        let (input, pattern) = (args[0].texts(), args[1].texts());
+        let input = args[0].texts();
+        let pattern = args[1].texts();
         let mut last: Option<(&str, Matcher)> = None;
         let mut out = BooleanArray::builder(rows);
         for row in 0..rows {

@@ -55,7 +55,8 @@ pub fn known_as(input: &BooleanArray, wanted: bool) -> BooleanBuffer {
 /// AND or OR of two columns of equal length.
 pub(crate) fn combine(and: bool, left: &BooleanArray, right: &BooleanArray) -> BooleanArray {
     if left.nulls().is_none() && right.nulls().is_none() {
-        let (l, r) = (left.values(), right.values());
+        let l = left.values();
+        let r = right.values();
         return BooleanArray::new(if and { l & r } else { l | r }, None);
     }
     // FALSE in AND, or TRUE in OR, determines the result even if the other operand is NULL. Otherwise both must be non-NULL.

@@ -96,7 +96,8 @@ pub(crate) fn zip<T: ArrowPrimitiveType>(
     rows: usize,
     f: impl Fn(T::Native, T::Native) -> T::Native,
 ) -> ArrayRef {
-    let (l, r) = (left.primitive::<T>(), right.primitive::<T>());
+    let l = left.primitive::<T>();
+    let r = right.primitive::<T>();
     if left.is_null_constant() || right.is_null_constant() {
         return nulls(ty, rows);
     }
@@ -125,7 +126,8 @@ pub(crate) fn try_zip<T: ArrowPrimitiveType>(
     rows: usize,
     f: impl Fn(T::Native, T::Native) -> Result<T::Native, String>,
 ) -> Result<ArrayRef, String> {
-    let (l, r) = (left.primitive::<T>(), right.primitive::<T>());
+    let l = left.primitive::<T>();
+    let r = right.primitive::<T>();
     if left.is_null_constant() || right.is_null_constant() {
         return Ok(nulls(ty, rows));
     }
@@ -141,7 +143,8 @@ pub(crate) fn try_zip<T: ArrowPrimitiveType>(
         _ => {
             let validity = NullBuffer::union(l.nulls(), r.nulls());
             let mut out = vec![T::Native::default(); rows];
-            let (l, r) = (l.values(), r.values());
+            let l = l.values();
+            let r = r.values();
             for (row, slot) in out.iter_mut().enumerate() {
                 if validity.as_ref().is_none_or(|v| v.is_valid(row)) {
                     *slot = f(l[row], r[row])?;
@@ -179,7 +182,8 @@ pub(crate) fn build_texts(
     rows: usize,
     mut write: impl FnMut(usize, &mut Vec<u8>) -> Result<bool, String>,
 ) -> Result<ArrayRef, String> {
-    let (mut bytes, mut offsets) = (Vec::with_capacity(rows * 16), Vec::with_capacity(rows + 1));
+    let mut bytes = Vec::with_capacity(rows * 16);
+    let mut offsets = Vec::with_capacity(rows + 1);
     let mut nulls = NullBufferBuilder::new(rows);
     offsets.push(0);
     for row in 0..rows {
@@ -238,7 +242,8 @@ pub(crate) fn build<T: ArrowPrimitiveType>(
     ty: &DataType,
     mut value: impl FnMut(usize) -> Result<Option<T::Native>, String>,
 ) -> Result<ArrayRef, String> {
-    let (mut values, mut nulls) = (vec![T::Native::default(); rows], NullBufferBuilder::new(rows));
+    let mut values = vec![T::Native::default(); rows];
+    let mut nulls = NullBufferBuilder::new(rows);
     for (row, slot) in values.iter_mut().enumerate() {
         let value = value(row)?;
         nulls.append(value.is_some());

@@ -74,7 +74,9 @@ pub fn bytes_of(column: &ArrayRef) -> Result<(&[i32], &[u8])> {
 
 /// A STRING or BYTES column.
 pub fn bytes_array<'a>(ty: &DataType, values: impl Iterator<Item = Option<&'a [u8]>> + Clone) -> Result<ArrayRef> {
-    let (mut bytes, mut offsets, mut valid) = (Vec::new(), vec![0i32], Vec::new());
+    let mut bytes = Vec::new();
+    let mut offsets = vec![0i32];
+    let mut valid = Vec::new();
     for value in values {
         valid.push(value.is_some());
         bytes.extend_from_slice(value.unwrap_or_default());

@@ -45,7 +45,8 @@ fn hash_column(column: &ArrayRef, first: bool, out: &mut Vec<u64>) -> Result<()>
         let values = column.as_primitive::<T>().values();
         fold_hashes(column.nulls(), column.len(), first, out, |i| hash_u64(values[i].into() as u64));
     }
-    let (nulls, rows) = (column.nulls(), column.len());
+    let nulls = column.nulls();
+    let rows = column.len();
     match column.data_type() {
         Arrow::Int64 => ints::<Int64Type>(column, first, out),
         Arrow::Int32 => ints::<Int32Type>(column, first, out),
@@ -74,12 +75,14 @@ fn hash_column(column: &ArrayRef, first: bool, out: &mut Vec<u64>) -> Result<()>
         }
         Arrow::Utf8 => {
             let array = column.as_string::<i32>();
-            let (offsets, data) = (array.value_offsets(), array.value_data());
+            let offsets = array.value_offsets();
+            let data = array.value_data();
             fold_hashes(nulls, rows, first, out, |i| hash_bytes(&data[offsets[i] as usize..offsets[i + 1] as usize]));
         }
         Arrow::Binary => {
             let array = column.as_binary::<i32>();
-            let (offsets, data) = (array.value_offsets(), array.value_data());
+            let offsets = array.value_offsets();
+            let data = array.value_data();
             fold_hashes(nulls, rows, first, out, |i| hash_bytes(&data[offsets[i] as usize..offsets[i + 1] as usize]));
         }
         Arrow::Null => fold_hashes(None, rows, first, out, |_| HASH_NULL),

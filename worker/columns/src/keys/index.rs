@@ -40,7 +40,8 @@ impl KeyHashIndex {
         if self.slots.is_empty() {
             return None;
         }
-        let (mask, tag) = (self.mask(), hash as u32);
+        let mask = self.mask();
+        let tag = hash as u32;
         let mut at = tag as usize & mask;
         loop {
             let slot = self.slots[at];

@@ -29,10 +29,7 @@ enum Module {
 
 impl Module {
     fn new(code: &[u8]) -> Result<Module> {
-        match is_native(code) {
-            true => Ok(Module::Native(code.to_vec())),
-            false => Sandbox::compile(code).map(Module::Sandboxed),
-        }
+        if is_native(code) { Ok(Module::Native(code.to_vec())) } else { Sandbox::compile(code).map(Module::Sandboxed) }
     }
 
     fn is(&self, code: &[u8]) -> bool {

@@ -47,14 +47,15 @@ pub(super) fn call(name: &str, columns: &[ArrayRef], rows: usize, ty: &DataType)
     drop(functions);
     let function = found.ok_or_else(|| format!("{name}: this binary was built without this function"))?;
     let result = function(columns, rows).map_err(|error| format!("{name}: {error}"))?;
-    match result.len() == rows && *result.data_type() == ty.to_arrow() {
-        true => Ok(result),
-        false => Err(format!(
+    if result.len() == rows && *result.data_type() == ty.to_arrow() {
+        Ok(result)
+    } else {
+        Err(format!(
             "{name}: the function returned {} values of type {}; expected: {rows} of {}",
             result.len(),
             result.data_type(),
             ty.to_arrow()
-        )),
+        ))
     }
 }
 

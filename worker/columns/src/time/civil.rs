@@ -93,7 +93,8 @@ pub const fn iso_week(days: i64) -> (i64, u32) {
 pub fn add_months(days: i64, months: i64) -> Option<i64> {
     let (year, month, day) = civil_from_days(days);
     let total = year.checked_mul(12)?.checked_add(month as i64 - 1)?.checked_add(months)?;
-    let (year, month) = (total.div_euclid(12), total.rem_euclid(12) as u32 + 1);
+    let year = total.div_euclid(12);
+    let month = total.rem_euclid(12) as u32 + 1;
     Some(days_from_civil(year, month, day.min(days_in_month(year, month))))
 }
 
@@ -112,7 +113,8 @@ fn number(text: &[u8], at: &mut usize, max: usize) -> Option<u32> {
 /// Parses two digits at `at`. Returns a value over 99 if they are not digits.
 #[inline(always)]
 fn two(text: &[u8], at: usize) -> u32 {
-    let (tens, ones) = (text[at].wrapping_sub(b'0'), text[at + 1].wrapping_sub(b'0'));
+    let tens = text[at].wrapping_sub(b'0');
+    let ones = text[at + 1].wrapping_sub(b'0');
     if tens > 9 || ones > 9 { 255 } else { tens as u32 * 10 + ones as u32 }
 }
 
@@ -127,7 +129,8 @@ fn date_at(text: &[u8], at: &mut usize) -> Option<i64> {
     let (year, month, day);
     if text.len() >= *at + 10 && text[*at + 4] == b'-' && text[*at + 7] == b'-' {
         let here = *at;
-        let (century, rest) = (two(text, here), two(text, here + 2));
+        let century = two(text, here);
+        let rest = two(text, here + 2);
         (month, day) = (two(text, here + 5), two(text, here + 8));
         if century <= 99 && rest <= 99 && month <= 99 && day <= 99 {
             *at += 10;

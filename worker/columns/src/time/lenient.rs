@@ -194,11 +194,13 @@ impl Scan<'_> {
         if matches!(digits, 8 | 12 | 14) {
             // A compact date such as `20260314`, possibly followed by the time without a separator.
             self.at = start + 8;
-            let (month, day) = (self.pair(4 + start), self.pair(6 + start));
+            let month = self.pair(4 + start);
+            let day = self.pair(6 + start);
             return Ok((Some((self.pair(start) * 100 + self.pair(start + 2)) as i64), month, day));
         }
         self.ordinal();
-        let (separator, between) = (self.peek(), self.at);
+        let separator = self.peek();
+        let between = self.at;
         if !self.skip(BETWEEN) {
             return Err(DateParseError::Form);
         }
@@ -229,7 +231,8 @@ impl Scan<'_> {
         }
         let year = if last_digits == 2 { short_year(last) } else { last };
         let first = first as u32;
-        let (days_first, months_first) = (checked_date(year, second, first), checked_date(year, first, second));
+        let days_first = checked_date(year, second, first);
+        let months_first = checked_date(year, first, second);
         // Every locale that writes dates with dots puts the day first.
         let order = order.or((separator == b'.').then_some(DateOrder::DayFirst));
         let day_first = match order {
@@ -269,7 +272,9 @@ impl Scan<'_> {
         self.skip(b" ");
         let start = self.at;
         let (value, digits) = self.number()?;
-        let (mut hour, mut minute, mut second) = (value as u32, 0, 0);
+        let mut hour = value as u32;
+        let mut minute = 0;
+        let mut second = 0;
         let mut whole = false;
         if behind_date && matches!(digits, 4 | 6) {
             (hour, minute) = (self.pair(start), self.pair(start + 2));

@@ -201,7 +201,8 @@ fn write_numbers<T: Number>(values: &[T], into: &mut Vec<u8>) -> Result<()> {
 /// Writes each distinct string once, and its index for each row; or all strings, if few are repeated.
 fn write_strings(strings: &BinaryArray, into: &mut Vec<u8>) -> Result<()> {
     let mut known: HashMap<&[u8], i64, foldhash::fast::FixedState> = HashMap::default();
-    let (mut different, mut which) = (Vec::new(), Vec::with_capacity(strings.len()));
+    let mut different = Vec::new();
+    let mut which = Vec::with_capacity(strings.len());
     for text in strings.iter().flatten() {
         which.push(*known.entry(text).or_insert_with(|| {
             different.push(text);
@@ -300,9 +301,10 @@ impl<'a> Input<'a> {
     /// Reads a count of items, and checks that this many items of `size` bytes fit the allocation limit.
     fn count(&mut self, size: u64) -> Result<usize> {
         let count = decode_varint(&mut self.bytes).map_err(|_| damaged())?;
-        match count.checked_mul(size).is_some_and(|bytes| bytes <= self.budget_bytes) {
-            true => Ok(count as usize),
-            false => Err(damaged()),
+        if count.checked_mul(size).is_some_and(|bytes| bytes <= self.budget_bytes) {
+            Ok(count as usize)
+        } else {
+            Err(damaged())
         }
     }
 
@@ -314,11 +316,10 @@ impl<'a> Input<'a> {
     /// Reads a buffer of `length` bytes that [`write_bytes`] has written.
     fn buffer(&mut self, length: usize) -> Result<Buffer> {
         self.reserve(length as u64)?;
-        let (is_packed, part) = (self.byte()? != 0, self.part()?);
-        let bytes = match is_packed {
-            true => zstd::bulk::decompress(part, length).corrupt(|| "its rows".into())?,
-            false => part.to_vec(),
-        };
+        let is_packed = self.byte()? != 0;
+        let part = self.part()?;
+        let bytes =
+            if is_packed { zstd::bulk::decompress(part, length).corrupt(|| "its rows".into())? } else { part.to_vec() };
         if bytes.len() == length { Ok(aligned(bytes)) } else { Err(damaged()) }
     }
 

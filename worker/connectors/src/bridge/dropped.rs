@@ -55,12 +55,13 @@ impl DroppedRecords {
                 return;
             };
             let behind = first + u64::from(count);
-            match rows::is_silent(count, body) {
-                false => self.rows += behind - next,
-                true => match self.silent.last_mut() {
+            if rows::is_silent(count, body) {
+                match self.silent.last_mut() {
                     Some((_, to)) if *to == first => *to = behind,
                     _ => self.silent.push((first, behind)),
-                },
+                }
+            } else {
+                self.rows += behind - next
             }
             next = behind;
         }

@@ -40,7 +40,8 @@ impl StreamIdentity {
 
     /// Fails if the table's options name another stream or site than the one that the stored rows were written for.
     pub fn check(&self, options: &Options) -> Result<()> {
-        let (was, is) = ((&self.stream, &self.site), (&options.stream, &options.site));
+        let was = (&self.stream, &self.site);
+        let is = (&options.stream, &options.site);
         if was == is {
             return Ok(());
         }
@@ -55,7 +56,8 @@ impl StreamIdentity {
 
 /// Replaces the file atomically: after a crash it has the old or the new content.
 pub fn write_durably(directory: &Path, name: &str, value: &impl Serialize) -> Result<()> {
-    let (path, new) = (directory.join(name), directory.join(format!("{name}.new")));
+    let path = directory.join(name);
+    let new = directory.join(format!("{name}.new"));
     let failed = || format!("cannot write `{}`", path.display());
     let bytes = serde_json::to_vec(value).internal(failed)?;
     let written = File::create(&new).and_then(|mut file| {

@@ -20,7 +20,8 @@ pub fn go_back(
     };
     let mut journal = open().map_err(failed)?;
     if known.is_none() && journal.next() > journal.first() {
-        let (first, last) = (journal.first(), journal.next() - 1);
+        let first = journal.first();
+        let last = journal.next() - 1;
         tracing::warn!(
             "{name}: the job starts fresh; rows {first} to {last} of the sink's log are deleted, even if they \
          have not been sent"

@@ -314,7 +314,8 @@ impl BridgeReceiver {
         });
         let say = |answer| Action::Say { session, answer };
         let known = &mut site.cursor;
-        let (generation, is_ours) = (hello.generation, follows(&hello.starts, &known.read.starts));
+        let generation = hello.generation;
+        let is_ours = follows(&hello.starts, &known.read.starts);
         // A lower generation (fencing token) means that an outdated copy of the site's log has connected. Only one copy may send.
         let is_old = generation > 0 && generation < known.generation && !is_ours;
         let other = site.session.as_ref().is_some_and(|other| other.id != session);
@@ -337,14 +338,16 @@ impl BridgeReceiver {
             if renews { known.generation.max(self.generations) + 1 } else { known.generation.max(generation) };
         known.turn_to(hello.starts, if renews { hello.end } else { u64::MAX });
         let read = &mut known.read;
-        let (first, mut received) = (hello.first, None);
+        let first = hello.first;
+        let mut received = None;
         if waits {
             if site.durable_generation >= known.generation {
                 actions.push(say(Answer::Renew(known.generation)));
             }
         } else {
             if first > read.next {
-                let (from, to) = (read.next, first);
+                let from = read.next;
+                let to = first;
                 let within = |span: &Span| span.to.min(to).saturating_sub(span.from.max(from));
                 let rows = (to - from).saturating_sub(hello.silent.iter().map(within).sum());
                 actions.push(Action::Lost { site: hello.site, from, to, rows });
@@ -395,7 +398,8 @@ impl BridgeReceiver {
 
 impl Site {
     fn new(cursor: SiteCursor) -> Site {
-        let (snapshots, kept) = (VecDeque::new(), VecDeque::new());
+        let snapshots = VecDeque::new();
+        let kept = VecDeque::new();
         Site { durable_generation: cursor.generation, cursor, before: None, session: None, snapshots, kept }
     }
 
@@ -417,7 +421,8 @@ impl Site {
             self.kept.pop_front();
         }
         let Some(Session { id, received, acked, .. }) = &mut self.session else { return Vec::new() };
-        let (session, mut actions) = (*id, Vec::new());
+        let session = *id;
+        let mut actions = Vec::new();
         if was_waiting && self.cursor.generation <= self.durable_generation && received.is_none() {
             actions.push(Action::Say { session, answer: Answer::Renew(self.cursor.generation) });
         }

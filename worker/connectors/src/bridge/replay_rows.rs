@@ -72,7 +72,8 @@ impl RepeatedRowDropper {
             DataType::Timestamp(TimeUnit::Nanosecond, _) => 1_000_000,
             _ => 1,
         };
-        let (mut wide, mut hashes) = (Vec::new(), Vec::new());
+        let mut wide = Vec::new();
+        let mut hashes = Vec::new();
         let ticks = as_i64(column, &mut wide);
         let time = |row: usize| {
             column.is_valid(row).then(|| ticks[row].div_euclid(per_milli).saturating_add(self.time.offset_ms))

@@ -192,32 +192,31 @@ impl ChunkDecoder {
         let mut schema = part(&mut bytes)?;
         self.runs = take_runs(&mut schema)?;
         let metadata = part(&mut bytes)?;
-        let body = match metadata.is_empty() {
-            true => part(&mut bytes)?,
-            false => {
-                let length = root_as_message(&metadata).corrupt(|| "its rows".into())?.bodyLength();
-                let length = usize::try_from(length).ok().filter(|length| *length <= bytes.len());
-                bytes.split_to(length.ok_or_else(damaged)?)
-            }
+        let body = if metadata.is_empty() {
+            part(&mut bytes)?
+        } else {
+            let length = root_as_message(&metadata).corrupt(|| "its rows".into())?.bodyLength();
+            let length = usize::try_from(length).ok().filter(|length| *length <= bytes.len());
+            bytes.split_to(length.ok_or_else(damaged)?)
         };
         let time = SiteEventTime::read(&bytes).ok_or_else(damaged)?;
         if schema.is_empty() && body.is_empty() {
             return Ok((RecordBatch::new_empty(self.schema.clone()), time));
         }
         if self.known.as_ref().is_none_or(|(known, ..)| *known != schema) {
-            let (theirs, origins) = match metadata.is_empty() {
-                true => {
-                    let schema = zstd::bulk::decompress(&schema, SCHEMA_BYTES_MAX).corrupt(|| "its columns".into())?;
-                    self.match_columns(&schema)?
-                }
-                false => self.match_columns(&schema)?,
+            let (theirs, origins) = if metadata.is_empty() {
+                let schema = zstd::bulk::decompress(&schema, SCHEMA_BYTES_MAX).corrupt(|| "its columns".into())?;
+                self.match_columns(&schema)?
+            } else {
+                self.match_columns(&schema)?
             };
             self.known = Some((schema, theirs, origins));
         }
         let Some((_, theirs, origins)) = &mut self.known else { return Err(damaged()) };
-        let batch = match metadata.is_empty() {
-            true => columns::read(theirs, &body)?,
-            false => decode(theirs, EncodedBatch { metadata, body }).corrupt(|| "its rows".into())?,
+        let batch = if metadata.is_empty() {
+            columns::read(theirs, &body)?
+        } else {
+            decode(theirs, EncodedBatch { metadata, body }).corrupt(|| "its rows".into())?
         };
         let batch = batch.slice(skip.min(batch.num_rows()), batch.num_rows().saturating_sub(skip));
         let rows = batch.num_rows();
@@ -246,16 +245,19 @@ impl ChunkDecoder {
         let theirs = Schema::try_from(theirs).corrupt(|| "its columns".into())?;
         let mut origins = Vec::with_capacity(self.source.physical.fields.len());
         for (at, field) in self.source.physical.fields.iter().enumerate() {
-            let found = match self.is_part {
-                true => sent_as(field, &theirs),
-                false => theirs.fields.iter().position(|their| their.name == field.name),
+            let found = if self.is_part {
+                sent_as(field, &theirs)
+            } else {
+                theirs.fields.iter().position(|their| their.name == field.name)
             };
             origins.push(match found {
                 _ if self.source.metadata.iter().any(|(column, _)| *column == at) => ChunkColumnOrigin::Site,
                 Some(found) if theirs.fields[found].ty == field.ty => ChunkColumnOrigin::Column(found),
                 Some(found) if self.is_part => ChunkColumnOrigin::Cast(cast(&theirs, found, field)?),
                 Some(found) => {
-                    let (name, sent, wanted) = (&field.name, &theirs.fields[found].ty, &field.ty);
+                    let name = &field.name;
+                    let sent = &theirs.fields[found].ty;
+                    let wanted = &field.ty;
                     return Err(Error::invalid(format!(
                         "column `{name}` is sent as {sent} and declared here as {wanted}"
                     )));

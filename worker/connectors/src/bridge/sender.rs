@@ -79,7 +79,8 @@ impl BridgeSender {
     /// `starts`: the log's history, one entry per start of the job, including the current one.
     pub fn new(stream: &str, site: &str, generation: u64, starts: Vec<Start>, end: u64) -> BridgeSender {
         assert!(!starts.is_empty(), "a log's history has at least one job start");
-        let (stream, site) = (stream.to_owned(), site.to_owned());
+        let stream = stream.to_owned();
+        let site = site.to_owned();
         BridgeSender { stream, site, generation, starts, first: 0, end, said: end, released: 0, phase: Phase::Offline }
     }
 

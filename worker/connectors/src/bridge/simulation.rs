@@ -214,7 +214,8 @@ impl World {
             // The checkpoint had completed before the crash, but the sink was not notified.
             self.record(at, end);
         }
-        let (older, copies) = (self.rng.random_ratio(1, 4), self.rng.random_ratio(1, 4));
+        let older = self.rng.random_ratio(1, 4);
+        let copies = self.rng.random_ratio(1, 4);
         let random_id = self.rng.random();
         let is_newest = at + 1 == self.sites.len();
         let site = &mut self.sites[at];
@@ -258,12 +259,14 @@ impl World {
         // A fenced site's job fails, and restarts once the parent has noticed that its last connection is lost.
         if at + 1 == self.sites.len() && std::mem::take(&mut self.sites[at].fenced) {
             (1..=self.sessions).for_each(|session| drop(self.receiver.step(receiver::Event::Lost { session })));
-            let (site, random_id) = (&mut self.sites[at], self.rng.random());
+            let site = &mut self.sites[at];
+            let random_id = self.rng.random();
             site.stop(site.rows.len() as u64);
             site.start(random_id);
         }
         self.sessions += 1;
-        let (up, down) = (VecDeque::new(), VecDeque::new());
+        let up = VecDeque::new();
+        let down = VecDeque::new();
         self.sites[at].link = Some(SimulatedBridgeLink { session: self.sessions, up, down });
         let first = self.sites[at].first;
         self.notify_sender(at, sender::Event::Connected { first })
@@ -329,7 +332,8 @@ impl World {
 
     /// Delivers one message in either direction.
     fn carry(&mut self, at: usize) -> Checked {
-        let (loses, repeats) = (self.one_in(60), self.one_in(60));
+        let loses = self.one_in(60);
+        let repeats = self.one_in(60);
         let up = self.rng.random_bool(0.5);
         let Some(link) = &mut self.sites[at].link else { return Ok(()) };
         if up {
@@ -404,7 +408,8 @@ impl World {
     fn read(&mut self) -> Checked {
         let Some((chunk, from, action)) = self.receiver.take("a") else { return Ok(()) };
         if self.one_in(30) {
-            let (lost, counted) = (self.state.lost.clone(), self.lost);
+            let lost = self.state.lost.clone();
+            let counted = self.lost;
             // Simulate rows that the receiving table rejects. Their site may reconnect before the receiver learns of
             // the rejection.
             self.answer(vec![action])?;

@@ -201,7 +201,8 @@ impl BridgeSink {
         // compatible versions. A receiver at a user-set address may be older.
         let form = if options.address.is_empty() { ChunkEncoding::Columns } else { ChunkEncoding::Message };
         let now_ms = place.now_ms.max(0) as u64;
-        let (first, mut unacknowledged) = (released.max(journal.first()), BacklogTracker::default());
+        let first = released.max(journal.first());
+        let mut unacknowledged = BacklogTracker::default();
         if first < end {
             let since_ms = if since_ms == 0 { now_ms } else { since_ms };
             unacknowledged.written(first, end - first, journal.bytes(), since_ms);
@@ -308,7 +309,8 @@ impl BridgeSink {
     fn drop_oldest(&mut self) -> Result<()> {
         // The log never deletes its last durable file, which records the current record number; so sync the newest file first.
         self.journal.sync().unavailable(|| format!("{}: its log", self.name))?;
-        let (first, released) = (self.journal.first(), self.progress.released());
+        let first = self.journal.first();
+        let released = self.progress.released();
         let end = self.journal.old(self.progress.committed());
         let (dropped, end) = self.dropped.as_mut().zip(end).expect("the remedy of a log that has such a file");
         let before = dropped.rows;
@@ -354,7 +356,8 @@ impl BridgeSink {
     /// Appends a chunk of `count` log records. `rows` of them are rows; the others hold a watermark or the end of the input.
     fn append(&mut self, count: u32, rows: u64, body: &[u8]) -> Result<()> {
         if body.len() as u64 > CHUNK_BYTES_MAX {
-            let (rows, most) = (if count == 1 { "a row" } else { "some rows" }, CHUNK_BYTES_MAX >> 20);
+            let rows = if count == 1 { "a row" } else { "some rows" };
+            let most = CHUNK_BYTES_MAX >> 20;
             return Err(Error::invalid(format!(
                 "{}: cannot send {rows} of {} bytes to the parent site; at most {most} MiB can be sent",
                 self.name,
@@ -383,7 +386,8 @@ impl BridgeSink {
                     }
                 }
             };
-            let (released, held_bytes) = (self.progress.released(), self.held_bytes);
+            let released = self.progress.released();
+            let held_bytes = self.held_bytes;
             self.floor(released);
             if self.held_bytes < held_bytes {
                 continue;
@@ -497,7 +501,9 @@ impl Sink for BridgeSink {
         let end = self.journal.sync().unavailable(|| format!("{}: its log", self.name))?;
         self.prepared.push_back((epoch, end));
         (self.fresh_bytes, self.asked) = (0, false);
-        let (log, identity, released) = (self.journal.id(), self.progress.identity(), self.progress.released());
+        let log = self.journal.id();
+        let identity = self.progress.identity();
+        let released = self.progress.released();
         let (_, _, since_ms) = self.unacknowledged.since(released, end);
         let sent_rows = self.positions.sent_rows.clone();
         let position = Position { version: VERSION, log, end, identity, released, since_ms, sent_rows };

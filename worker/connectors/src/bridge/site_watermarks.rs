@@ -250,7 +250,8 @@ impl SiteWatermarks {
     /// Registers a site that has connected for the first time, or again after its input had ended.
     pub fn meet(&mut self, site: &str, now_ms: i64) {
         let joins = self.hears && now_ms >= self.settled_ms;
-        let (is_new, before) = (!self.knows(site), self.partitions.get(site).copied().unwrap_or_default());
+        let is_new = !self.knows(site);
+        let before = self.partitions.get(site).copied().unwrap_or_default();
         let SitePartition { overdue, came_late, .. } = before;
         let joined_ms = joins.then_some(now_ms);
         let partition =
@@ -412,10 +413,7 @@ impl SiteWatermarks {
                 (partition.kept.behind, partition.lag) = (true, None);
             }
             partition.is_read = link.is_connected && !link.has_backlog;
-            match link.is_gone {
-                true => self.end(site),
-                false => self.report(site),
-            }
+            if link.is_gone { self.end(site) } else { self.report(site) }
         }
         for partition in
             self.partitions.values_mut().filter(|partition| partition.is_read || partition.number.is_none())
@@ -482,7 +480,8 @@ impl SiteWatermarks {
     pub fn kept(&self) -> impl Iterator<Item = (&String, SiteTimeSnapshot)> {
         self.partitions.iter().map(|(site, partition)| {
             let joins = partition.joined_ms.is_some() && !partition.kept.behind;
-            let (behind, apart) = (partition.kept.behind || joins, self.apart && partition.counts());
+            let behind = partition.kept.behind || joins;
+            let apart = self.apart && partition.counts();
             (site, SiteTimeSnapshot { away: self.absences.of(site), behind, joins, apart, ..partition.kept })
         })
     }

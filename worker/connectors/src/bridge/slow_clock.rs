@@ -62,7 +62,8 @@ impl EventTimePace {
             return false;
         }
         if let Some((first, first_ms)) = self.first {
-            let (advanced_ms, passed_ms) = (watermark.saturating_sub(first), now_ms.saturating_sub(first_ms));
+            let advanced_ms = watermark.saturating_sub(first);
+            let passed_ms = now_ms.saturating_sub(first_ms);
             if advanced_ms.abs_diff(passed_ms) <= (passed_ms / 2).max(JITTER_MS).unsigned_abs() {
                 self.steady = self.steady.saturating_add(1);
                 return passed_ms >= STEADY_MS && self.steady >= STEADY_WATERMARKS;

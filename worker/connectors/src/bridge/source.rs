@@ -97,7 +97,9 @@ impl BridgeSource {
         restored: &[Vec<u8>],
         clock: ProcessingClock,
     ) -> Result<BridgeSource> {
-        let (mut cursors, mut kept, mut settled_ms) = (BTreeMap::new(), None, None);
+        let mut cursors = BTreeMap::new();
+        let mut kept = None;
+        let mut settled_ms = None;
         let mut replays = BTreeMap::new();
         let mut positions = BTreeMap::new();
         for blob in restored.iter().filter(|_| place.index == 0) {
@@ -117,7 +119,8 @@ impl BridgeSource {
                 continue;
             }
             if position.stream != options.stream {
-                let (was, is) = (position.stream, &options.stream);
+                let was = position.stream;
+                let is = &options.stream;
                 return Err(Error::invalid(format!(
                     "option 'stream' was '{was}' at the checkpoint and is '{is}'; start fresh, or restore \
                      the option's previous value"
@@ -193,7 +196,8 @@ impl BridgeSource {
         let mut partitions: BTreeMap<String, SiteTimeSnapshot> =
             self.partitions.kept().map(|(site, lane)| (site.clone(), lane)).collect();
         let site = |(site, cursor): (&String, &SiteCursor)| {
-            let (lane, replay) = (partitions.remove(site).unwrap_or_default(), self.replays.get(site).cloned());
+            let lane = partitions.remove(site).unwrap_or_default();
+            let replay = self.replays.get(site).cloned();
             (
                 site.clone(),
                 SitePosition { cursor: cursor.clone(), lane, replay, arrived: self.positions.get(site).cloned() },
@@ -216,7 +220,9 @@ impl BridgeSource {
 
     /// Rejects a chunk whose rows do not fit this table. They stay at their site, and do not hold up other sites.
     fn refuse(&mut self, site: &str, chunk: &ReceivedChunk, from: u64, error: &Error) {
-        let (table, first, last) = (&self.table, chunk.first.max(from), chunk.end - 1);
+        let table = &self.table;
+        let first = chunk.first.max(from);
+        let last = chunk.end - 1;
         let what = format!(
             "table \"{table}\" cannot take rows {first} to {last}, which stay in the sending site's log: {error}"
         );
@@ -296,7 +302,8 @@ impl Source for BridgeSource {
         }
         let batch = match &mut self.repeats {
             Some(repeats) => {
-                let (sites, filter) = (self.replays.len(), self.replays.entry(site.clone()).or_default());
+                let sites = self.replays.len();
+                let filter = self.replays.entry(site.clone()).or_default();
                 repeats.apply(filter, batch, time.watermark, sites, now_ms)?
             }
             None if self.rows.runs.is_empty() => batch,

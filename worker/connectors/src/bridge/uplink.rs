@@ -194,7 +194,8 @@ impl BridgeUplink {
     }
 
     async fn run(&mut self) {
-        let (mut pause, mut logged) = (PAUSE_MIN, BTreeSet::new());
+        let mut pause = PAUSE_MIN;
+        let mut logged = BTreeSet::new();
         for attempt in 0.. {
             let urls = self.above.urls.urls();
             let url = urls[attempt % urls.len()].clone();

@@ -25,7 +25,8 @@ impl RevealedAddress {
     ) -> Result<RevealedAddress, String> {
         let reveal =
             |template| secrets.reveal(template).map(|it| it.expose().to_owned()).map_err(|error| error.message);
-        let (url, mut hidden) = (reveal(&camera.url)?, secrets.values(&camera.url).map_err(|error| error.message)?);
+        let url = reveal(&camera.url)?;
+        let mut hidden = secrets.values(&camera.url).map_err(|error| error.message)?;
         if CameraKind::of(&url)? != camera.kind {
             return Err("a secret must not be the whole address; write it like 'rtsp://host/${secret:name}'".into());
         }
@@ -52,8 +53,8 @@ impl RevealedAddress {
             Some(address) if !scheme.ends_with('s') => SocketAddr::new(*address, port).to_string(),
             _ => format!("{host}:{port}"),
         };
-        let (username, password) =
-            (options.username.as_ref().map(reveal).transpose()?, options.password.as_ref().map(reveal).transpose()?);
+        let username = options.username.as_ref().map(reveal).transpose()?;
+        let password = options.password.as_ref().map(reveal).transpose()?;
         let password = password.unwrap_or_default();
         let credentials =
             username.map(|name| format!("{}:{}@", escaped(&name), escaped(&password))).unwrap_or_default();

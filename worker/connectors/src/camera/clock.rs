@@ -27,7 +27,8 @@ impl StreamClock {
             (self.burst_since_ms, self.offsets) = (Some(arrival_ms), [(arrival_ms, arrival_ms - stream_ms)].into());
             return None;
         };
-        let (streamed_ms, waited_ms) = (stream_ms - previous_stream_ms, arrival_ms - previous_arrival_ms);
+        let streamed_ms = stream_ms - previous_stream_ms;
+        let waited_ms = arrival_ms - previous_arrival_ms;
         // A jump forward needs no rule, because it gives the least offset.
         if streamed_ms <= 0 || waited_ms < 0 {
             self.offsets.clear();

@@ -88,9 +88,11 @@ impl CameraFeeds {
 
     /// Takes at most `most` rows, sorted by time.
     pub fn take(&mut self, most: usize, now_ms: i64) -> Vec<CameraFrame> {
-        let (mut rows, mut without_rows) = (Vec::new(), 0);
+        let mut rows = Vec::new();
+        let mut without_rows = 0;
         while rows.len() < most && without_rows < self.cameras.len() {
-            let (camera, feed) = (self.turn, &mut self.cameras[self.turn]);
+            let camera = self.turn;
+            let feed = &mut self.cameras[self.turn];
             if now_ms.saturating_sub(feed.heard_ms) > self.timeout_ms as i64 {
                 feed.failure.get_or_insert_with(|| format!("no frame has arrived for {} s", self.timeout_ms / 1000));
             }

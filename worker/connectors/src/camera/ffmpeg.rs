@@ -335,7 +335,8 @@ fn input(command: &mut Command, kind: CameraKind, url: &str, timeout_ms: u64, se
     };
     command.args(["-protocol_whitelist", protocols, "-format_whitelist", formats]);
     command.args("-analyzeduration 500000 -fpsprobesize 0 -safe 0 -f concat -i pipe:0".split(' '));
-    let (quoted, timeout_us) = (url.replace('\'', r"'\''"), timeout_ms * 1000);
+    let quoted = url.replace('\'', r"'\''");
+    let timeout_us = timeout_ms * 1000;
     format!(
         "ffconcat version 1.0\nfile '{quoted}'\noption timeout {timeout_us}\noption analyzeduration 1000000\noption fpsprobesize 0\n{settings}"
     )

@@ -70,7 +70,8 @@ impl LiveCameras {
             fatal: Mutex::default(),
             is_closed: AtomicBool::new(false),
         });
-        let (problem, lost_ms) = (place.stall_reasons.reporter(), lost_ms.unwrap_or(0).max(0) as u64);
+        let problem = place.stall_reasons.reporter();
+        let lost_ms = lost_ms.unwrap_or(0).max(0) as u64;
         let mut cameras = LiveCameras { shared, threads: Vec::new(), problem, reported_ms: now_ms, lost_ms };
         for camera in 0..options.cameras.len() {
             let shared = cameras.shared.clone();
@@ -88,7 +89,8 @@ impl SharedCameras {
     }
 
     fn watch(&self, camera: usize) {
-        let (name, mut failures) = (&self.options.cameras[camera].name, 0);
+        let name = &self.options.cameras[camera].name;
+        let mut failures = 0;
         loop {
             let Err(error) = self.read(camera, &mut failures);
             if self.is_closed.load(Ordering::Relaxed) {
@@ -114,7 +116,8 @@ impl SharedCameras {
     fn read(&self, camera: usize, failures: &mut u64) -> Result<std::convert::Infallible> {
         let address = &self.options.cameras[camera];
         let mut decoder = FrameDecoder::open(address, &self.options, &self.secrets, 0)?;
-        let (mut clock, mut gate) = (StreamClock::default(), MotionGate::new(self.options.still_interval_ms));
+        let mut clock = StreamClock::default();
+        let mut gate = MotionGate::new(self.options.still_interval_ms);
         let mut wait_ms = self.options.timeout_ms + FIRST_FRAME_MS;
         let mut freeze = FreezeDetector::new(self.options.frozen_timeout_ms);
         let mut was_frozen = false;

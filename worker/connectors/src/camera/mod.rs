@@ -98,13 +98,16 @@ impl Connector for CameraConnector {
         arguments: crate::connector::SourceArguments<'_>,
     ) -> crate::error::Result<Box<dyn crate::Source>> {
         let crate::connector::SourceArguments { mut opening, source, restored, clock } = arguments;
-        let (mut options, place) = (CameraOptions::parse(&mut opening.options)?, opening.place);
-        let (is_live, positions) = (options.is_live(), source::restored(restored)?);
+        let mut options = CameraOptions::parse(&mut opening.options)?;
+        let place = opening.place;
+        let is_live = options.is_live();
+        let positions = source::restored(restored)?;
         options.cameras =
             options.cameras.into_iter().skip(place.index as usize).step_by(place.parallelism as usize).collect();
-        let frames: Box<dyn source::FrameSupply> = match is_live {
-            true => Box::new(live::LiveCameras::open(&options, place, &positions, clock)?),
-            false => Box::new(video::VideoFiles::open(&options, place, &positions, clock)?),
+        let frames: Box<dyn source::FrameSupply> = if is_live {
+            Box::new(live::LiveCameras::open(&options, place, &positions, clock)?)
+        } else {
+            Box::new(video::VideoFiles::open(&options, place, &positions, clock)?)
         };
         Ok(Box::new(source::CameraSource::new(source, &options, is_live, frames)))
     }

@@ -125,7 +125,8 @@ impl CameraOptions {
             return Err(URL.missing(options));
         }
         cameras.sort_by(|a, b| a.name.cmp(&b.name));
-        let (username, password) = (USERNAME.template(options)?, PASSWORD.secret(options)?);
+        let username = USERNAME.template(options)?;
+        let password = PASSWORD.secret(options)?;
         if password.is_some() && username.is_none() {
             return Err(USERNAME.missing(options));
         }
@@ -175,13 +176,12 @@ impl CameraKind {
             _ => return Err(format!("the address has an unknown scheme; accepted: {ADDRESS}")),
         };
         // A password may contain a slash, so an `@` counts anywhere before the query.
-        match rest.split('?').next().is_some_and(|front| front.contains('@')) {
-            true => {
-                Err("the address contains a user or password; use 'username' and 'password' = '${secret:name}', and \
+        if rest.split('?').next().is_some_and(|front| front.contains('@')) {
+            Err("the address contains a user or password; use 'username' and 'password' = '${secret:name}', and \
                  write any other `@` as %40"
-                    .into())
-            }
-            false => Ok(kind),
+                .into())
+        } else {
+            Ok(kind)
         }
     }
 }

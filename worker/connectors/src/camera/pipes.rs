@@ -39,7 +39,8 @@ impl PipedChild {
     /// Starts the command, and writes `input`, which must fit into a pipe, to its standard input.
     pub fn spawn(mut command: Command, input: &str) -> io::Result<PipedChild> {
         let [(first, first_end), (second, second_end), (stderr, stderr_end)] = [io::pipe()?, io::pipe()?, io::pipe()?];
-        let (second_descriptor, parent) = (second_end.as_raw_fd(), std::process::id());
+        let second_descriptor = second_end.as_raw_fd();
+        let parent = std::process::id();
         let prepare = move || {
             // SAFETY: these calls are async-signal-safe, and change only the child.
             let is_ready = unsafe {

@@ -69,7 +69,9 @@ impl VideoFiles {
             if file.position.as_ref().is_none_or(|position| !position.has_ended) {
                 // Together the files decode one batch ahead.
                 let (events, receiver) = sync_channel(batch_images() / options.cameras.len());
-                let (camera, options, secrets) = (camera.clone(), options.clone(), place.secrets.clone());
+                let camera = camera.clone();
+                let options = options.clone();
+                let secrets = place.secrets.clone();
                 let reader = VideoReader { camera, options, secrets, events, is_closed: videos.is_closed.clone() };
                 let resumed = file.position.clone();
                 let thread = std::thread::Builder::new().name("video".into()).spawn(move || reader.run(resumed));

@@ -104,7 +104,9 @@ fn parse_field(options: &mut TableOptions, field: &Field) -> Result<DatagenField
         return sequence(options, field);
     }
     if field.ty.is_timestamp() {
-        let (start, step, disorder) = (own(TIME_START), own(TIME_STEP), own(TIME_DISORDER));
+        let start = own(TIME_START);
+        let step = own(TIME_STEP);
+        let disorder = own(TIME_DISORDER);
         let grows = [&start, &step, &disorder].iter().any(|option| option.peek(options).is_some());
         let start_ms = start.get(options, |text| match text {
             "now" => Some(None),
@@ -124,7 +126,8 @@ fn parse_field(options: &mut TableOptions, field: &Field) -> Result<DatagenField
             format!("option '{}': column `{}` is NOT NULL, so its null rate must be 0", of_nulls.name, field.name);
         return Err(of_nulls.error(options, what));
     }
-    let (min, max) = (own(MIN), own(MAX));
+    let min = own(MIN);
+    let max = own(MAX);
     Ok(match &field.ty {
         DataType::Int8 | DataType::Int16 | DataType::Int32 | DataType::Int64 => {
             let (low, high) = integer_range(&field.ty);
@@ -198,8 +201,10 @@ fn sequence(options: &mut TableOptions, field: &Field) -> Result<DatagenField, O
         let bound: Option<i64> = units::parse_number(&text);
         bound.filter(|n| (low..=high).contains(n)).ok_or_else(|| options.unaccepted(option.key(), &text, &expected))
     };
-    let (first, last) = (own(START), own(END));
-    let (start, end) = (bound(&first)?, bound(&last)?);
+    let first = own(START);
+    let last = own(END);
+    let start = bound(&first)?;
+    let end = bound(&last)?;
     ordered(options, &first, &last, start <= end)?;
     Ok(DatagenField::Sequence { start, end })
 }

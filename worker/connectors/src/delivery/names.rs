@@ -76,7 +76,8 @@ impl NameTemplate {
         let zone = PatternZone::parse(&zone)
             .map_err(|why| TIME_ZONE.error(options, format!("option '{}': {why}", TIME_ZONE.name)))?;
         let wrong = |what: String| opt.error(options, format!("option '{}': {what}", opt.name));
-        let (mut pieces, mut rest) = (Vec::new(), text);
+        let mut pieces = Vec::new();
+        let mut rest = text;
         while let Some((before, inside)) = rest.split_once('{') {
             let (inside, behind) =
                 inside.split_once('}').ok_or_else(|| wrong(format!("'{text}' has no closing '}}'")))?;

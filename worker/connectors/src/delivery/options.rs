@@ -118,7 +118,8 @@ impl WebSinkOptions {
         let timeout = |options: &mut TableOptions, opt: &OptionSpec| {
             opt.get(options, |text| parse_duration_ms(text).filter(|ms| *ms > 0))
         };
-        let (address, ca) = (address(options, url)?, CA.template(options)?);
+        let address = address(options, url)?;
+        let ca = CA.template(options)?;
         if ca.is_some() && address.as_str().starts_with("http://") {
             let what = format!("option 'tls.ca.pem' is set, but '{}' has no TLS, expected 'https://…'", url.name);
             return Err(CA.error(options, what));

@@ -189,7 +189,8 @@ impl<C: DeliveryClient> DeliveryThread<C> {
     fn run(mut self) {
         while let Some(mut parcel) = self.next() {
             // Measure the size first: the client may remove delivered rows from the payload.
-            let (bytes, rows) = (parcel.bytes(), parcel.rows() as usize);
+            let bytes = parcel.bytes();
+            let rows = parcel.rows() as usize;
             if let Err(error) = self.deliver(&mut parcel) {
                 lock(&self.shared.state).failed.get_or_insert(error);
                 self.shared.delivered.notify_all();

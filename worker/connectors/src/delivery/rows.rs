@@ -53,7 +53,9 @@ impl EncodedRows {
 
     /// Removes the rows that `keep` is false for.
     fn retain(&mut self, mut keep: impl FnMut(usize) -> bool) {
-        let (mut start, mut kept, mut bytes) = (0, 0, 0);
+        let mut start = 0;
+        let mut kept = 0;
+        let mut bytes = 0;
         for row in 0..self.ends.len() {
             let end = self.ends[row];
             if keep(row) {
@@ -110,7 +112,8 @@ pub(crate) struct EncodedRowBuffer<E> {
 impl<E: RequestRowEncoder> EncodedRowBuffer<E> {
     pub fn new(encoder: E, common: &WebSinkOptions, schema: &Schema, rejected: RejectedRows) -> EncodedRowBuffer<E> {
         let (rows, newest, replaced) = Default::default();
-        let (common, schema) = (common.clone(), schema.clone());
+        let common = common.clone();
+        let schema = schema.clone();
         EncodedRowBuffer { encoder, common, schema, rows, newest, replaced, separable: 0, rejected }
     }
 

@@ -240,7 +240,8 @@ impl<S: WebService> WebClient<S> {
             let why = format!("{}: {}", self.at(), masks.hide(&message));
             if code == ErrorCode::Invalid { DeliveryOutcome::Failed(Error::invalid(why)) } else { again(why) }
         })?;
-        let (status, after_ms) = (response.status(), request::retry_after_ms(response.headers()));
+        let status = response.status();
+        let after_ms = request::retry_after_ms(response.headers());
         let body = read(response, S::ANSWER_BYTES).await;
         Ok(WebResponse { status, body, after_ms, failures: self.failures, at: self.at(), masks })
     }

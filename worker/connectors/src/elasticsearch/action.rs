@@ -88,7 +88,8 @@ impl RequestRowEncoder for BulkActionEncoder {
     type Batch<'a> = PreparedDocuments<'a>;
 
     fn prepare<'a>(&mut self, batch: &'a RecordBatch) -> Result<PreparedDocuments<'a>> {
-        let (mut documents, mut ends) = (Vec::new(), Vec::new());
+        let mut documents = Vec::new();
+        let mut ends = Vec::new();
         self.documents.encode_rows(batch, &mut documents, &mut ends)?;
         let kinds = if self.changelog { Some(row_kinds(batch)?) } else { None };
         Ok(PreparedDocuments { views: self.texts.views(batch)?, kinds, documents, ends })

@@ -57,10 +57,13 @@ impl Bulk {
     /// Classifies the status and the error of an item or a request.
     fn classify(&self, status: StatusCode, error: &Value) -> StatusClass {
         match StatusClass::of(status) {
-            StatusClass::Refused | StatusClass::Misconfigured if blames_index(error) => match self.row_names_index {
-                true => StatusClass::Refused,
-                false => StatusClass::Misconfigured,
-            },
+            StatusClass::Refused | StatusClass::Misconfigured if blames_index(error) => {
+                if self.row_names_index {
+                    StatusClass::Refused
+                } else {
+                    StatusClass::Misconfigured
+                }
+            }
             StatusClass::Refused if remedy(error).is_some() => StatusClass::Misconfigured,
             class => class,
         }

@@ -72,7 +72,9 @@ fn as_in_java(view: &TypedColumnView<'_>, row: usize) -> Option<String> {
 /// Writes a time of day as Java's `LocalTime` does: the shortest of `HH:mm`, `HH:mm:ss`, and that with 3, 6 or 9 digits.
 fn write_local_time(out: &mut Vec<u8>, (seconds, nanos): (i64, u32)) {
     let start = out.len();
-    let (hour, minute, second) = (seconds / 3_600, seconds / 60 % 60, seconds % 60);
+    let hour = seconds / 3_600;
+    let minute = seconds / 60 % 60;
+    let second = seconds % 60;
     write!(out, "{hour:02}:{minute:02}:{second:02}.{nanos:09}").expect("writing to memory cannot fail");
     let length = match nanos {
         0 if second == 0 => 5,

@@ -260,9 +260,10 @@ impl FilesystemSource {
     fn wake(&mut self, index: usize, is_there: bool, monitor: &PathMonitor, now: i64) {
         let input = &mut self.inputs[index];
         let size = input.file.size;
-        let mut more = match input.file.regular {
-            true => size > input.seen && (is_there || input.handle.is_some()),
-            false => is_there && input.chunks[0].end == OPEN_END && input.partition.is_none(),
+        let mut more = if input.file.regular {
+            size > input.seen && (is_there || input.handle.is_some())
+        } else {
+            is_there && input.chunks[0].end == OPEN_END && input.partition.is_none()
         };
         if input.cut.is_some() {
             // A growing compressed file is decompressed from its start each time, so wait until it has grown by an eighth.
@@ -307,7 +308,8 @@ impl FilesystemSource {
             }
             if !is_gone && input.unread() > 0 {
                 monitor.lost_bytes += input.unread();
-                let (path, bytes) = (&input.file.path, input.unread());
+                let path = &input.file.path;
+                let bytes = input.unread();
                 tracing::error!(
                     "table \"{table}\": file \"{path}\" ends with {bytes} bytes without a line end; these \
                      bytes are not read as a row"
@@ -375,10 +377,12 @@ fn has_name(input: &InputFile) -> bool {
 }
 
 fn refused(input: &InputFile, file: &ListedFile) -> Error {
-    let (read, path) = (input.read_to(), &file.path);
-    let what = match file.size < read {
-        true => format!("file \"{path}\" was truncated to {} bytes of the {read} that had been read", file.size),
-        false => format!("file \"{path}\" was changed within the {read} bytes that had been read"),
+    let read = input.read_to();
+    let path = &file.path;
+    let what = if file.size < read {
+        format!("file \"{path}\" was truncated to {} bytes of the {read} that had been read", file.size)
+    } else {
+        format!("file \"{path}\" was changed within the {read} bytes that had been read")
     };
     Error::invalid(format!(
         "{what}; new rows must be appended, or come in a new file. To read the file again from its start, give it another name"

@@ -75,7 +75,8 @@ impl World {
     }
 
     fn append(&mut self, name: &str) {
-        let (path, lines) = (self.path(name), self.lines());
+        let path = self.path(name);
+        let lines = self.lines();
         self.log_step(format!("append to {name} up to {}", self.next));
         let mut file = fs::OpenOptions::new().create(true).append(true).open(&path).unwrap();
         let half = self.rng.random_range(0..lines.len());
@@ -142,13 +143,12 @@ impl World {
 
     fn pack(&mut self, name: &str) {
         let text = fs::read(self.path(name)).unwrap();
-        let (ending, packed) = match self.rng.random_bool(0.5) {
-            true => {
-                let mut encoder = flate2::write::GzEncoder::new(Vec::new(), flate2::Compression::fast());
-                encoder.write_all(&text).unwrap();
-                ("gz", encoder.finish().unwrap())
-            }
-            false => ("zst", zstd::encode_all(&*text, 1).unwrap()),
+        let (ending, packed) = if self.rng.random_bool(0.5) {
+            let mut encoder = flate2::write::GzEncoder::new(Vec::new(), flate2::Compression::fast());
+            encoder.write_all(&text).unwrap();
+            ("gz", encoder.finish().unwrap())
+        } else {
+            ("zst", zstd::encode_all(&*text, 1).unwrap())
         };
         let to = format!("{name}.{ending}");
         self.log_step(format!("{name} => {to}"));

@@ -12,11 +12,9 @@ const MONTHS: [&str; 12] = ["jan", "feb", "mar", "apr", "may", "jun", "jul", "au
 /// Whether a file named `copy` may be a copy of the file `original` in the same directory.
 pub(super) fn is_copy(copy: &str, original: &str) -> bool {
     let Some((copy, original)) = names(copy, original) else { return false };
-    let ((copy, copy_packed), (original, original_packed)) = (unpacked(copy), unpacked(original));
-    match copy == original {
-        true => copy_packed != original_packed,
-        false => added(copy, original).is_some_and(is_mark),
-    }
+    let (copy, copy_packed) = unpacked(copy);
+    let (original, original_packed) = unpacked(original);
+    if copy == original { copy_packed != original_packed } else { added(copy, original).is_some_and(is_mark) }
 }
 
 /// Whether the file `later` may have the former content of the file `earlier`: it is a copy, has the same name in a
@@ -30,7 +28,8 @@ pub(super) fn is_successor(later: &str, earlier: &str) -> bool {
 /// or below it.
 fn names<'a>(first: &'a str, second: &'a str) -> Option<(&'a str, &'a str)> {
     let parts = |path: &'a str| Some((Path::new(path).parent()?, Path::new(path).file_name()?.to_str()?));
-    let ((first_directory, first), (directory, second)) = (parts(first)?, parts(second)?);
+    let (first_directory, first) = parts(first)?;
+    let (directory, second) = parts(second)?;
     first_directory.starts_with(directory).then_some((first, second))
 }
 
@@ -63,7 +62,8 @@ fn is_mark(text: &str) -> bool {
 /// Whether two rotated files' names differ only in a number that is larger in `late`. The number must follow the last
 /// dot, unless the file is compressed.
 fn is_next(late: &str, early: &str) -> bool {
-    let ((late, late_packed), (early, early_packed)) = (unpacked(late), unpacked(early));
+    let (late, late_packed) = unpacked(late);
+    let (early, early_packed) = unpacked(early);
     let same: usize = late.chars().zip(early.chars()).take_while(|(a, b)| a == b).map(|(c, _)| c.len_utf8()).sum();
     let is_digit = |c: char| c.is_ascii_digit();
     let before = late[..same].trim_end_matches(is_digit);

@@ -60,7 +60,8 @@ impl PendingFile {
 
     /// Renames the file to its final name. Idempotent.
     pub fn publish(&self, directory: &Path, known: &PublishHistory) -> Result<()> {
-        let (hidden, visible) = (directory.join(&self.hidden), directory.join(&self.name));
+        let hidden = directory.join(&self.hidden);
+        let visible = directory.join(&self.name);
         let there = |path: &Path| path.try_exists().map_err(|e| cannot("look for", path, &e));
         match (there(&hidden)?, there(&visible)?) {
             (true, false) => fs::rename(&hidden, &visible).map_err(|e| cannot("rename", &hidden, &e)),
@@ -99,7 +100,8 @@ impl PendingFile {
             opened => opened.map_err(|e| cannot("read", &path, &e))?,
         };
         let mut buffer = vec![0; 64 << 10];
-        let (mut crc, mut bytes) = (crc32fast::Hasher::new(), 0);
+        let mut crc = crc32fast::Hasher::new();
+        let mut bytes = 0;
         loop {
             let read = file.read(&mut buffer).map_err(|e| cannot("read", &path, &e))?;
             if read == 0 {

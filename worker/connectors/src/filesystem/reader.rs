@@ -216,7 +216,8 @@ impl FileChunkReader {
             }
             self.buffer.resize((self.tail * 2).min(self.head + LINE_BYTES + 1), 0);
         }
-        let (before, part) = (self.tail, self.tail - self.head);
+        let before = self.tail;
+        let part = self.tail - self.head;
         self.ended = false;
         // Read enough to grow the buffered bytes by half: an incomplete row is parsed again after each call, and this
         // keeps a long row linear in time.

@@ -141,7 +141,8 @@ impl FileSink {
             counter: 0,
             extension: format!("{ending}{compressed}"),
         };
-        let (mut restored, mut moved_from) = (Vec::new(), None);
+        let mut restored = Vec::new();
+        let mut moved_from = None;
         for blob in blobs.iter().filter(|blob| !blob.is_empty()) {
             let blob = FileSinkState::decode(blob)?;
             moved_from = moved_from.or(blob.path.filter(|path| *path != options.path));

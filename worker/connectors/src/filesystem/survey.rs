@@ -58,10 +58,7 @@ impl FileScanCache {
                     file.codec = content::packing(&file);
                 }
                 // Checksum the first row only for regular files: a pipe cannot be read twice.
-                let row = match file.regular {
-                    true => content::first_row(&file, &self.top),
-                    false => Some(of_inode(file.id.1)),
-                };
+                let row = if file.regular { content::first_row(&file, &self.top) } else { Some(of_inode(file.id.1)) };
                 let look = CachedFileInfo { state, codec: file.codec, row, since: now, scan, reported: false };
                 self.looks.entry(file.path.clone()).insert_entry(look).into_mut()
             }

@@ -94,7 +94,8 @@ impl VarLengthBuilder {
     }
 
     fn take(&mut self) -> (OffsetBuffer<i32>, Buffer) {
-        let (rows, bytes) = (next_capacity(&self.offsets), next_capacity(&self.bytes));
+        let rows = next_capacity(&self.offsets);
+        let bytes = next_capacity(&self.bytes);
         let offsets = std::mem::replace(&mut self.offsets, Vec::with_capacity(rows));
         self.offsets.push(0);
         let bytes = std::mem::replace(&mut self.bytes, Vec::with_capacity(bytes.min(4 << 20)));
@@ -214,7 +215,8 @@ impl DecoderColumn {
         };
         let arrow = Arc::new(ArrowField::new(name, ty.to_arrow(), nullable));
         let spelling = ValueNotation::default();
-        let (name, ty) = (name.into(), ty.clone());
+        let name = name.into();
+        let ty = ty.clone();
         Ok(DecoderColumn {
             width: measure_width(&ty),
             had_values: false,
@@ -396,10 +398,11 @@ impl DecoderColumn {
                 let Arrow::Struct(types) = self.arrow.data_type() else {
                     unreachable!("an SQL ROW always maps to an Arrow struct")
                 };
-                let array = match arrays.is_empty() {
-                    true => StructArray::new_empty_fields(len, nulls),
-                    false => StructArray::try_new(types.clone(), arrays, nulls)
-                        .internal(|| format!("column \"{}\"", self.name))?,
+                let array = if arrays.is_empty() {
+                    StructArray::new_empty_fields(len, nulls)
+                } else {
+                    StructArray::try_new(types.clone(), arrays, nulls)
+                        .internal(|| format!("column \"{}\"", self.name))?
                 };
                 Arc::new(array)
             }
@@ -414,7 +417,8 @@ impl DecoderColumn {
                 )
             }
             ValueBuffers::Map { offsets, keys, values } => {
-                let (keys, values) = (keys.finish()?, values.finish()?);
+                let keys = keys.finish()?;
+                let values = values.finish()?;
                 let Arrow::Map(entries, sorted) = self.arrow.data_type() else {
                     unreachable!("an SQL MAP always maps to an Arrow map")
                 };

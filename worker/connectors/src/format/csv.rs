@@ -147,7 +147,8 @@ impl CsvDecoder {
             }
             (0..found.abs_diff(self.layout.fields)).for_each(|_| null(problem.clone()));
         }
-        let (mut certain, mut nulls) = (None, 0);
+        let mut certain = None;
+        let mut nulls = 0;
         let CsvLayout { places, decimal, mixed, padded, .. } = &self.layout;
         let comma = *decimal == Some(DecimalMark::Comma);
         let null_literal = self.marks.null_literal.as_deref();
@@ -183,9 +184,8 @@ impl CsvDecoder {
             let is_nested = matches!(column.values, ValueBuffers::Array { .. } | ValueBuffers::Row { .. });
             // Quotes keep a string from being read as NULL. Quotes and spaces around other values are ignored.
             let is_null = piece.null
-                || null_literal.is_some_and(|null| match is_text {
-                    true => *padded && !piece.quoted && text == null,
-                    false => text.trim_ascii() == null,
+                || null_literal.is_some_and(|null| {
+                    if is_text { *padded && !piece.quoted && text == null } else { text.trim_ascii() == null }
                 });
             let cell = if is_nested && !is_null {
                 if parts(column, text, self.options.items.unwrap_or(b';')) {
@@ -246,9 +246,10 @@ impl CsvDecoder {
         let typed: Vec<&[u8]> = typed.map(|(_, text)| text).collect();
         let word = |text: &&[u8]| !text.is_empty() && !text.iter().any(u8::is_ascii_digit);
         let words = !typed.is_empty() && typed.iter().all(word);
-        match self.options.reading.find_header && self.layout.header.is_empty() && words {
-            true => format!("{reason}; if this line is a header, set 'csv.header' to 'true'"),
-            false => reason,
+        if self.options.reading.find_header && self.layout.header.is_empty() && words {
+            format!("{reason}; if this line is a header, set 'csv.header' to 'true'")
+        } else {
+            reason
         }
     }
 
@@ -275,7 +276,8 @@ type CsvFieldError = (Option<String>, String);
 /// Returns an error if the record has the wrong number of fields. Extra empty fields at its end are allowed.
 #[cold]
 fn wrong_number(record: &CsvRecord, layout: &CsvLayout) -> Option<CsvFieldError> {
-    let (found, wanted) = (record.fields.len(), layout.fields);
+    let found = record.fields.len();
+    let wanted = layout.fields;
     if found >= layout.least && record.filled() <= wanted {
         return None;
     }
@@ -366,7 +368,8 @@ impl RowDecoder for CsvDecoder {
                 at += length;
                 continue;
             }
-            let (record, start) = (&rest[..length], at);
+            let record = &rest[..length];
+            let start = at;
             let behind = CsvRecordContext { input: &rest[length..], last, file_ends, apart: start == apart };
             match self.look(record, behind, clean) {
                 CsvRecordKind::Row => at += length,

@@ -41,7 +41,8 @@ fn serial_date_ms(text: &[u8]) -> Option<i64> {
     let plain: Vec<u8> = text.iter().map(|byte| if *byte == b',' { b'.' } else { *byte }).collect();
     let millis = scalar::float::<f64>(&plain).filter(|days| (0.0..3e6).contains(days))? * 86_400_000.0;
     let digits = plain.iter().rev().position(|byte| *byte == b'.').unwrap_or(0);
-    let (second, precision) = ((millis / 1_000.0 + 0.5) as i64 * 1_000, 43_200_000 / 10_i64.pow(digits.min(9) as u32));
+    let second = (millis / 1_000.0 + 0.5) as i64 * 1_000;
+    let precision = 43_200_000 / 10_i64.pow(digits.min(9) as u32);
     let millis = (millis + 0.5) as i64;
     Some(if (millis - second).abs() <= precision { second } else { millis })
 }
@@ -354,7 +355,8 @@ fn other_than_number(text: &[u8]) -> &'static str {
 /// preferred, including small numbers (test data) and the year 9999 ("never"); other units are chosen only where
 /// milliseconds are implausible.
 fn unit_of(scaled: i128, text: &[u8]) -> Option<EpochUnit> {
-    let (number, fraction) = (scaled / 1_000_000_000, scaled % 1_000_000_000);
+    let number = scaled / 1_000_000_000;
+    let fraction = scaled % 1_000_000_000;
     if digits_of_day(text) {
         // Numbers like `20260314`, `2026031407` and `202603140700` are more likely dates than epoch times.
         return None;

@@ -403,7 +403,8 @@ fn write_wrapped(
     bytes: &[u8],
     scratch: &mut Scratch,
 ) -> FieldParseResult<()> {
-    let (mut wire, mut slot) = (ProtobufWireReader::new(bytes), LastFieldValue::Nothing);
+    let mut wire = ProtobufWireReader::new(bytes);
+    let mut slot = LastFieldValue::Nothing;
     while !wire.is_empty() {
         match wire.tag()? {
             (1, wire_type) => slot = one(kind, wire_type, &mut wire)?,
@@ -464,7 +465,8 @@ fn bits(kind: &ProtobufType, default: &ProtobufDefault) -> u64 {
 
 /// Reads a `google.protobuf.Timestamp`.
 fn timestamp(bytes: &[u8], unit: TimestampUnit) -> FieldParseResult<i64> {
-    let (mut seconds, mut nanos) = (0i64, 0i32);
+    let mut seconds = 0i64;
+    let mut nanos = 0i32;
     let mut wire = ProtobufWireReader::new(bytes);
     while !wire.is_empty() {
         match wire.tag()? {

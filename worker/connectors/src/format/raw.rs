@@ -29,7 +29,8 @@ pub(crate) fn decoder(schema: &Schema, options: &connector::RawOptions) -> Resul
     if schema.len() != 1 {
         return Err(Error::invalid(format!("format 'raw' needs exactly one column, found {}", schema.len())));
     }
-    let (text, suspects_text) = (options.text == Some(true), options.text.is_none());
+    let text = options.text == Some(true);
+    let suspects_text = options.text.is_none();
     RecordDecoder::new(RawParser { big_endian: options.big_endian, text, suspects_text }, schema, options.on_error)
 }
 
@@ -164,10 +165,7 @@ fn shown(payload: &[u8]) -> String {
 
 /// A hint for the user if the payload is text where a binary number is expected.
 fn hint(payload: &[u8]) -> &'static str {
-    match looks_written_out(payload) {
-        true => "; 'raw.encoding' = 'text' reads numbers that are written as text",
-        false => "",
-    }
+    if looks_written_out(payload) { "; 'raw.encoding' = 'text' reads numbers that are written as text" } else { "" }
 }
 
 fn looks_written_out(payload: &[u8]) -> bool {

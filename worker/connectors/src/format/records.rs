@@ -173,7 +173,8 @@ impl<R: RecordParser> RowDecoder for RecordDecoder<R> {
     }
 
     fn decode(&mut self, input: &[u8], last: bool) -> DecodeProgress {
-        let (mut at, mut lines) = (0, 0);
+        let mut at = 0;
+        let mut lines = 0;
         let mut nulled = NulledFieldErrors::default();
         let stop = loop {
             if at == input.len() {
@@ -192,7 +193,8 @@ impl<R: RecordParser> RowDecoder for RecordDecoder<R> {
                 None => break DecodeStopReason::Input,
             };
             let payload = payload.strip_suffix(b"\r").unwrap_or(payload);
-            let (start, line) = (at, lines);
+            let start = at;
+            let line = lines;
             at += end;
             lines += (rest[end - 1] == b'\n') as u64;
             let mut fields = NulledFields::default();

@@ -108,7 +108,9 @@ fn parts(text: &[u8]) -> Option<Parts> {
         _ => (false, text),
     };
     let mut parts = Parts { negative, mantissa: 0, exponent: 0, inexact: false };
-    let (mut digits, mut at, mut point) = (0usize, 0usize, false);
+    let mut digits = 0usize;
+    let mut at = 0usize;
+    let mut point = false;
     while at < rest.len() {
         match rest[at] {
             byte @ b'0'..=b'9' => {

@@ -46,7 +46,9 @@ impl<D: RowDecoder + 'static> TranscodingDecoder<D> {
     }
 
     fn new(decoder: D, charset: TextCharset, option: Option<&'static str>) -> TranscodingDecoder<D> {
-        let (preamble, preamble_lines, text) = (0, 0, Vec::new());
+        let preamble = 0;
+        let preamble_lines = 0;
+        let text = Vec::new();
         TranscodingDecoder {
             decoder,
             charset,
@@ -81,9 +83,10 @@ impl<D: RowDecoder> TranscodingDecoder<D> {
             };
         }
         let (before, rows) = input.split_at(skip.min(input.len()));
-        let lines = match before.len() == skip {
-            true => std::mem::take(&mut self.preamble_lines),
-            false => memchr::memchr_iter(b'\n', before).count() as u64,
+        let lines = if before.len() == skip {
+            std::mem::take(&mut self.preamble_lines)
+        } else {
+            memchr::memchr_iter(b'\n', before).count() as u64
         };
         self.preamble -= before.len() as u64;
         let mut decoded = match self.coding {
@@ -109,10 +112,11 @@ impl<D: RowDecoder> TranscodingDecoder<D> {
         for error in bad.into_iter().chain(&mut decoded.nulled.first) {
             error.offset = bytes_of(error.offset);
         }
-        decoded.consumed = match last && decoded.consumed == self.text.len() {
+        decoded.consumed = if last && decoded.consumed == self.text.len() {
             // An incomplete character at the end of a file is not a row.
-            true => input.len(),
-            false => bytes_of(decoded.consumed),
+            input.len()
+        } else {
+            bytes_of(decoded.consumed)
         };
         decoded
     }
@@ -179,9 +183,10 @@ impl<D: RowDecoder> RowDecoder for TranscodingDecoder<D> {
 
     #[inline]
     fn decode(&mut self, input: &[u8], last: bool) -> DecodeProgress {
-        let mut decoded = match self.coding == TextEncoding::Utf8 && self.preamble == 0 {
-            true => self.decoder.decode(input, last),
-            false => self.decode_other(input, last),
+        let mut decoded = if self.coding == TextEncoding::Utf8 && self.preamble == 0 {
+            self.decoder.decode(input, last)
+        } else {
+            self.decode_other(input, last)
         };
         if let DecodeStopReason::Bad(error) = &mut decoded.stop {
             self.explain(error);
@@ -195,9 +200,10 @@ impl<D: RowDecoder> RowDecoder for TranscodingDecoder<D> {
     #[inline]
     fn decode_record(&mut self, payload: &[u8], nulled: &mut NulledFieldErrors) -> Parse<usize> {
         let plain = charset::is_plain(payload) && matches!(self.charset, TextCharset::Auto | TextCharset::Utf8);
-        let decoded = match plain || self.has_binary_messages {
-            true => self.decoder.decode_record(payload, nulled),
-            false => self.decode_other_record(payload, nulled),
+        let decoded = if plain || self.has_binary_messages {
+            self.decoder.decode_record(payload, nulled)
+        } else {
+            self.decode_other_record(payload, nulled)
         };
         decoded.map_err(|mut error| {
             self.explain(&mut error);

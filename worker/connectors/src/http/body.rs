@@ -42,7 +42,8 @@ impl HttpPayload {
             return (self.body.clone(), self.key.clone());
         }
         // The part is framed like the whole: by brackets, or by a final newline.
-        let (opening, closing) = (..self.rows[0].start, self.rows[self.rows.len() - 1].end..);
+        let opening = ..self.rows[0].start;
+        let closing = self.rows[self.rows.len() - 1].end..;
         let rows = self.rows[first].start..self.rows[last].end;
         let body = [&self.body[opening], &self.body[rows], &self.body[closing]].concat();
         (body.into(), format!("{}-{first}-{last}", self.key))
@@ -81,7 +82,8 @@ impl HttpBodyBuilder {
         epoch: Option<Epoch>,
     ) -> HttpBodyBuilder {
         let bytes_max = usize::try_from(bytes_max).unwrap_or(usize::MAX);
-        let (numbers, restored) = (IdempotencyKeys::new(place, epoch), epoch.is_some());
+        let numbers = IdempotencyKeys::new(place, epoch);
+        let restored = epoch.is_some();
         HttpBodyBuilder { kind, rows_max, bytes_max, body: Vec::new(), rows: Vec::new(), numbers, restored }
     }
 

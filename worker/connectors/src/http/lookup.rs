@@ -81,7 +81,8 @@ pub(super) fn driver(
         // Requests still in flight when the task ends are dropped with the Tokio runtime.
         runtime.block_on(async move {
             while let Some(asked) = driver.requests.recv().await {
-                let (http, answers) = (http.clone(), driver.answers.clone());
+                let http = http.clone();
+                let answers = driver.answers.clone();
                 tokio::spawn(async move {
                     let raw = http.answer(&asked).await;
                     // The queue has capacity for every response, so sending fails only if the task has ended.
@@ -191,7 +192,8 @@ impl Http {
     async fn answer(&self, asked: &LookupKeys) -> Result<Vec<RawLookupValue>> {
         let held = LookupByteCount::default();
         let one = |at: usize| {
-            let (key, held) = (asked.keys[at].as_slice(), &held);
+            let key = asked.keys[at].as_slice();
+            let held = &held;
             async move {
                 let fetched = self.fetch(key).await.and_then(|raw| held.add(&raw).map(|()| raw));
                 fetched.map_err(|error| self.shared.failed(key, error))

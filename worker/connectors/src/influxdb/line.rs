@@ -43,7 +43,9 @@ impl LineProtocolEncoder {
         tags.sort_by(|a, b| a.1.cmp(&b.1));
         let is_field = |at: &usize| at != time && !tags.iter().any(|(tag, _)| tag == at);
         let fields = (0..names.len()).filter(is_field).map(|at| (at, key(at))).collect();
-        let (measurement, texts, plain) = (measurement.clone(), PlainTextFormatter::new(schema), Vec::new());
+        let measurement = measurement.clone();
+        let texts = PlainTextFormatter::new(schema);
+        let plain = Vec::new();
         LineProtocolEncoder { measurement, tags, fields, time: *time, server: *server, texts, names, plain }
     }
 }

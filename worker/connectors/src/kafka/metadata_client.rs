@@ -58,7 +58,8 @@ impl<'a> KafkaMetadataClient<'a> {
         let client: KafkaConsumerClient =
             config.create_with_context(context).map_err(|error| client::not_created(&error))?;
         let limit_ms = find_api_timeout_ms(&options.client).unwrap_or(client::API_TIMEOUT_MS);
-        let (bootstrap, limit) = (&options.client.bootstrap, Duration::from_millis(limit_ms));
+        let bootstrap = &options.client.bootstrap;
+        let limit = Duration::from_millis(limit_ms);
         Ok(KafkaMetadataClient { client, bootstrap, limit, server })
     }
 

@@ -453,7 +453,8 @@ fn jaas_templates(
     let part = |text: &str| {
         SecretTemplate::parse(text).map_err(|error| options.error(key, format!("option '{key}': {error}")))
     };
-    let (username, password) = (part(&username)?, part(&password)?);
+    let username = part(&username)?;
+    let password = part(&password)?;
     if !password.is_reference() {
         let what = format!("option '{key}': found a password in plain text, expected password=\"${{secret:name}}\"");
         return Err(options.error(key, what));
@@ -471,7 +472,8 @@ pub fn parse_jaas(text: &str) -> Result<(String, String), String> {
         return Err(EXPECTED.into());
     }
     let mut rest = rest.trim_start().strip_prefix("required").ok_or(EXPECTED)?.trim_start();
-    let (mut username, mut password) = (None, None);
+    let mut username = None;
+    let mut password = None;
     while !rest.is_empty() {
         let (name, behind) = rest.split_once('=').ok_or(EXPECTED)?;
         let behind = behind.trim_start();
@@ -510,9 +512,10 @@ fn unknown(options: &TableOptions, name: &str, key: &str) -> OptionError {
         .collect();
     near.sort();
     let names: Vec<String> = near.iter().take(3).map(|(_, name)| format!("'{PREFIX}{name}'")).collect();
-    let hint = match names.is_empty() {
-        false => format!("did you mean {}", names.join(" or ")),
-        true => "this property is not among the client properties that a table may set".into(),
+    let hint = if names.is_empty() {
+        "this property is not among the client properties that a table may set".into()
+    } else {
+        format!("did you mean {}", names.join(" or "))
     };
     options.error(key, format!("unknown option '{key}', {hint}"))
 }

@@ -180,20 +180,22 @@ impl PartitionDiscovery {
         let topics = TopicSubscription::new(&self.options.topics)?;
         let mut found: BTreeMap<KafkaTopicPartition, PartitionOffsets> = BTreeMap::new();
         for (of, progress) in self.restored.partitions.iter().filter(|(of, _)| self.owns(of)) {
-            match topics.contains(&of.topic) {
-                true => drop(found.insert(of.clone(), *progress)),
-                false => tracing::warn!(
+            if topics.contains(&of.topic) {
+                drop(found.insert(of.clone(), *progress))
+            } else {
+                tracing::warn!(
                     "{}: topic {} is not read any more; the saved offset {} of its partition {} is discarded",
                     self.name,
                     of.topic,
                     progress.next,
                     of.number
-                ),
+                )
             }
         }
         let listed: BTreeSet<KafkaTopicPartition> = self.listed(&ask, &topics, Some(gone))?.into_iter().collect();
         let unbounded = self.options.bounded == KafkaBoundedMode::Unbounded;
-        let (mut initial, mut new) = (Vec::new(), Vec::new());
+        let mut initial = Vec::new();
+        let mut new = Vec::new();
         for of in listed.iter().filter(|of| self.owns(of) && !found.contains_key(of)) {
             if !self.restored.is_new(of) {
                 initial.push(of.clone());

@@ -48,7 +48,8 @@ impl PartitionQueue {
 
     /// The offset after the newest record, from the broker's last response. None before the first response.
     pub fn end(&self) -> Option<i64> {
-        let (mut low, mut high) = (-1, -1);
+        let mut low = -1;
+        let mut high = -1;
         // SAFETY: the client is alive (`_client`), and the name ends with NUL. librdkafka reads its cache and sends no request.
         let known = unsafe {
             let client = self._client.client().native_ptr();
@@ -208,7 +209,9 @@ impl<'a> KafkaConsumerRecord<'a> {
             if none != RDKafkaRespErr::RD_KAFKA_RESP_ERR_NO_ERROR {
                 return;
             }
-            let (mut name, mut value, mut size) = (null(), null(), 0);
+            let mut name = null();
+            let mut value = null();
+            let mut size = 0;
             for index in 0.. {
                 let end = sys::rd_kafka_header_get_all(headers, index, &mut name, &mut value, &mut size);
                 if end != RDKafkaRespErr::RD_KAFKA_RESP_ERR_NO_ERROR {

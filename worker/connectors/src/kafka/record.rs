@@ -276,7 +276,8 @@ impl KafkaRecordDecoder {
         rows: usize,
     ) -> Result<bool> {
         let key = self.key.as_mut().expect("asked by the caller");
-        let (bytes, on_error) = (record.key(), key.decoder.format.on_error());
+        let bytes = record.key();
+        let on_error = key.decoder.format.on_error();
         let nulled = self.nulled.fields;
         let decoded = key.decode(bytes, rows, before - self.dropped.len(), &mut self.nulled);
         self.bytes += bytes.map_or(0, |bytes| bytes.len() as u64);
@@ -405,7 +406,8 @@ impl TombstoneRows {
         if rows.is_empty() {
             return Ok(0);
         }
-        let (mut places, mut next) = (Vec::with_capacity(others + rows.len()), 0);
+        let mut places = Vec::with_capacity(others + rows.len());
+        let mut next = 0;
         for (before, key) in &rows {
             places.extend((next..*before).map(|row| (0, row)));
             places.push((1, *key));

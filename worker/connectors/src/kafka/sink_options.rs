@@ -107,17 +107,16 @@ pub(super) fn parse_sink_options(
         // The declared schema names the fields as they are written: without the prefix.
         key_schema.fields.iter_mut().for_each(|field| field.name.replace_range(..key_prefix.len(), ""));
     }
-    let key_format = match KEY_FORMAT.peek(options).is_some() {
-        true => {
-            let format = side(options, "key.", &key_schema, false, format!("{topic}-key"))?;
-            if format.writes_changelog() {
-                let what = "option 'key.format': a changelog cannot be a key; use an insert-only format like 'raw' \
+    let key_format = if KEY_FORMAT.peek(options).is_some() {
+        let format = side(options, "key.", &key_schema, false, format!("{topic}-key"))?;
+        if format.writes_changelog() {
+            let what = "option 'key.format': a changelog cannot be a key; use an insert-only format like 'raw' \
                  or 'json'";
-                return Err(KEY_FORMAT.error(options, what));
-            }
-            Some(format)
+            return Err(KEY_FORMAT.error(options, what));
         }
-        false => None,
+        Some(format)
+    } else {
+        None
     };
     match (&key_format, key_fields.is_empty()) {
         (None, false) => {
@@ -135,9 +134,10 @@ pub(super) fn parse_sink_options(
     let value_schema = of(&|name| value_has_key || !key_fields.contains(name));
     let in_value = changelog && !upsert;
     let subject = format!("{topic}-value");
-    let value_format = match VALUE_FORMAT.peek(options).is_some() {
-        true => side(options, "value.", &value_schema, in_value, subject)?,
-        false => format::parse_sink_format(options, &value_schema, in_value, Some(subject))?,
+    let value_format = if VALUE_FORMAT.peek(options).is_some() {
+        side(options, "value.", &value_schema, in_value, subject)?
+    } else {
+        format::parse_sink_format(options, &value_schema, in_value, Some(subject))?
     };
     let guarantee = GUARANTEE.get(options, |text| match text.to_ascii_lowercase().replace('_', "-").as_str() {
         "exactly-once" => Some(DeliveryGuarantee::ExactlyOnce),

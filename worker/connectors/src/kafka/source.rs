@@ -178,7 +178,8 @@ impl KafkaSourceReader {
     fn open(&mut self, found: BTreeMap<KafkaTopicPartition, PartitionOffsets>, now_ms: i64) -> Result<()> {
         let is_first = !std::mem::replace(&mut self.found, true);
         self.waiting.clear();
-        let (partitions, assigned_before) = (found.len(), self.assigned.len());
+        let partitions = found.len();
+        let assigned_before = self.assigned.len();
         for (of, progress) in found {
             let done = progress.end.is_some_and(|end| progress.next >= end);
             let mut queue = None;
@@ -253,7 +254,8 @@ impl KafkaSourceReader {
             match event {
                 Ok(message) => {
                     use rdkafka::Message;
-                    let (topic, partition) = (message.topic(), message.partition());
+                    let topic = message.topic();
+                    let partition = message.partition();
                     return Err(Error::new(
                         ErrorCode::Internal,
                         format!("topic {topic} partition {partition}: a record arrived outside the partition's queue"),

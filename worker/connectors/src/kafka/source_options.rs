@@ -229,7 +229,8 @@ impl OffsetOptionGroup {
         mode: &str,
         of: &str,
     ) -> Result<bool, OptionError> {
-        let (key, mode_key) = (option.name, self.mode.name);
+        let key = option.name;
+        let mode_key = self.mode.name;
         if mode == of {
             let what =
                 format!("option '{key}' is missing, expected {}, because '{mode_key}' is '{of}'", option.accepts);
@@ -344,22 +345,21 @@ fn formats(
         columns.push(column);
     }
     let of_key = |column: &usize| columns.contains(column);
-    let key = match has_key {
-        false => None,
-        true => {
-            let fields = columns.iter().map(|column| {
-                let field = &physical.fields[*column];
-                Field { name: field.name[prefix.len()..].to_owned(), ..field.clone() }
-            });
-            let fields = Schema::new(fields.collect());
-            let format = options.scoped("key.", |options| format::source(options, &fields))?;
-            if format.reads_changelog() {
-                let what =
-                    "option 'key.format': a changelog cannot be a key; use an insert-only format like 'raw' or 'json'";
-                return Err(KEY_FORMAT.error(options, what));
-            }
-            Some(format)
+    let key = if has_key {
+        let fields = columns.iter().map(|column| {
+            let field = &physical.fields[*column];
+            Field { name: field.name[prefix.len()..].to_owned(), ..field.clone() }
+        });
+        let fields = Schema::new(fields.collect());
+        let format = options.scoped("key.", |options| format::source(options, &fields))?;
+        if format.reads_changelog() {
+            let what =
+                "option 'key.format': a changelog cannot be a key; use an insert-only format like 'raw' or 'json'";
+            return Err(KEY_FORMAT.error(options, what));
         }
+        Some(format)
+    } else {
+        None
     };
     let in_value = (0..physical.len()).filter(|column| !except || !of_key(column));
     let value = Schema::new(in_value.map(|column| physical.fields[column].clone()).collect());

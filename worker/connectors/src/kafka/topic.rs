@@ -70,9 +70,10 @@ pub fn ids(
         let wanted = sys::rd_kafka_TopicCollection_of_topic_names(pointers.as_mut_ptr(), pointers.len());
         sys::rd_kafka_DescribeTopics(handle, wanted, options, queue);
         let event = sys::rd_kafka_queue_poll(queue, timeout_ms);
-        let error = match event.is_null() {
-            true => RDKafkaRespErr::RD_KAFKA_RESP_ERR__TIMED_OUT,
-            false => sys::rd_kafka_event_error(event),
+        let error = if event.is_null() {
+            RDKafkaRespErr::RD_KAFKA_RESP_ERR__TIMED_OUT
+        } else {
+            sys::rd_kafka_event_error(event)
         };
         if error == RDKafkaRespErr::RD_KAFKA_RESP_ERR_NO_ERROR {
             let mut count = 0;

@@ -184,7 +184,10 @@ impl Documents<'_> {
 fn items(array: &[u8]) -> Option<Vec<std::ops::Range<usize>>> {
     let inside = array.strip_prefix(b"[")?.strip_suffix(b"]")?;
     let mut items = Vec::new();
-    let (mut depth, mut start, mut in_string, mut escaped) = (0i32, 1, false, false);
+    let mut depth = 0i32;
+    let mut start = 1;
+    let mut in_string = false;
+    let mut escaped = false;
     for (at, b) in inside.iter().enumerate().map(|(at, b)| (at + 1, *b)) {
         if in_string {
             (in_string, escaped) = (escaped || b != b'"', !escaped && b == b'\\');

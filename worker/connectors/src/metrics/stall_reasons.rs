@@ -97,7 +97,8 @@ impl StallReporter {
     /// Reports a stall reason, and may be called repeatedly while it lasts. `what` must be understandable to a user who
     /// only knows the table. A message that differs only in its numbers does not count as a change.
     pub fn meets(&self, kind: SubtaskStallKind, what: impl Into<String>) {
-        let (now_ms, what) = (self.stall_reasons.now_ms(), tidy(&self.stall_reasons.0.hidden.hide(&what.into())));
+        let now_ms = self.stall_reasons.now_ms();
+        let what = tidy(&self.stall_reasons.0.hidden.hide(&what.into()));
         let mut known = lock(&self.stall_reasons.0.known);
         self.is_met.store(true, Ordering::Relaxed);
         let same = known.met.get_mut(&self.number).filter(|met| {

@@ -121,7 +121,8 @@ impl MqttIngest {
         if let Some((log, room)) = log {
             let (work, queue) = sync_channel(2);
             ingest.work = Some(work);
-            let (name, shared) = (name.to_owned(), shared.clone());
+            let name = name.to_owned();
+            let shared = shared.clone();
             let disk = stall_reasons.reporter();
             let run = Box::new(move || writer::run(&name, (log, room), &queue, &sender, &shared, &disk));
             ingest.threads.push(spawn("mqtt-log", run)?);
@@ -238,7 +239,8 @@ impl Connection {
     async fn run(mut self) {
         // Seed randomly rather than by job name, because the devices of a fleet run jobs with the same name.
         let mut jitter = SmallRng::seed_from_u64(RandomState::new().hash_one(0));
-        let (mut attempt, mut failures) = (0, 0u32);
+        let mut attempt = 0;
+        let mut failures = 0u32;
         while !self.shared.stopped.get() {
             let shared = self.shared.clone();
             let dialled = tokio::select! {
@@ -314,7 +316,8 @@ impl Connection {
                 self.parse(&mut link.input)?;
             }
             self.shared.subscribed.set(self.welcome);
-            let (owed, bytes) = (self.inbox.owed(), self.chunk.len());
+            let owed = self.inbox.owed();
+            let bytes = self.chunk.len();
             if self.hand_over() {
                 rest.after_round(owed, bytes);
             } else if self.inbox.next() > before {

@@ -164,7 +164,8 @@ pub struct MqttDialler {
 impl MqttDialler {
     /// Describes a connection error for the user, who only knows the table.
     pub fn describe_error(&self, attempt: usize, link_error: &MqttConnectionError) -> String {
-        let (MqttBroker { host, port, .. }, words) = (self.broker(attempt), link_error.words());
+        let MqttBroker { host, port, .. } = self.broker(attempt);
+        let words = link_error.words();
         if words.starts_with("broker") {
             format!("MQTT {words}")
         } else {
@@ -264,10 +265,8 @@ impl MqttDialler {
         let passing = |error: io::Error| MqttConnectionError::Passing(error.to_string());
         let missing = |error: Error| MqttConnectionError::Lasting(error.message);
         let config = if tls { Some(self.tls().map_err(missing)?) } else { None };
-        let (username, password) = (
-            self.reveal(&self.connection.username).map_err(missing)?,
-            self.reveal(&self.connection.password).map_err(missing)?,
-        );
+        let username = self.reveal(&self.connection.username).map_err(missing)?;
+        let password = self.reveal(&self.connection.password).map_err(missing)?;
         let dialled = Instant::now();
         let socket = TcpStream::connect((host, port)).await.map_err(passing)?;
         let handshake = dialled.elapsed();

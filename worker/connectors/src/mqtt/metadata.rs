@@ -60,7 +60,10 @@ impl MqttMetadataColumns {
 
     /// Adds one row. Text that is not valid UTF-8 gets replacement characters.
     pub fn push(&mut self, record: &IngestRecord) {
-        let (mut content, mut response, mut correlation, mut expiry) = (None, None, None, None);
+        let mut content = None;
+        let mut response = None;
+        let mut correlation = None;
+        let mut expiry = None;
         let mut user = Vec::new();
         if self.properties {
             let mut properties = MqttProperties(record.properties);

@@ -202,7 +202,8 @@ pub const METADATA: &[&str] = &[
 /// Checks the type of a METADATA column. Returns the accepted types on a mismatch, otherwise `None`.
 pub(super) fn metadata_refused(key: &str, field: &Field) -> Option<&'static str> {
     const PROPERTIES: &str = "MAP<STRING, STRING> that may be NULL";
-    let (ty, nullable) = (&field.ty, field.nullable);
+    let ty = &field.ty;
+    let nullable = field.nullable;
     let (fits, accepted) = match key {
         "topic" => (*ty == DataType::String, "STRING"),
         "qos" => (matches!(ty, DataType::Int32 | DataType::Int64), "INT or BIGINT"),
@@ -244,12 +245,14 @@ impl MqttCommonOptions {
         let client_id = CLIENT_ID.read(options, |text| {
             (!text.is_empty() && text.len() <= 65_000 && !text.contains('\0')).then(|| text.to_owned())
         })?;
-        let (username, password) = (USERNAME.template(options)?, PASSWORD.secret(options)?);
+        let username = USERNAME.template(options)?;
+        let password = PASSWORD.secret(options)?;
         if username.is_none() && password.is_some() && version == MqttVersion::V311 {
             let what = "option 'password': MQTT 3.1.1 allows no password without a user name; set 'username' too";
             return Err(PASSWORD.error(options, what));
         }
-        let (ca, certificate) = (CA.template(options)?, CERTIFICATE.template(options)?);
+        let ca = CA.template(options)?;
+        let certificate = CERTIFICATE.template(options)?;
         let key = KEY.secret(options)?;
         if certificate.is_some() != key.is_some() {
             let missing = if key.is_some() { CERTIFICATE } else { KEY };

@@ -285,7 +285,8 @@ fn connack(bytes: &mut Bytes, five: bool) -> ParseResult<ConnAck> {
 #[inline]
 pub fn publish(version: MqttVersion, first: u8, body: &[u8]) -> ParseResult<MqttPublish<'_>> {
     let mut bytes = Bytes(body);
-    let (qos, topic) = ((first >> 1) & 3, bytes.sized()?);
+    let qos = (first >> 1) & 3;
+    let topic = bytes.sized()?;
     if qos == 3 {
         return Err(MalformedPacket("a message with quality of service 3"));
     }
@@ -294,7 +295,8 @@ pub fn publish(version: MqttVersion, first: u8, body: &[u8]) -> ParseResult<Mqtt
     }
     let pkid = if qos == 0 { 0 } else { bytes.pkid()? };
     let properties = if version == MqttVersion::V5 { bytes.properties()?.0 } else { &[] };
-    let (dup, retain) = (first & 8 != 0, first & 1 != 0);
+    let dup = first & 8 != 0;
+    let retain = first & 1 != 0;
     Ok(MqttPublish { dup, qos, retain, pkid, topic, properties, payload: bytes.0 })
 }
 

@@ -96,7 +96,8 @@ impl Publisher {
     async fn run(mut self) {
         // Seed randomly rather than by job name, because the devices of a fleet run jobs with the same name.
         let mut jitter = SmallRng::seed_from_u64(RandomState::new().hash_one(0));
-        let (mut attempt, mut failures) = (0, 0u32);
+        let mut attempt = 0;
+        let mut failures = 0u32;
         let outgoing = self.outgoing.clone();
         while !outgoing.is_stopped() {
             self.dialler.client_id = self.identity.client_id();
@@ -119,7 +120,8 @@ impl Publisher {
                     continue;
                 }
                 Ok(link) => {
-                    let (since, rejected) = (Instant::now(), self.rejected.count());
+                    let since = Instant::now();
+                    let rejected = self.rejected.count();
                     let Err(link_error) = self.serve(link).await else { return };
                     // A connection that ended at a rejected message has made progress, so the next one need not wait longer.
                     if since.elapsed() > Duration::from_secs(10) || self.rejected.count() > rejected {
@@ -261,7 +263,8 @@ impl Publisher {
                 Action::Release { pkid } => packet::ack(AckPacketType::Pubrel, pkid, out),
                 Action::Send { message, pkid, dup } => {
                     if message.len() > self.packet_max {
-                        let (found, max) = (message.len(), self.packet_max);
+                        let found = message.len();
+                        let max = self.packet_max;
                         self.reject(
                             &message,
                             &format!("a message has {found} bytes, the broker accepts {max} bytes at most"),

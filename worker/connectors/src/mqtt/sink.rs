@@ -66,7 +66,8 @@ impl MqttSinkWriter {
         let expiry = options.message_expiry_ms.map(|ms| u32::try_from(ms / 1_000).unwrap_or(u32::MAX));
         let properties = packet::properties(expiry, options.content_type.as_deref(), &options.user_properties);
         let name = format!("table \"{}\": mqtt client `{}`", place.table, dialler.client_id);
-        let (rejected, server) = (RejectedRows::new(OnClientError::Fail, place), place.stall_reasons.reporter());
+        let rejected = RejectedRows::new(OnClientError::Fail, place);
+        let server = place.stall_reasons.reporter();
         let (outgoing, thread) = publisher::start(&name, dialler, identity, options, server, rejected.clone())?;
         Ok(MqttSinkWriter {
             name,

@@ -104,7 +104,10 @@ impl MqttSessionSlot {
         let dialler = MqttDialler { connection, client_id: client_id.clone(), secrets: place.secrets.clone() };
         dialler.check()?;
         let position = old.map_or(0, |old| old.next);
-        let (mut log, mut reader, mut kept_in, mut keep) = (None, None, None, position);
+        let mut log = None;
+        let mut reader = None;
+        let mut kept_in = None;
+        let mut keep = position;
         let mut start = (position, old.map(SlotPosition::outstanding).unwrap_or_default());
         let mut emit_from = position;
         if let Some(directory) = directory {

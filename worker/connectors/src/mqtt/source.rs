@@ -232,7 +232,8 @@ impl MqttSourceReader {
                 if self.ack == MqttAckMode::Checkpoint && is_first_part {
                     record.apply(&mut slot.outstanding);
                 }
-                let (number, emit) = (slot.next, slot.next >= slot.emit_from);
+                let number = slot.next;
+                let emit = slot.next >= slot.emit_from;
                 if record.kind == IngestRecordKind::Message {
                     let known = match (&self.key, &mut slot.dedup) {
                         (DedupKeySource::Property(name), Some(dedup)) if is_first_part => user_property(&record, name)
@@ -470,7 +471,8 @@ impl Source for MqttSourceReader {
 
     fn snapshot(&mut self, epoch: Epoch) -> Result<Vec<u8>> {
         for slot in &mut self.slots {
-            let (position, floor) = (slot.position(), slot.floor());
+            let position = slot.position();
+            let floor = slot.floor();
             if slot.log.is_some() {
                 slot.ingest.shared.await_sync(position)?;
             }

@@ -45,7 +45,8 @@ pub fn run<D: JournalStorage>(
     shared: &Arc<SharedSlotState>,
     disk: &StallReporter,
 ) {
-    let (mut broken, mut times_full) = (false, 0u64);
+    let mut broken = false;
+    let mut times_full = 0u64;
     let mut held = log.journal.bytes();
     while let Ok(work) = work.recv() {
         trim(name, &mut log, shared);
@@ -118,7 +119,8 @@ pub fn run<D: JournalStorage>(
 
 /// Approximate bytes of the records from `read` on, assuming that all have the same size.
 fn unread<D: JournalStorage>(log: &DurableLog<D>, read: u64) -> u64 {
-    let (all, unread) = (log.next() - log.first(), log.next().saturating_sub(read.max(log.first())));
+    let all = log.next() - log.first();
+    let unread = log.next().saturating_sub(read.max(log.first()));
     (u128::from(log.bytes()) * u128::from(unread) / u128::from(all.max(1))) as u64
 }
 

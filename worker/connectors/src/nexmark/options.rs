@@ -53,7 +53,9 @@ pub fn list_columns(table: Option<NexmarkTable>) -> Vec<Field> {
     let columns = |fields: &[(&str, DataType)]| -> Vec<Field> {
         fields.iter().map(|(name, ty)| Field::new(*name, ty.clone(), true)).collect()
     };
-    let (number, text, time) = (DataType::Int64, DataType::String, DataType::Timestamp(TimestampUnit::Milli));
+    let number = DataType::Int64;
+    let text = DataType::String;
+    let time = DataType::Timestamp(TimestampUnit::Milli);
     match table {
         Some(NexmarkTable::Person) => columns(&[
             ("id", number),

@@ -64,9 +64,10 @@ impl Connector for PostgresConnector {
         let bounded = settings.scan.interval_ms.is_none();
         let text = format!("{}{}", settings.describe(), if bounded { "" } else { ", following" });
         let changelog = settings.scan.is_snapshot;
-        let identity = match changelog {
-            true => format!("{} snapshots by {:?}", settings.identity(), table.primary_key),
-            false => format!("{} by {column}", settings.identity()),
+        let identity = if changelog {
+            format!("{} snapshots by {:?}", settings.identity(), table.primary_key)
+        } else {
+            format!("{} by {column}", settings.identity())
         };
         Ok(PlannedSource::Described(SourceProperties { text, identity, bounded, changelog, format: None }))
     }
@@ -75,7 +76,8 @@ impl Connector for PostgresConnector {
         let settings = PostgresSettings::parse(table, options)?;
         options.with_prefix("lookup.");
         let keyed = !table.primary_key.is_empty();
-        let (mut text, mut identity) = (settings.describe(), String::new());
+        let mut text = settings.describe();
+        let mut identity = String::new();
         if settings.sink.exactly_once {
             text += &format!(", marks in {}", settings.sink.marks);
             identity = settings.identity();

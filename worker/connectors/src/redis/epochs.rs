@@ -80,10 +80,13 @@ impl UncommittedRedisBatches {
         if read as u64 > limit {
             return Err(damaged());
         }
-        let (mut rest, mut batches) = (&plain[..], Vec::new());
+        let mut rest = &plain[..];
+        let mut batches = Vec::new();
         while !rest.is_empty() {
             let mut number = || rest.try_get_u64_le().ok().and_then(|number| usize::try_from(number).ok());
-            let (count, rows, length) = (number(), number(), number());
+            let count = number();
+            let rows = number();
+            let length = number();
             let (Some(count), Some(rows), Some(length)) = (count, rows, length) else { return Err(damaged()) };
             let commands = rest.split_off(..length).ok_or_else(damaged)?.to_vec();
             batches.push(RedisCommandBatch { commands, count, rows: rows as u64 });

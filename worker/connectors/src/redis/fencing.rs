@@ -22,7 +22,8 @@ impl RedisClientName {
     fn parse(text: &str) -> Option<RedisClientName> {
         let mut parts = text.strip_prefix("edgeflow:")?.split(':');
         let family = u64::from_str_radix(parts.next()?, 16).ok()?;
-        let (incarnation, subtask) = (parts.next()?.parse().ok()?, parts.next()?.parse().ok()?);
+        let incarnation = parts.next()?.parse().ok()?;
+        let subtask = parts.next()?.parse().ok()?;
         parts.next().is_none().then_some(RedisClientName { family, incarnation, subtask })
     }
 }

@@ -106,7 +106,8 @@ impl RedisCommandBuffer {
 
     /// Takes all buffered commands as a batch.
     pub fn take(&mut self) -> RedisCommandBatch {
-        let (rows, count) = (self.entries.len() as u64, self.entries.iter().map(|entry| entry.count).sum());
+        let rows = self.entries.len() as u64;
+        let count = self.entries.iter().map(|entry| entry.count).sum();
         if self.dead > 0 {
             self.compact();
         }

@@ -94,7 +94,8 @@ impl RedisRowEncoder {
     }
 
     pub fn prepare<'a>(&mut self, batch: &'a RecordBatch) -> Result<PreparedRedisRows<'a>> {
-        let (mut encoded, mut ends) = (Vec::new(), Vec::new());
+        let mut encoded = Vec::new();
+        let mut ends = Vec::new();
         if let Some(encoder) = &mut self.encoder {
             encoder.encode_rows(batch, &mut encoded, &mut ends)?;
         }
@@ -150,7 +151,8 @@ impl RedisRowEncoder {
             }
             value
         };
-        let (mode, ttl_ms) = (self.mode, self.ttl_ms.as_deref());
+        let mode = self.mode;
+        let ttl_ms = self.ttl_ms.as_deref();
         into.add(key, |out| match (mode, ttl_ms) {
             (RedisMode::Pubsub, _) => command(out, &[b"PUBLISH", key, value]),
             _ if null => delete(out, key),

@@ -166,7 +166,8 @@ fn parse_format(
     schema: &Schema,
     primary_key: &[String],
 ) -> Result<Option<TableFormat>, OptionError> {
-    let (mode, found) = (sink.mode.name(), format::FORMAT.peek(options).map(str::to_owned));
+    let mode = sink.mode.name();
+    let found = format::FORMAT.peek(options).map(str::to_owned);
     let Some(found) = found else {
         let values = schema.fields.iter().filter(|field| !primary_key.contains(&field.name));
         let names: Vec<&str> = values.map(|field| field.name.as_str()).collect();

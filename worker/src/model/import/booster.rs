@@ -78,13 +78,14 @@ pub fn check_shape(features: usize, outputs: usize, link: Link) -> Result<(), St
         Link::Softmax | Link::OneVersusRest { .. } => 2..=OUTPUTS_MAX,
         _ => 1..=OUTPUTS_MAX,
     };
-    match accepted.contains(&outputs) {
-        true => Ok(()),
-        false => Err(format!(
+    if accepted.contains(&outputs) {
+        Ok(())
+    } else {
+        Err(format!(
             "it has {outputs} classes or targets; {} to {} are accepted for its objective",
             accepted.start(),
             accepted.end()
-        )),
+        ))
     }
 }
 
@@ -98,9 +99,10 @@ pub fn features(count: usize, mut names: Vec<String>) -> Vec<InputColumn> {
 
 /// Chooses the input type for numeric categories. Floats are preferred because they have a missing value.
 pub fn numeric_categories(numbers: &[f64]) -> TensorValues {
-    match numbers.iter().all(|it| it.abs() < CODE_LIMIT as f64) || numbers.iter().any(|it| it.fract() != 0.0) {
-        true => TensorValues::Float32(numbers.iter().map(|number| *number as f32).collect()),
-        false => TensorValues::Int64(numbers.iter().map(|number| *number as i64).collect()),
+    if numbers.iter().all(|it| it.abs() < CODE_LIMIT as f64) || numbers.iter().any(|it| it.fract() != 0.0) {
+        TensorValues::Float32(numbers.iter().map(|number| *number as f32).collect())
+    } else {
+        TensorValues::Int64(numbers.iter().map(|number| *number as i64).collect())
     }
 }
 
@@ -135,9 +137,10 @@ pub fn check_categories(features: &[InputColumn]) -> Result<(), String> {
 impl Booster {
     pub fn into_onnx(self) -> Vec<u8> {
         let Booster { library, features, missing_value, margins, intercepts, link, labels, .. } = self;
-        let mut graph = match has_own_inputs(&features) {
-            true => OnnxGraphWriter::of_columns(library, &features),
-            false => OnnxGraphWriter::of_matrix(library, features.len(), features.iter().any(|it| it.is_double)),
+        let mut graph = if has_own_inputs(&features) {
+            OnnxGraphWriter::of_columns(library, &features)
+        } else {
+            OnnxGraphWriter::of_matrix(library, features.len(), features.iter().any(|it| it.is_double))
         };
         if let Some(value) = missing_value {
             graph.replace(value, f32::NAN);

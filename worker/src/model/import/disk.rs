@@ -9,9 +9,10 @@ use std::os::unix::fs::OpenOptionsExt;
 use std::path::{Component, Path};
 
 pub fn check_size(bytes: u64) -> Result<(), String> {
-    match bytes > FILE_BYTES_MAX {
-        true => Err(format!("is larger than {} MB, the limit for a model", FILE_BYTES_MAX >> 20)),
-        false => Ok(()),
+    if bytes > FILE_BYTES_MAX {
+        Err(format!("is larger than {} MB, the limit for a model", FILE_BYTES_MAX >> 20))
+    } else {
+        Ok(())
     }
 }
 

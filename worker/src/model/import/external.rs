@@ -78,7 +78,8 @@ pub fn embed(file: Vec<u8>, folder: &Path) -> Result<Vec<u8>, String> {
     }
     disk::check_size(length as u64).map_err(|what| format!("with its external data {what}"))?;
     edits.sort_by_key(|edit| edit.range.start);
-    let (mut edited, mut copied) = (Vec::with_capacity(length as usize), 0);
+    let mut edited = Vec::with_capacity(length as usize);
+    let mut copied = 0;
     for Edit { range, bytes, external } in edits {
         edited.extend_from_slice(&file[copied..range.start]);
         edited.extend(bytes);
@@ -120,14 +121,16 @@ impl Editor<'_> {
     }
 
     fn tensor(&mut self, range: Range<usize>) -> Result<i64, String> {
-        let (encoded, damaged) =
-            (&self.file[range.clone()], |_| "is not an ONNX model: a tensor is damaged".to_string());
+        let encoded = &self.file[range.clone()];
+        let damaged = |_| "is not an ONNX model: a tensor is damaged".to_string();
         if TensorLocation::decode(encoded).map_err(damaged)?.data_location != EXTERNAL {
             return Ok(0);
         }
         let tensor = ExternalTensor::decode(encoded).map_err(damaged)?;
         let external = self.locate(&tensor)?;
-        let (mut bytes, mut rest, mut start) = (Vec::new(), range.clone(), range.start);
+        let mut bytes = Vec::new();
+        let mut rest = range.clone();
+        let mut start = range.start;
         while let Some(field) = wire::next_field(self.file, &mut rest)? {
             if ![EXTERNAL_DATA, DATA_LOCATION, RAW_DATA].contains(&field.number) {
                 bytes.extend_from_slice(&self.file[start..rest.start]);

@@ -72,7 +72,8 @@ impl Forest {
                         cuts.push(f64::INFINITY);
                     }
                     for (step, threshold) in cuts.iter().copied().enumerate() {
-                        let (id, side) = (id + step as u32, step % 2);
+                        let id = id + step as u32;
+                        let side = step % 2;
                         self.nodes.push(EnsembleNode {
                             tree: self.trees,
                             id,

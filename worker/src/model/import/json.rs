@@ -69,9 +69,10 @@ impl<'a> Parser<'a> {
         };
         let length = self.rest.strip_prefix(b"\"").and_then(|inside| inside.iter().position(is_end));
         let (literal, rest) = self.rest.split_at(length.ok_or_else(|| self.expected("a string"))? + 2);
-        let text = match literal.contains(&b'\\') {
-            true => serde_json::from_slice(literal).ok().map(Cow::Owned),
-            false => str::from_utf8(&literal[1..literal.len() - 1]).ok().map(Cow::Borrowed),
+        let text = if literal.contains(&b'\\') {
+            serde_json::from_slice(literal).ok().map(Cow::Owned)
+        } else {
+            str::from_utf8(&literal[1..literal.len() - 1]).ok().map(Cow::Borrowed)
         };
         let text = text.ok_or_else(|| self.expected("a string in UTF-8"))?;
         self.rest = rest;
@@ -90,9 +91,10 @@ impl<'a> Parser<'a> {
     }
 
     fn expected(&self, what: &str) -> String {
-        match self.rest.is_empty() {
-            true => "it is cut short".into(),
-            false => format!("{what} is expected at byte {}", self.length - self.rest.len()),
+        if self.rest.is_empty() {
+            "it is cut short".into()
+        } else {
+            format!("{what} is expected at byte {}", self.length - self.rest.len())
         }
     }
 }

@@ -30,7 +30,8 @@ pub fn parse(text: &[u8]) -> Result<Booster, String> {
         "v2" | "v3" | "v4" => {}
         other => return Err(format!("its format {} is not supported; `v2` to `v4` are", quoted(other))),
     }
-    let (feature_count, outputs) = (header.count("max_feature_idx")? + 1, header.count("num_tree_per_iteration")?);
+    let feature_count = header.count("max_feature_idx")? + 1;
+    let outputs = header.count("num_tree_per_iteration")?;
     // A model that was trained with a custom objective has none in its file, and predicts margins.
     let link = link(header.get("objective").unwrap_or("custom"))?;
     booster::check_shape(feature_count, outputs, link)?;
@@ -42,7 +43,8 @@ pub fn parse(text: &[u8]) -> Result<Booster, String> {
         feature.is_double = bounds.into_iter().any(|bound| f64::from(bound as f32) != bound);
     }
 
-    let (mut forest, mut count) = (Forest::new(feature_count, outputs), 0);
+    let mut forest = Forest::new(feature_count, outputs);
+    let mut count = 0;
     for tree in sections {
         let added = tree.and_then(|tree| trees::add(&tree, count % outputs, &mut forest, &mut features));
         added.map_err(|why| format!("tree {count} cannot be used: {why}"))?;
@@ -76,7 +78,8 @@ fn link(objective: &str) -> Result<Link, String> {
     let unsupported = || format!("its objective {} is not supported", quoted(objective));
     let mut words = objective.split_ascii_whitespace();
     let name = words.next().unwrap_or_default();
-    let (mut slope, mut is_root) = (None, false);
+    let mut slope = None;
+    let mut is_root = false;
     for word in words {
         match word.split_once(':') {
             Some(("sigmoid", number)) => slope = number.parse::<f32>().ok().filter(|it| it.is_finite() && *it > 0.0),
@@ -89,10 +92,13 @@ fn link(objective: &str) -> Result<Link, String> {
         ("binary", Some(slope), false) => Link::Binary { slope },
         ("multiclassova", Some(slope), false) => Link::OneVersusRest { slope },
         ("multiclass", None, false) => Link::Softmax,
-        ("regression" | "regression_l1" | "huber" | "fair" | "quantile" | "mape", None, _) => match is_root {
-            true => Link::SignedSquare,
-            false => Link::Identity,
-        },
+        ("regression" | "regression_l1" | "huber" | "fair" | "quantile" | "mape", None, _) => {
+            if is_root {
+                Link::SignedSquare
+            } else {
+                Link::Identity
+            }
+        }
         ("lambdarank" | "rank_xendcg" | "custom", None, false) => Link::Identity,
         ("poisson" | "gamma" | "tweedie", None, false) => Link::Exp,
         ("cross_entropy" | "xentropy", None, false) => Link::Sigmoid,

@@ -111,7 +111,8 @@ fn convert(file: Vec<u8>, folder: &Path) -> std::result::Result<ImportedModel, S
         return external::embed(file, folder).map(ImportedModel::of_onnx);
     };
     let mut booster = booster(&file, &not_onnx)?;
-    let (digest, notices) = (format!("{CONVERTED}{}", digest(&file)), std::mem::take(&mut booster.notices));
+    let digest = format!("{CONVERTED}{}", digest(&file));
+    let notices = std::mem::take(&mut booster.notices);
     drop(file);
     let onnx = booster.into_onnx();
     disk::check_size(onnx.len() as u64).map_err(|what| format!("after conversion to ONNX, {what}"))?;

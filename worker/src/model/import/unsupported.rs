@@ -93,9 +93,10 @@ pub fn document(document: &DocumentValue) -> String {
 
 /// Explains a folder that is not an MLflow model.
 pub fn folder(folder: &Path) -> String {
-    match folder.join("saved_model.pb").exists() {
-        true => format!("is a TensorFlow SavedModel; {}", export_from("tensorflow")),
-        false => format!("is a folder without MLflow's file `MLmodel`; {ACCEPTED}"),
+    if folder.join("saved_model.pb").exists() {
+        format!("is a TensorFlow SavedModel; {}", export_from("tensorflow"))
+    } else {
+        format!("is a folder without MLflow's file `MLmodel`; {ACCEPTED}")
     }
 }
 

@@ -127,7 +127,8 @@ fn intercepts(text: &str, outputs: usize, objective: &str, link: Link, version: 
 /// Reads a linear booster, and adds its biases to `intercepts`. The file has all outputs' weights for each feature in turn,
 /// and then the biases.
 fn linear(model: &DocumentValue, features: usize, intercepts: &mut [f64]) -> Result<Margins, String> {
-    let (weights, outputs) = (model.numbers("weights")?, intercepts.len());
+    let weights = model.numbers("weights")?;
+    let outputs = intercepts.len();
     if weights.len() != (features + 1) * outputs || weights.iter().any(|weight| !(*weight as f32).is_finite()) {
         return Err(format!("`weights` is not a list of {} finite numbers", (features + 1) * outputs));
     }
@@ -146,7 +147,8 @@ fn used_trees<'a, 'b>(
     outputs: usize,
     notices: &mut Vec<String>,
 ) -> Result<&'a [DocumentValue<'b>], String> {
-    let (trees, parameters) = (model.list("trees")?, model.field("gbtree_model_param")?);
+    let trees = model.list("trees")?;
+    let parameters = model.field("gbtree_model_param")?;
     if parameters.count("num_trees")? != Some(trees.len()) {
         return Err(format!("`num_trees` does not match the number of trees in the file, {}", trees.len()));
     }

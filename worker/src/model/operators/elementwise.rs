@@ -57,7 +57,8 @@ fn erf(x: f64) -> f64 {
 }
 
 pub fn unary(operands: &Operands) -> OperatorResult<Tensor> {
-    let (node, input) = (operands.node, operands.get(0)?);
+    let node = operands.node;
+    let input = operands.get(0)?;
     let (mut function, [alpha, beta]) = unary_function(&node.op_type).ok_or("is not supported")?;
     if node.text("approximate").is_some_and(|method| method == "tanh") {
         function = |x, _| x / 2.0 * (1.0 + (FRAC_2_PI.sqrt() * (x + 0.044_715 * x * x * x)).tanh());
@@ -134,7 +135,9 @@ pub fn scalar(value: f32) -> Tensor {
 
 /// An operator with two inputs, or with any number of inputs as `Sum`.
 pub fn binary(operands: &Operands) -> OperatorResult<Tensor> {
-    let (op_type, inputs, first) = (operands.node.op_type.as_str(), operands.all(), operands.get(0)?);
+    let op_type = operands.node.op_type.as_str();
+    let inputs = operands.all();
+    let first = operands.get(0)?;
     if op_type == "Equal"
         && let (TensorValues::Text(left), TensorValues::Text(right)) = (&first.values, &operands.get(1)?.values)
     {
@@ -142,7 +145,8 @@ pub fn binary(operands: &Operands) -> OperatorResult<Tensor> {
         let pairs = broadcast(&first.shape, &shape)?.into_iter().zip(broadcast(&inputs[1].shape, &shape)?);
         return Ok(Tensor::new(shape, TensorValues::Boolean(pairs.map(|(a, b)| left[a] == right[b]).collect())));
     }
-    let (function, mut result) = (binary_function(op_type).ok_or("is not supported")?, None);
+    let function = binary_function(op_type).ok_or("is not supported")?;
+    let mut result = None;
     for input in &inputs[1..] {
         // The inputs may be far smaller than the intermediate results.
         operands.budget.spend(result.as_ref().map_or(0, |result: &Tensor| result.values.len()))?;
@@ -169,7 +173,9 @@ pub fn binarizer(operands: &Operands) -> OperatorResult<Tensor> {
 
 /// The operator `Where`.
 pub fn choose(operands: &Operands) -> OperatorResult<Tensor> {
-    let (condition, yes, no) = (operands.get(0)?, operands.get(1)?, operands.get(2)?);
+    let condition = operands.get(0)?;
+    let yes = operands.get(1)?;
+    let no = operands.get(2)?;
     let shape = common_shape(&condition.shape, &common_shape(&yes.shape, &no.shape)?)?;
     let mut both = yes.values.clone();
     both.append(&no.values).ok_or("cannot mix strings and numbers")?;

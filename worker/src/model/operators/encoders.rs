@@ -15,7 +15,8 @@ fn check_columns(parameters: usize, input: &Tensor) -> OperatorResult<()> {
 
 pub fn scaler(node: &OnnxNode) -> OperatorResult<Operator> {
     let or = |values: &[f32], default| if values.is_empty() { vec![default] } else { values.to_vec() };
-    let (offsets, scales) = (or(node.floats("offset"), 0.0), or(node.floats("scale"), 1.0));
+    let offsets = or(node.floats("offset"), 0.0);
+    let scales = or(node.floats("scale"), 1.0);
     Ok(Box::new(move |operands| {
         let input = operands.get(0)?;
         check_columns(offsets.len(), input).and(check_columns(scales.len(), input))?;
@@ -70,7 +71,8 @@ fn each_key(values: &TensorValues, visit: &mut dyn FnMut(&[u8])) {
 
 impl CategoryIndex {
     fn new(categories: &TensorValues) -> CategoryIndex {
-        let (mut positions, mut count) = (HashMap::new(), 0);
+        let mut positions = HashMap::new();
+        let mut count = 0;
         each_key(categories, &mut |key| {
             positions.entry(key.to_vec()).or_insert(count);
             count += 1;
@@ -131,7 +133,8 @@ fn table(
 pub fn label_encoder(node: &OnnxNode) -> OperatorResult<Operator> {
     // `CategoryMapper` and the first version of `LabelEncoder` map in either direction, depending on the input's type.
     let both_ways = |strings: Vec<String>, integers: Vec<i64>| -> OperatorResult<_> {
-        let (strings, integers) = (TensorValues::Text(strings), TensorValues::Int64(integers));
+        let strings = TensorValues::Text(strings);
+        let integers = TensorValues::Int64(integers);
         Ok(vec![table(node, &strings, integers.clone())?, table(node, &integers, strings)?])
     };
     let classes = node.texts("classes_strings")?;
@@ -150,12 +153,14 @@ pub fn label_encoder(node: &OnnxNode) -> OperatorResult<Operator> {
 }
 
 pub fn one_hot_encoder(node: &OnnxNode) -> OperatorResult<Operator> {
-    let (categories, ignores_unknown) = (CategoryIndex::new(&list(node, "cats")?), node.int("zeros") != Some(0));
+    let categories = CategoryIndex::new(&list(node, "cats")?);
+    let ignores_unknown = node.int("zeros") != Some(0);
     Ok(Box::new(move |operands| {
         let input = operands.get(0)?;
-        let found = match input.kind().is_float() {
-            true => categories.find(&TensorValues::of_numbers(TensorElementType::Int64, input.numbers()?.into_owned())),
-            false => categories.find(&input.values),
+        let found = if input.kind().is_float() {
+            categories.find(&TensorValues::of_numbers(TensorElementType::Int64, input.numbers()?.into_owned()))
+        } else {
+            categories.find(&input.values)
         };
         let shape = [&input.shape[..], &[categories.count]].concat();
         let mut encoded = vec![0.0; value_count(&shape)?];

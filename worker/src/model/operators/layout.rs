@@ -58,7 +58,8 @@ pub fn shape(operands: &Operands) -> OperatorResult<Tensor> {
 }
 
 pub fn reshape(operands: &Operands) -> OperatorResult<Tensor> {
-    let (input, wanted) = (operands.get(0)?, operands.integers(1, "shape")?);
+    let input = operands.get(0)?;
+    let wanted = operands.integers(1, "shape")?;
     let length = |(axis, length): (usize, &i64)| match length {
         0 if !operands.node.flag("allowzero") => input.shape.get(axis).copied().unwrap_or(0),
         _ => length.unsigned_abs() as usize,
@@ -88,7 +89,8 @@ pub fn unsqueeze(operands: &Operands) -> OperatorResult<Tensor> {
     let input = operands.get(0)?;
     let rank = input.shape.len() + operands.integers(1, "axes")?.len();
     check_rank(rank)?;
-    let (axes, mut old) = (operands.axes(1, rank)?, input.shape.iter().copied());
+    let axes = operands.axes(1, rank)?;
+    let mut old = input.shape.iter().copied();
     reshaped(input, (0..rank).filter_map(|axis| if axes.contains(&axis) { Some(1) } else { old.next() }).collect())
 }
 
@@ -112,13 +114,19 @@ pub fn expand(operands: &Operands) -> OperatorResult<Tensor> {
 
 pub fn slice(operands: &Operands) -> OperatorResult<Tensor> {
     let input = operands.get(0)?;
-    let (starts, ends) = (operands.integers(1, "starts")?, operands.integers(2, "ends")?);
-    let (axes, steps) = (operands.integers(3, "axes")?, operands.integers(4, "steps")?);
-    let (mut shape, mut strides, mut first) = (input.shape.clone(), strides(&input.shape), 0);
+    let starts = operands.integers(1, "starts")?;
+    let ends = operands.integers(2, "ends")?;
+    let axes = operands.integers(3, "axes")?;
+    let steps = operands.integers(4, "steps")?;
+    let mut shape = input.shape.clone();
+    let mut strides = strides(&input.shape);
+    let mut first = 0;
     for (at, (start, end)) in starts.into_iter().zip(ends).enumerate() {
         let axis = position(axes.get(at).copied().unwrap_or(at as i64), shape.len())?;
-        let (length, step) = (shape[axis] as i64, steps.get(at).copied().unwrap_or(1));
-        let (start, end) = (bound(start, shape[axis]), bound(end, shape[axis]));
+        let length = shape[axis] as i64;
+        let step = steps.get(at).copied().unwrap_or(1);
+        let start = bound(start, shape[axis]);
+        let end = bound(end, shape[axis]);
         let (start, span) = match step {
             0 => return Err("has a step of 0".into()),
             1.. => (start.clamp(0, length), end.clamp(0, length) - start.clamp(0, length)),
@@ -133,8 +141,12 @@ pub fn slice(operands: &Operands) -> OperatorResult<Tensor> {
 }
 
 pub fn split(operands: &Operands) -> OperatorResult<Vec<Tensor>> {
-    let (input, axis, parts) = (operands.get(0)?, operands.axis(0)?, operands.node.output.len().max(1));
-    let (lengths, strides, whole) = (operands.integers(1, "split")?, strides(&input.shape), input.shape[axis]);
+    let input = operands.get(0)?;
+    let axis = operands.axis(0)?;
+    let parts = operands.node.output.len().max(1);
+    let lengths = operands.integers(1, "split")?;
+    let strides = strides(&input.shape);
+    let whole = input.shape[axis];
     let mut from = 0;
     let part = |at: usize| {
         let mut shape = input.shape.clone();
@@ -168,7 +180,8 @@ pub fn concat(inputs: &[&Tensor], axis: usize) -> OperatorResult<Tensor> {
     let mut all = TensorValues::zeros(inputs.iter().fold(first.kind(), |kind, input| kind.wider(input.kind())), 0);
     let mut column = 0;
     for input in inputs {
-        let (width, start) = (input.shape[axis] * after, all.len());
+        let width = input.shape[axis] * after;
+        let start = all.len();
         for row in 0..before {
             let part = &mut positions[row * length * after + column..][..width];
             part.iter_mut().zip(start + row * width..).for_each(|(position, from)| *position = from);
@@ -194,7 +207,8 @@ pub fn gather(input: &Tensor, axis: usize, indexes: &Tensor) -> OperatorResult<T
 }
 
 pub fn array_feature_extractor(operands: &Operands) -> OperatorResult<Tensor> {
-    let (input, indexes) = (operands.get(0)?, operands.get(1)?);
+    let input = operands.get(0)?;
+    let indexes = operands.get(1)?;
     let indexes = reshaped(indexes, vec![indexes.values.len()])?;
     let mut found = gather(input, position(-1, input.shape.len())?, &indexes)?;
     if found.shape.len() == 1 {
@@ -204,7 +218,9 @@ pub fn array_feature_extractor(operands: &Operands) -> OperatorResult<Tensor> {
 }
 
 pub fn gather_elements(operands: &Operands) -> OperatorResult<Tensor> {
-    let (input, indexes, axis) = (operands.get(0)?, operands.get(1)?, operands.axis(0)?);
+    let input = operands.get(0)?;
+    let indexes = operands.get(1)?;
+    let axis = operands.axis(0)?;
     let fits = |other: usize| other == axis || indexes.shape[other] <= input.shape[other];
     if indexes.shape.len() != input.shape.len() || !(0..input.shape.len()).all(fits) {
         return Err(format!(

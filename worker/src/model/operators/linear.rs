@@ -11,7 +11,8 @@ use crate::model::tensor::{Tensor, TensorValues, value_count};
 /// The operators `LinearClassifier` and `LinearRegressor`.
 pub fn model(node: &OnnxNode) -> OperatorResult<Operator> {
     let labels = (node.op_type == "LinearClassifier").then(|| class_labels(node, "classlabels_ints")).transpose()?;
-    let (coefficients, mut intercepts) = (node.floats("coefficients").to_vec(), node.floats("intercepts").to_vec());
+    let coefficients = node.floats("coefficients").to_vec();
+    let mut intercepts = node.floats("intercepts").to_vec();
     if intercepts.is_empty() {
         let outputs = labels.as_ref().map_or(node.int("targets").unwrap_or(1) as usize, TensorValues::len);
         intercepts.resize(outputs.min(coefficients.len()), 0.0);
@@ -25,11 +26,13 @@ pub fn model(node: &OnnxNode) -> OperatorResult<Operator> {
     {
         return Err("has coefficients, intercepts and labels that do not fit together".into());
     }
-    let (columns, transform) = (coefficients.len() / outputs, ScoreTransform::parse(node)?);
+    let columns = coefficients.len() / outputs;
+    let transform = ScoreTransform::parse(node)?;
     Ok(Box::new(move |operands| {
         let input = operands.get(0)?;
         let rows = check_features(input, columns)?;
-        let (mut scores, mut winners) = (Vec::with_capacity(value_count(&[rows, width])?), Vec::with_capacity(rows));
+        let mut scores = Vec::with_capacity(value_count(&[rows, width])?);
+        let mut winners = Vec::with_capacity(rows);
         for row in input.floats()?.chunks_exact(columns) {
             let score = |(weights, intercept): (&[f32], &f32)| dot(weights, row) + intercept;
             let from = scores.len();
@@ -76,10 +79,14 @@ fn product(left: &Tensor, right: &Tensor, budget: &RunBudget) -> OperatorResult<
     };
     let stack = common_shape(left_stack, right_stack)?;
     let shape = [&stack[..], rows.as_slice(), columns.as_slice()].concat();
-    let (rows, columns, mut values) = (rows.unwrap_or(1), columns.unwrap_or(1), vec![0.0; value_count(&shape)?]);
+    let rows = rows.unwrap_or(1);
+    let columns = columns.unwrap_or(1);
+    let mut values = vec![0.0; value_count(&shape)?];
     budget.spend(values.len().saturating_mul(inner) / MULTIPLICATIONS_PER_VALUE)?;
-    let (left_values, right_values) = (left.numbers()?, right.numbers()?);
-    let (left_matrices, right_matrices) = (broadcast(left_stack, &stack)?, broadcast(right_stack, &stack)?);
+    let left_values = left.numbers()?;
+    let right_values = right.numbers()?;
+    let left_matrices = broadcast(left_stack, &stack)?;
+    let right_matrices = broadcast(right_stack, &stack)?;
     for (at, sums) in values.chunks_exact_mut(columns.max(1)).enumerate() {
         let row = &left_values[(left_matrices[at / rows] * rows + at % rows) * inner..][..inner];
         let matrix = &right_values[right_matrices[at / rows] * inner * columns..];

@@ -57,7 +57,8 @@ fn fold_groups(
     kind: TensorElementType,
     fold: &dyn Fn(&[f64]) -> f64,
 ) -> OperatorResult<Tensor> {
-    let (input, keeps_axes) = (operands.get(0)?, operands.node.int("keepdims") != Some(0));
+    let input = operands.get(0)?;
+    let keeps_axes = operands.node.int("keepdims") != Some(0);
     let groups = AxisGroups::new(input, axes)?;
     let length =
         |(axis, length): (usize, &usize)| if axes.contains(&axis) { keeps_axes.then_some(1) } else { Some(*length) };
@@ -126,7 +127,8 @@ pub fn position_of_extreme(operands: &Operands) -> OperatorResult<Tensor> {
 
 /// The operators `Softmax` and `LogSoftmax`.
 pub fn softmax(operands: &Operands) -> OperatorResult<Tensor> {
-    let (input, is_log) = (operands.get(0)?, operands.node.op_type == "LogSoftmax");
+    let input = operands.get(0)?;
+    let is_log = operands.node.op_type == "LogSoftmax";
     // Before opset 13, the operator covered all axes from `axis` on.
     let axes =
         if operands.opset < 13 { (operands.axis(1)?..input.shape.len()).collect() } else { vec![operands.axis(-1)?] };
@@ -140,7 +142,8 @@ pub fn softmax(operands: &Operands) -> OperatorResult<Tensor> {
 
 pub fn cumulative_sum(operands: &Operands) -> OperatorResult<Tensor> {
     let input = operands.get(0)?;
-    let (is_exclusive, is_reversed) = (operands.node.flag("exclusive"), operands.node.flag("reverse"));
+    let is_exclusive = operands.node.flag("exclusive");
+    let is_reversed = operands.node.flag("reverse");
     map_groups(input, &operands.axes(1, input.shape.len())?, &|values| {
         let mut total = 0.0;
         for step in 0..values.len() {
@@ -178,7 +181,8 @@ pub fn normalizer(operands: &Operands) -> OperatorResult<Tensor> {
 }
 
 pub fn layer_normalization(operands: &Operands) -> OperatorResult<Tensor> {
-    let (input, epsilon) = (operands.get(0)?, f64::from(operands.node.float("epsilon").unwrap_or(1e-5)));
+    let input = operands.get(0)?;
+    let epsilon = f64::from(operands.node.float("epsilon").unwrap_or(1e-5));
     let normal = map_groups(input, &Vec::from_iter(operands.axis(-1)?..input.shape.len()), &|values| {
         let mean = sum(values) / values.len() as f64;
         values.iter_mut().for_each(|value| *value -= mean);
@@ -190,7 +194,8 @@ pub fn layer_normalization(operands: &Operands) -> OperatorResult<Tensor> {
 
 /// Returns the `k` largest or smallest values along an axis, and their indexes. Among equal values, lower indexes win.
 pub fn top_k(operands: &Operands) -> OperatorResult<Vec<Tensor>> {
-    let (input, axis) = (operands.get(0)?, operands.axis(-1)?);
+    let input = operands.get(0)?;
+    let axis = operands.axis(-1)?;
     let k = operands.integers(1, "k")?.first().copied().or(operands.node.int("k")).unwrap_or(-1);
     let mut shape = input.shape.clone();
     shape[axis] = usize::try_from(k)
@@ -199,7 +204,8 @@ pub fn top_k(operands: &Operands) -> OperatorResult<Vec<Tensor>> {
         .ok_or("has a `k` (the number of top values) that is out of range")?;
     let sign = if operands.node.int("largest") == Some(0) { 1.0 } else { -1.0 };
     let groups = AxisGroups::new(input, &[axis])?;
-    let (mut values, mut indexes) = (Vec::new(), Vec::new());
+    let mut values = Vec::new();
+    let mut indexes = Vec::new();
     for group in groups.values.chunks_exact(groups.length) {
         let mut order: Vec<usize> = (0..group.len()).collect();
         // Adding 0 turns -0 into 0, which `total_cmp` would distinguish.

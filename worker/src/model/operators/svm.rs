@@ -41,7 +41,8 @@ impl SupportVectors {
 
     /// Calls `visit` with each row's similarities to all support vectors, and returns the number of rows.
     fn each_row(&self, input: &Tensor, visit: &mut dyn FnMut(&[f32])) -> OperatorResult<usize> {
-        let (rows, mut similarities) = (check_features(input, self.features)?, Vec::new());
+        let rows = check_features(input, self.features)?;
+        let mut similarities = Vec::new();
         for row in input.floats()?.chunks_exact(self.features) {
             similarities.clear();
             let vectors = self.values.chunks_exact(self.features);
@@ -61,13 +62,15 @@ pub fn regressor(node: &OnnxNode) -> OperatorResult<Operator> {
     let vectors = match node.int("n_supports").unwrap_or(0) {
         // Without support vectors, the coefficients are those of a linear model.
         0 if !coefficients.is_empty() => {
-            let (features, values) = (coefficients.len(), std::mem::replace(&mut coefficients, vec![1.0]));
+            let features = coefficients.len();
+            let values = std::mem::replace(&mut coefficients, vec![1.0]);
             SupportVectors { values, features, kernel: |row, vector, _| dot(row, vector), parameters: [0.0; 3] }
         }
         count if count == coefficients.len() as i64 => SupportVectors::parse(node, coefficients.len())?,
         _ => return Err(MISFIT.into()),
     };
-    let (offset, is_one_class) = (*node.floats("rho").first().ok_or(MISFIT)?, node.flag("one_class"));
+    let offset = *node.floats("rho").first().ok_or(MISFIT)?;
+    let is_one_class = node.flag("one_class");
     let transform = ScoreTransform::parse(node)?;
     Ok(Box::new(move |operands| {
         let mut scores = Vec::new();
@@ -85,11 +88,13 @@ pub fn regressor(node: &OnnxNode) -> OperatorResult<Operator> {
 
 /// A classifier with one decision function for each pair of classes. The pairs vote for the label.
 pub fn classifier(node: &OnnxNode) -> OperatorResult<Operator> {
-    let (labels, transform) = (class_labels(node, "classlabels_ints")?, ScoreTransform::parse(node)?);
+    let labels = class_labels(node, "classlabels_ints")?;
+    let transform = ScoreTransform::parse(node)?;
     let [coefficients, offsets, slopes, shifts] =
         ["coefficients", "rho", "prob_a", "prob_b"].map(|name| node.floats(name).to_vec());
     // The support vectors of class `i` are `starts[i]..starts[i + 1]`.
-    let (mut starts, mut count) = (vec![0], 0usize);
+    let mut starts = vec![0];
+    let mut count = 0usize;
     for vectors in node.ints("vectors_per_class") {
         count = count.saturating_add(usize::try_from(*vectors).unwrap_or(usize::MAX));
         starts.push(count);
@@ -111,13 +116,15 @@ pub fn classifier(node: &OnnxNode) -> OperatorResult<Operator> {
     let width = if slopes.is_empty() { pairs.max(2) } else { classes };
     Ok(Box::new(move |operands| {
         let input = operands.get(0)?;
-        let (mut scores, mut winners) = (Vec::with_capacity(value_count(&[input.matrix()?.0, width])?), Vec::new());
+        let mut scores = Vec::with_capacity(value_count(&[input.matrix()?.0, width])?);
+        let mut winners = Vec::new();
         let rows = vectors.each_row(input, &mut |similarities| {
             // The part of class `own` in its decision against the class whose coefficients are in row `other`.
             let part = |own: usize, other: usize| {
                 weighted_sum(&coefficients[other * count + starts[own]..], &similarities[starts[own]..starts[own + 1]])
             };
-            let (mut votes, mut decisions) = (vec![0.0; classes], Vec::with_capacity(pairs));
+            let mut votes = vec![0.0; classes];
+            let mut decisions = Vec::with_capacity(pairs);
             for ((first, second), offset) in class_pairs(classes).zip(&offsets) {
                 let decision = part(first, second - 1) + part(second, first) + f64::from(*offset);
                 votes[if decision > 0.0 { first } else { second }] += 1.0;

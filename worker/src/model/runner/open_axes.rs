@@ -37,7 +37,8 @@ impl OpenAxes {
         let ([port], [column], None) = (&graph.inputs[..], &model.inputs.fields[..], declared_shape(model)) else {
             return None;
         };
-        let (axes, (depth, _)) = (port.shape.as_ref()?.get(1..)?, arrays::depth(&column.ty));
+        let axes = port.shape.as_ref()?.get(1..)?;
+        let (depth, _) = arrays::depth(&column.ty);
         let open = axes.iter().filter(|axis| axis.is_none()).count();
         (depth == 1 && open == 1 || depth == axes.len() && open > 0).then(|| axes.to_vec())
     }
@@ -93,15 +94,19 @@ impl OpenAxes {
 
     /// Scores the rows of each shape together. `owner` is the runner that has this graph.
     pub fn predict(&self, owner: &ModelRunner, args: &[ArrayRef]) -> Result<ModelPredictions> {
-        let (column, valid, failed) = (&args[0], owner.layout.scorable(args), || "a model's rows by shape".to_string());
-        let (mut by_shape, mut shape) = (BTreeMap::<Option<Vec<usize>>, Vec<u32>>::new(), Vec::new());
+        let column = &args[0];
+        let valid = owner.layout.scorable(args);
+        let failed = || "a model's rows by shape".to_string();
+        let mut by_shape = BTreeMap::<Option<Vec<usize>>, Vec<u32>>::new();
+        let mut shape = Vec::new();
         for row in (0..column.len()).filter(|row| valid.as_ref().is_none_or(|valid| valid.is_valid(*row))) {
             by_shape.entry(arrays::shape(column, row, &mut shape).then(|| shape.clone())).or_default().push(row as u32);
         }
         let skipped = valid.map_or(0, |valid| valid.null_count());
         let mut all = ModelPredictions { columns: Vec::new(), skipped, failed: 0, error: None };
         // Each row's position in `parts`, whose first has one row of NULLs.
-        let (mut parts, mut positions) = (vec![owner.nulls(1)], vec![(0, 0); column.len()]);
+        let mut parts = vec![owner.nulls(1)];
+        let mut positions = vec![(0, 0); column.len()];
         for (shape, rows) in by_shape {
             let taken = ef_columns::select::take(column, &UInt32Array::from(rows.clone())).internal(failed)?;
             match self.compiled(shape.as_deref()).and_then(|runner| runner.predict_or_null(&[taken], rows.len())) {

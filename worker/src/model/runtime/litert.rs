@@ -169,7 +169,8 @@ impl LiteRtSession {
                 ));
             }
         };
-        let (api, compiled) = (API.as_ref().map_err(String::clone)?, std::ptr::null_mut());
+        let api = API.as_ref().map_err(String::clone)?;
+        let compiled = std::ptr::null_mut();
         let mut session = LiteRtSession {
             api,
             owned: Vec::new(),
@@ -180,7 +181,8 @@ impl LiteRtSession {
         };
         let quiet =
             EnvironmentOption { tag: LOG_LEVEL_OPTION, value: AnyValue { kind: INTEGER_VALUE, integer: SILENT } };
-        let (bytes, length) = (session.file.as_ptr(), session.file.len());
+        let bytes = session.file.as_ptr();
+        let length = session.file.len();
         // SAFETY: all handles come from the library and live as long as the session, and so does the file.
         unsafe {
             let environment = session.own(|out| (api.create_environment)(1, &quiet, out), api.destroy_environment)?;
@@ -209,7 +211,8 @@ impl LiteRtSession {
     }
 
     unsafe fn create_buffers(&mut self, environment: Handle, signature: Handle) -> Result<(), String> {
-        let (api, compiled) = (self.api, self.compiled);
+        let api = self.api;
+        let compiled = self.compiled;
         let sides = [
             (api.input_count, api.input_name, api.input_tensor, api.input_requirements),
             (api.output_count, api.output_name, api.output_tensor, api.output_requirements),

@@ -25,9 +25,11 @@ pub enum ShapeFault {
 pub fn check(mut model: InferenceModel, weight_inputs: usize) -> Result<(), ShapeFault> {
     let count = model.nodes.len();
     let weights = model.inputs.len() - weight_inputs..model.inputs.len();
-    let (mut live_bytes, mut limit) = (0usize, LIVE_BYTES_MAX);
+    let mut live_bytes = 0usize;
+    let mut limit = LIVE_BYTES_MAX;
     // For each node: whether its outputs are known when the graph is compiled, and the bytes that are freed after it.
-    let (mut is_constant, mut freed_bytes) = (vec![false; count], vec![0usize; count]);
+    let mut is_constant = vec![false; count];
+    let mut freed_bytes = vec![0usize; count];
     for id in 0..count {
         let name = format!("node \"{}\"", model.node(id).name);
         let read_bytes = infer(&mut model, id).map_err(|error| ShapeFault::Misfit(error.context(name.clone())))?;

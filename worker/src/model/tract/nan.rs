@@ -26,7 +26,8 @@ pub fn keep(model: &mut ModelProto, onnx: &mut tract_onnx::Onnx) -> Result<(), S
         if node.name.is_empty() {
             node.name = node.output.first().cloned().unwrap_or_default();
         }
-        let (mut added, first_input) = (Vec::new(), node.input.first().cloned().unwrap_or_default());
+        let mut added = Vec::new();
+        let first_input = node.input.first().cloned().unwrap_or_default();
         if matches!(node.op_type.as_str(), "ReduceMax" | "ReduceMin") {
             // The sum of the magnitudes has the same shape as the result, and is NaN exactly where the result should be.
             let name = format!("{}.nan", node.name);
@@ -61,7 +62,8 @@ fn correction(
     axes: Option<[i64; 2]>,
     origin: NanOrigin,
 ) -> NodeProto {
-    let (ints, i) = (axes.into_iter().flatten().collect(), i64::from(origin == NanOrigin::Graph));
+    let ints = axes.into_iter().flatten().collect();
+    let i = i64::from(origin == NanOrigin::Graph);
     NodeProto {
         op_type: OPERATOR.into(),
         name,
@@ -80,7 +82,8 @@ fn correction(
 fn correct_quantized_outputs(graph: &mut GraphProto, origins: &NanOrigins) -> Result<Vec<NodeProto>, String> {
     // For a tensor whose values were only rearranged, the original, in which the first axis is more likely the row.
     let mut originals: HashMap<&String, &String> = HashMap::new();
-    let (mut sources, mut dependents) = (BTreeSet::new(), HashSet::new());
+    let mut sources = BTreeSet::new();
+    let mut dependents = HashSet::new();
     for node in &graph.node {
         let ([input, ..], [output, ..]) = (&node.input[..], &node.output[..]) else { continue };
         let original = originals.get(input).copied().unwrap_or(input);
@@ -166,7 +169,8 @@ struct KeepNan {
 
 /// For each value of a result of this `shape`, whether the same row of the source has a NaN.
 fn nan_rows(source: &[f32], source_shape: &[usize], shape: &[usize], [from, to]: [usize; 2]) -> Vec<bool> {
-    let (count, rows) = (shape.iter().product(), shape.get(to).copied().unwrap_or(1));
+    let count = shape.iter().product();
+    let rows = shape.get(to).copied().unwrap_or(1);
     let is_row_axis = |axis: &usize| source_shape.get(*axis) == Some(&rows);
     if let Some(from) = [from].into_iter().chain(0..source_shape.len()).find(is_row_axis).filter(|_| rows > 1) {
         let mut has_nan = vec![false; rows];

@@ -38,7 +38,8 @@ struct RowWiseOp(Arc<(OnnxNode, Operator)>);
 impl RowWiseOp {
     /// Returns the outputs that the node names.
     fn apply(&self, input: &Tensor, is_test: bool) -> TractResult<Vec<Plain>> {
-        let ((node, operator), input) = (&*self.0, from_tract(input)?);
+        let (node, operator) = &*self.0;
+        let input = from_tract(input)?;
         let budget = &RunBudget::new(input.shape.first().copied().unwrap_or(1), 0);
         let found = operator(&Operands { node, tensors: &[Some(&input)], opset: i64::MAX, is_test, budget });
         let found = found.map_err(|error| RowWiseError(format!("{} {error}", node.shown())))?;
@@ -52,9 +53,10 @@ impl RowWiseOp {
             *length = dim.to_usize()?;
         }
         let count = value_count(&row).map_err(RowWiseError)?;
-        let sample = match input_type == String::datum_type() {
-            true => tensor1(&vec![String::new(); count]).into_shape(&row)?,
-            false => tensor1(&vec![0f32; count]).into_shape(&row)?,
+        let sample = if input_type == String::datum_type() {
+            tensor1(&vec![String::new(); count]).into_shape(&row)?
+        } else {
+            tensor1(&vec![0f32; count]).into_shape(&row)?
         };
         // The type `TDim`, which tract uses for 64-bit integers that it computes from shapes, has no zero.
         let sample =

@@ -50,7 +50,8 @@ impl BranchFreeTrees {
     pub fn walk(&self, tree: usize, root: u32, rows: &[f32], columns: usize, leaves: &mut [u32]) -> usize {
         let (groups, _) = leaves.as_chunks_mut::<LOCKSTEP_ROWS>();
         for (leaves, rows) in groups.iter_mut().zip(rows.chunks_exact(LOCKSTEP_ROWS * columns)) {
-            let (mut at, mut left) = ([root; LOCKSTEP_ROWS], self.depths[tree]);
+            let mut at = [root; LOCKSTEP_ROWS];
+            let mut left = self.depths[tree];
             while left > 0 && at.iter().any(|at| self.steps[*at as usize].next[0] != *at) {
                 for _ in 0..left.min(STEPS) {
                     for (row, at) in at.iter_mut().enumerate() {

@@ -49,7 +49,8 @@ impl TreeEnsemble {
         if !(1..=1 << 16).contains(&scores) {
             return Err(format!("has {scores} classes or targets; 1 to 65536 would be accepted"));
         }
-        let (scores, is_classifier) = (scores as usize, matches!(output, EnsembleKind::Classifier { .. }));
+        let scores = scores as usize;
+        let is_classifier = matches!(output, EnsembleKind::Classifier { .. });
         let base: Vec<f32> = numbers(node, "base_values")?.iter().map(|value| *value as f32).collect();
         if !(base.is_empty() || base.len() == scores || base.len() + scores == 3 && (is_classifier || scores == 2)) {
             return Err(format!("has {} base_values for {scores} scores", base.len()));
@@ -152,9 +153,10 @@ impl TreeBuilder {
             .map(|it| node.ints(&format!("nodes_{it}")));
         let [leaf_trees, leaf_ids, scores] =
             ["treeids", "nodeids", "ids"].map(|it| node.ints(&format!("{prefix}_{it}")));
-        let (thresholds, modes) = (numbers(node, "nodes_values")?, node.texts("nodes_modes")?);
-        let (weights, missing) =
-            (numbers(node, &format!("{prefix}_weights"))?, node.ints("nodes_missing_value_tracks_true"));
+        let thresholds = numbers(node, "nodes_values")?;
+        let modes = node.texts("nodes_modes")?;
+        let weights = numbers(node, &format!("{prefix}_weights"))?;
+        let missing = node.ints("nodes_missing_value_tracks_true");
         if ids.is_empty()
             || [trees.len(), features.len(), yes.len(), no.len(), thresholds.len(), modes.len()] != [ids.len(); 6]
             || [leaf_trees.len(), leaf_ids.len(), scores.len()] != [weights.len(); 3]
@@ -194,16 +196,21 @@ impl TreeBuilder {
         let [features, yes, is_yes_leaf, no, is_no_leaf] =
             ["featureids", "truenodeids", "trueleafs", "falsenodeids", "falseleafs"]
                 .map(|name| node.ints(&format!("nodes_{name}")));
-        let (thresholds, modes) = (numbers(node, "nodes_splits")?, numbers(node, "nodes_modes")?);
-        let (targets, weights) = (node.ints("leaf_targetids"), numbers(node, "leaf_weights")?);
-        let (members, missing) = (numbers(node, "membership_values")?, node.ints("nodes_missing_value_tracks_true"));
+        let thresholds = numbers(node, "nodes_splits")?;
+        let modes = numbers(node, "nodes_modes")?;
+        let targets = node.ints("leaf_targetids");
+        let weights = numbers(node, "leaf_weights")?;
+        let members = numbers(node, "membership_values")?;
+        let missing = node.ints("nodes_missing_value_tracks_true");
         let lengths = [yes.len(), is_yes_leaf.len(), no.len(), is_no_leaf.len(), thresholds.len(), modes.len()];
         if lengths != [features.len(); 6] || targets.len() != weights.len() || node.ints("tree_roots").is_empty() {
             return Err(UNEQUAL_LENGTHS.into());
         }
         targets.iter().zip(weights).for_each(|(target, weight)| self.leaf([(*target, weight)].into_iter()));
         // For each branch, its comparison, its thresholds and the position of its first node.
-        let (mut sets, mut branches, mut next) = (members.split(|value| value.is_nan()), Vec::new(), targets.len());
+        let mut sets = members.split(|value| value.is_nan());
+        let mut branches = Vec::new();
+        let mut next = targets.len();
         for (mode, threshold) in modes.iter().zip(thresholds.chunks(1)) {
             let (mode, values) = match MODES.get(*mode as usize) {
                 Some((_, mode)) => (*mode, threshold),
@@ -224,7 +231,8 @@ impl TreeBuilder {
             found.ok_or_else(|| format!("has no node or leaf {id}"))
         };
         for (at, (mode, values, _)) in branches.iter().enumerate() {
-            let (yes, no) = (position(yes[at], is_yes_leaf[at])?, position(no[at], is_no_leaf[at])?);
+            let yes = position(yes[at], is_yes_leaf[at])?;
+            let no = position(no[at], is_no_leaf[at])?;
             for (value, left) in values.iter().zip((0..values.len()).rev()) {
                 let no = if left == 0 { no } else { self.nodes.len() as u32 + 1 };
                 self.branch((features, missing, at), (*mode, *value), [yes, no])?;
@@ -248,7 +256,8 @@ impl TreeBuilder {
 
     /// Returns the depth of each tree. Branches may share a child, but a cycle is refused, so that every traversal ends.
     fn depths(&self) -> Result<Vec<u32>, String> {
-        let (mut depths, mut is_entered) = (vec![None; self.nodes.len()], vec![false; self.nodes.len()]);
+        let mut depths = vec![None; self.nodes.len()];
+        let mut is_entered = vec![false; self.nodes.len()];
         let mut path = Vec::new();
         for root in &self.roots {
             path.push(*root as usize);

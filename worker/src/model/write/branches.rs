@@ -24,8 +24,8 @@ impl OnnxGraphWriter {
 
     fn constant(&mut self, dims: &[usize], values: &[f64]) -> GraphValue {
         let name = self.unused_name(format!("constant{}", self.graph.initializer.len()));
-        let (dims, float_data) =
-            (dims.iter().map(|dim| *dim as i64).collect(), values.iter().map(|it| *it as f32).collect());
+        let dims = dims.iter().map(|dim| *dim as i64).collect();
+        let float_data = values.iter().map(|it| *it as f32).collect();
         self.graph.initializer.push(OnnxInitializer {
             name: name.clone(),
             dims,
@@ -57,7 +57,8 @@ impl OnnxGraphWriter {
 
     /// Declares the outputs `unusual` and `score` of an anomaly detector whose score is the last result.
     pub fn declare_anomaly_score(&mut self, threshold: f64) {
-        let (score, threshold) = (self.current(), self.constant(&[1], &[threshold]));
+        let score = self.current();
+        let threshold = self.constant(&[1], &[threshold]);
         self.combine("Greater", &threshold);
         self.declare("unusual", BOOLEAN, Some(1));
         self.resume(&score);
@@ -67,8 +68,8 @@ impl OnnxGraphWriter {
     /// Declares the output `cause`: the name of the column with the highest value in the last result.
     pub fn declare_cause(&mut self, names: &[String]) {
         self.node("", "ArgMax", vec![int("axis", 1), int("keepdims", 0)]);
-        let (keys, values) =
-            (ints("keys_int64s", 0..names.len() as i64), texts("values_strings", names.iter().map(String::as_str)));
+        let keys = ints("keys_int64s", 0..names.len() as i64);
+        let values = texts("values_strings", names.iter().map(String::as_str));
         self.node(ML, "LabelEncoder", vec![keys, values]);
         self.declare("cause", STRING, None);
     }

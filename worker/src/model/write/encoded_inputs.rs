@@ -19,9 +19,10 @@ pub fn with_encoded_inputs(file: Vec<u8>, inputs: &Schema, encodings: &[InputEnc
     let mut writer = OnnxGraphWriter { graph, last: String::new(), input_names: taken, is_double: false };
     for (field, encoding) in inputs.fields.iter().zip(encodings) {
         let name = writer.unused_name(field.name.clone());
-        writer.graph.input.push(match encoding.categories.is_empty() {
-            true => value(&name, FLOAT, Some(encoding.columns())),
-            false => value(&name, STRING, None),
+        writer.graph.input.push(if encoding.categories.is_empty() {
+            value(&name, FLOAT, Some(encoding.columns()))
+        } else {
+            value(&name, STRING, None)
         });
         writer.input_names.insert(name);
     }

@@ -88,7 +88,8 @@ impl<L: AccumulatorValue> MultisetState<L> {
     #[inline(never)]
     fn add(&mut self, value: L, n: i64) {
         let bytes = value.heap_bytes() + std::mem::size_of::<L>() + 16;
-        let (number, double) = (value.to_i128(), self.running.as_ref().map(|running| value.to_f64(&running.ty)));
+        let number = value.to_i128();
+        let double = self.running.as_ref().map(|running| value.to_f64(&running.ty));
         let before = self.counts.add(value, n, L::cmp);
         let change = i64::from(before + n > 0) - i64::from(before > 0);
         (self.distinct, self.sum) = (self.distinct + change, self.sum.wrapping_add(number.wrapping_mul(change.into())));
@@ -113,7 +114,8 @@ impl<L: AccumulatorValue> MultisetState<L> {
     /// Calls `each` with the values on both sides of each fraction and with the greatest value, in order. Each stands
     /// for all rows since the one before, so that these percentiles are the same as those of all values.
     fn around(&self, fractions: &[f64], each: &mut dyn FnMut(&L, i64)) {
-        let (rows, mut passed) = (self.counts.rows(), 0);
+        let rows = self.counts.rows();
+        let mut passed = 0;
         let mut up_to = |rank: i64| {
             if let Some((value, reached)) = (rank >= passed).then(|| self.counts.at_rank(rank)).flatten() {
                 each(value, reached - passed);
@@ -251,7 +253,9 @@ impl<L: AccumulatorValue> MultisetAccumulator<L> {
         let Arrow::Struct(fields) = entries.data_type().clone() else {
             return Err(Error::invalid("the result type of COLLECT is invalid: the entries of a map are not rows"));
         };
-        let (mut values, mut times, mut lengths) = (Vec::new(), Vec::new(), Vec::new());
+        let mut values = Vec::new();
+        let mut times = Vec::new();
+        let mut lengths = Vec::new();
         for bag in cells {
             let before = values.len();
             let mut push = |value: &L, n: i64| {

@@ -93,7 +93,8 @@ impl<const HOW: u8> AccumulatorKind for BitmapCombineAccumulator<HOW> {
         arg: Option<&ArrayRef>,
         rows: &AccumulatorRows<'_>,
     ) -> Result<isize> {
-        let (mut added, mut found) = (0, Ok(()));
+        let mut added = 0;
+        let mut found = Ok(());
         InlineBytes::read(needed(arg)?, |row, bytes| {
             if !rows.counts(row) || found.is_err() {
                 return;

@@ -52,7 +52,8 @@ impl AccumulatorState for CorrelationState {
 impl CorrelationAccumulator {
     /// `None` if x is constant, or for CORR if y is.
     fn result(&self, state: &CorrelationState) -> Option<f64> {
-        let ([x, y, xx, yy, xy], n) = (state.sums, Some(state.n as f64).filter(|n| *n > 1.0)?);
+        let [x, y, xx, yy, xy] = state.sums;
+        let n = Some(state.n as f64).filter(|n| *n > 1.0)?;
         let centered = |products: DoubleDouble, a: DoubleDouble, b| products.minus(a.times(b).over(n)).0;
         let spread = |squares: DoubleDouble, sum| {
             Some(centered(squares, sum, sum)).filter(|spread| spread.is_nan() || *spread > NOISE * squares.0)
@@ -81,7 +82,8 @@ impl AccumulatorKind for CorrelationAccumulator {
             if xs.is_null(row) || ys.is_null(row) {
                 return Ok(());
             }
-            let (x, y) = (DoubleDouble(xs.value(row), 0.0), DoubleDouble(ys.value(row), 0.0));
+            let x = DoubleDouble(xs.value(row), 0.0);
+            let y = DoubleDouble(ys.value(row), 0.0);
 
             cell.merge(&CorrelationState { n: 1, sums: [x, y, x.times(x), y.times(y), x.times(y)] })
         })?;

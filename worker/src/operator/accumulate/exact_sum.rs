@@ -87,9 +87,10 @@ impl ExactSum {
         }
 
         let rare = self.rare.get_or_insert_default();
-        match value.is_finite() {
-            true => rare.huge.add(value / HUGE * f64::from(sign)),
-            false => rare.counts[NON_FINITE.iter().position(|known| *known == value).unwrap_or(0)] += i64::from(sign),
+        if value.is_finite() {
+            rare.huge.add(value / HUGE * f64::from(sign))
+        } else {
+            rare.counts[NON_FINITE.iter().position(|known| *known == value).unwrap_or(0)] += i64::from(sign)
         }
     }
 

@@ -44,7 +44,8 @@ impl Accumulator for ExtremeByAccumulator {
 
     fn update(&mut self, arg: Option<&ArrayRef>, rows: &AccumulatorRows<'_>) -> Result<()> {
         let pairs = needed(arg)?.as_struct();
-        let (value, order) = (pairs.column(0), pairs.column(1));
+        let value = pairs.column(0);
+        let order = pairs.column(1);
         let encoded =
             self.format.encode(&[order.clone(), value.clone()], "cannot encode the arguments of MAX_BY or MIN_BY")?;
         let encoded: ArrayRef = Arc::new(BinaryArray::from_iter_values(encoded.iter()));

@@ -82,7 +82,8 @@ impl<L: AccumulatorValue> AccumulatorKind for ArrayAggAccumulator<L> {
         arg: Option<&ArrayRef>,
         rows: &AccumulatorRows<'_>,
     ) -> Result<isize> {
-        let (column, mut added) = (needed(arg)?, 0);
+        let column = needed(arg)?;
+        let mut added = 0;
         L::read(column, |i, value| {
             if !rows.counts(i) {
                 return;
@@ -105,9 +106,12 @@ impl<L: AccumulatorValue> AccumulatorKind for ArrayAggAccumulator<L> {
         let (DataType::Array(item), arrow_schema::DataType::List(field)) = (&self.of.ty, self.of.ty.to_arrow()) else {
             return Err(Error::invalid(format!("the result type of ARRAY_AGG must be an array, not {}", self.of.ty)));
         };
-        let (mut values, mut lengths, mut valid) = (Vec::new(), Vec::new(), Vec::new());
+        let mut values = Vec::new();
+        let mut lengths = Vec::new();
+        let mut valid = Vec::new();
         for list in cells {
-            let (before, mut seen) = (values.len(), BTreeSet::new());
+            let before = values.len();
+            let mut seen = BTreeSet::new();
             for (_, value) in &list.values {
                 if !self.of.distinct || seen.insert(value) {
                     values.push(value.clone());
@@ -116,7 +120,8 @@ impl<L: AccumulatorValue> AccumulatorKind for ArrayAggAccumulator<L> {
             valid.push(!list.values.is_empty());
             lengths.push(values.len() - before);
         }
-        let (offsets, nulls) = (OffsetBuffer::from_lengths(lengths), NullBuffer::from(valid));
+        let offsets = OffsetBuffer::from_lengths(lengths);
+        let nulls = NullBuffer::from(valid);
         let list = ListArray::try_new(field, offsets, L::build(item, values)?, Some(nulls));
         Ok(Arc::new(list.internal(|| "cannot build the arrays of ARRAY_AGG".into())?))
     }

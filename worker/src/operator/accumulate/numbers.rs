@@ -144,7 +144,8 @@ impl AccumulatorState for VarianceState {
             *self = *other;
             return Ok(());
         }
-        let (a, b) = (self.n as f64, other.n as f64);
+        let a = self.n as f64;
+        let b = other.n as f64;
         let delta = other.mean - self.mean;
         let n = a + b;
         self.mean += delta * (b / n);

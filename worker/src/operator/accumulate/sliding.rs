@@ -156,7 +156,8 @@ impl SlidingAccumulators {
             let older: Vec<u32> = keys.iter().copied().filter(|key| self.oldest[*key as usize] != NONE).collect();
             let suffixes: Vec<u32> = older.iter().map(|key| self.oldest[*key as usize]).collect();
             for (call, _) in self.methods.iter().enumerate().filter(|(_, method)| **method == SlideMethod::Suffixes) {
-                let (total, newer) = (self.total.at(call), self.newer.at(call));
+                let total = self.total.at(call);
+                let newer = self.newer.at(call);
                 total.clear();
                 total.resize(self.oldest.len());
                 newer.resize(self.oldest.len());

@@ -100,7 +100,8 @@ where
 
     /// Returns the partial sums and, for AVG, their counts. For SUM, NULL marks a group without values.
     fn states(&self, cells: &mut dyn Iterator<Item = &SumState<S>>) -> Result<Vec<ArrayRef>> {
-        let (avg, cells) = (self.of.function == F::Avg, cells.collect::<Vec<_>>());
+        let avg = self.of.function == F::Avg;
+        let cells = cells.collect::<Vec<_>>();
         let ty = self.of.state_types().into_iter().next().unwrap_or(DataType::Null);
         let mut states = vec![S::column(&ty, cells.iter().map(|cell| (avg || cell.n != 0).then_some(cell.sum)))?];
         if avg {
@@ -135,7 +136,8 @@ fn mean(cell: &SumState<i128>, more: i32) -> Result<Option<i128>> {
     } else {
         (cell.sum, i128::from(cell.n).checked_mul(power).ok_or_else(too_large)?)
     };
-    let (whole, rest) = (sum / n, sum % n);
+    let whole = sum / n;
+    let rest = sum % n;
     Ok(Some(if rest.unsigned_abs() * 2 >= n.unsigned_abs() { whole + rest.signum() * n.signum() } else { whole }))
 }
 

@@ -73,7 +73,8 @@ impl UserDefinedAccumulator {
         rows: &AccumulatorRows<'_>,
         chosen: &BooleanArray,
     ) -> Result<()> {
-        let (mut groups, mut of_rows) = (Vec::new(), Vec::new());
+        let mut groups = Vec::new();
+        let mut of_rows = Vec::new();
         for (i, group) in rows.groups.iter().enumerate() {
             if chosen.value(i) {
                 let place = &mut self.places[*group as usize];
@@ -123,7 +124,8 @@ impl Accumulator for UserDefinedAccumulator {
     fn merge(&mut self, cells: MergedCells<'_>, other: &dyn Accumulator) -> Result<()> {
         let other: &UserDefinedAccumulator =
             (other as &dyn Any).downcast_ref().expect("panes of one operator have the same aggregates");
-        let (mut to, mut merged): (Vec<u32>, Vec<Option<&[u8]>>) = (Vec::new(), Vec::new());
+        let mut to: Vec<u32> = Vec::new();
+        let mut merged: Vec<Option<&[u8]>> = Vec::new();
         for (i, group) in cells.to.iter().enumerate() {
             let Some(theirs) = &other.states[cells.from.at(i)] else { continue };
             if self.states[*group as usize].is_none() {

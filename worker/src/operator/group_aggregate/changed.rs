@@ -27,38 +27,46 @@ pub fn mark_changes(old: &ArrayRef, new: &ArrayRef, positions: &[usize], changed
     }
     match old.data_type() {
         Arrow::Int64 => {
-            let (a, b) = (old.as_primitive::<Int64Type>().values(), new.as_primitive::<Int64Type>().values());
+            let a = old.as_primitive::<Int64Type>().values();
+            let b = new.as_primitive::<Int64Type>().values();
             mark(old, new, positions, changed, |i, j| a[i] == b[j]);
         }
         Arrow::Float64 => {
-            let (a, b) = (old.as_primitive::<Float64Type>().values(), new.as_primitive::<Float64Type>().values());
+            let a = old.as_primitive::<Float64Type>().values();
+            let b = new.as_primitive::<Float64Type>().values();
             mark(old, new, positions, changed, |i, j| float_bits(a[i]) == float_bits(b[j]));
         }
         Arrow::Float32 => {
-            let (a, b) = (old.as_primitive::<Float32Type>().values(), new.as_primitive::<Float32Type>().values());
+            let a = old.as_primitive::<Float32Type>().values();
+            let b = new.as_primitive::<Float32Type>().values();
             mark(old, new, positions, changed, |i, j| float_bits(a[i].into()) == float_bits(b[j].into()));
         }
         Arrow::Decimal128(..) => {
-            let (a, b) = (old.as_primitive::<Decimal128Type>().values(), new.as_primitive::<Decimal128Type>().values());
+            let a = old.as_primitive::<Decimal128Type>().values();
+            let b = new.as_primitive::<Decimal128Type>().values();
             mark(old, new, positions, changed, |i, j| a[i] == b[j]);
         }
         Arrow::Utf8 => {
-            let (a, b) = (old.as_string::<i32>(), new.as_string::<i32>());
+            let a = old.as_string::<i32>();
+            let b = new.as_string::<i32>();
             mark(old, new, positions, changed, |i, j| a.value(i) == b.value(j));
         }
         Arrow::Binary => {
-            let (a, b) = (old.as_binary::<i32>(), new.as_binary::<i32>());
+            let a = old.as_binary::<i32>();
+            let b = new.as_binary::<i32>();
             mark(old, new, positions, changed, |i, j| a.value(i) == b.value(j));
         }
         Arrow::Boolean => {
-            let (a, b) = (old.as_boolean(), new.as_boolean());
+            let a = old.as_boolean();
+            let b = new.as_boolean();
             mark(old, new, positions, changed, |i, j| a.value(i) == b.value(j));
         }
         Arrow::List(_) | Arrow::Map(..) | Arrow::Struct(_) => {
             mark(old, new, positions, changed, |i, j| old.slice(i, 1).to_data() == new.slice(j, 1).to_data());
         }
         _ => {
-            let (mut wide_a, mut wide_b) = (Vec::new(), Vec::new());
+            let mut wide_a = Vec::new();
+            let mut wide_b = Vec::new();
             let a = crate::keys::as_i64(old, &mut wide_a);
             let b = crate::keys::as_i64(new, &mut wide_b);
             mark(old, new, positions, changed, |i, j| a[i] == b[j]);

@@ -90,7 +90,8 @@ impl KeyedStateEntry for IntervalJoinRows {
                 break;
             }
             for _ in 0..take_u32(bytes)? {
-                let (until_ms, matched) = (take_i64(bytes)?, take_u32(bytes)? == 1);
+                let until_ms = take_i64(bytes)?;
+                let matched = take_u32(bytes)? == 1;
                 let far = rows.insert(side, BufferedJoinRow { until_ms, matched, row: take_slice(bytes)?.into() });
                 rows.merge(side, far.into_iter().collect());
             }

@@ -207,9 +207,11 @@ impl RegularJoinOperator {
     /// be left without rows to `emptied`.
     fn keep(&mut self, arrived: &JoinInputBatch, partners: &[u32], emptied: &mut Vec<u32>) -> Result<()> {
         let encoded = self.sides[arrived.input].encode(&arrived.rows)?;
-        let (since_s, is_settled) = (seconds(self.now_ms), self.is_settled(arrived.input));
+        let since_s = seconds(self.now_ms);
+        let is_settled = self.is_settled(arrived.input);
         for (row, group) in arrived.groups.iter().enumerate().filter(|(_, group)| **group != NO_GROUP) {
-            let (bytes, side) = (encoded.row(row), &mut self.sides[arrived.input]);
+            let bytes = encoded.row(row);
+            let side = &mut self.sides[arrived.input];
             if !arrived.retracts[row] && !is_settled {
                 side.add(*group, StoredJoinRow { bytes: bytes.as_ref().into(), partners: partners[row], since_s });
                 continue;
@@ -287,7 +289,8 @@ impl StreamOperator for RegularJoinOperator {
         let arrived = self.arrive(input, &batch)?;
         self.look_up(scope.store)?;
         let expiry_s = self.expiries_s()[1 - input];
-        let (mut changes, mut partners) = (Vec::new(), vec![0; arrived.rows.num_rows()]);
+        let mut changes = Vec::new();
+        let mut partners = vec![0; arrived.rows.num_rows()];
         let mut rows = (0..arrived.rows.num_rows() as u32).peekable();
         while let Some(first) = rows.peek().copied() {
             let mut pairs = JoinCandidates::new();

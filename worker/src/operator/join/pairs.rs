@@ -63,11 +63,10 @@ impl RegularJoinOperator {
         partners: &[(u32, JoinRowPosition)],
         changes: &mut Vec<JoinOutputChange>,
     ) {
-        let (input, retracts) = (arrived.input, arrived.retracts[row as usize]);
-        let (kind, back) = match retracts {
-            false => (RowKind::Insert, RowKind::Delete),
-            true => (RowKind::Delete, RowKind::Insert),
-        };
+        let input = arrived.input;
+        let retracts = arrived.retracts[row as usize];
+        let (kind, back) =
+            if retracts { (RowKind::Delete, RowKind::Insert) } else { (RowKind::Insert, RowKind::Delete) };
         if self.is_half() && input == 0 {
             if partners.is_empty() == (self.kind == JoinKind::Anti) {
                 changes.push(JoinOutputChange { kind, own: Some(row), other: None });

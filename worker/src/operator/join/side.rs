@@ -130,7 +130,8 @@ impl JoinSideState {
     /// Removes one row with these contents, and returns whether there was one.
     pub fn remove(&mut self, group: u32, bytes: &[u8]) -> bool {
         let Some(index) = &mut self.index else { return false };
-        let (groups, hash) = (&self.groups, self.hasher.hash_one((group, bytes)));
+        let groups = &self.groups;
+        let hash = self.hasher.hash_one((group, bytes));
         let is_it =
             |place: &JoinRowPosition| place.0 == group && *groups[group as usize][place.1 as usize].bytes == *bytes;
         let Ok(found) = index.find_entry(hash, is_it) else { return false };
@@ -280,7 +281,9 @@ impl JoinSideState {
         let segments = value.try_get_u32_le().map_err(|_| damaged())?;
         while !value.is_empty() {
             let mut number = || value.try_get_u32_le().map_err(|_| damaged());
-            let (length, since_s, partners) = (number()?, number()?, number()?);
+            let length = number()?;
+            let since_s = number()?;
+            let partners = number()?;
             let bytes = value.split_off(..length as usize).ok_or_else(damaged)?.into();
             let dirty = self.dirty.take();
             self.add(group, StoredJoinRow { bytes, partners, since_s });

@@ -215,8 +215,8 @@ impl StreamOperator for PatchMemoryOperator {
 
         let values =
             |at: usize| TensorValues::Float32(scores.iter().map(|row| row.map_or(0.0, |row| row[at])).collect());
-        let (tensors, valid) =
-            ([0, 1, 2].map(|at| Tensor::new(vec![scores.len(), 1], values(at))), scores.iter().map(Option::is_some));
+        let tensors = [0, 1, 2].map(|at| Tensor::new(vec![scores.len(), 1], values(at)));
+        let valid = scores.iter().map(Option::is_some);
         let outputs = bound_columns(&plan.model, plan.learner.graph_outputs(), &tensors, Some(valid.collect()))?;
         scope.emit(&self.schema, [batch.columns(), &outputs].concat(), "cannot append a model's outputs to the rows")
     }

@@ -74,12 +74,13 @@ impl QLearningOperator {
 
 impl StreamOperator for QLearningOperator {
     fn on_batch(&mut self, _input: usize, batch: RecordBatch, scope: &mut OperatorContext<'_>) -> Result<()> {
-        let (QLearningOperator { plan, policy, tables, unlearned, outliers, .. }, count) =
-            (&mut *self, batch.num_rows());
+        let QLearningOperator { plan, policy, tables, unlearned, outliers, .. } = &mut *self;
+        let count = batch.num_rows();
         let keys: Vec<ArrayRef> = plan.keys.iter().map(|key| batch.column(*key).clone()).collect();
         tables.tick(scope.now_ms);
         let slots = tables.find(&keys, RowSelection::All(if keys.is_empty() { 1 } else { count }), scope.store)?;
-        let (mut rows, mut chosen) = (LearnerBatch::new(plan, &batch)?, Vec::with_capacity(count));
+        let mut rows = LearnerBatch::new(plan, &batch)?;
+        let mut chosen = Vec::with_capacity(count);
         for (at, slot) in slots.into_iter().cycle().take(count).enumerate() {
             if tables.entry(slot).is_empty() {
                 let mut key = Vec::new();

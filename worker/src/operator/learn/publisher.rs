@@ -220,12 +220,12 @@ fn signature(plan: &plan::Learn) -> String {
         _ if plan.model.takes_image() => "image".into(),
         fields if plan.learner.encodings.is_empty() => format!("`input` f32 [N, {}]", fields.len()),
         fields => {
-            let input = |(field, encoding): (&ef_proto::schema::Field, &plan::InputEncoding)| match encoding
-                .categories
-                .is_empty()
-            {
-                true => format!("`{}` f32 [N, {}]", field.name, encoding.columns()),
-                false => format!("`{}` string [N]", field.name),
+            let input = |(field, encoding): (&ef_proto::schema::Field, &plan::InputEncoding)| {
+                if encoding.categories.is_empty() {
+                    format!("`{}` f32 [N, {}]", field.name, encoding.columns())
+                } else {
+                    format!("`{}` string [N]", field.name)
+                }
             };
             fields.iter().zip(&plan.learner.encodings).map(input).collect::<Vec<_>>().join(", ")
         }

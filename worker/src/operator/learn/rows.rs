@@ -116,8 +116,11 @@ fn encode<'a>(column: &ArrayRef, encoding: &InputEncoding, rows: impl Iterator<I
 
 impl LearnerBatch {
     pub fn new(plan: &plan::Learn, batch: &RecordBatch) -> Result<LearnerBatch> {
-        let (inputs, rows, mut times) = (plan.columns(), batch.num_rows(), Vec::new());
-        let (mut values, width) = (vec![0.0; rows * inputs], width(&plan.learner, inputs));
+        let inputs = plan.columns();
+        let rows = batch.num_rows();
+        let mut times = Vec::new();
+        let mut values = vec![0.0; rows * inputs];
+        let width = width(&plan.learner, inputs);
         for (arg, (_, encoding, at)) in plan.args.iter().zip(encoded_inputs(plan)) {
             encode(batch.column(*arg), encoding, values.chunks_exact_mut(inputs).map(|row| &mut row[at..]))?;
         }
@@ -134,7 +137,8 @@ impl LearnerBatch {
         };
         plan.time.map_or(Ok(()), |time| times_ms(batch.column(time), &mut times))?;
         let resets = plan.reset.map(|reset| batch.column(reset).as_boolean().clone());
-        let (scores, is_scored) = (vec![0.0; rows * width], vec![false; rows]);
+        let scores = vec![0.0; rows * width];
+        let is_scored = vec![false; rows];
         Ok(LearnerBatch {
             inputs,
             values,
@@ -166,8 +170,8 @@ impl LearnerBatch {
     /// Returns a row's inputs and label, and the output slots for its prediction. None if the row is not usable.
     #[inline]
     pub fn get(&mut self, at: usize) -> Option<(&[f64], TrainingLabel, &mut [f64], &mut bool)> {
-        let (row, scores) =
-            (&self.values[at * self.inputs..][..self.inputs], &mut self.scores[at * self.width..][..self.width]);
+        let row = &self.values[at * self.inputs..][..self.inputs];
+        let scores = &mut self.scores[at * self.width..][..self.width];
         self.is_whole[at].then_some((row, self.labels[at], scores, &mut self.is_scored[at]))
     }
 
@@ -192,7 +196,9 @@ impl LearnerBatch {
 
     /// Converts the predictions to the model's declared output columns, in the same way as for its published ONNX file.
     pub fn outputs(self, plan: &plan::Learn) -> Result<Vec<ArrayRef>> {
-        let (rows, learner, fields) = (self.is_scored.len(), &plan.learner, &plan.model.outputs.fields);
+        let rows = self.is_scored.len();
+        let learner = &plan.learner;
+        let fields = &plan.model.outputs.fields;
         let valid = Some(NullBuffer::from(self.is_scored)).filter(|valid| valid.null_count() > 0);
         let mut tensors = Vec::new();
         match (self.graph_outputs, learner.anomalies) {
@@ -243,7 +249,8 @@ fn baseline_column(
         DataType::Float32 => Arc::new(Float32Array::new(rows.map(|[score, _]| *score as f32).collect(), valid)),
         DataType::Float64 => Arc::new(Float64Array::new(rows.map(|[score, _]| *score).collect(), valid)),
         _ => {
-            let (names, is_valid) = (column_names(plan), |row| valid.as_ref().is_none_or(|valid| valid.is_valid(row)));
+            let names = column_names(plan);
+            let is_valid = |row| valid.as_ref().is_none_or(|valid| valid.is_valid(row));
             Arc::new(StringArray::from_iter(
                 rows.enumerate().map(|(row, [_, cause])| is_valid(row).then(|| &names[*cause as usize])),
             ))
@@ -259,7 +266,8 @@ fn read_labels(learner: &LearnerConfig, column: &ArrayRef) -> Result<Vec<Trainin
         let label = |text: &str| known(learner.classes.iter().position(|class| class == text));
         return Ok(texts.iter().map(|text| text.map_or(TrainingLabel::Missing, label)).collect());
     }
-    let (classes, nulls) = (learner.numbered_classes().unwrap_or_default(), column.nulls());
+    let classes = learner.numbered_classes().unwrap_or_default();
+    let nulls = column.nulls();
     let label = |(at, value): (usize, f64)| match learner.classes.is_empty() {
         _ if nulls.is_some_and(|nulls| nulls.is_null(at)) => TrainingLabel::Missing,
         true if is_finite(value) => TrainingLabel::Known(value),

@@ -102,8 +102,8 @@ impl SiteMergeOperator {
         publishing: Option<(ModelVersionPublisher, BridgeRegistry)>,
         max_parallelism: u16,
     ) -> Result<Self> {
-        let (state, (publisher, bridges)) =
-            (KeyedEntryState::new(Vec::new(), max_parallelism, None)?, publishing.unzip());
+        let state = KeyedEntryState::new(Vec::new(), max_parallelism, None)?;
+        let (publisher, bridges) = publishing.unzip();
         Ok(SiteMergeOperator {
             plan: plan.clone(),
             state,

@@ -96,7 +96,8 @@ impl KeyedStateEntry for SiteWindowState {
 /// Identifies what the sums of a learner mean.
 pub fn model_id(plan: &plan::Learn) -> u64 {
     let categories = plan.learner.encodings.iter().flat_map(|encoding| &encoding.categories);
-    let (algorithm, columns) = (plan.learner.algorithm.name().to_owned(), column_names(plan));
+    let algorithm = plan.learner.algorithm.name().to_owned();
+    let columns = column_names(plan);
     let words: Vec<&str> = [&algorithm]
         .into_iter()
         .chain(&columns)
@@ -127,7 +128,8 @@ impl SiteSumsOperator {
         versions: ActiveModelVersions,
         max_parallelism: u16,
     ) -> Result<Self> {
-        let (state, summing) = (KeyedEntryState::new(Vec::new(), max_parallelism, None)?, BackgroundFit::default());
+        let state = KeyedEntryState::new(Vec::new(), max_parallelism, None)?;
+        let summing = BackgroundFit::default();
         Ok(SiteSumsOperator {
             plan: plan.clone(),
             federation: federation.clone(),

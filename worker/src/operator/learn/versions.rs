@@ -74,11 +74,13 @@ impl LearnOperator {
 
     /// Creates a model version if one is due by processing time.
     pub(super) fn make_version(&mut self, occasion: VersionOccasion, scope: &mut OperatorContext<'_>) -> Result<()> {
-        let (is_last, waits) = (occasion == VersionOccasion::End, occasion != VersionOccasion::Barrier);
+        let is_last = occasion == VersionOccasion::End;
+        let waits = occasion != VersionOccasion::Barrier;
         let is_possible = self.publisher.as_ref().is_some_and(|publisher| is_last || publisher.has_capacity());
         let Some(publish) = self.plan.publish.clone().filter(|_| is_possible) else { return Ok(()) };
         let slot = self.slot(scope)?;
-        let (model, name) = (self.models.entry(slot), &self.plan.model.name);
+        let model = self.models.entry(slot);
+        let name = &self.plan.model.name;
         let watch = model.watch.as_deref();
         let is_warm = self.training.online.is_warm(&model.parameters);
         if is_last && watch.is_some_and(PublishTrigger::knows_one_class) {
@@ -164,7 +166,9 @@ impl LearnOperator {
         every_ms: u64,
         scope: &mut OperatorContext<'_>,
     ) -> Result<()> {
-        let (mut times, mut from, every_ms) = (Vec::new(), 0, every_ms as i64);
+        let mut times = Vec::new();
+        let mut from = 0;
+        let every_ms = every_ms as i64;
         self.plan.time.map_or(Ok(()), |time| times_ms(batch.column(time), &mut times))?;
         while let Some(time_ms) = times.get(from).map(|time| time.unwrap_or(i64::MIN)) {
             self.end_period(time_ms, scope)?;
@@ -189,7 +193,8 @@ impl LearnOperator {
         };
         self.finish_period(true, scope)?;
         self.models.change(slot, |model| model.retraining.get_or_insert_default().period_end_ms = None);
-        let (model, learner) = (self.models.entry(slot), &self.plan.learner);
+        let model = self.models.entry(slot);
+        let learner = &self.plan.learner;
         if self.trainer.is_none() {
             let is_due = model.watch.as_ref().is_some_and(|it| it.rows >= publish.min_rows && it.has_news());
             if is_due && self.training.online.is_warm(&model.parameters) {

@@ -55,7 +55,9 @@ impl WindowTrainer {
     }
 
     pub fn start(&mut self, model: &LearnedModelState, rows: TrainingRows) -> Result<()> {
-        let (learner, names, runner) = (self.learner.clone(), self.names.clone(), self.runner(&model.fitted)?);
+        let learner = self.learner.clone();
+        let names = self.names.clone();
+        let runner = self.runner(&model.fitted)?;
         let leader = model.retraining.as_ref().map(|it| it.leader.clone()).unwrap_or_default();
         self.fitting
             .start(move || fit(&learner, &rows, &names, &PreviousModel { runner: runner.as_deref(), leader: &leader }))

@@ -111,7 +111,8 @@ impl LookupResultCache {
     fn remove(&mut self, at: u32) {
         self.unlink(at);
         let slot = &mut self.slots[at as usize];
-        let (key, rows) = (std::mem::take(&mut slot.key), std::mem::take(&mut slot.rows));
+        let key = std::mem::take(&mut slot.key);
+        let rows = std::mem::take(&mut slot.rows);
         self.places.remove(&key);
         self.rows -= count(&rows);
         self.bytes -= cost(&key, &rows);

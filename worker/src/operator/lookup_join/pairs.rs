@@ -60,11 +60,10 @@ impl LookupOutputBuilder {
         let right = spec.right.fields.iter().map(|field| origin(&field.name)).collect();
         let sorts: Vec<SortField> =
             values.to_arrow().fields().iter().map(|field| SortField::new(field.data_type().clone())).collect();
-        let converter = match sorts.is_empty() {
-            true => None,
-            false => {
-                Some(RowConverter::new(sorts).internal(|| "cannot prepare the result columns of a lookup".into())?)
-            }
+        let converter = if sorts.is_empty() {
+            None
+        } else {
+            Some(RowConverter::new(sorts).internal(|| "cannot prepare the result columns of a lookup".into())?)
         };
         let left = spec.left_schema(input);
         let both = Schema::new(left.fields.iter().chain(&spec.right.fields).cloned().collect());

@@ -55,7 +55,9 @@ impl KeyedStateEntry for SortedOverRows {
     fn get(bytes: &mut &[u8]) -> Result<SortedOverRows> {
         let mut sorted = SortedOverRows::default();
         for _ in 0..take_u32(bytes)? {
-            let (order, row, result) = (take_bytes(bytes)?, take_bytes(bytes)?, take_bytes(bytes)?);
+            let order = take_bytes(bytes)?;
+            let row = take_bytes(bytes)?;
+            let result = take_bytes(bytes)?;
             let held = SortedOverRow { order, row, result: Some(result) };
             sorted.heap += held.heap_bytes();
             sorted.rows.push(held);
@@ -90,10 +92,8 @@ impl SortedOverRows {
 
     /// Removes and returns a row. None if it is not in the state.
     fn remove(&mut self, order: &[u8], row: &[u8]) -> Option<SortedOverRow> {
-        let (from, to) = (
-            self.rows.partition_point(|held| *held.order < *order),
-            self.rows.partition_point(|held| *held.order <= *order),
-        );
+        let from = self.rows.partition_point(|held| *held.order < *order);
+        let to = self.rows.partition_point(|held| *held.order <= *order);
         let at = from + self.rows[from..to].iter().position(|held| *held.row == *row)?;
         let held = self.rows.remove(at);
         self.heap -= held.heap_bytes();
@@ -152,7 +152,8 @@ impl NonTimeOverOperator {
         for frame in &mut self.frames {
             frame.reset(0);
             let mut parts: Vec<Vec<ArrayRef>> = vec![Vec::with_capacity(held.len()); frame.calls.len()];
-            let (mut from, mut bytes) = (0, 0);
+            let mut from = 0;
+            let mut bytes = 0;
             while from < held.len() {
                 // In a RANGE frame, peers (rows with equal sort keys) share one result.
                 let peers = |next: &SortedOverRow| frame.unit() == FrameUnit::Range && next.order == held[from].order;
@@ -205,11 +206,14 @@ impl StreamOperator for NonTimeOverOperator {
         // The touched keys, each with the rows that this batch removed.
         let mut touched: BTreeMap<u32, Vec<SortedOverRow>> = BTreeMap::new();
         for (at, id) in ids.into_iter().enumerate() {
-            let (order, row) = (orders.row(at), rows.row(at));
-            let (order, row) = (order.as_ref(), row.as_ref());
-            let gone = self.sorted.change(id, |sorted| match retracts[at] {
-                true => sorted.remove(order, row),
-                false => {
+            let order = orders.row(at);
+            let row = rows.row(at);
+            let order = order.as_ref();
+            let row = row.as_ref();
+            let gone = self.sorted.change(id, |sorted| {
+                if retracts[at] {
+                    sorted.remove(order, row)
+                } else {
                     sorted.insert(order, row);
                     None
                 }

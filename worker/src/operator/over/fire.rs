@@ -123,7 +123,8 @@ impl OverWindowValues {
 
     /// Returns, for each key and row, which rows enter and exit the OVER frame.
     fn steps(&self, frame: &mut FrameState, ids: &[u32], until_ms: i64) -> Vec<OverFrameStep> {
-        let (mut steps, mut before) = (Vec::new(), 0);
+        let mut steps = Vec::new();
+        let mut before = 0;
         for id in ids {
             let group = &self.list[*id as usize];
             let rows = group.left..group.end(until_ms);
@@ -150,7 +151,10 @@ impl OverWindowValues {
         order.iter().zip(0..).for_each(|(number, at)| position[*number as usize] = at);
         steps.sort_by_key(|step| step.number);
         // `columns` holds only the rows to emit now, so earlier rows that enter or exit the frame are appended to it.
-        let (mut groups, mut signs, mut rows, mut earlier) = (Vec::new(), Vec::new(), Vec::new(), Vec::new());
+        let mut groups = Vec::new();
+        let mut signs = Vec::new();
+        let mut rows = Vec::new();
+        let mut earlier = Vec::new();
         for step in &steps {
             for (row, sign) in step.changes() {
                 rows.push(step.leaving(row).map_or((order.len() + earlier.len()) as u32, |number| position[number]));
@@ -161,15 +165,19 @@ impl OverWindowValues {
                 signs.push(sign);
             }
         }
-        let (rows, earlier) = (UInt32Array::from(rows), self.decode(earlier.into_iter())?);
+        let rows = UInt32Array::from(rows);
+        let earlier = self.decode(earlier.into_iter())?;
         let mut changes: Vec<ArrayRef> = columns.iter().map(|column| column.slice(0, 0)).collect();
         for column in &frame.columns {
             let all = concat(&[&columns[*column], &earlier[*column]]).internal(merged)?;
             changes[*column] = take(&all, &rows).internal(merged)?;
         }
-        let (mut from, mut finished, mut bytes) = (0, Vec::new(), 0);
+        let mut from = 0;
+        let mut finished = Vec::new();
+        let mut bytes = 0;
         // For each row to emit, the index of its aggregate result.
-        let (mut found, mut count) = (vec![0; order.len()], 0);
+        let mut found = vec![0; order.len()];
+        let mut count = 0;
         for wave in steps.chunk_by(|a, b| a.number == b.number) {
             let to = from + wave.iter().map(|step| step.changes().count()).sum::<usize>();
             let slice = |column: &ArrayRef| column.slice(from.min(column.len()), (to - from).min(column.len()));

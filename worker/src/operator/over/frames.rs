@@ -99,7 +99,9 @@ impl FrameState {
         steps: &mut Vec<OverFrameStep>,
     ) {
         let first = &mut self.first[group as usize];
-        let (mut number, mut at, left) = (0, rows.start, rows.start);
+        let mut number = 0;
+        let mut at = rows.start;
+        let left = rows.start;
         while at < rows.end {
             let time = time_ms(at);
             let end = match self.frame.unit {
@@ -164,7 +166,8 @@ impl FrameState {
         if self.frame.preceding.is_none() {
             return Ok(());
         }
-        let (from, rows) = (self.first[group as usize] + count - left, left - self.first[group as usize]);
+        let from = self.first[group as usize] + count - left;
+        let rows = left - self.first[group as usize];
         let columns: Vec<ArrayRef> = columns.iter().map(|column| column.slice(from, rows)).collect();
         self.update(&vec![group; rows], &columns, &vec![1; rows])
     }

@@ -70,9 +70,10 @@ impl OverWindowOperator {
                 if group.goes_ms.take_if(|at| *at == goes_ms).is_none() || !group.rests() {
                     continue;
                 }
-                match groups.forget.has_passed(group.last_ms(), groups.reached_ms) {
-                    true => gone.push(slot),
-                    false => groups.rest(slot),
+                if groups.forget.has_passed(group.last_ms(), groups.reached_ms) {
+                    gone.push(slot)
+                } else {
+                    groups.rest(slot)
                 }
             }
         }

@@ -162,7 +162,8 @@ impl OverWindowValues {
     fn outline(&self, head: &OverValueHeader<'_>) -> Result<(usize, Option<i64>)> {
         let mut rest = head.rows;
         self.frames.iter().try_for_each(|frame| frame.skip(head.sums, &mut rest))?;
-        let (mut count, mut last_ms) = (0, None);
+        let mut count = 0;
+        let mut last_ms = None;
         while let Some(row) = next_row(&mut rest)? {
             (count, last_ms) = (count + 1, Some(row.0));
         }

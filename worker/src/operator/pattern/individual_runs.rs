@@ -182,7 +182,8 @@ impl IndividualPartialMatches {
         }
         let mut sums = sums(rules, rows, runs, &next, judge)?.into_iter();
         // A partial match that has completed is not extended: any longer match from it would start at the same row.
-        let (mut found, mut longer) = (BTreeMap::new(), BTreeMap::new());
+        let mut found = BTreeMap::new();
+        let mut longer = BTreeMap::new();
         for (number, run) in runs.iter().enumerate().filter(|(_, run)| run.waits) {
             if next.binary_search_by_key(&number, |next| next.run).is_err() {
                 run.paths().for_each(|path| first_choice(&mut found, path));
@@ -199,7 +200,9 @@ impl IndividualPartialMatches {
         }
         let found = longer;
         // A partial match takes its last transition in place, and is copied for the others.
-        let (mut rest, mut number, mut copies) = (next.as_slice(), 0, Vec::new());
+        let mut rest = next.as_slice();
+        let mut number = 0;
+        let mut copies = Vec::new();
         runs.retain_mut(|run| {
             let own;
             (own, rest) = rest.split_at(rest.iter().take_while(|next| next.run == number).count());

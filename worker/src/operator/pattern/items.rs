@@ -237,7 +237,8 @@ impl PatternExpressions {
 
     /// Returns the cached columns that conditions read, for all retained rows. Only new rows are decoded.
     fn columns<'a>(&self, rows: &'a mut PatternRowBuffer) -> Result<&'a DecodedPatternColumns> {
-        let (first, end) = (rows.first, rows.end());
+        let first = rows.first;
+        let end = rows.end();
         let known = rows.columns.take().filter(|known| known.end >= first);
         let from = known.as_ref().map_or(first, |known| known.end);
         let mut more = self.decode((from..end).map(|row| rows.get(row)))?;
@@ -304,9 +305,10 @@ impl PatternExpressions {
                 // their row counts differ.
                 let is_known = is_past || (is_first && count > offset);
                 out.push(u8::from(is_known));
-                match is_known {
-                    true => put_bytes(encoded.row(number).as_ref(), out),
-                    false => out.extend_from_slice(&count.min(offset + 1).to_le_bytes()),
+                if is_known {
+                    put_bytes(encoded.row(number).as_ref(), out)
+                } else {
+                    out.extend_from_slice(&count.min(offset + 1).to_le_bytes())
                 }
             }
         }

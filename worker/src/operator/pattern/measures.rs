@@ -107,8 +107,10 @@ impl PendingMatches {
 
     /// Removes all matches, and returns the slots of their keys and a column for each measure.
     pub fn take(&mut self, now_ms: i64) -> Result<(Vec<u32>, Vec<ArrayRef>)> {
-        let (slots, is_among_many) = (std::mem::take(&mut self.slots), std::mem::take(&mut self.is_among_many));
-        let (bytes, ends) = (std::mem::take(&mut self.bytes), std::mem::take(&mut self.ends));
+        let slots = std::mem::take(&mut self.slots);
+        let is_among_many = std::mem::take(&mut self.is_among_many);
+        let bytes = std::mem::take(&mut self.bytes);
+        let ends = std::mem::take(&mut self.ends);
         let starts = std::iter::once(&0).chain(&ends);
         let columns = self.converter.decode(starts.zip(&ends).map(|(start, end)| &bytes[*start..*end]), CANNOT_READ)?;
         let mut values = self.nulls.clone();
@@ -142,7 +144,8 @@ fn aggregate(
     shares: &dyn Fn(usize) -> bool,
 ) -> Result<ArrayRef> {
     let longer = |at: usize| {
-        let (own, next) = (&ranges[at], ranges.get(at + 1)?);
+        let own = &ranges[at];
+        let next = ranges.get(at + 1)?;
         (shares(at) && next.end == own.end && next.start >= own.start).then_some(next.start)
     };
     accumulators.resize(ranges.len());

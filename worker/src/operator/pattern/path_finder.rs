@@ -74,7 +74,8 @@ impl<'a> MatchPathFinder<'a> {
         let mut open = Vec::new();
         let mut found = self.look(row, place, &mut open);
         while let Some(PathSearchFrame { row, place, next }) = open.last_mut() {
-            let (row, place) = (*row, *place);
+            let row = *row;
+            let place = *place;
             match found.take() {
                 // The end of the match is reachable from the pattern position that was just tried.
                 Some((next, rest)) if !matches!(rest, PathContinuation::Dead) => {

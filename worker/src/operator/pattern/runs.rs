@@ -74,7 +74,8 @@ impl PatternKeyState {
 
     /// Rebuilds the partial matches from the retained rows.
     fn begin_again(&mut self, rules: &PatternAutomaton) {
-        let (mut runs, mut done) = (GroupedPartialMatches::default(), BTreeMap::new());
+        let mut runs = GroupedPartialMatches::default();
+        let mut done = BTreeMap::new();
         for (row, number) in self.rows.iter().zip(self.rows.first..) {
             runs.step(rules, number, row.fits, &mut done);
         }
@@ -90,7 +91,8 @@ impl PatternKeyState {
         judge: &mut dyn ConditionEvaluator,
     ) -> Result<Vec<MatchPath>> {
         let mut complete = self.expire(rules, row.time_ms)?;
-        let (number, fits) = (self.rows.end(), row.fits);
+        let number = self.rows.end();
+        let fits = row.fits;
         self.rows.push(row);
         match &mut self.kind {
             PartialMatchStorage::Together(runs, done) => runs.step(rules, number, fits, done),

@@ -66,14 +66,17 @@ impl KeyedStateEntry for PatternKeyState {
         if first != HEAD {
             return earlier(first as u64, bytes);
         }
-        let (version, kind) = (take_byte(bytes)?, take_byte(bytes)?);
+        let version = take_byte(bytes)?;
+        let kind = take_byte(bytes)?;
         if version != VERSION || kind > EARLIER {
             return Err(Error::corrupt("the state of a MATCH_RECOGNIZE pattern has an unknown format"));
         }
-        let (is_awaited, within_ms) = (take_byte(bytes)? != 0, u64::try_from(take_i64(bytes)?).ok());
+        let is_awaited = take_byte(bytes)? != 0;
+        let within_ms = u64::try_from(take_i64(bytes)?).ok();
         let mut rows = PatternRowBuffer::begin(take_i64(bytes)? as u64);
         for _ in 0..take_u32(bytes)? {
-            let (time_ms, row) = (take_i64(bytes)?, take_slice(bytes)?.into());
+            let time_ms = take_i64(bytes)?;
+            let row = take_slice(bytes)?.into();
             rows.push(BufferedPatternRow {
                 time_ms,
                 fits: if kind == ROWS { take_i64(bytes)? as u64 } else { 0 },
@@ -83,9 +86,11 @@ impl KeyedStateEntry for PatternKeyState {
         if kind == ROWS {
             return Ok(PatternKeyState { rows, kind: PartialMatchStorage::Rows, within_ms, is_awaited });
         }
-        let (mut runs, mut done) = (VecDeque::new(), BTreeMap::new());
+        let mut runs = VecDeque::new();
+        let mut done = BTreeMap::new();
         for _ in 0..take_u32(bytes)? {
-            let (waits, path) = (take_byte(bytes)? != 0, take_path(bytes)?);
+            let waits = take_byte(bytes)? != 0;
+            let path = take_path(bytes)?;
             let sums = (0..take_u32(bytes)?).map(|_| take_bytes(bytes)).collect::<Result<_>>()?;
             runs.push_back(PartialMatch::new(path, sums, waits));
         }
@@ -143,7 +148,8 @@ fn earlier(first: u64, bytes: &mut &[u8]) -> Result<PatternKeyState> {
         let sums = (0..take_u32(bytes)?).map(|_| take_bytes(bytes)).collect::<Result<_>>()?;
         Ok::<_, Error>(PartialMatch::new(path, sums, false))
     };
-    let (mut runs, mut done) = (VecDeque::new(), BTreeMap::new());
+    let mut runs = VecDeque::new();
+    let mut done = BTreeMap::new();
     for _ in 0..take_u32(bytes)? {
         // Skip the row count of the last pattern variable: it can be derived from the rest of the stored match.
         take_u32(bytes)?;
@@ -155,7 +161,8 @@ fn earlier(first: u64, bytes: &mut &[u8]) -> Result<PatternKeyState> {
     }
     // State format version 1 kept a completed match among the partial ones until it was emitted, so remove those here.
     runs.retain(|run: &PartialMatch| !done.contains_key(&run.path.start));
-    let (within_ms, is_awaited) = (u64::try_from(within).ok(), !done.is_empty());
+    let within_ms = u64::try_from(within).ok();
+    let is_awaited = !done.is_empty();
     Ok(PatternKeyState {
         rows,
         kind: PartialMatchStorage::Earlier(IndividualPartialMatches::new(runs), done),

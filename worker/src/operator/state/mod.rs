@@ -306,7 +306,8 @@ impl<V: KeyedValues> KeyedState<V> {
 
     /// Runs one step of the scan that deletes expired keys from the store.
     pub fn sweep(&mut self, ttl_ms: u64, store: &mut dyn KeyedStateStore) -> Result<()> {
-        let (values, lifetime) = (&self.values, &self.lifetime);
+        let values = &self.values;
+        let lifetime = &self.lifetime;
         self.keys.sweep(lifetime.now_ms, ttl_ms, store, &|_, value| values.is_over(value, lifetime))
     }
 
@@ -331,7 +332,8 @@ impl<V: KeyedValues> KeyedState<V> {
     /// Spills all values to the store, but keeps the keys with the indexes `slots` in memory as well.
     pub fn spill_but(&mut self, slots: impl IntoIterator<Item = u32>, store: &mut dyn KeyedStateStore) -> Result<()> {
         let entry = |slot| {
-            let (mut key, mut value) = (Vec::new(), Vec::new());
+            let mut key = Vec::new();
+            let mut value = Vec::new();
             self.keys.store_key(slot, &mut key);
             self.put(slot, &mut value);
             (key, value)
@@ -401,7 +403,8 @@ impl<V: KeyedValues> AnyKeyedState for KeyedState<V> {
 
     fn restore(&mut self, store: &mut dyn KeyedStateStore, fresh: bool) -> Result<()> {
         self.keys.restore(store, fresh);
-        let (is_on_disk, mut pieces) = (self.keys.is_on_disk(), ChunkedStoreScan::all());
+        let is_on_disk = self.keys.is_on_disk();
+        let mut pieces = ChunkedStoreScan::all();
         if is_on_disk && (fresh || !V::NEEDED) {
             return Ok(());
         }
@@ -424,7 +427,8 @@ impl<V: KeyedValues> AnyKeyedState for KeyedState<V> {
     }
 
     fn contents(&self) -> StateSummary {
-        let (keys, rows) = (self.keys.len() as u64, self.values.rows() as u64);
+        let keys = self.keys.len() as u64;
+        let rows = self.values.rows() as u64;
         StateSummary { windows: 0, keys, rows, at_least: self.keys.is_cold() }
     }
 

@@ -32,7 +32,9 @@ impl StoreSweep {
         if self.cursor.is_empty() {
             self.next_walk = now.saturating_add_unsigned((ttl / 4).max(1000));
         }
-        let (mut seen, mut last, mut expired) = (0, Vec::new(), Vec::new());
+        let mut seen = 0;
+        let mut last = Vec::new();
+        let mut expired = Vec::new();
         store.scan(&self.cursor, &[0xff; 32], &mut |key, value| {
             if is_expired(key, value)? {
                 expired.push(key.to_vec());

@@ -185,7 +185,8 @@ impl TimeSeriesState {
         if self.due_ms == NEVER || !jumps.is_jump(self.due_ms, self.least_ms) {
             return;
         }
-        let (mut expired, mut holds) = (false, false);
+        let mut expired = false;
+        let mut holds = false;
         for ((tally, aggregate), declared) in self.tallies.iter_mut().zip(&rules.figures).zip(declared) {
             if declared.max_age_ms.is_some() {
                 holds |= aggregate.measure.holds();
@@ -237,8 +238,11 @@ impl KeyedStateEntry for TimeSeriesState {
     }
 
     fn get(bytes: &mut &[u8]) -> Result<TimeSeriesState> {
-        let (counted_ms, due_ms) = (take_i64(bytes)?, take_i64(bytes)?);
-        let (has_row, tallies, readings) = (take_u32(bytes)? != 0, take_u32(bytes)?, take_u32(bytes)?);
+        let counted_ms = take_i64(bytes)?;
+        let due_ms = take_i64(bytes)?;
+        let has_row = take_u32(bytes)? != 0;
+        let tallies = take_u32(bytes)?;
+        let readings = take_u32(bytes)?;
         let tallies = (0..tallies).map(|_| TimeSeriesTally::get(bytes)).collect::<Result<_>>()?;
         let reading =
             |_| Ok(BufferedReading { time_ms: take_i64(bytes)?, value: take_f64(bytes)?, aggregate: take_u32(bytes)? });

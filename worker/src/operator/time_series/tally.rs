@@ -89,7 +89,8 @@ impl TimeSeriesTally {
     fn step(&mut self, aggregate: &TimeSeriesCall, value: f64) -> f64 {
         let believed = |step: f64| if aggregate.max_step.is_some_and(|most| step > most) { 0.0 } else { step };
         let rolled = |from: f64, to: f64| aggregate.rollover.filter(|at| from - to > at / 2.0).map(|at| at - from + to);
-        let (doubted, mut sum) = (std::mem::replace(&mut self.doubted, f64::NAN), 0.0);
+        let doubted = std::mem::replace(&mut self.doubted, f64::NAN);
+        let mut sum = 0.0;
         if !doubted.is_nan() && value < self.value {
             sum = believed(rolled(self.value, doubted).unwrap_or(0.0).max(0.0));
             self.value = doubted;
@@ -125,8 +126,12 @@ impl TimeSeriesTally {
     }
 
     pub fn get(bytes: &mut &[u8]) -> Result<TimeSeriesTally> {
-        let (read_ms, counted_ms, time_ms) = (take_i64(bytes)?, take_i64(bytes)?, take_i64(bytes)?);
-        let (value, doubted, amount) = (take_f64(bytes)?, take_f64(bytes)?, take_f64(bytes)?);
+        let read_ms = take_i64(bytes)?;
+        let counted_ms = take_i64(bytes)?;
+        let time_ms = take_i64(bytes)?;
+        let value = take_f64(bytes)?;
+        let doubted = take_f64(bytes)?;
+        let amount = take_f64(bytes)?;
         Ok(TimeSeriesTally { read_ms, value, doubted, counted_ms, amount, time_ms })
     }
 }

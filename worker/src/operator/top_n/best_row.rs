@@ -132,7 +132,8 @@ impl BestRowOperator {
 
     /// Each key's best row in the batch, if it beats the stored one. Keys are in the order of their first such row.
     fn winners(&mut self, slots: &[u32], orders: &Rows) -> Vec<u32> {
-        let (rows, mut winners) = (&mut self.state.values.rows, Vec::<u32>::new());
+        let rows = &mut self.state.values.rows;
+        let mut winners = Vec::<u32>::new();
         for (at, slot) in slots.iter().enumerate() {
             if let Some(ahead) = slots.get(at + AHEAD).map(|slot| &rows[*slot as usize]) {
                 prefetch(ahead);
@@ -163,9 +164,11 @@ impl StreamOperator for BestRowOperator {
         let winners = UInt32Array::from(self.winners(&slots, &orders));
         let rows = self.rows.encode(&pick(batch.columns(), &winners, "selecting rows")?, "encoding rows")?;
         let unchanged = self.refresh_unchanged(&slots);
-        let (mut replaced, mut bytes) = (Vec::with_capacity(winners.len()), Vec::new());
+        let mut replaced = Vec::with_capacity(winners.len());
+        let mut bytes = Vec::new();
         for (at, row) in winners.values().iter().zip(&rows) {
-            let (slot, order) = (slots[*at as usize], orders.row(*at as usize).data());
+            let slot = slots[*at as usize];
+            let order = orders.row(*at as usize).data();
             bytes.clear();
             bytes.extend_from_slice(order);
             bytes.extend_from_slice(row.data());

@@ -48,7 +48,8 @@ impl RankedRow {
 
 /// No sort key is a prefix of another, so padding does not change their order.
 fn head_of(order: &[u8]) -> [u64; 2] {
-    let (mut head, length) = ([0; 16], order.len().min(HEAD_BYTES));
+    let mut head = [0; 16];
+    let length = order.len().min(HEAD_BYTES);
     head[..length].copy_from_slice(&order[..length]);
     head[HEAD_BYTES] = u8::from(order.len() > HEAD_BYTES);
     let head = u128::from_be_bytes(head);
@@ -149,8 +150,8 @@ impl RankedRows {
     /// The first `limit` rows. The limit must always be the same.
     pub fn top(&mut self, limit: usize, order: RowOrder) -> Vec<RankedRow> {
         if let Some(index) = &mut self.index {
-            let (have, wanted) =
-                (self.ranked.rows() as usize, limit.saturating_add(SCANNED_MAX + self.len / SORTED_PART));
+            let have = self.ranked.rows() as usize;
+            let wanted = limit.saturating_add(SCANNED_MAX + self.len / SORTED_PART);
             if have < limit.min(self.len) || have / 4 > wanted {
                 let mut rows = index.all();
                 index.boundary = (wanted < rows.len()).then(|| rows.select_nth_unstable_by(wanted, order).1.clone());

@@ -70,7 +70,8 @@ impl BatchSlices {
             return ends.push(rows.len() as u32);
         }
         ends.resize(spans.len(), 0);
-        let (ends, mut total) = (ends.as_mut_slice(), 0);
+        let ends = ends.as_mut_slice();
+        let mut total = 0;
         numbers.iter().for_each(|number| ends.get_mut(*number as usize).into_iter().for_each(|count| *count += 1));
         ends.iter_mut().for_each(|end| total += std::mem::replace(end, total));
         rows.resize(total as usize, 0);

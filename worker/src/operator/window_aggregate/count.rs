@@ -42,7 +42,8 @@ impl WindowAggregateOperator {
 
     /// The windows that contain this slice and have not fired yet.
     fn windows_of(&self, span: SliceSpan) -> impl Iterator<Item = SliceSpan> {
-        let (slicer, last) = (self.slicer, self.last_end(span));
+        let slicer = self.slicer;
+        let last = self.last_end(span);
         let start = move |end| slicer.map_or(span.1, |slicer| slicer.window_start(end));
         let next = move |end: &i64| slicer.map(|slicer| slicer.next_window_end(span.0, end - 1));
         let ends = std::iter::successors(Some(self.next_end(span)), next);

@@ -74,7 +74,8 @@ impl SliceMergeTable {
                 self.slices.fill(0);
             }
         }
-        let (mut hashes, mut groups) = (Vec::new(), Vec::new());
+        let mut hashes = Vec::new();
+        let mut groups = Vec::new();
         for (_, pane) in panes.range_mut(slices_between(from, window.end)) {
             let new: Vec<u32> = (pane.merged.len() as u32..pane.keys.bound() as u32).collect();
             if !new.is_empty() {

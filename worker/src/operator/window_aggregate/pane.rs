@@ -180,7 +180,8 @@ impl WindowPane {
         }
         self.grow_flags();
         let mut latest = 0;
-        let (mut from, mut to) = (Vec::new(), Vec::new());
+        let mut from = Vec::new();
+        let mut to = Vec::new();
         let mut entries: Vec<(Vec<u8>, Vec<u8>)> = Vec::new();
         for group in self.stored.clone().iter() {
             range(group, span, &mut from, &mut to);
@@ -219,7 +220,8 @@ impl WindowPane {
         }
         keys.sort();
         let keys: Vec<&[u8]> = keys.iter().map(|(key, _)| key).collect();
-        let (mut from, mut to) = (Vec::new(), Vec::new());
+        let mut from = Vec::new();
+        let mut to = Vec::new();
         for of_group in keys.chunk_by(|a, b| a[..2] == b[..2]) {
             if of_group.len() < RANGE_KEYS {
                 of_group.iter().try_for_each(|key| store.delete(key))?;

@@ -45,12 +45,16 @@ impl WindowAggregateOperator {
         };
         let spans: Vec<Option<SliceSpan>> = match (&self.plan.window, self.plan.phase, self.plan.time) {
             (_, AggregationPhase::Global | AggregationPhase::Merge, _) => {
-                let (slicer, ends) = (sliced()?, long(batch.column(batch.num_columns() - 2))?);
+                let slicer = sliced()?;
+                let ends = long(batch.column(batch.num_columns() - 2))?;
                 ends.values().iter().map(|end| Some((*end, slicer.slice_start(*end)))).collect()
             }
             (WindowKind::Attached { start, end }, ..) => {
-                let (starts, ends, mut other) = (batch.column(*start), batch.column(*end), Vec::new());
-                let (start_ms, end_ms) = (as_i64(starts, wide), as_i64(ends, &mut other));
+                let starts = batch.column(*start);
+                let ends = batch.column(*end);
+                let mut other = Vec::new();
+                let start_ms = as_i64(starts, wide);
+                let end_ms = as_i64(ends, &mut other);
                 let units = (per_milli(starts)?, per_milli(ends)?);
                 let span = |row: usize| (end_ms[row].div_euclid(units.1), start_ms[row].div_euclid(units.0));
                 (0..batch.num_rows())
@@ -62,8 +66,10 @@ impl WindowAggregateOperator {
                 vec![Some((end, sliced()?.slice_start(end))); batch.num_rows()]
             }
             (_, _, TimeDomain::Event { column }) => {
-                let (slicer, times) = (sliced()?, batch.column(column));
-                let (unit, nulls) = (per_milli(times)?, times.nulls().filter(|nulls| nulls.null_count() > 0));
+                let slicer = sliced()?;
+                let times = batch.column(column);
+                let unit = per_milli(times)?;
+                let nulls = times.nulls().filter(|nulls| nulls.null_count() > 0);
                 let is_null = |row: usize| nulls.is_some_and(|nulls| nulls.is_null(row));
                 let mut times = Cow::Borrowed(as_i64(times, wide));
                 if unit > 1 || self.wall.is_local() {
@@ -73,7 +79,8 @@ impl WindowAggregateOperator {
                 if nulls.is_none() && slices.of_close_times(&times, &slicer) {
                     return Ok(());
                 }
-                let (mut end, mut start) = (i64::MIN, i64::MAX);
+                let mut end = i64::MIN;
+                let mut start = i64::MAX;
                 let mut span = |time: i64| {
                     if !(start..end).contains(&time) {
                         end = slicer.slice_end(time);
@@ -92,7 +99,8 @@ impl WindowAggregateOperator {
     /// Assigns the batch's rows to window slices for [`WindowAggregateOperator::add`]. Returns the late rows.
     pub(super) fn assign(&mut self, batch: &RecordBatch) -> Result<Vec<u32>> {
         self.find_slices(batch)?;
-        let (slices, mut is_late) = (&self.scratch.slices, Vec::new());
+        let slices = &self.scratch.slices;
+        let mut is_late = Vec::new();
         let late_slices = || slices.iter().filter(|(span, _)| self.is_late(*span));
         let Some((first, _)) = late_slices().min_by_key(|(_, rows)| slices.rows[rows.start]) else {
             return Ok(Vec::new());
@@ -128,7 +136,8 @@ impl WindowAggregateOperator {
             }
             // Reorder the argument columns once, and give each slice its range.
             _ => {
-                let (rows, mut columns) = (UInt32Array::from(slices.rows.clone()), batch.columns().to_vec());
+                let rows = UInt32Array::from(slices.rows.clone());
+                let mut columns = batch.columns().to_vec();
                 for index in self.read_columns(batch) {
                     columns[index] =
                         ef_columns::select::take(&columns[index], &rows).internal(|| "rows by slice".into())?;

@@ -29,12 +29,14 @@ impl WindowAggregateOperator {
 
     /// Emits a window without loading its slices, and notes whether they would fit into memory.
     pub(super) fn emit_from_disk(&mut self, window: PivotedWindow, scope: &mut OperatorContext<'_>) -> Result<()> {
-        let (slices, mut key_groups) = (slices_between(window.start, window.end), KeyGroupSet::default());
+        let slices = slices_between(window.start, window.end);
+        let mut key_groups = KeyGroupSet::default();
         for (span, pane) in self.panes.range_mut(slices) {
             pane.put(*span, self.max_parallelism, scope.store)?;
             key_groups.extend(&pane.stored);
         }
-        let (mut parts, mut bytes) = (BTreeMap::<SliceSpan, WindowPane>::new(), 0);
+        let mut parts = BTreeMap::<SliceSpan, WindowPane>::new();
+        let mut bytes = 0;
         while let Some(key_group) = key_groups.pop() {
             for (span, _) in self.panes.range(slices).filter(|(_, pane)| pane.stored.contains(key_group)) {
                 let part = match parts.entry(*span) {

@@ -70,7 +70,8 @@ impl WindowHashJoin {
         out: &mut dyn OutputCollector,
     ) -> Result<()> {
         if self.keys[0].is_empty() {
-            let (l, r) = (vec![Some(()); left.num_rows()], vec![Some(()); right.num_rows()]);
+            let l = vec![Some(()); left.num_rows()];
+            let r = vec![Some(()); right.num_rows()];
             return self.join_by(left, right, &l, &r, now_ms, out);
         }
         let nulls = [(left, &self.keys[0]), (right, &self.keys[1])]
@@ -81,7 +82,8 @@ impl WindowHashJoin {
                 let keys = |side: usize, batch: &RecordBatch| -> Vec<Option<i64>> {
                     batch.column(self.keys[side][0]).as_primitive::<Int64Type>().iter().collect()
                 };
-                let (l, r) = (keys(0, left), keys(1, right));
+                let l = keys(0, left);
+                let r = keys(1, right);
                 self.join_by(left, right, &l, &r, now_ms, out)
             }
             Some(converter) => {
@@ -89,11 +91,13 @@ impl WindowHashJoin {
                     let columns: Vec<_> = self.keys[side].iter().map(|c| normal_floats(batch.column(*c))).collect();
                     converter.convert_columns(&columns).internal(|| "encoding join keys".into())
                 };
-                let (l, r) = (rows(0, left)?, rows(1, right)?);
+                let l = rows(0, left)?;
+                let r = rows(1, right)?;
                 let keys = |side: usize, rows: &arrow_row::Rows| -> Vec<Option<Box<[u8]>>> {
                     (0..rows.num_rows()).map(|i| present(side, i).then(|| rows.row(i).as_ref().into())).collect()
                 };
-                let (l, r) = (keys(0, &l), keys(1, &r));
+                let l = keys(0, &l);
+                let r = keys(1, &r);
                 self.join_by(left, right, &l, &r, now_ms, out)
             }
         }
@@ -120,7 +124,8 @@ impl WindowHashJoin {
         let mut matched = [vec![false; left.num_rows()], vec![false; right.num_rows()]];
         // For a semi or anti join without a filter, one match is enough.
         let first_only = self.filter.is_none() && matches!(self.kind, JoinKind::Semi | JoinKind::Anti);
-        let (mut l, mut r) = (Vec::with_capacity(BATCH_ROWS), Vec::with_capacity(BATCH_ROWS));
+        let mut l = Vec::with_capacity(BATCH_ROWS);
+        let mut r = Vec::with_capacity(BATCH_ROWS);
         for (row, key) in left_keys.iter().enumerate() {
             let mut partner = key.as_ref().and_then(|key| heads.get(key)).copied().unwrap_or(NONE);
             if first_only {
@@ -165,7 +170,8 @@ impl WindowHashJoin {
         if l.is_empty() {
             return Ok(());
         }
-        let (left_rows, right_rows) = (UInt32Array::from(std::mem::take(l)), UInt32Array::from(std::mem::take(r)));
+        let left_rows = UInt32Array::from(std::mem::take(l));
+        let right_rows = UInt32Array::from(std::mem::take(r));
         let mut columns = pick(left.columns(), &left_rows, "cannot select the rows of a join")?;
         columns.extend(pick(right.columns(), &right_rows, "cannot select the rows of a join")?);
         let mut pairs = RecordBatch::try_new(self.pair.clone(), columns)

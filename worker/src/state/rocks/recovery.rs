@@ -100,7 +100,8 @@ fn link_files(parent: &DownloadedState, db: &Path) -> Result<()> {
     let failed = || format!("cannot restore RocksDB's files to `{}`", db.display());
     std::fs::create_dir_all(db).unavailable(failed)?;
     for file in &parent.state.keyed {
-        let (from, to) = (parent.directory.path().join(&file.name), db.join(&file.name));
+        let from = parent.directory.path().join(&file.name);
+        let to = db.join(&file.name);
         if !(file.is_sst() && std::fs::hard_link(&from, &to).is_ok()) {
             std::fs::copy(&from, &to).unavailable(failed)?;
         }

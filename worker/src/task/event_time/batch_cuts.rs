@@ -37,7 +37,8 @@ impl DownstreamWindowEnds {
     /// Collects the windows downstream of an operator. Each path stops at its first window aggregate, whose output rows
     /// have their own times.
     pub fn below(plan: &Plan, operator: OperatorId) -> DownstreamWindowEnds {
-        let (mut ends, mut next) = (DownstreamWindowEnds::default(), vec![operator]);
+        let mut ends = DownstreamWindowEnds::default();
+        let mut next = vec![operator];
 
         // An operator that fills gaps may also follow a window, or run in the parent tier.
         ends.fills = plan.downstream(operator).iter().any(|next| {

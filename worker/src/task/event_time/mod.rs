@@ -348,10 +348,11 @@ impl SourceEventTime {
         let mut cuts = std::mem::take(&mut self.cuts);
         if let WatermarkPace::ByRow(ends) = &self.pace {
             let reached = self.partitions.watermarks()[lane];
-            let (batch, ends) = (time.batch(&times, now_ms), ends);
-            match several {
-                true => batch.early(reached, self.partitions.reached(), ends, &mut cuts),
-                false => batch.cuts(reached, ends, &mut cuts),
+            let batch = time.batch(&times, now_ms);
+            if several {
+                batch.early(reached, self.partitions.reached(), ends, &mut cuts)
+            } else {
+                batch.cuts(reached, ends, &mut cuts)
             }
         }
         let disorder_ms = source.map_or(0, PartitionTimes::disorder_ms);

@@ -130,9 +130,10 @@ impl PartitionWatermarks {
 
         self.future_rows[partition] += rows;
         let knows_history = !self.has_forgotten_watermarks || self.has_restored_partitions;
-        match knows_history || self.future_rows[partition] >= FUTURE_ROWS_AFTER_RESTART {
-            true => self.merge.idle(partition),
-            false => WatermarkChange::None,
+        if knows_history || self.future_rows[partition] >= FUTURE_ROWS_AFTER_RESTART {
+            self.merge.idle(partition)
+        } else {
+            WatermarkChange::None
         }
     }
 

@@ -53,7 +53,8 @@ impl RowTimeEvaluator {
 
     /// The least and the greatest time of these rows in the timestamp column's own unit (ticks); None if all are NULL.
     pub fn span(&self, times: &ArrayRef) -> Option<(i64, i64)> {
-        let (ticks, nulls) = (self.ticks(times), times.nulls().filter(|nulls| nulls.null_count() > 0));
+        let ticks = self.ticks(times);
+        let nulls = times.nulls().filter(|nulls| nulls.null_count() > 0);
         let wider = |(least, most): (i64, i64), time: i64| (least.min(time), most.max(time));
         let none = (i64::MAX, i64::MIN);
         let span = match nulls {
@@ -66,7 +67,8 @@ impl RowTimeEvaluator {
     /// The watermark, in milliseconds rounded down, of rows whose least and greatest times are `span`. None if all
     /// times are NULL or too far in the future.
     pub fn max_ms(&mut self, times: &ArrayRef, span: Option<(i64, i64)>, now_ms: i64) -> Option<i64> {
-        let (delay, per_milli) = (self.delay_ticks, self.unit.per_milli());
+        let delay = self.delay_ticks;
+        let per_milli = self.unit.per_milli();
         let millis = |ticks: i64| ticks.saturating_sub(delay).div_euclid(per_milli);
         let most = millis(span?.1);
         let ticks = self.ticks(times);

@@ -19,12 +19,11 @@ impl TaskNode {
         }
         self.over = self.outputs.metrics.watermark_ms.load(Ordering::Relaxed) == END_OF_TIME;
         if let OperatorOrSink::Sink(sink) = &mut self.body {
-            let ended = match self.over {
-                true => sink.ended(),
-                false => {
-                    sink.stopped();
-                    Ok(())
-                }
+            let ended = if self.over {
+                sink.ended()
+            } else {
+                sink.stopped();
+                Ok(())
             };
             ended.and_then(|()| sink.on_clock(now_ms)).map_err(|e| failed(self.subtask, &self.name, e))?;
         }

@@ -186,7 +186,8 @@ pub fn read(paths: &[PathBuf]) -> Result<SpecFiles, String> {
     paths.iter().try_for_each(|path| collect(path, 0, &mut files))?;
     let (sql_files, manifests): (Vec<PathBuf>, Vec<PathBuf>) =
         files.into_iter().partition(|path| extension(path) == "sql");
-    let (mut specs, mut referenced) = (Vec::new(), Vec::new());
+    let mut specs = Vec::new();
+    let mut referenced = Vec::new();
     for path in &manifests {
         let wrong = |error: String| format!("{}: {error}", path.display());
         let text = text_of(path)?;

@@ -24,7 +24,8 @@ pub fn loaded(mut file: Vec<u8>) -> Option<Vec<u8>> {
         let bytes = file.get(at..at.checked_add(width)?)?;
         usize::try_from(bytes.iter().rev().fold(0u64, |number, byte| number << 8 | u64::from(*byte))).ok()
     };
-    let (first, size) = (number(layout.segments, layout.word)?, number(layout.segment_size, 2)?);
+    let first = number(layout.segments, layout.word)?;
+    let size = number(layout.segment_size, 2)?;
     let mut end = 0;
     for segment in 0..number(layout.segment_size + 2, 2)? {
         let field = |at: usize| number(first.checked_add(segment * size + at)?, layout.word);

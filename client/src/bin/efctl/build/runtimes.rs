@@ -24,10 +24,12 @@ impl RuntimeFile {
         let file = std::fs::read(&path).map_err(|error| format!("cannot read the runtime {shown}: {error}"))?;
         let found = elf::loaded(file).and_then(|bytes| Some((Runtime::of(&bytes)?, bytes)));
         let (runtime, bytes) = found.ok_or_else(|| format!("{shown} is not a complete EdgeFlow runtime"))?;
-        let (has, own) = (&runtime.version, Runtime::own().version);
-        match *has == own {
-            true => Ok(RuntimeFile { path, runtime, bytes }),
-            false => Err(format!("the runtime {shown} is from EdgeFlow {has}, but this efctl is from {own}")),
+        let has = &runtime.version;
+        let own = Runtime::own().version;
+        if *has == own {
+            Ok(RuntimeFile { path, runtime, bytes })
+        } else {
+            Err(format!("the runtime {shown} is from EdgeFlow {has}, but this efctl is from {own}"))
         }
     }
 }
@@ -50,7 +52,8 @@ pub fn choose(named: Option<&Path>, processor: &str, needs: &RequiredFeatures) -
     if let (Some(_), [one]) = (named, &found[..])
         && one.runtime.processor != processor
     {
-        let (path, has) = (one.path.display(), &one.runtime.processor);
+        let path = one.path.display();
+        let has = &one.runtime.processor;
         return Err(format!(
             "the runtime {path} is for {has}, but the binary is for {processor}; choose the architecture \
              with --for"
@@ -89,8 +92,9 @@ fn remedy(processor: &str, needs: &RequiredFeatures) -> String {
     let target = if own.processor == processor { String::new() } else { format!(" FOR={processor}") };
     let with = if features.is_empty() { String::new() } else { format!(" WITH={features}") };
     let make = format!("`make runtime{target}{with}` builds a runtime with the features that this job needs");
-    match own.processor == processor && lacking(&own, needs).is_empty() {
-        true => format!("--runtime full uses all of efctl, which gives a much larger binary; {make}"),
-        false => make,
+    if own.processor == processor && lacking(&own, needs).is_empty() {
+        format!("--runtime full uses all of efctl, which gives a much larger binary; {make}")
+    } else {
+        make
     }
 }

@@ -94,9 +94,10 @@ pub async fn roll_out(args: RolloutArgs, registry: &Models, session: &mut CliSes
     let is_its = |change: &ModelChange| change.state.as_ref().is_some_and(|state| state.rollout.is_some());
     changes.iter().take_while(|change| is_its(change)).for_each(|step| session.tell(human::line(&step.message)));
     let end = changes.into_iter().find(|change| !is_its(change)).unwrap_or_default();
-    match end.state.as_ref().and_then(champion) == Some(version) {
-        true => session.print(&shown(&end, common.output, |end| format!("{}\n", human::line(&end.message)))),
-        false => Err(Exit::Failed(human::line(&end.message))),
+    if end.state.as_ref().and_then(champion) == Some(version) {
+        session.print(&shown(&end, common.output, |end| format!("{}\n", human::line(&end.message))))
+    } else {
+        Err(Exit::Failed(human::line(&end.message)))
     }
 }
 
@@ -153,7 +154,8 @@ async fn switched(
     let reference = format!("{}@{alias}", args.model);
     let open = |model: &ModelDescription| -> Vec<ModelUse> {
         let state = models::state(model);
-        let (wanted, candidate) = (state.aliases.get(alias).copied(), state.rollout.map_or(0, |it| it.candidate));
+        let wanted = state.aliases.get(alias).copied();
+        let candidate = state.rollout.map_or(0, |it| it.candidate);
         let has_it = |used: &ModelUse| Some(used.version) == wanted && [0, candidate].contains(&used.candidate);
         model.uses.iter().filter(|used| used.reference == reference && !has_it(used)).cloned().collect()
     };
@@ -192,7 +194,9 @@ async fn switched(
         }
     }
     open.iter().find(|used| refuses(&model, used)).map_or(Ok(()), |used| {
-        let (user, reason, name) = (models::user(used), human::line(&used.reason), &args.model);
+        let user = models::user(used);
+        let reason = human::line(&used.reason);
+        let name = &args.model;
         Err(Exit::Failed(format!(
             "{user} keeps version {}: {reason}; `efctl model rollback {name}` undoes the change",
             used.version

@@ -72,7 +72,8 @@ pub async fn register(args: RegisterModelArgs, registry: &Models, session: &mut 
     let runner = (!columns.is_empty()).then(|| ModelRunner::of_columns(&file, &columns)).transpose().map_err(unfit)?;
     if let Some(like) = like {
         let other = registry.version(&model, &like).await?;
-        let (old, number) = (registry.file(&other).await?, other.number);
+        let old = registry.file(&other).await?;
+        let number = other.number;
         let (difference, tolerance, found) = match runner {
             Some(runner) => {
                 let difference = difference(&runner, &ModelRunner::of_columns(&old, &columns)?, &rows)?;
@@ -124,7 +125,8 @@ fn difference(new: &ModelRunner, old: &ModelRunner, rows: &NumericCsvRows) -> Re
     };
     let mut most = None;
     for row in rows.iter().filter_map(|row| row.iter().copied().collect::<Option<Vec<f64>>>()) {
-        let (new, old) = (scores(new, &row)?, scores(old, &row)?);
+        let new = scores(new, &row)?;
+        let old = scores(old, &row)?;
         if new.len() != old.len() || new.is_empty() {
             return Err(Exit::Failed(format!(
                 "--like: the new model file gives {} scores per row, but the version it is compared with gives {}",

@@ -59,8 +59,10 @@ fn labels(path: &Path) -> Result<String, Exit> {
 pub fn disagreement(files: [&[u8]; 2], directory: &Path) -> Result<(usize, usize), Exit> {
     use ef_vision::{IMAGE_BYTES_MAX, ImageHeader, RgbImage, matched_share};
     let [new, old] = files.map(|file| ef_worker::model::ModelRunner::detector(file, BTreeMap::new()));
-    let (detectors, wrong) = ([new?, old?], |what: String| Exit::Usage(format!("{}: {what}", directory.display())));
-    let (mut matched, mut objects) = (0, 0);
+    let detectors = [new?, old?];
+    let wrong = |what: String| Exit::Usage(format!("{}: {what}", directory.display()));
+    let mut matched = 0;
+    let mut objects = 0;
     for entry in std::fs::read_dir(directory).map_err(|error| wrong(error.to_string()))?.flatten() {
         let path = entry.path();
         let Ok(true) = std::fs::metadata(&path).map(|it| it.is_file() && it.len() <= IMAGE_BYTES_MAX as u64) else {

@@ -57,7 +57,8 @@ impl KubernetesApi {
         let variable = |name: &str| {
             std::env::var(name).map_err(|_| Error::invalid(format!("the operator runs in a pod; {name} is not set")))
         };
-        let (host, port) = (variable("KUBERNETES_SERVICE_HOST")?, variable("KUBERNETES_SERVICE_PORT")?);
+        let host = variable("KUBERNETES_SERVICE_HOST")?;
+        let port = variable("KUBERNETES_SERVICE_PORT")?;
         let server =
             if host.contains(':') { format!("https://[{host}]:{port}") } else { format!("https://{host}:{port}") };
         let roots = Certificate::from_pem_bundle(account_file("ca.crt")?.as_bytes())
@@ -79,7 +80,8 @@ impl KubernetesApi {
 
     async fn send(request: RequestBuilder) -> Result<Vec<u8>, Error> {
         let response = request.send().await.map_err(|error| unavailable(causes(&error)))?;
-        let (status, path) = (response.status(), response.url().path().to_string());
+        let status = response.status();
+        let path = response.url().path().to_string();
         let body = response.bytes().await.map_err(|error| unavailable(causes(&error)))?;
         if status.is_success() {
             return Ok(body.into());

@@ -59,7 +59,9 @@ impl PoolScaler {
     fn decide(&mut self, set: &Resource, cluster: &ListWorkersResponse, now: u64) -> Option<u32> {
         let annotation = |name: &str| set.metadata.annotations.get(&format!("edgeflow.io/{name}"));
         let number = |name: &str| annotation(name)?.parse::<u32>().ok();
-        let (least, most, slots) = (number("min-replicas")?, number("max-replicas")?, number("slots")?.max(1));
+        let least = number("min-replicas")?;
+        let most = number("max-replicas")?;
+        let slots = number("slots")?.max(1);
         let pool = cluster.pools.iter().find(|pool| Some(&pool.name) == annotation("pool"));
         let needed = pool.map_or(replicas(set), |pool| pool.slots_wanted.div_ceil(slots)).min(most).max(least);
         let (since_ms, peak) = self.surplus.remove(&set.metadata.name).unwrap_or((now, needed));

@@ -26,7 +26,8 @@ fn timestamp(ms: u64) -> String {
 
 /// The resource's new status, if it is worth writing.
 pub fn updated(resource: &Resource, observed: &ObservedJob<'_>, now: u64) -> Option<Value> {
-    let (old, generation) = (&resource.status, resource.metadata.generation);
+    let old = &resource.status;
+    let generation = resource.metadata.generation;
     let job = observed.job.ok().flatten();
     let applied = match (observed.applied, observed.job) {
         (Some(result), _) if result.outcome == REFUSED => ("False", "Refused", result.message.as_str()),

@@ -47,7 +47,8 @@ pub fn plan(
     zone: Option<String>,
 ) -> Result<LogicalPlan> {
     let mut found = ModelFunctionCall { call, input, descriptors: Vec::new(), text: None, config: (&[], call.span) };
-    let (mut model, mut length) = (None, (0, call.span));
+    let mut model = None;
+    let mut length = (0, call.span);
     for arg in &call.args {
         match &arg.value {
             ArgumentValue::Model(name) => model = Some(declared(models, name, arg.span)?),
@@ -110,7 +111,8 @@ impl ModelFunctionCall<'_> {
 
     /// Matches the columns of the last DESCRIPTOR to the model's inputs.
     fn inputs(&self, model: &ModelSpec) -> Result<Vec<ColumnArgument>> {
-        let (name, wanted) = (&model.name, &model.inputs.fields);
+        let name = &model.name;
+        let wanted = &model.inputs.fields;
         let (idents, at) = self.descriptors.last().copied().unwrap_or((&[], self.call.span));
         if wanted.len() != idents.len() {
             let listed: Vec<String> = wanted.iter().map(|field| format!("{} {}", field.name, field.ty)).collect();
@@ -178,7 +180,8 @@ impl ModelFunctionCall<'_> {
                 .error(message, self.call.span)
                 .hint("accepted: ML_LEARN, with 'learning-rate' = '0' to stop learning"));
         }
-        let (mut wanted, [keys]) = (self.inputs(&declared.model)?, self.config(["split-key"])?);
+        let mut wanted = self.inputs(&declared.model)?;
+        let [keys] = self.config(["split-key"])?;
         for key in keys.into_iter().flat_map(|keys| keys.split(',')) {
             let column = find(&self.input, &Ident::new(key.trim())).map_err(|error| error.or_at(self.config.1))?;
             wanted.extend(declared.scoring.as_ref().map(|_| (column, None)));
@@ -253,7 +256,8 @@ impl ModelFunctionCall<'_> {
             Some((text, _)) => Err(self.error(format!("'{text}' is not a number greater than 0"), self.config.1)),
         };
         let [given, threshold] = self.config(["delta", "threshold"])?;
-        let (delta, threshold) = (number(given, delta)?, number(threshold, 50.0)?);
+        let delta = number(given, delta)?;
+        let threshold = number(threshold, 50.0)?;
         let change = Change { detector, value: 0, keys: vec![], ttl_ms: None, delta, threshold };
         let detecting = ChangeTableFunction { change, added: Field::new("changed", DataType::Boolean, true) };
         self.node(Arc::new(detecting), [vec![(column, None)], self.keys()?].concat())
@@ -262,7 +266,8 @@ impl ModelFunctionCall<'_> {
     /// Builds the logical plan node of an `ML_` function. A projection before it casts the argument columns, and one
     /// after it drops the cast copies.
     fn node(&self, operator: Arc<dyn TableOperator>, wanted: Vec<ColumnArgument>) -> Result<LogicalPlan> {
-        let (mut args, mut casts) = (Vec::new(), Vec::new());
+        let mut args = Vec::new();
+        let mut casts = Vec::new();
         for (column, ty) in wanted {
             let Some(ty) = ty else {
                 args.push(column);

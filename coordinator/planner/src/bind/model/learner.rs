@@ -236,7 +236,8 @@ fn window(
         return Ok(());
     }
     let values = if learner.window_ms.is_some() { TIME_WINDOW_VALUES_MAX } else { WINDOW_VALUES_MAX };
-    let (most, is_given) = (values / (learner.columns(model.inputs.len()) as u64 + 1), WINDOW.peek(options).is_some());
+    let most = values / (learner.columns(model.inputs.len()) as u64 + 1);
+    let is_given = WINDOW.peek(options).is_some();
     let rows = WINDOW.get(options, count)?;
     if is_given && rows > most {
         let what = format!("option 'window.rows': the training window of this model can hold at most {most} rows");
@@ -255,7 +256,8 @@ fn hyperparameters(
     is_federated: bool,
     options: &mut TableOptions,
 ) -> Result<(), OptionError> {
-    let (positive, not_negative) = (number(|n| n > 0.0), number(|n| n >= 0.0));
+    let positive = number(|n| n > 0.0);
+    let not_negative = number(|n| n >= 0.0);
     let algorithm = learner.algorithm;
     let mut classifies = matches!(algorithm, Logistic | Softmax | NaiveBayes);
     match algorithm {
@@ -382,7 +384,8 @@ fn check_monitor_warm_up(learner: &LearnerConfig, model: &ModelSpec, rows: u64) 
 
 fn q_learning(learner: &mut LearnerConfig, model: &ModelSpec, options: &mut TableOptions) -> Result<(), OptionError> {
     let fraction = number(|n| (0.0..=1.0).contains(&n));
-    let ((lowest, counts), actions) = (learner_inputs::ranges(model, options)?, ACTIONS.get(options, choices)?);
+    let (lowest, counts) = learner_inputs::ranges(model, options)?;
+    let actions = ACTIONS.get(options, choices)?;
     let values = counts.iter().fold(u64::from(actions), |values, count| values.saturating_mul((*count).into()));
     if values > TABLE_VALUES_MAX {
         let what = format!(

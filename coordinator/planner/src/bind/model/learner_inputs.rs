@@ -37,7 +37,8 @@ pub fn distinct(text: &str, least: usize, most: usize) -> Option<Vec<String>> {
 /// The encoding of each input, or none if all are numbers.
 pub fn encodings(model: &ModelSpec, options: &mut TableOptions) -> Result<Vec<InputEncoding>, OptionError> {
     let is_number = |ty: &DataType| ty.is_numeric() && !matches!(ty, DataType::Decimal { .. });
-    let (mut all, mut length) = (Vec::new(), 0);
+    let mut all = Vec::new();
+    let mut length = 0;
     for Field { name, ty, .. } in &model.inputs.fields {
         all.push(match ty {
             DataType::String => {

@@ -26,7 +26,8 @@ fn grouped(input: LogicalPlan, keys: Vec<Expr>, aggregates: Vec<Expr>) -> Result
 
 /// Plans `ML_EVALUATE`: a single updating row, with Flink's column `result` and Flink's metric names.
 pub fn evaluate(scored: LogicalPlan, label: Column, prediction: Column, is_regression: bool) -> Result<LogicalPlan> {
-    let (label, mut prediction) = (Expr::Column(label), Expr::Column(prediction));
+    let label = Expr::Column(label);
+    let mut prediction = Expr::Column(prediction);
     if !is_regression && prediction.get_type(scored.schema())?.is_floating() {
         prediction = prediction.gt(lit(0.5));
     }
@@ -42,13 +43,15 @@ pub fn evaluate(scored: LogicalPlan, label: Column, prediction: Column, is_regre
             vec![mean("ML_MAE"), mean("ML_RMSE"), aggregate("avg", relative), aggregate("var_pop", number)];
         let (plan, columns) = grouped(rows, vec![], aggregates)?;
         let [mae, mse, mape, variance] = std::array::from_fn(|at| columns[at].clone());
-        let (rmse, r2) = (core(Builtin::Sqrt, vec![mse.clone()]), lit(1.0) - mse.clone() / not_zero(variance));
+        let rmse = core(Builtin::Sqrt, vec![mse.clone()]);
+        let r2 = lit(1.0) - mse.clone() / not_zero(variance);
         (plan, vec![("MAE", mae), ("MSE", mse), ("RMSE", rmse), ("MAPE", mape), ("R2", r2)])
     } else {
         let counts = aggregate("ml_counts", judged(Builtin::MlCell, "ML_F1"));
         let (plan, columns) = grouped(rows, vec![], vec![mean("ML_ACCURACY"), counts])?;
         let of = |metric: &str| core(Builtin::MlMetric, vec![lit(metric), columns[1].clone(), lit("macro")]);
-        let (precision, recall) = (of("ML_PRECISION"), of("ML_RECALL"));
+        let precision = of("ML_PRECISION");
+        let recall = of("ML_RECALL");
         (
             plan,
             vec![("Accuracy", columns[0].clone()), ("Precision", precision), ("Recall", recall), ("F1", of("ML_F1"))],
@@ -87,7 +90,8 @@ pub fn drift(
         let added = &columns[columns.len() - Bins::added().len()..];
         let kept = added.iter().chain([time.column()]).cloned().map(Expr::Column);
         let kept = LogicalPlanBuilder::from(binned.clone()).project(kept)?.build()?;
-        let (window, zone) = (WindowKind::Tumble { size_ms, offset_ms: 0 }, zone.or(Some("UTC".into())));
+        let window = WindowKind::Tumble { size_ms, offset_ms: 0 };
+        let zone = zone.or(Some("UTC".into()));
         let node = Arc::new(WindowTvf::try_new(kept, window, time, vec![], span, zone)?);
         let windowed = LogicalPlan::Extension(Extension { node });
         let all: Vec<Expr> = windowed.schema().columns().into_iter().map(Expr::Column).collect();

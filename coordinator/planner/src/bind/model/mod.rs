@@ -143,9 +143,10 @@ fn check_metadata(statement: &CreateModel) -> Result<(), PlannerError> {
             }
         }
     }
-    match own_outputs(statement).fields.is_empty() {
-        true => Err(PlannerError::new("a model needs at least one output that is not METADATA", statement.name.span)),
-        false => Ok(()),
+    if own_outputs(statement).fields.is_empty() {
+        Err(PlannerError::new("a model needs at least one output that is not METADATA", statement.name.span))
+    } else {
+        Ok(())
     }
 }
 
@@ -186,14 +187,16 @@ fn of_registry(
         steps: steps::of_registry(&mut options, &statement.inputs)?,
     };
     if !model.bindings.is_empty() && model.bindings.len() != model.outputs.len() {
-        let (found, declared) = (model.bindings.len(), model.outputs.len());
+        let found = model.bindings.len();
+        let declared = model.outputs.len();
         return Err(
             OUTPUTS.error(&options, format!("'onnx.outputs' names {found} outputs, but the model declares {declared}"))
         );
     }
     let metadata =
         statement.outputs.iter().map(|(_, key)| key.as_ref().map(|key| key.text.clone()).unwrap_or_default());
-    let (metadata, slow_ms) = (metadata.collect(), SLOW.duration_ms(&mut options)?);
+    let metadata = metadata.collect();
+    let slow_ms = SLOW.duration_ms(&mut options)?;
     let mut score = Score { reference, model: model.clone(), metadata, args: vec![], split_keys: vec![], slow_ms };
     let outputs = statement.outputs.iter().map(|(field, _)| nullable(field)).collect();
     let training = (provider == "learn").then(|| learner::training(files, &model, &mut options)).transpose()?;

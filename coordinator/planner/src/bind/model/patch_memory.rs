@@ -12,7 +12,8 @@ pub fn declared(
     model: &ModelSpec,
     options: &mut TableOptions,
 ) -> Result<ModelSpec, OptionError> {
-    let (outputs, names) = (&model.outputs.fields, ["score", "x", "y"]);
+    let outputs = &model.outputs.fields;
+    let names = ["score", "x", "y"];
     let are_floats = outputs.iter().all(|output| matches!(output.ty, DataType::Float32 | DataType::Float64));
     let is_named_elsewhere = |(at, output): (usize, &ef_proto::schema::Field)| {
         names.contains(&output.name.as_str()) && names[at] != output.name

@@ -73,7 +73,8 @@ fn triggers(options: &mut TableOptions, min_rows: &OptionSpec) -> Result<Publish
     use PublishAction::*;
     let causes = |text: &str| {
         let words: BTreeSet<&str> = text.split(',').map(str::trim).filter(|word| !word.is_empty()).collect();
-        let (loss, drift) = (words.contains("loss"), words.contains("drift"));
+        let loss = words.contains("loss");
+        let drift = words.contains("drift");
         (words.len() == usize::from(loss) + usize::from(drift)).then_some((loss, drift))
     };
     let (on_loss, on_drift) = ON.get(options, causes)?;
@@ -86,6 +87,7 @@ fn triggers(options: &mut TableOptions, min_rows: &OptionSpec) -> Result<Publish
         );
     }
     rollout::plan(&rollout).map_err(|what| ACTION.error(options, what))?;
-    let (interval_ms, min_rows) = (INTERVAL.get(options, parse_duration_ms)?, min_rows.get(options, count)?);
+    let interval_ms = INTERVAL.get(options, parse_duration_ms)?;
+    let min_rows = min_rows.get(options, count)?;
     Ok(PublishPolicy { interval_ms, on_loss, on_drift, min_rows, action, rollout, every_ms: None })
 }

@@ -64,8 +64,11 @@ pub fn plan(call: &TableCall, input: LogicalPlan) -> Result<LogicalPlan, Planner
         setting(call, name, &format!("an integer from {least} to {most}"), parse)
             .map(|number| number.unwrap_or(default))
     });
-    let (history, count) = (history?, count?);
-    let (max_neighbours, max_items, half_life) = (max_neighbours?, max_items?, half_life?);
+    let history = history?;
+    let count = count?;
+    let max_neighbours = max_neighbours?;
+    let max_items = max_items?;
+    let half_life = half_life?;
     let settings =
         RecommenderSettings { history, count, remember: remember?.max(history), max_neighbours, max_items, half_life };
     let items = Field::new("items", DataType::Array(Box::new(ty)), true);

@@ -274,12 +274,14 @@ impl MeaningBuilder<'_> {
             && window.phase.merges()
         {
             let all = self.of_slices(node);
-            return match window.phase.is_partial() {
-                true => StateMeaning { what: format!("slices slices {}", all.what), is_partial: true, ..all },
-                false => all,
+            return if window.phase.is_partial() {
+                StateMeaning { what: format!("slices slices {}", all.what), is_partial: true, ..all }
+            } else {
+                all
             };
         }
-        let (grouped, time) = (node.kind.grouped(), node.kind.about().facts().time);
+        let grouped = node.kind.grouped();
+        let time = node.kind.about().facts().time;
         let (keys, calls) = grouped.unwrap_or_default();
         let carried = match &node.kind {
             OperatorKind::WindowAggregate(WindowAggregate { window: WindowKind::Attached { start, end }, .. }) => {
@@ -298,7 +300,8 @@ impl MeaningBuilder<'_> {
             OperatorKind::WindowAggregate(window) => {
                 let slices = if window.phase == AggregationPhase::Slices { "slices " } else { "" };
                 let clock = if window.time == TimeDomain::Processing { " by the clock" } else { "" };
-                let (zone, types) = (zone_identity(window.zone.as_deref()), types(&window.keys));
+                let zone = zone_identity(window.zone.as_deref());
+                let types = types(&window.keys);
                 let windows = if carried.is_empty() { window.window.to_string() } else { "their windows".into() };
                 format!("{slices}{windows}{zone}{clock} ltz {} by {types:?}", window.ltz)
             }

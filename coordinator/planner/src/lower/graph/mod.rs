@@ -234,9 +234,10 @@ impl OperatorGraph {
     /// Converts these node outputs to a changelog unless they already are one. A source among them may have the row
     /// kind in its last column, after the columns of `schema`.
     pub fn as_changelog(&mut self, ports: Vec<OutputPort>, schema: &Schema) -> Vec<OutputPort> {
-        match ports.iter().all(|port| self.nodes[port.node.0].changelog) {
-            true => ports,
-            false => self.changelog(ports, schema, Expr::column(schema.len(), DataType::Int8)),
+        if ports.iter().all(|port| self.nodes[port.node.0].changelog) {
+            ports
+        } else {
+            self.changelog(ports, schema, Expr::column(schema.len(), DataType::Int8))
         }
     }
 

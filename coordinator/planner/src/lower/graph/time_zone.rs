@@ -35,10 +35,14 @@ fn in_zone(expr: &mut Expr, zone: &str) -> Result<(), String> {
     let ty = expr.ty.clone();
     match &mut expr.kind {
         ExprKind::Cast { input, safe } => {
-            let (from, safe) = (input.ty.clone(), *safe);
-            let cast = |input: Expr, ty: &DataType| match input.ty == *ty {
-                true => input,
-                false => Expr { kind: ExprKind::Cast { input: Box::new(input), safe }, ty: ty.clone() },
+            let from = input.ty.clone();
+            let safe = *safe;
+            let cast = |input: Expr, ty: &DataType| {
+                if input.ty == *ty {
+                    input
+                } else {
+                    Expr { kind: ExprKind::Cast { input: Box::new(input), safe }, ty: ty.clone() }
+                }
             };
             match (&from, &ty) {
                 (DataType::TimestampLtz(_), DataType::TimestampLtz(_)) | (DataType::Null, _) => {}

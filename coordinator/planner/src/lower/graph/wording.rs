@@ -203,9 +203,10 @@ pub fn describe_row_store(kind: &OperatorKind, names: &[Vec<String>]) -> Option<
         }) if calls.is_empty() => {
             let keys: Vec<_> = keys.iter().map(|key| &names[0][*key]).collect();
             let order: Vec<_> = order.iter().map(|by| (&names[0][by.column], by.descending, by.nulls_first)).collect();
-            Some(match normalizes {
-                true => format!("table rows by {keys:?}"),
-                false => format!("top {limit} replaces {replaces} by {keys:?} order {order:?}"),
+            Some(if normalizes {
+                format!("table rows by {keys:?}")
+            } else {
+                format!("top {limit} replaces {replaces} by {keys:?} order {order:?}")
             })
         }
         _ => None,

@@ -103,7 +103,8 @@ pub fn tables(
                 site_column = Some(*right);
             }
         }
-        let (ports, key) = (node.inputs[1].clone(), join.shared.clone().unwrap_or_default());
+        let ports = node.inputs[1].clone();
+        let key = join.shared.clone().unwrap_or_default();
         let mut schema = graph.schema(ports[0]);
         let row_kind = schema.len() - 1;
         schema.fields[..row_kind].iter_mut().for_each(|field| field.nullable = true);
@@ -175,7 +176,8 @@ fn is_site_name(
 impl BroadcastTable {
     /// The sink that publishes the table. `inputs` are its `ports` in the part of the job that has the table.
     pub fn sink(&self, stream: String, inputs: Vec<OutputPort>) -> GraphNode {
-        let (changelog, guarantee) = (SinkChangelogMode::Upsert, SinkGuarantee::ExactlyOnce);
+        let changelog = SinkChangelogMode::Upsert;
+        let guarantee = SinkGuarantee::ExactlyOnce;
         let connector =
             SinkConnector::Described(SinkSpec { connector: self.options.to_spec(stream), changelog, guarantee });
         let table = format!("{} to sites", self.name);

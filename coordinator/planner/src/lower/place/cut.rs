@@ -137,20 +137,19 @@ fn divided(
         let OperatorPlacement { level, sites } = &places[crossing.0.node.0];
         let place = PlacementConstraint { tier: Some(cut.tiers[*level]), selector: sites.clone() };
         let ends_at = Some(crossing.1).filter(|tier| *tier != cut.tiers[top]);
-        let (columns, from) = (columns.crossing(crossing.0), from.clone());
+        let columns = columns.crossing(crossing.0);
+        let from = from.clone();
         (bridges[crossing], PlannedBridge { columns, from, tables, place, ends_at })
     };
     let bridges = named.iter().map(bridge).collect();
-    let constraints = match cut.is_top() {
-        true => {
-            let here =
-                |(node, table): (&NodeId, &PlacementConstraint)| Some((*moved.get(&placed[node.0])?, table.clone()));
-            let tables = placement.tables.iter().filter_map(here).collect();
-            let job = placement.job.filter(|tier| !cut.tiers[..top].contains(tier));
-            tiers::constraints(&graph, &tables, job)
-        }
+    let constraints = if cut.is_top() {
+        let here = |(node, table): (&NodeId, &PlacementConstraint)| Some((*moved.get(&placed[node.0])?, table.clone()));
+        let tables = placement.tables.iter().filter_map(here).collect();
+        let job = placement.job.filter(|tier| !cut.tiers[..top].contains(tier));
+        tiers::constraints(&graph, &tables, job)
+    } else {
         // Within a site, operators need no placement constraints, because any of the site's workers may run them.
-        false => vec![PlacementConstraint::default(); graph.nodes.len()],
+        vec![PlacementConstraint::default(); graph.nodes.len()]
     };
     let tiers = levels.into_iter().filter(|_| is_divided).map(|level| cut.tiers[level]).collect();
     Ok(JobPartGraph { graph, ids, constraints, tiers, bridges, meanings })
@@ -367,7 +366,9 @@ impl JobPartBuilder<'_> {
 
     /// A display label for the rows of an output, which names the source tables they come from.
     fn rows(&self, port: OutputPort) -> String {
-        let (mut what, mut tables, mut from) = ("", BTreeSet::new(), vec![port]);
+        let mut what = "";
+        let mut tables = BTreeSet::new();
+        let mut from = vec![port];
         while let Some(port) = from.pop() {
             let node = &self.whole.nodes[port.node.0];
             what = match port.output {
@@ -394,9 +395,10 @@ impl JobPartBuilder<'_> {
 
 impl JobPartSpec {
     fn runs(&self, place: &OperatorPlacement) -> bool {
-        match place.level + 1 == self.tiers.len() {
-            true => self.is_top(),
-            false => self.tiers[place.level] == self.here && place.sites.matches(&self.site, &self.labels),
+        if place.level + 1 == self.tiers.len() {
+            self.is_top()
+        } else {
+            self.tiers[place.level] == self.here && place.sites.matches(&self.site, &self.labels)
         }
     }
 }

@@ -71,7 +71,8 @@ fn limits(
     placement: &PlacementInput,
 ) -> Vec<BTreeSet<LevelLimit>> {
     // The lowest level of each operator's sources, and the lowest level that it can move to.
-    let (mut lowest, mut floor): (Vec<usize>, Vec<usize>) = (Vec::new(), Vec::new());
+    let mut lowest: Vec<usize> = Vec::new();
+    let mut floor: Vec<usize> = Vec::new();
     for (index, node) in graph.nodes.iter().enumerate() {
         let inputs = || node.streams().map(|port| port.node.0);
         let table = placement.tables.get(&NodeId(index)).filter(|table| !table.is_any());

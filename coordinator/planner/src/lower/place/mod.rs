@@ -96,10 +96,7 @@ pub fn feeds(graph: &OperatorGraph, node: &GraphNode) -> Vec<OutputPort> {
 
 /// The port itself, or its inputs if it only converts them to a changelog.
 pub fn origins(graph: &OperatorGraph, port: OutputPort) -> Vec<OutputPort> {
-    match is_changelog_adapter(graph, port) {
-        true => feeds(graph, &graph.nodes[port.node.0]),
-        false => vec![port],
-    }
+    if is_changelog_adapter(graph, port) { feeds(graph, &graph.nodes[port.node.0]) } else { vec![port] }
 }
 
 /// Whether the port is a Calc that only converts insert-only rows to a changelog.
@@ -169,7 +166,8 @@ impl<'a> PlacementSolver<'a> {
             (OperatorKind::Sink(sink), Some(_)) => return self.reached(self.declared(table), node, &sink.table),
             (OperatorKind::LookupJoin(join), Some(_)) => return self.reached(self.declared(table), node, &join.table),
             (OperatorKind::Sink(_), None) => {
-                let (job, fed) = (self.declared(None), self.meeting(node));
+                let job = self.declared(None);
+                let fed = self.meeting(node);
                 return Ok(if job.level > fed.level { job } else { fed });
             }
             (OperatorKind::TopN(first), _) if first.inserts && self.is_needed_at_sites(index, node) => {
@@ -188,7 +186,8 @@ impl<'a> PlacementSolver<'a> {
                     keys.iter().any(|key| columns.contains(key))
                 }
                 [_, _] => {
-                    let (left, right) = (self.input_columns(node, 0), self.input_columns(node, 1));
+                    let left = self.input_columns(node, 0);
+                    let right = self.input_columns(node, 1);
                     kind.pairs().iter().any(|(l, r)| left.contains(l) && right.contains(r))
                 }
                 _ => true,
@@ -275,9 +274,8 @@ impl<'a> PlacementSolver<'a> {
         match self.inputs(node).find(|(_, from)| !fits(from)) {
             None => Ok(at),
             Some((_, from)) => {
-                let sites = |place: &OperatorPlacement| match place.sites.is_empty() {
-                    true => "all sites".to_string(),
-                    false => format!("sites {}", place.sites),
+                let sites = |place: &OperatorPlacement| {
+                    if place.sites.is_empty() { "all sites".to_string() } else { format!("sites {}", place.sites) }
                 };
                 let message = format!(
                     "table `{table}` is at {} of tier {}, but receives rows from {}: rows cannot be sent to \
@@ -301,7 +299,8 @@ impl<'a> PlacementSolver<'a> {
         {
             node = next.node;
         }
-        let (here, above) = (self.tiers[at.level], self.tiers[self.places[node.0].level]);
+        let here = self.tiers[at.level];
+        let above = self.tiers[self.places[node.0].level];
         let key = "or 'site.key' = 'column' in the source table, when each value of a column of the GROUP BY or of the \
          join belongs to one site";
         let copy = "or JOIN … FOR SYSTEM_TIME AS OF a column AS PROCTIME(), which copies the joined table to the sites; a \
@@ -382,7 +381,8 @@ impl<'a> PlacementSolver<'a> {
     }
 
     fn updates_cross(&self, port: OutputPort, to: &OperatorPlacement) -> PlannerError {
-        let (from, to) = (self.tiers[self.places[port.node.0].level], self.tiers[to.level]);
+        let from = self.tiers[self.places[port.node.0].level];
+        let to = self.tiers[to.level];
         // Find the changelog source that the updates come from, to name it in the error.
         let mut node = port.node;
         while let Some(input) =

@@ -58,7 +58,8 @@ impl PlacedGraph {
                     }
                 }
                 let combine = |(number, (place, ports)): (usize, (OperatorPlacement, Vec<OutputPort>))| {
-                    let (kind, schema) = (first.clone(), columns.clone());
+                    let kind = first.clone();
+                    let schema = columns.clone();
                     let node = GraphNode { kind, inputs: vec![ports], schema, changelog: false };
                     let id = id::derived(id, &format!("slices {number}"));
                     // The copies of a window in several tiers share their first phase.

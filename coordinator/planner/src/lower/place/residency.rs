@@ -310,7 +310,8 @@ impl ResidencyChecker<'_> {
     }
 
     fn leaves(&self, kept: &RestrictedValue, reader: usize, from: Tier, to: Tier) -> PlannerError {
-        let (table, kind) = (self.table(kept.source), &self.graph.nodes[reader].kind);
+        let table = self.table(kept.source);
+        let kind = &self.graph.nodes[reader].kind;
         let (what, gathers) = match kind {
             OperatorKind::Sink(sink) => (format!("table `{}`", sink.table), false),
             kind => (kind.about().facts().sql.into(), kind.has_state()),

@@ -37,7 +37,8 @@ pub fn constraints(
 fn meeting(node: &GraphNode, found: &[PlacementConstraint], job: Option<Tier>) -> PlacementConstraint {
     let mut inputs = node.inputs.iter().flatten().map(|port| &found[port.node.0]);
     let Some(first) = inputs.next() else { return anywhere(job) };
-    let (mut agree, mut highest) = (true, first.tier);
+    let mut agree = true;
+    let mut highest = first.tier;
     for input in inputs {
         agree &= input == first;
         highest = highest.max(input.tier);

@@ -29,7 +29,8 @@ pub fn uplinks(
 
 /// The source tables upstream of a port.
 fn sources(graph: &OperatorGraph, port: OutputPort) -> BTreeSet<&str> {
-    let (mut tables, mut from) = (BTreeSet::new(), vec![port]);
+    let mut tables = BTreeSet::new();
+    let mut from = vec![port];
     while let Some(port) = from.pop() {
         let node = &graph.nodes[port.node.0];
         if let OperatorKind::Source(source) = &node.kind {

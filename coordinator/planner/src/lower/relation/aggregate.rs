@@ -53,9 +53,10 @@ impl RelationLowering<'_> {
         }
         // With a time-series aggregate, do not precompute expensive columns in a Calc. That would also create a
         // separate operator for the window TVF, but these aggregates must assign rows to windows themselves.
-        match has_time_series {
-            true => rel.plain(&mut self.graph)?,
-            false => self.settle(&mut rel, aggregate, schema)?,
+        if has_time_series {
+            rel.plain(&mut self.graph)?
+        } else {
+            self.settle(&mut rel, aggregate, schema)?
         }
         let mut keys = Vec::with_capacity(aggregate.group_expr.len());
         for (key, name) in aggregate.group_expr.iter().zip(&out) {
@@ -190,7 +191,8 @@ impl RelationLowering<'_> {
                 (assign.window, time)
             }
             None => {
-                let (start, end) = (made.at[first_window], made.at[first_window + 1]);
+                let start = made.at[first_window];
+                let end = made.at[first_window + 1];
                 let time =
                     if windowing.processing { TimeDomain::Processing } else { TimeDomain::Event { column: end } };
                 (WindowKind::Attached { start, end }, time)
@@ -430,8 +432,8 @@ pub fn call_of(
         (_, Some(DfExpr::Column(column))) => column.name.clone(),
         (_, Some(arg)) => arg.schema_name().to_string(),
     };
-    let (distinct_text, filtered) =
-        (if params.distinct { "DISTINCT " } else { "" }, if filter.is_some() { " FILTER" } else { "" });
+    let distinct_text = if params.distinct { "DISTINCT " } else { "" };
+    let filtered = if filter.is_some() { " FILTER" } else { "" };
     let out = Field { name: format!("{sql}({distinct_text}{text}){filtered}"), ..name.clone() };
     Ok(LoweredAggregateCall { function, own: None, arg, filter, distinct, out })
 }
@@ -485,7 +487,8 @@ fn own_call(
     let texts: Vec<String> = params.args.iter().map(|arg| arg.schema_name().to_string()).collect();
     let filtered = if filter.is_some() { " FILTER" } else { "" };
     let out = Field { name: format!("{called}({}){filtered}", texts.join(", ")), ..name.clone() };
-    let (function, own) = (AggregateFunction::Own, Some(own.reference.clone()));
+    let function = AggregateFunction::Own;
+    let own = Some(own.reference.clone());
     Ok(LoweredAggregateCall { function, own, arg, filter, distinct: false, out })
 }
 

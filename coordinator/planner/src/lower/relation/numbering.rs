@@ -49,7 +49,8 @@ impl PendingRowNumber {
     /// Extracts the row limit from a filter condition, in which column `at` is the row number. Returns the remaining condition.
     pub fn restrict(&mut self, predicate: Expr, at: usize) -> Option<Expr> {
         if let ExprKind::Binary { op: BinaryOp::And, left, right } = predicate.kind {
-            let (left, right) = (self.restrict(*left, at), self.restrict(*right, at));
+            let left = self.restrict(*left, at);
+            let right = self.restrict(*right, at);
             return left.into_iter().chain(right).reduce(Expr::and);
         }
         let Some((limit, is_all)) = bound(&predicate, at) else { return Some(predicate) };

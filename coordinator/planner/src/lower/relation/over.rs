@@ -143,7 +143,8 @@ impl RelationLowering<'_> {
             _ => return Err(no_order(sort.expr.first().map_or(SqlSpan::UNKNOWN, |by| span_of(&by.expr)))),
         };
         rel.carry = None;
-        let (visible, names) = (rel.columns.len(), rel.names.clone());
+        let visible = rel.columns.len();
+        let names = rel.names.clone();
         let mut columns = ProjectionBuilder::of(&rel);
         let mut ties = Vec::with_capacity(sort.expr.len() - 1);
         for by in &sort.expr[1..] {
@@ -179,7 +180,9 @@ fn function(expr: &DfExpr) -> Option<&WindowFunction> {
 /// ROW_NUMBER() as an OVER aggregate: the count of the rows up to the current one.
 pub fn row_number() -> OverCall {
     let frame = OverFrame { unit: FrameUnit::Rows, preceding: None };
-    let (function, arg_ty, ty) = (plan::AggregateFunction::Count, DataType::Null, DataType::Int64);
+    let function = plan::AggregateFunction::Count;
+    let arg_ty = DataType::Null;
+    let ty = DataType::Int64;
     let aggregate = plan::AggregateCall { function, own: None, arg: None, arg_ty, filter: None, distinct: false, ty };
     OverCall::Framed(FramedAggregate { aggregate, frame })
 }
@@ -251,8 +254,8 @@ fn aggregate(
         ));
     }
     let arg_ty = arg.as_ref().map_or(DataType::Null, |arg| arg.ty.clone());
-    let (arg, filter) =
-        (arg.map(|arg| columns.place(arg, ARGUMENT)), filter.map(|filter| columns.place(filter, ARGUMENT)));
+    let arg = arg.map(|arg| columns.place(arg, ARGUMENT));
+    let filter = filter.map(|filter| columns.place(filter, ARGUMENT));
     Ok(plan::AggregateCall { function, own, arg, arg_ty, filter, distinct, ty: out.ty })
 }
 

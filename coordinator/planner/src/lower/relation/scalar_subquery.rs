@@ -21,7 +21,8 @@ impl RelationLowering<'_> {
         rel.carry = None;
         rel.project(exprs, names, &mut self.graph)?;
         rel.make(&mut self.graph)?;
-        let (retracting, ttl_ms) = (rel.changelog, self.ttl_ms(&rel));
+        let retracting = rel.changelog;
+        let ttl_ms = self.ttl_ms(&rel);
         let kind = OperatorKind::TopN(TopN {
             keys,
             // A scalar subquery runs as a Top-N, which requires a sort order. It keeps only one row, so any order will do.

@@ -117,7 +117,8 @@ impl SinkLowering {
         &mut self,
         catalog: &'a SqlCatalog,
     ) -> Result<Vec<(&'a CatalogTable, &'a CatalogTable)>, PlannerError> {
-        let (mut links, mut next) = (Vec::new(), 0);
+        let mut links = Vec::new();
+        let mut next = 0;
         while let Some(sink) = self.targets.get(next) {
             next += 1;
             let InsertTarget::Table(name) = &sink.target else { continue };
@@ -253,7 +254,8 @@ impl PendingSink {
                 let schema = self.inputs.first().map(|input| input.schema.clone()).unwrap_or_default();
                 let connector = SinkConnector::Stdout;
                 let sink = Sink { table: "stdout".into(), connector, format: None, changelog, keys: vec![] };
-                let (common, kept) = (CommonTableOptions::default(), vec![false; self.inputs.len()]);
+                let common = CommonTableOptions::default();
+                let kept = vec![false; self.inputs.len()];
                 return Ok(ResolvedSink { sink, schema, with_op: changelog, common, kept, given: None });
             }
             InsertTarget::Table(name) => name,
@@ -280,11 +282,13 @@ impl PendingSink {
             given.options.entry(option.into()).or_insert_with(|| zone.clone());
         }
         // A format that cannot take a changelog is reported at the query, not at the table.
-        let ((connector, format), mut options) =
-            given.sample(ef_connectors::parse_sink).map_err(|error| match changelog && error.key == "format" {
-                true => PlannerError::new(error.message, self.span),
-                false => table.option_error(error),
-            })?;
+        let ((connector, format), mut options) = given.sample(ef_connectors::parse_sink).map_err(|error| {
+            if changelog && error.key == "format" {
+                PlannerError::new(error.message, self.span)
+            } else {
+                table.option_error(error)
+            }
+        })?;
         let common = CommonTableOptions::parse(&mut options).map_err(|error| table.option_error(error))?;
         options.finish().map_err(|error| table.option_error(error))?;
         // A sink with a changelog format needs the row kind column even if its input is insert-only.
@@ -294,9 +298,10 @@ impl PendingSink {
             SinkChangelogMode::Refused | SinkChangelogMode::Raw => Vec::new(),
             SinkChangelogMode::Upsert => table.primary_key.iter().filter_map(|key| schema.index_of(key)).collect(),
         };
-        let kept = match changelog {
-            true => self.check_updates(name, &keys, &schema, catalog, graph)?,
-            false => vec![false; self.inputs.len()],
+        let kept = if changelog {
+            self.check_updates(name, &keys, &schema, catalog, graph)?
+        } else {
+            vec![false; self.inputs.len()]
         };
         let sink = Sink { table: name.clone(), connector, format, changelog: with_op, keys };
         Ok(ResolvedSink { sink, schema, with_op, common, kept, given: Some(given) })

@@ -98,7 +98,8 @@ impl SourceLowering {
         let events_duplicate = settings.events_duplicate && since(PlannerEdition::Second);
         let mut sources =
             SourceLowering { tables: BTreeMap::new(), site, ttl_ms, events_duplicate, normalizers: BTreeSet::new() };
-        let (mut failed, mut versioned) = (None, BTreeSet::new());
+        let mut failed = None;
+        let mut versioned = BTreeSet::new();
         for insert in inserts {
             let walked = insert.plan.apply_with_subqueries(|plan| {
                 if let LogicalPlan::TableScan(scan) = plan
@@ -264,7 +265,8 @@ impl SourceLowering {
         self.normalizers.extend((port != source).then_some(port.node));
 
         let node = &graph.nodes[port.node.0];
-        let (mut schema, mut changelog) = (node.schema.clone(), node.changelog);
+        let mut schema = node.schema.clone();
+        let mut changelog = node.changelog;
         if changelog {
             schema.fields.pop();
         }

@@ -40,8 +40,11 @@ impl RelationLowering<'_> {
         keys: Vec<(Expr, Field)>,
         group: &DfAggregate,
     ) -> Result<PendingRelation, PlannerError> {
-        let (schema, out, first) = (group.input.schema(), fields(&group.schema), keys.len());
-        let (mut wanted, mut calls) = (Vec::new(), Vec::new());
+        let schema = group.input.schema();
+        let out = fields(&group.schema);
+        let first = keys.len();
+        let mut wanted = Vec::new();
+        let mut calls = Vec::new();
         for (call, name) in group.aggr_expr.iter().zip(&out[first..]) {
             match time_series_call(call) {
                 Some((spec, params)) => wanted.push(wanted_of(spec, params, &rel, schema)?),
@@ -58,7 +61,8 @@ impl RelationLowering<'_> {
         let (parts, keys, calls) = self.parts(rel, keys, calls, &wanted)?;
         let mut sums = self.grouped(parts, keys, calls)?;
         let column = |at: usize| Expr::column(at, sums.columns[at].ty.clone());
-        let (mut results, mut next_call): (Vec<Expr>, _) = ((0..first).map(column).collect(), first);
+        let mut results: Vec<Expr> = (0..first).map(column).collect();
+        let mut next_call = first;
         for call in &group.aggr_expr {
             let (next, count) = match time_series_call(call) {
                 Some((spec, _)) => (&mut next_sum, spec.measure.parts().len()),
@@ -80,8 +84,12 @@ impl RelationLowering<'_> {
         mut calls: Vec<LoweredAggregateCall>,
         wanted: &[LoweredTimeSeriesCall],
     ) -> Result<(PendingRelation, Vec<(Expr, Field)>, Vec<LoweredAggregateCall>), PlannerError> {
-        let (delivered, assign, windowing) = (rel.delivered(), rel.assign.clone(), rel.windowing.clone());
-        let (bounds, hinted_ms, ttl_ms) = (rel.base.fields[delivered..].to_vec(), rel.ttl_ms, self.ttl_ms(&rel));
+        let delivered = rel.delivered();
+        let assign = rel.assign.clone();
+        let windowing = rel.windowing.clone();
+        let bounds = rel.base.fields[delivered..].to_vec();
+        let hinted_ms = rel.ttl_ms;
+        let ttl_ms = self.ttl_ms(&rel);
         let mut inputs: Vec<(Expr, Field)> = keys.iter().filter(|(key, _)| below(key, delivered)).cloned().collect();
         let count = inputs.len();
         let named = |expr: &Expr, name: &str| (expr.clone(), Field::new(name, expr.ty.clone(), true));
@@ -91,7 +99,8 @@ impl RelationLowering<'_> {
             calls.iter().flat_map(|call| call.arg.iter().chain(&call.filter)).map(|arg| named(arg, "argument")),
         );
         let made = rel.make_columns(&inputs, &mut self.graph)?;
-        let (mut key_columns, time) = (made.at[..count].to_vec(), made.at[count]);
+        let mut key_columns = made.at[..count].to_vec();
+        let time = made.at[count];
         key_columns.sort_unstable();
         key_columns.dedup();
         let figures = wanted.iter().zip(&made.at[count + 1..]);
@@ -168,7 +177,8 @@ fn wanted_of(
     rel: &PendingRelation,
     schema: &DFSchema,
 ) -> Result<LoweredTimeSeriesCall, PlannerError> {
-    let (name, span) = (spec.measure.sql(), span_of(&params.args[1]));
+    let name = spec.measure.sql();
+    let span = span_of(&params.args[1]);
     let value = rel.over_base(expr::lower(&params.args[0], schema)?);
     let (fits, accepted) = match spec.measure {
         TimeSeriesFunction::InState => (value.ty == DataType::Boolean, "a condition"),
@@ -201,7 +211,8 @@ fn check(
     calls: &[LoweredAggregateCall],
     wanted: &[LoweredTimeSeriesCall],
 ) -> Result<(), PlannerError> {
-    let (name, span) = (wanted[0].spec.measure.sql(), wanted[0].span);
+    let name = wanted[0].spec.measure.sql();
+    let span = wanted[0].span;
     if rel.changelog {
         return Err(takes_no_changelog(name, span));
     }

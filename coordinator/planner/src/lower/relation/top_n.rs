@@ -76,7 +76,8 @@ impl RelationLowering<'_> {
             input => (input, &[][..]),
         };
         let rel = self.plan(input)?;
-        let (visible, names) = (rel.columns.len(), rel.names.clone());
+        let visible = rel.columns.len();
+        let names = rel.names.clone();
         let mut rel = self.first(rel, input.schema(), (&[], order), SqlSpan::UNKNOWN)?;
         rel.columns.truncate(visible);
         rel.names = names;
@@ -119,7 +120,8 @@ impl RelationLowering<'_> {
         }
         rel.project(columns.exprs, columns.names, &mut self.graph)?;
         rel.make(&mut self.graph)?;
-        let (retracting, ttl_ms) = (rel.changelog, self.ttl_ms(&rel));
+        let retracting = rel.changelog;
+        let ttl_ms = self.ttl_ms(&rel);
         let any = is_any && (rel.inserts || !rel.changelog);
         let latest = match order.as_slice() {
             [by] if by.descending && rel.roles[by.column].is_time() => Some(by.column),

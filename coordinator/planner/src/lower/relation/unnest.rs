@@ -18,7 +18,9 @@ impl RelationLowering<'_> {
         let mut columns = rel.base.fields[..column].to_vec();
         columns.extend_from_slice(&names[column..]);
         let schema = Schema::new(columns);
-        let (outer, numbered, changelog) = (node.outer, node.numbered, rel.changelog);
+        let outer = node.outer;
+        let numbered = node.numbered;
+        let changelog = rel.changelog;
         let kind = match &node.aggregation {
             Some(aggregation) => OperatorKind::ArrayAggregate(lower_aggregation(node, aggregation, changelog)?),
             None => OperatorKind::Unnest(Unnest { column, outer, numbered, changelog }),

@@ -41,7 +41,8 @@ impl RelationLowering<'_> {
     }
 
     pub fn values(&mut self, values: &Values) -> Result<PendingRelation, PlannerError> {
-        let (names, nothing) = (fields(&values.schema), DFSchema::empty());
+        let names = fields(&values.schema);
+        let nothing = DFSchema::empty();
         let mut rel = self.numbered_rows(values.values.len() as u64);
         for (column, field) in names.iter().enumerate() {
             let value =

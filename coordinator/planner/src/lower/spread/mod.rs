@@ -30,7 +30,10 @@ pub fn spread(
     settings: &PlannerSettings,
     overrides: &BTreeMap<OperatorId, u32>,
 ) -> Result<(Vec<PlanOperator>, Vec<PlanEdge>), PlannerError> {
-    let (operators, edges, subtasks, shared) = (vec![], vec![], vec![], shared(graph));
+    let operators = vec![];
+    let edges = vec![];
+    let subtasks = vec![];
+    let shared = shared(graph);
     let mut spread = ParallelPlanBuilder {
         graph,
         ids,
@@ -178,7 +181,8 @@ impl ParallelPlanBuilder<'_> {
     }
 
     fn parallelism(&self, index: usize, fed: u32) -> Result<u32, PlannerError> {
-        let (node, id) = (&self.graph.nodes[index], self.ids[index]);
+        let node = &self.graph.nodes[index];
+        let id = self.ids[index];
         let lone = lone(&node.kind);
         let usual = match &node.kind {
             _ if lone.is_some() || self.shared[index] => 1,
@@ -241,7 +245,8 @@ impl ParallelPlanBuilder<'_> {
 
     /// Splits a window aggregate into a local phase in the input's subtasks and a global phase partitioned by key.
     fn two_phases(&mut self, index: usize, aggregate: &WindowAggregate, fed: u32, parallelism: u32) {
-        let (id, node): (OperatorId, &GraphNode) = (self.ids[index], &self.graph.nodes[index]);
+        let id: OperatorId = self.ids[index];
+        let node: &GraphNode = &self.graph.nodes[index];
         let (kind, schema, global) = phases::split(aggregate, &node.schema, AggregationPhase::Local);
         let local = local_phase(id);
         let constraint = self.constraints[index].clone();

@@ -31,7 +31,8 @@ fn parameters(measure: TimeSeriesFunction) -> (&'static [&'static str], &'static
 
 /// Rewrites the call to a call of [`TIME_SERIES_UDAF`]. Its arguments are already rewritten.
 pub fn rewritten(measure: TimeSeriesFunction, function: &Function, at: TokenSpan) -> Result<Expr, PlannerError> {
-    let (name, (names, usage)) = (measure.sql(), parameters(measure));
+    let name = measure.sql();
+    let (names, usage) = parameters(measure);
     let wrong =
         |what: String| PlannerError::new(format!("{name}: {what}"), span(at)).hint(format!("accepted: {name}{usage}"));
     let list = match &function.args {

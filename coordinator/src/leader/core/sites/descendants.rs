@@ -42,7 +42,8 @@ impl LeaderCore {
     /// How many descendants of these child sites should run a job, and how many of them are connected and running it.
     pub(super) fn descendants_with<'a>(&self, job: &JobRecord, children: impl Iterator<Item = &'a str>) -> (u32, u32) {
         let Some(part) = &job.part else { return (0, 0) };
-        let (mut wanted, mut running) = (0, 0);
+        let mut wanted = 0;
+        let mut running = 0;
         for child in children.filter_map(|name| self.sites.known.get(name)) {
             for site in child.statuses.values() {
                 let Some(there) = site.jobs.iter().find(|there| there.job == part.job.0 && there.wanted > 0) else {

@@ -41,7 +41,9 @@ impl LeaderCore {
     /// `offline`, counts only offline sites.
     pub(in super::super) fn unsent(&self, job: &JobRecord, offline: bool) -> String {
         let Some((_, part)) = job.offered().filter(|_| job.above().is_none()) else { return String::new() };
-        let (mut rows, mut with_rows, mut unheard) = (0, 0, 0);
+        let mut rows = 0;
+        let mut with_rows = 0;
+        let mut unheard = 0;
         for (name, reported) in self.sites_with(part).filter(|(name, _)| !offline || self.is_offline(name)) {
             let waits = reported.and_then(|reported| reported.backlog).map_or(0, |backlog| backlog.rows);
             rows += waits;
@@ -49,7 +51,8 @@ impl LeaderCore {
             unheard += u64::from(self.is_offline(name));
         }
         let rows = (rows > 0).then(|| {
-            let (rows, sites) = (counted(rows, "row"), counted(with_rows, "site"));
+            let rows = counted(rows, "row");
+            let sites = counted(with_rows, "site");
             format!("{rows} at {sites} had not been sent: deleted with the job")
         });
         let offline =
@@ -94,12 +97,12 @@ impl LeaderCore {
         };
         let sending = self.sending(meta, now);
         let offline: Vec<&str> = sending.iter().filter(|(_, offline)| *offline).map(|(name, _)| *name).collect();
-        let (waits, is_sent) = (!sending.is_empty(), offline.len() < sending.len());
-        let reason = match offline.is_empty() {
-            true => "the sites are sending the rows that they have read".to_string(),
-            false => {
-                format!("waits for sites that are offline: {}; `efctl stop --force` does not wait", named(&offline))
-            }
+        let waits = !sending.is_empty();
+        let is_sent = offline.len() < sending.len();
+        let reason = if offline.is_empty() {
+            "the sites are sending the rows that they have read".to_string()
+        } else {
+            format!("waits for sites that are offline: {}; `efctl stop --force` does not wait", named(&offline))
         };
         let Some(run) = self.runs.get_mut(job) else { return };
         if !waits {

@@ -38,7 +38,8 @@ impl LeaderCore {
         };
         // If an edge site's labels have changed so that it should no longer run a job, it first sends the rows that it
         // has already read for that job.
-        let (mut left, mut ended) = (BTreeMap::new(), BTreeSet::new());
+        let mut left = BTreeMap::new();
+        let mut ended = BTreeSet::new();
         for reported in unwanted {
             match leaves(reported) {
                 Some(told) => drop(left.insert(reported.job.clone(), told)),
@@ -79,7 +80,9 @@ impl LeaderCore {
                 && plan.operators.iter().any(|op| op.constraint.tier.is_some_and(below))
             {
                 let request = SubmitRequest { parallelism: job.parallelism, ..request };
-                let (id, job, cut) = (RequestId::INTERNAL, job.id, Some(cut));
+                let id = RequestId::INTERNAL;
+                let job = job.id;
+                let cut = Some(cut);
                 self.out.push(LeaderEffect::Replace { id, job, request, manifest: None, cut });
             }
         }
@@ -109,7 +112,9 @@ fn request_of(job: &JobRecord, text: JobRevision) -> Result<SubmitRequest> {
 
 pub(in super::super) fn show_part(part: &meta::TierSplit) -> Part {
     let tiers = part.tiers.iter().map(|tier| tier.name().into()).collect();
-    let (slices, bridges, version) = (part.slices, part.bridges, part.version.clone());
+    let slices = part.slices;
+    let bridges = part.bridges;
+    let version = part.version.clone();
     let continued = part.continued.iter().map(|(new, old)| (new.0, old.0)).collect();
     let columns = part.columns.iter().map(|(id, names)| (id.0, names.join(" "))).collect();
     Part { job: part.job.0.clone(), tiers, slices, bridges, version, continued, columns }

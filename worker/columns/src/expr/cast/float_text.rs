@@ -16,7 +16,8 @@ pub fn write_plain_double(out: &mut Vec<u8>, value: f64) -> bool {
         out.extend_from_slice(ryu::Buffer::new().format_finite(value).as_bytes());
         return true;
     }
-    let (whole, fraction) = (eight_digits(scaled as u64 / 100_000_000), eight_digits(scaled as u64 % 100_000_000));
+    let whole = eight_digits(scaled as u64 / 100_000_000);
+    let fraction = eight_digits(scaled as u64 % 100_000_000);
     let leading = (whole | 1 << 56).trailing_zeros() as usize / 8;
     let trailing = (fraction | 1).leading_zeros() as usize / 8;
     let mut put = |bytes: u64, unused: usize| {

@@ -110,7 +110,8 @@ pub(crate) fn kernel(from: &DataType, to: &DataType, safe: bool) -> Result<Kerne
             })
         }
         (T::Map(ak, av), T::Map(bk, bv)) => {
-            let (key, value) = (kernel(ak, bk, safe)?, kernel(av, bv, safe)?);
+            let key = kernel(ak, bk, safe)?;
+            let value = kernel(av, bv, safe)?;
             let arrow_schema::DataType::Map(field, _) = to.to_arrow() else { return Err(none()) };
             let arrow_schema::DataType::Struct(entries) = field.data_type().clone() else { return Err(none()) };
             Box::new(move |args, _| {

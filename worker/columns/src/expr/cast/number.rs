@@ -129,7 +129,8 @@ pub(super) fn kernel(from: &DataType, to: &DataType, safe: bool) -> Option<Kerne
         (a, T::Float64) if integer(a) => each_integer!(a, A => total::<A, Float64Type>(whole, |v| v as f64)),
         (a, T::Float32) if integer(a) => each_integer!(a, A => total::<A, Float32Type>(whole, |v| v as f32)),
         (a, T::Decimal { precision, scale }) if integer(a) => {
-            let (precision, scale) = (*precision, *scale);
+            let precision = *precision;
+            let scale = *scale;
             each_integer!(a, A => partial::<A, Decimal128Type>(
                 whole,
                 move |v| decimal::rescale(v as i128, 0, scale).filter(|v| decimal::fits(*v, precision)),
@@ -148,7 +149,9 @@ pub(super) fn kernel(from: &DataType, to: &DataType, safe: bool) -> Option<Kerne
             false => total::<Float64Type, B>(whole, B::of_float),
         }),
         (T::Decimal { scale: old, .. }, T::Decimal { precision, scale }) => {
-            let (old, precision, scale) = (*old, *precision, *scale);
+            let old = *old;
+            let precision = *precision;
+            let scale = *scale;
             let f = move |v| decimal::rescale(v, old, scale).filter(|v| decimal::fits(*v, precision));
             partial::<Decimal128Type, Decimal128Type>(whole, f)
         }

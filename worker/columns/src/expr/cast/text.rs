@@ -119,11 +119,15 @@ fn write_interval(out: &mut Vec<u8>, interval: IntervalMonthDayNano) {
     let months = i64::from(interval.months);
     let millis = i64::from(interval.days) * MILLIS_PER_DAY + interval.nanoseconds / 1_000_000;
     let text = if months != 0 {
-        let (sign, months) = (if months < 0 { '-' } else { '+' }, months.abs());
+        let sign = if months < 0 { '-' } else { '+' };
+        let months = months.abs();
         format!("{sign}{}-{:02}", months / 12, months % 12)
     } else {
-        let (sign, millis) = (if millis < 0 { '-' } else { '+' }, millis.abs());
-        let (days, hours, minutes) = (millis / MILLIS_PER_DAY, millis / 3_600_000 % 24, millis / 60_000 % 60);
+        let sign = if millis < 0 { '-' } else { '+' };
+        let millis = millis.abs();
+        let days = millis / MILLIS_PER_DAY;
+        let hours = millis / 3_600_000 % 24;
+        let minutes = millis / 60_000 % 60;
         format!("{sign}{days} {hours:02}:{minutes:02}:{:02}.{:03}", millis / 1000 % 60, millis % 1000)
     };
     out.extend_from_slice(text.as_bytes());
@@ -206,7 +210,8 @@ pub(crate) fn parse_date(text: &str) -> Option<i32> {
         _ => None,
     });
     let year = parts.next()??;
-    let (month, day) = (parts.next().unwrap_or(Some(1))?, parts.next().unwrap_or(Some(1))?);
+    let month = parts.next().unwrap_or(Some(1))?;
+    let day = parts.next().unwrap_or(Some(1))?;
     if parts.next().is_some() {
         return None;
     }
@@ -231,7 +236,8 @@ pub(super) fn parse(to: &DataType, safe: bool) -> Option<Kernel> {
         T::Float64 => return Some(numbers::<Float64Type>(to, safe, parse_float)),
         T::Float32 => return Some(numbers::<Float32Type>(to, safe, parse_float)),
         T::Decimal { precision, scale } => {
-            let (precision, scale) = (*precision, *scale);
+            let precision = *precision;
+            let scale = *scale;
             return Some(numbers::<Decimal128Type>(to, safe, move |t| decimal::parse(t.as_bytes(), precision, scale)));
         }
         T::Boolean => {

@@ -8,7 +8,8 @@ use arrow_array::types::Int64Type;
 use ef_proto::schema::{DataType, TimestampUnit};
 
 fn rescale(ticks: i64, from: TimestampUnit, to: TimestampUnit) -> Option<i64> {
-    let (a, b) = (from.per_milli(), to.per_milli());
+    let a = from.per_milli();
+    let b = to.per_milli();
     if b >= a { ticks.checked_mul(b / a) } else { Some(ticks.div_euclid(a / b)) }
 }
 
@@ -21,7 +22,8 @@ pub(super) fn kernel(from: &DataType, to: &DataType, safe: bool) -> Option<Kerne
     use DataType as T;
     match (from, to) {
         (T::Timestamp(a) | T::TimestampLtz(a), T::Timestamp(b) | T::TimestampLtz(b)) => {
-            let (a, b) = (*a, *b);
+            let a = *a;
+            let b = *b;
             Some(stepwise(from, to, safe, move |v| rescale(v, a, b)))
         }
         (T::Timestamp(a) | T::TimestampLtz(a), T::Date) => {
@@ -53,7 +55,8 @@ fn stepwise(
     safe: bool,
     f: impl Fn(i64) -> Option<i64> + Send + Sync + 'static,
 ) -> Kernel {
-    let (from, to) = (from.clone(), to.clone());
+    let from = from.clone();
+    let to = to.clone();
     Box::new(move |args, _| {
         let input = ticks(args[0].array(), &from).ok_or("the cast's input is not a date, time or timestamp column")?;
         let output = convert::<Int64Type, Int64Type>(&input, &to, safe, &f, |v| format!("{v} of {from}"))?;

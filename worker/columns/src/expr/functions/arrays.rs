@@ -165,7 +165,8 @@ struct ItemKey<'a> {
 }
 
 fn head_of(key: &[u8]) -> u128 {
-    let (mut head, length) = ([0; 16], key.len().min(16));
+    let mut head = [0; 16];
+    let length = key.len().min(16);
     head[..length].copy_from_slice(&key[..length]);
     u128::from_be_bytes(head)
 }
@@ -193,7 +194,8 @@ impl Iterator for ItemRange {
 impl ArrayArguments {
     fn read(form: &ArrayCall, args: &[ColumnOrConstant], rows: usize) -> Result<ArrayArguments, String> {
         let converter = if form.compares() { Some(form.converter()?) } else { None };
-        let (mut sides, mut options) = (Vec::new(), Vec::new());
+        let mut sides = Vec::new();
+        let mut options = Vec::new();
         for (argument, (arg, ty)) in args.iter().zip(&form.types).enumerate() {
             if argument > 0 && form.has_options() {
                 options.push(match I64Reader::of(arg, ty) {
@@ -210,7 +212,8 @@ impl ArrayArguments {
             let column = match &list {
                 None => array,
                 Some(list) => {
-                    let (first, last) = (list.value_offsets()[0] as usize, list.value_offsets()[rows] as usize);
+                    let first = list.value_offsets()[0] as usize;
+                    let last = list.value_offsets()[rows] as usize;
                     list.values().slice(first, last - first)
                 }
             };
@@ -250,7 +253,9 @@ impl ArrayArguments {
 
     /// Builds a result with one array per row.
     fn lists(&self, field: &FieldRef, rows: usize, choose: Choose) -> Result<ArrayRef, String> {
-        let (mut picks, mut lengths, mut valid) = (Vec::new(), Vec::with_capacity(rows), Vec::with_capacity(rows));
+        let mut picks = Vec::new();
+        let mut lengths = Vec::with_capacity(rows);
+        let mut valid = Vec::with_capacity(rows);
         for row in 0..rows {
             let before = picks.len();
             valid.push(choose(self, row, &mut picks).is_some());
@@ -262,14 +267,16 @@ impl ArrayArguments {
         if picks.len() > i32::MAX as usize {
             return Err("the arrays of one batch have more than 2^31 items".into());
         }
-        let (offsets, nulls) = (OffsetBuffer::from_lengths(lengths), NullBuffer::from(valid));
+        let offsets = OffsetBuffer::from_lengths(lengths);
+        let nulls = NullBuffer::from(valid);
         let list = ListArray::try_new(field.clone(), offsets, self.copy(&picks)?, Some(nulls));
         list.map(|list| Arc::new(list) as ArrayRef).map_err(|e| e.to_string())
     }
 
     /// Builds a result with one item per row.
     fn singles(&self, rows: usize, choose: Choose) -> Result<ArrayRef, String> {
-        let (mut picks, mut chosen) = (Vec::with_capacity(rows), Vec::new());
+        let mut picks = Vec::with_capacity(rows);
+        let mut chosen = Vec::new();
         for row in 0..rows {
             chosen.clear();
             let is_there = choose(self, row, &mut chosen).is_some();
@@ -303,7 +310,8 @@ fn slice(items: &ArrayArguments, row: usize, out: &mut Vec<Pick>) -> Option<()> 
         Some(to) => from_start(to[row]?),
         None => length - 1,
     };
-    let (from, to) = (from.max(0), to.min(length - 1));
+    let from = from.max(0);
+    let to = to.min(length - 1);
     if from <= to {
         out.extend(all.skip(from as usize).take((to - from) as usize + 1));
     }
@@ -338,7 +346,8 @@ fn position(items: &ArrayArguments, row: usize) -> Option<i32> {
 /// ARRAY_JOIN. Concatenates the strings, skipping NULLs unless a replacement is given.
 fn join(args: &[ColumnOrConstant], rows: usize) -> Result<ArrayRef, String> {
     let array = args[0].to_array(rows);
-    let (list, delimiters) = (array.as_list::<i32>(), args[1].texts());
+    let list = array.as_list::<i32>();
+    let delimiters = args[1].texts();
     let (texts, for_null) = (list.values().as_string::<i32>(), args.get(2).map(ColumnOrConstant::texts));
     build_texts(rows, |row, out| {
         let Some(delimiter) = delimiters.get(row).filter(|_| list.is_valid(row)) else { return Ok(false) };

@@ -95,7 +95,8 @@ fn each(f: fn(RoaringBitmap) -> RoaringBitmap) -> Kernel {
 
 fn pairs(f: fn(RoaringBitmap, RoaringBitmap) -> RoaringBitmap) -> Kernel {
     Box::new(move |args, rows| {
-        let (left, right) = (args[0].cells::<BinaryArray>(), args[1].cells::<BinaryArray>());
+        let left = args[0].cells::<BinaryArray>();
+        let right = args[1].cells::<BinaryArray>();
         let made = |row: usize| {
             let pair = left.get(row).zip(right.get(row));
             pair.map(|(left, right)| Ok(write(f(read(left)?, read(right)?)))).transpose()

@@ -27,7 +27,9 @@ pub(super) fn kernel(function: Builtin, types: &[DataType], literals: &LiteralAr
         Builtin::ShiftLeft => of_integers(types, |a, bits| Some(a << place(bits)?)),
         Builtin::ShiftRight => of_integers(types, |a, bits| Some(a >> place(bits)?)),
         Builtin::Conv => Box::new(move |args, rows| {
-            let (texts, from, to) = (args[0].texts(), longs(&args[1], &types[1])?, longs(&args[2], &types[2])?);
+            let texts = args[0].texts();
+            let from = longs(&args[1], &types[1])?;
+            let to = longs(&args[2], &types[2])?;
             let digits = |row| converted(texts.get(row)?, from.get(row)?, to.get(row)?);
             build_texts(rows, |row, out| Ok(write_some(digits(row), out)))
         }),
@@ -57,7 +59,8 @@ pub(super) fn kernel(function: Builtin, types: &[DataType], literals: &LiteralAr
 fn of_integers(types: Vec<DataType>, rule: fn(i64, i64) -> Option<i64>) -> Kernel {
     Box::new(move |args, rows| {
         let last = types.len() - 1;
-        let (a, b) = (longs(&args[0], &types[0])?, longs(&args[last], &types[last])?);
+        let a = longs(&args[0], &types[0])?;
+        let b = longs(&args[last], &types[last])?;
         build::<Int64Type>(rows, &DataType::Int64, |row| Ok(a.get(row).zip(b.get(row)).and_then(|(a, b)| rule(a, b))))
     })
 }
@@ -85,7 +88,8 @@ fn from_hex(text: &str) -> Option<Vec<u8>> {
 /// Converts the digits of an unsigned 64-bit number to another base.
 fn converted(digits: &str, from: i64, to: i64) -> Option<Vec<u8>> {
     let base = |base: i64| (2..=36).contains(&base).then_some(base as u32);
-    let (mut number, to) = (u64::from_str_radix(digits.trim(), base(from)?).ok()?, base(to)?);
+    let mut number = u64::from_str_radix(digits.trim(), base(from)?).ok()?;
+    let to = base(to)?;
     let mut out = Vec::new();
     while number > 0 || out.is_empty() {
         out.insert(0, char::from_digit((number % u64::from(to)) as u32, to)?.to_ascii_uppercase() as u8);
@@ -108,7 +112,8 @@ fn read<T: ArrowPrimitiveType>(
     };
     literals.int(2).zip(order).map(|(bits, order)| check_width(bits, order, &ty)).transpose()?;
     Ok(Box::new(move |args, rows| {
-        let (offsets, widths) = (longs(&args[1], &types[1])?, longs(&args[2], &types[2])?);
+        let offsets = longs(&args[1], &types[1])?;
+        let widths = longs(&args[2], &types[2])?;
         let mut buffer = Vec::new();
         build::<T>(rows, &ty, |row| {
             let Some((offset, bits)) = offsets.get(row).zip(widths.get(row)) else { return Ok(None) };

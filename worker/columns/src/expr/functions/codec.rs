@@ -55,7 +55,8 @@ pub(super) fn kernel(function: Builtin, types: &[DataType]) -> Result<Kernel, St
         }),
         Builtin::InetNtoa => integer_texts(ty, |value| Some(Ipv4Addr::from(u32::try_from(value).ok()?).to_string())),
         Builtin::Encode => Box::new(|args, rows| {
-            let (texts, charsets) = (args[0].texts(), args[1].texts());
+            let texts = args[0].texts();
+            let charsets = args[1].texts();
             let mut builder = BinaryBuilder::new();
             for row in 0..rows {
                 match texts.get(row).zip(charsets.get(row)) {
@@ -66,7 +67,8 @@ pub(super) fn kernel(function: Builtin, types: &[DataType]) -> Result<Kernel, St
             Ok(Arc::new(builder.finish()))
         }),
         Builtin::Decode => Box::new(|args: &[ColumnOrConstant], rows| {
-            let (values, charsets) = (args[0].cells::<BinaryArray>(), args[1].texts());
+            let values = args[0].cells::<BinaryArray>();
+            let charsets = args[1].texts();
             build_texts(rows, |row, out| {
                 let Some((bytes, charset)) = values.get(row).zip(charsets.get(row)) else { return Ok(false) };
                 out.extend_from_slice(decode(bytes, Charset::of(charset)?).as_bytes());

@@ -58,7 +58,8 @@ fn hash_column(
 ) -> Result<(), String> {
     match column {
         HashedColumn::Category(prefix) => {
-            let (values, mut token) = (arg.texts(), prefix.clone());
+            let values = arg.texts();
+            let mut token = prefix.clone();
             for (row, value) in (0..rows).filter_map(|row| Some((row, values.get(row)?))) {
                 token.replace_range(prefix.len().., value);
                 add(row, murmur3(token.as_bytes()), 1.0);

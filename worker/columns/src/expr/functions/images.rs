@@ -102,12 +102,14 @@ fn change_image(function: Builtin, args: &[ColumnOrConstant], row: usize, range:
 }
 
 fn to_ground(fields: &[Field], literals: &LiteralArguments) -> Result<Kernel, String> {
-    let (fixed, fields) =
-        (literals.text(2).map(GroundPlane::parse).transpose()?, fields.iter().map(Field::to_arrow).collect::<Vec<_>>());
+    let fixed = literals.text(2).map(GroundPlane::parse).transpose()?;
+    let fields = fields.iter().map(Field::to_arrow).collect::<Vec<_>>();
     Ok(Box::new(move |args, rows| {
-        let (xs, ys, texts) = (args[0].cells::<Float64Array>(), args[1].cells::<Float64Array>(), args[2].texts());
-        let (mut planes, mut points) =
-            (ParsedArgumentCache::new(fixed.as_ref(), GroundPlane::parse), Vec::with_capacity(rows));
+        let xs = args[0].cells::<Float64Array>();
+        let ys = args[1].cells::<Float64Array>();
+        let texts = args[2].texts();
+        let mut planes = ParsedArgumentCache::new(fixed.as_ref(), GroundPlane::parse);
+        let mut points = Vec::with_capacity(rows);
         for row in 0..rows {
             points.push(match (xs.get(row), ys.get(row), texts.get(row)) {
                 (Some(x), Some(y), Some(text)) => planes.of(text)?.locate(x, y),

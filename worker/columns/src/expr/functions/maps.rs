@@ -27,7 +27,8 @@ pub(super) fn kernel(function: Builtin, ty: &DataType) -> Result<Kernel, String>
     let DataType::Map(key, _) = ty else { return Err(format!("{ty} is not a map")) };
     let converter = || RowConverter::new(vec![SortField::new(key.to_arrow())]);
     converter().map_err(|_| format!("values of type {key} cannot be keys"))?;
-    let (ty, key) = (ty.clone(), key.to_arrow());
+    let ty = ty.clone();
+    let key = key.to_arrow();
     Ok(Box::new(move |args, rows| {
         let columns: Vec<ArrayRef> = args.iter().map(|arg| arg.to_array(rows)).collect();
         let sides = match function {
@@ -92,18 +93,23 @@ fn of_map(map: &ArrayRef, rows: usize) -> ArgumentEntries {
 }
 
 fn of_arrays(keys: &ArrayRef, values: &ArrayRef, rows: usize) -> Result<ArgumentEntries, String> {
-    let (keys, values) = (keys.as_list::<i32>(), values.as_list::<i32>());
+    let keys = keys.as_list::<i32>();
+    let values = values.as_list::<i32>();
     let place =
         |lists: &ListArray, row: usize| lists.value_offsets()[row] as usize..lists.value_offsets()[row + 1] as usize;
-    let (mut places, mut key_at, mut value_at) = (Vec::with_capacity(rows), Vec::new(), Vec::new());
+    let mut places = Vec::with_capacity(rows);
+    let mut key_at = Vec::new();
+    let mut value_at = Vec::new();
     for row in 0..rows {
         if keys.is_null(row) || values.is_null(row) {
             places.push(None);
             continue;
         }
-        let (of_keys, of_values) = (place(keys, row), place(values, row));
+        let of_keys = place(keys, row);
+        let of_values = place(values, row);
         if of_keys.len() != of_values.len() {
-            let (keys, values) = (of_keys.len(), of_values.len());
+            let keys = of_keys.len();
+            let values = of_values.len();
             return Err(format!("MAP_FROM_ARRAYS takes as many keys as values, found {keys} keys and {values} values"));
         }
         places.push(Some(key_at.len()..key_at.len() + of_keys.len()));
@@ -118,8 +124,10 @@ fn of_arrays(keys: &ArrayRef, values: &ArrayRef, rows: usize) -> Result<Argument
 
 fn merged(sides: &[ArgumentEntries], keys: &[Rows], rows: usize, ty: &DataType) -> Result<ArrayRef, String> {
     // For each entry of the result map, where its key and its value are copied from, as (argument index, position).
-    let (mut from_key, mut from_value): (Vec<(usize, usize)>, Vec<(usize, usize)>) = (Vec::new(), Vec::new());
-    let (mut lengths, mut valid) = (Vec::with_capacity(rows), Vec::with_capacity(rows));
+    let mut from_key: Vec<(usize, usize)> = Vec::new();
+    let mut from_value: Vec<(usize, usize)> = Vec::new();
+    let mut lengths = Vec::with_capacity(rows);
+    let mut valid = Vec::with_capacity(rows);
     let mut seen = HashMap::new();
     for row in 0..rows {
         let before = from_key.len();

@@ -17,7 +17,8 @@ pub(super) fn kernel(function: Builtin, types: &[DataType], ty: &DataType) -> Re
         Builtin::Exp => floats(&types[0], f64::exp),
         Builtin::Ln => floats(&types[0], f64::ln),
         Builtin::Power => {
-            let (base, exponent) = (to_double(&types[0])?, to_double(&types[1])?);
+            let base = to_double(&types[0])?;
+            let exponent = to_double(&types[1])?;
             Ok(Box::new(move |args, rows| {
                 let one = |kernel: &Kernel, value: &ColumnOrConstant| -> Result<ColumnOrConstant, String> {
                     Ok(if value.is_constant() {
@@ -26,7 +27,8 @@ pub(super) fn kernel(function: Builtin, types: &[DataType], ty: &DataType) -> Re
                         ColumnOrConstant::Array(kernel(std::slice::from_ref(value), rows)?)
                     })
                 };
-                let (base, exponent) = (one(&base, &args[0])?, one(&exponent, &args[1])?);
+                let base = one(&base, &args[0])?;
+                let exponent = one(&exponent, &args[1])?;
                 Ok(zip::<Float64Type>(&base, &exponent, &DataType::Float64, rows, f64::powf))
             }))
         }
@@ -100,7 +102,9 @@ fn whole(
         }
         (_, DataType::Float64) => Box::new(move |args, _| Ok(map::<Float64Type>(&args[0], &ty, float))),
         (DataType::Decimal { scale: from, .. }, DataType::Decimal { precision, scale: to }) => {
-            let (from, to, precision) = (*from, *to, *precision);
+            let from = *from;
+            let to = *to;
+            let precision = *precision;
             let unit = POWERS[from.clamp(0, 38) as usize];
             Box::new(move |args, rows| {
                 let values = args[0].cells::<Decimal128Array>();
@@ -164,7 +168,8 @@ fn round_as_decimal(value: f64, digits: i64, rescale: Rescale) -> f64 {
 /// ROUND and TRUNCATE.
 fn rounded(types: &[DataType], ty: DataType, truncate: bool) -> Result<Kernel, String> {
     let rescale: Rescale = if truncate { decimal::cut } else { decimal::rescale };
-    let (from, digits_ty) = (types[0].clone(), types.get(1).cloned());
+    let from = types[0].clone();
+    let digits_ty = types.get(1).cloned();
     Ok(Box::new(move |args, rows| {
         let digits = match &digits_ty {
             None => None,

@@ -39,7 +39,8 @@ pub fn read(bytes: &[u8]) -> Result<MlCounts, String> {
 pub fn psi(counts: &[f64], shares: &[f64]) -> Option<f64> {
     let all: f64 = counts.iter().sum();
     let term = |(count, expected): (&f64, &f64)| {
-        let (found, expected) = ((count / all).max(SHARE_MIN), expected.max(SHARE_MIN));
+        let found = (count / all).max(SHARE_MIN);
+        let expected = expected.max(SHARE_MIN);
         (found - expected) * (found / expected).ln()
     };
     (all > 0.0 && !shares.is_empty()).then(|| counts.iter().zip(shares).map(term).sum())
@@ -86,7 +87,8 @@ pub(super) fn kernel(function: Builtin, types: &[DataType], literals: &LiteralAr
     }
     let numbers = [Numbers::new(&types[1])?, Numbers::new(&types[2])?];
     Ok(Box::new(move |args, rows| {
-        let (labels, predictions) = (numbers[0].of(&args[1], rows)?, numbers[1].of(&args[2], rows)?);
+        let labels = numbers[0].of(&args[1], rows)?;
+        let predictions = numbers[1].of(&args[2], rows)?;
         let mut pairs = labels.iter().zip(&predictions).map(|(label, prediction)| label.zip(prediction));
         let mut next = || pairs.next().flatten().filter(|(label, prediction)| !label.is_nan() && !prediction.is_nan());
         match function {
@@ -124,11 +126,14 @@ fn cell(metric: &str, (label, prediction): (f64, f64)) -> Result<i64, String> {
     if metric == "ML_ROC_AUC" {
         return Ok(2 * bin(prediction) + i64::from(is_positive(metric, label)?));
     }
-    let class = |value: f64| match f64::from(value as i32) == value {
-        true => Ok(value as i32),
-        false => Err(format!(
-            "{metric} has the class {value} in its input; accepted: booleans, strings, and integers that fit INT"
-        )),
+    let class = |value: f64| {
+        if f64::from(value as i32) == value {
+            Ok(value as i32)
+        } else {
+            Err(format!(
+                "{metric} has the class {value} in its input; accepted: booleans, strings, and integers that fit INT"
+            ))
+        }
     };
     Ok(i64::from(class(label)?) << 32 | i64::from(class(prediction)? as u32))
 }
@@ -157,7 +162,9 @@ fn of_counts(metric: String, is_macro: bool) -> Kernel {
 
 /// The area under the ROC curve. `None` if a class is missing. Scores in the same bin count as ties.
 fn roc_auc(counts: &MlCounts) -> Option<f64> {
-    let (mut negatives, mut positives, mut ordered) = (0.0, 0.0, 0.0);
+    let mut negatives = 0.0;
+    let mut positives = 0.0;
+    let mut ordered = 0.0;
     for (cell, count) in counts {
         if cell & 1 == 0 {
             negatives += *count as f64;
@@ -176,7 +183,9 @@ fn of_classes(metric: &str, counts: &MlCounts, is_macro: bool) -> Option<f64> {
     // By class: rows predicted correctly, rows with that label, rows with that prediction.
     let mut classes: BTreeMap<i32, [f64; 3]> = BTreeMap::new();
     for (cell, count) in counts {
-        let (label, prediction, count) = ((cell >> 32) as i32, *cell as i32, *count as f64);
+        let label = (cell >> 32) as i32;
+        let prediction = *cell as i32;
+        let count = *count as f64;
         classes.entry(label).or_default()[0] += if label == prediction { count } else { 0.0 };
         classes.entry(label).or_default()[1] += count;
         classes.entry(prediction).or_default()[2] += count;
@@ -196,7 +205,8 @@ fn of_classes(metric: &str, counts: &MlCounts, is_macro: bool) -> Option<f64> {
 
 fn drift(is_psi: bool) -> Kernel {
     Box::new(move |args, rows| {
-        let (all, profiles) = (args[1].cells::<BinaryArray>(), args[2].cells::<BinaryArray>());
+        let all = args[1].cells::<BinaryArray>();
+        let profiles = args[2].cells::<BinaryArray>();
         build::<Float64Type>(rows, &DataType::Float64, |row| {
             let Some(counts) = all.get(row).map(read).transpose()? else { return Ok(None) };
             let count = |bin: i64| counts.get(&bin).copied().unwrap_or(0) as f64;

@@ -57,7 +57,8 @@ pub(super) fn kernel(function: Builtin, types: &[DataType], ty: &DataType) -> Re
                 let array = args[0].to_array(rows);
                 let list = array.as_list::<i32>();
                 let offsets = list.value_offsets();
-                let (first, last) = (offsets[0] as usize, offsets[rows] as usize);
+                let first = offsets[0] as usize;
+                let last = offsets[rows] as usize;
                 let row_of_item: UInt32Array =
                     (0..rows).flat_map(|row| (offsets[row]..offsets[row + 1]).map(move |_| row as u32)).collect();
                 let wanted = crate::select::take(&args[1].to_array(rows), &row_of_item);
@@ -104,7 +105,8 @@ pub(super) fn kernel(function: Builtin, types: &[DataType], ty: &DataType) -> Re
                     let map = array.as_map();
                     let wanted = args[1].to_array(rows);
                     let offsets = map.offsets();
-                    let (first, last) = (offsets[0] as usize, offsets[rows] as usize);
+                    let first = offsets[0] as usize;
+                    let last = offsets[rows] as usize;
                     let row_of_entry: UInt32Array =
                         (0..rows).flat_map(|row| (offsets[row]..offsets[row + 1]).map(move |_| row as u32)).collect();
                     let wanted = crate::select::take(&wanted, &row_of_entry).map_err(|e| e.to_string())?;
@@ -136,7 +138,10 @@ fn between(ty: &DataType) -> Result<Kernel, String> {
         let is_least = |a: &ColumnOrConstant, b: &ColumnOrConstant| least(&[a.clone(), b.clone()], rows);
         let pairs = [(&one, &value), (&value, &other), (&other, &value), (&value, &one)];
         let [a, b, c, d] = pairs.map(|(a, b)| is_least(a, b));
-        let (a, b, c, d) = (a?, b?, c?, d?);
+        let a = a?;
+        let b = b?;
+        let c = c?;
+        let d = d?;
         let [a, b, c, d] = [&a, &b, &c, &d].map(|array| array.as_boolean());
         let between = &(a.values() & b.values()) | &(c.values() & d.values());
         Ok(Arc::new(BooleanArray::new(between, NullBuffer::union(a.nulls(), b.nulls()))))

@@ -34,7 +34,8 @@ impl CumulativeCounts {
     fn at(&self, share: f64) -> f64 {
         let count = self.0.last().map_or(0.0, |(_, count)| *count);
         let place = percentile_place(share, count);
-        let (below, above) = (place.floor(), place.ceil());
+        let below = place.floor();
+        let above = place.ceil();
         let first = self.0.partition_point(|(_, count)| *count < below).min(self.0.len() - 1);
         match self.0.get(first + 1) {
             Some((next, _)) if self.0[first].1 < above => (above - place) * self.0[first].0 + (place - below) * next,
@@ -96,7 +97,9 @@ pub(super) fn kernel(function: Builtin, types: &[DataType]) -> Result<Kernel, St
             });
         }
         let lists = shares.as_list::<i32>();
-        let (mut found, mut lengths, mut valid) = (Vec::new(), Vec::with_capacity(rows), Vec::with_capacity(rows));
+        let mut found = Vec::new();
+        let mut lengths = Vec::with_capacity(rows);
+        let mut valid = Vec::with_capacity(rows);
         for row in 0..rows {
             let shares = lists.value(row);
             let shares = shares.as_primitive::<Float64Type>();

@@ -86,9 +86,11 @@ fn local(text: &str) -> String {
 
 /// Applies the format. Returns `None` if Java would reject it.
 fn formatted(format: &str, args: &[Arg]) -> Result<Option<String>, String> {
-    let (mut out, mut rest) = (String::new(), format);
+    let mut out = String::new();
+    let mut rest = format;
     // The indexes of PRINTF's next sequential argument, and of the last one used, which the format flag `<` repeats.
-    let (mut next, mut last) = (0, None);
+    let mut next = 0;
+    let mut last = None;
     while let Some((before, after)) = rest.split_once('%') {
         out.push_str(before);
         let Some((spec, after)) = Spec::read(after) else { return Ok(None) };
@@ -125,7 +127,8 @@ fn number(text: &str) -> Option<(usize, &str)> {
 
 impl Spec {
     fn read(text: &str) -> Option<(Spec, &str)> {
-        let (mut spec, mut rest) = (Spec::default(), text);
+        let mut spec = Spec::default();
+        let mut rest = text;
         if let Some((index, after)) = number(rest)
             && let Some(after) = after.strip_prefix('$')
         {

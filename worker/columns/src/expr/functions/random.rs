@@ -27,7 +27,8 @@ impl Generator {
 
     /// A random double in `[0, 1)`.
     fn double(&mut self) -> f64 {
-        let (high, low) = (self.bits(26), self.bits(27));
+        let high = self.bits(26);
+        let low = self.bits(27);
         ((high << 27) + low) as f64 / (1i64 << 53) as f64
     }
 

@@ -45,12 +45,14 @@ impl Transform {
     }
 
     fn compute_bins(&mut self, samples: &[f64]) {
-        let (half, is_even) = (self.length / 2, self.length.is_multiple_of(2));
+        let half = self.length / 2;
+        let is_even = self.length.is_multiple_of(2);
         self.buffer.clear();
         self.bins.clear();
-        match is_even {
-            true => self.buffer.extend(samples.chunks_exact(2).map(|pair| Complex64::new(pair[0], pair[1]))),
-            false => self.buffer.extend(samples.iter().map(Complex64::from)),
+        if is_even {
+            self.buffer.extend(samples.chunks_exact(2).map(|pair| Complex64::new(pair[0], pair[1])))
+        } else {
+            self.buffer.extend(samples.iter().map(Complex64::from))
         }
         self.forward.process_with_scratch(&mut self.buffer, &mut self.scratch);
         if !is_even {
@@ -60,7 +62,8 @@ impl Transform {
         self.buffer.push(self.buffer[0]);
         let pairs = self.buffer.iter().zip(self.buffer.iter().rev()).zip(&self.twiddles);
         self.bins.extend(pairs.map(|((bin, mirrored), twiddle)| {
-            let (even, odd) = (bin + mirrored.conj(), (bin - mirrored.conj()) * twiddle);
+            let even = bin + mirrored.conj();
+            let odd = (bin - mirrored.conj()) * twiddle;
             Complex64::new(even.re + odd.im, even.im - odd.re) * 0.5
         }));
     }
@@ -140,7 +143,8 @@ fn band(args: &[ColumnOrConstant], row: usize, length: usize) -> Result<Option<(
     if !(0.0..=to).contains(&from) {
         return Err(format!("the band from {from} to {to} Hz is invalid; accepted: 0 <= from <= to"));
     }
-    let (bins, bin) = (length / 2 + 1, |hertz: f64| hertz * length as f64 / rate);
+    let bins = length / 2 + 1;
+    let bin = |hertz: f64| hertz * length as f64 / rate;
     let band = (bin(from).ceil() as usize).min(bins)..(bin(to).floor() as usize).saturating_add(1).min(bins);
     Ok((rate > 0.0).then_some((rate, band)))
 }
@@ -150,7 +154,8 @@ pub(super) fn kernel(function: Builtin) -> Kernel {
     let last: Mutex<Option<Transform>> = Mutex::new(None);
     Box::new(move |args, rows| {
         let mut last = last.lock().unwrap_or_else(PoisonError::into_inner);
-        let (mut samples, mut arrays) = (Vec::new(), ListBuilder::new(Float64Builder::new()));
+        let mut samples = Vec::new();
+        let mut arrays = ListBuilder::new(Float64Builder::new());
         let gives_arrays = matches!(function, Builtin::FftMagnitude | Builtin::Envelope);
         let mut values = Vec::new();
         let numbers = build::<Float64Type>(rows, &DataType::Float64, |row| {

@@ -14,7 +14,8 @@ use std::sync::Arc;
 /// SPLIT. An empty string has no parts; an empty delimiter splits into characters.
 pub(super) fn split() -> Kernel {
     Box::new(|args, rows| {
-        let (texts, delimiters) = (args[0].texts(), args[1].texts());
+        let texts = args[0].texts();
+        let delimiters = args[1].texts();
         let mut out = ListBuilder::new(StringBuilder::new());
         for row in 0..rows {
             let Some((text, delimiter)) = texts.get(row).zip(delimiters.get(row)) else {
@@ -66,7 +67,8 @@ impl Separator {
 
 /// Splits the text at the separator's matches into at most `most` parts. Without a limit, trailing empty parts are removed.
 fn cut<'t>(text: &'t str, by: &Separator, most: Option<usize>) -> Result<Vec<&'t str>, String> {
-    let (mut parts, mut from) = (Vec::new(), 0);
+    let mut parts = Vec::new();
+    let mut from = 0;
     for found in by.matches(text) {
         let found = found?;
         if most.is_some_and(|most| parts.len() + 1 >= most) {
@@ -94,14 +96,17 @@ pub(super) fn to_map(given: usize, literals: &LiteralArguments) -> Result<Kernel
         pattern.map(Separator::new).transpose()
     });
     let [between, inside] = fixed;
-    let (between, inside) = (between?, inside?);
+    let between = between?;
+    let inside = inside?;
     Ok(Box::new(move |args, rows| {
         let texts = args[0].texts();
         let patterns = [1, 2].map(|place| args.get(place).map(|arg| arg.texts()));
         let mut between = ParsedArgumentCache::new(between.as_ref(), Separator::new);
         let mut inside = ParsedArgumentCache::new(inside.as_ref(), Separator::new);
-        let (mut keys, mut values) = (StringBuilder::new(), StringBuilder::new());
-        let (mut lengths, mut valid) = (Vec::with_capacity(rows), Vec::with_capacity(rows));
+        let mut keys = StringBuilder::new();
+        let mut values = StringBuilder::new();
+        let mut lengths = Vec::with_capacity(rows);
+        let mut valid = Vec::with_capacity(rows);
         for row in 0..rows {
             let given = |place: usize| match &patterns[place] {
                 None => Some(""),

@@ -12,7 +12,8 @@ pub(super) fn kernel(function: Builtin, types: &[DataType]) -> Result<Kernel, St
     let types = types.to_vec();
     Ok(match function {
         Builtin::Left | Builtin::Right => Box::new(move |args, rows| {
-            let (texts, lengths) = (args[0].texts(), longs(&args[1], &types[1])?);
+            let texts = args[0].texts();
+            let lengths = longs(&args[1], &types[1])?;
             build_texts(rows, |row, out| {
                 let Some((text, length)) = texts.get(row).zip(lengths.get(row)) else { return Ok(false) };
                 let length = usize::try_from(length).unwrap_or(0);
@@ -22,7 +23,9 @@ pub(super) fn kernel(function: Builtin, types: &[DataType]) -> Result<Kernel, St
             })
         }),
         Builtin::Lpad | Builtin::Rpad => Box::new(move |args, rows| {
-            let (texts, lengths, pads) = (args[0].texts(), longs(&args[1], &types[1])?, args[2].texts());
+            let texts = args[0].texts();
+            let lengths = longs(&args[1], &types[1])?;
+            let pads = args[2].texts();
             build_texts(rows, |row, out| {
                 let (Some(text), Some(length), Some(pad)) = (texts.get(row), lengths.get(row), pads.get(row)) else {
                     return Ok(false);
@@ -49,7 +52,9 @@ pub(super) fn kernel(function: Builtin, types: &[DataType]) -> Result<Kernel, St
             })
         }),
         Builtin::Replace => Box::new(move |args, rows| {
-            let (texts, olds, news) = (args[0].texts(), args[1].texts(), args[2].texts());
+            let texts = args[0].texts();
+            let olds = args[1].texts();
+            let news = args[2].texts();
             build_texts(rows, |row, out| {
                 let (Some(text), Some(old), Some(new)) = (texts.get(row), olds.get(row), news.get(row)) else {
                     return Ok(false);
@@ -65,7 +70,8 @@ pub(super) fn kernel(function: Builtin, types: &[DataType]) -> Result<Kernel, St
             })
         }),
         Builtin::Repeat => Box::new(move |args, rows| {
-            let (texts, times) = (args[0].texts(), longs(&args[1], &types[1])?);
+            let texts = args[0].texts();
+            let times = longs(&args[1], &types[1])?;
             build_texts(rows, |row, out| {
                 let Some((text, times)) = texts.get(row).zip(times.get(row)) else { return Ok(false) };
                 let times = usize::try_from(times).unwrap_or(0);
@@ -88,7 +94,9 @@ pub(super) fn kernel(function: Builtin, types: &[DataType]) -> Result<Kernel, St
             })
         }),
         Builtin::Overlay => Box::new(move |args, rows| {
-            let (texts, pieces, starts) = (args[0].texts(), args[1].texts(), longs(&args[2], &types[2])?);
+            let texts = args[0].texts();
+            let pieces = args[1].texts();
+            let starts = longs(&args[2], &types[2])?;
             let lengths = args.get(3).map(|v| longs(v, &types[3])).transpose()?;
             build_texts(rows, |row, out| {
                 let (Some(text), Some(piece), Some(start)) = (texts.get(row), pieces.get(row), starts.get(row)) else {
@@ -106,7 +114,8 @@ pub(super) fn kernel(function: Builtin, types: &[DataType]) -> Result<Kernel, St
             })
         }),
         Builtin::Locate => Box::new(move |args, rows| {
-            let (parts, texts) = (args[0].texts(), args[1].texts());
+            let parts = args[0].texts();
+            let texts = args[1].texts();
             let from = args.get(2).map(|v| longs(v, &types[2])).transpose()?;
             build::<Int32Type>(rows, &DataType::Int32, |row| {
                 let Some((part, text)) = parts.get(row).zip(texts.get(row)) else { return Ok(None) };
@@ -115,7 +124,9 @@ pub(super) fn kernel(function: Builtin, types: &[DataType]) -> Result<Kernel, St
             })
         }),
         Builtin::Instr => Box::new(move |args, rows| {
-            let (texts, parts, from) = (args[0].texts(), args[1].texts(), longs(&args[2], &types[2])?);
+            let texts = args[0].texts();
+            let parts = args[1].texts();
+            let from = longs(&args[2], &types[2])?;
             let which = args.get(3).map(|v| longs(v, &types[3])).transpose()?;
             build::<Int32Type>(rows, &DataType::Int32, |row| {
                 let which = which.as_ref().map_or(Some(1), |which| which.get(row));

@@ -43,7 +43,8 @@ pub(super) fn kernel(function: Builtin, types: &[DataType]) -> Result<Kernel, St
             build::<Int32Type>(rows, &DataType::Int32, |row| Ok(texts.get(row).map(hash_code)))
         }),
         Builtin::SplitIndex => Box::new(move |args, rows| {
-            let (texts, indexes) = (args[0].texts(), longs(&args[2], &types[2])?);
+            let texts = args[0].texts();
+            let indexes = longs(&args[2], &types[2])?;
             let coded = types[1] != DataType::String;
             let delimiters = (!coded).then(|| args[1].texts());
             let codes = if coded { Some(longs(&args[1], &types[1])?) } else { None };
@@ -73,7 +74,8 @@ pub(super) fn kernel(function: Builtin, types: &[DataType]) -> Result<Kernel, St
             })
         }),
         Builtin::Substring => Box::new(move |args, rows| {
-            let (texts, starts) = (args[0].texts(), longs(&args[1], &types[1])?);
+            let texts = args[0].texts();
+            let starts = longs(&args[1], &types[1])?;
             let lengths = args.get(2).map(|v| longs(v, &types[2])).transpose()?;
             build_texts(rows, |row, out| {
                 let (Some(text), Some(start)) = (texts.get(row), starts.get(row)) else { return Ok(false) };

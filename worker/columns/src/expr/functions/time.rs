@@ -172,7 +172,8 @@ pub(super) fn kernel(
             let part = part(literals.text(0).ok_or("the time unit must be a literal")?)?;
             difference(part, (0, 0), (0, 0)).ok_or("the difference of two times cannot be computed in this unit")?;
             Box::new(move |args, rows| {
-                let (a, b) = (longs(&args[1], &types[1])?, longs(&args[2], &types[2])?);
+                let a = longs(&args[1], &types[1])?;
+                let b = longs(&args[2], &types[2])?;
                 build::<Int32Type>(rows, &ty, |row| {
                     let Some((a, b)) = a.get(row).zip(b.get(row)) else { return Ok(None) };
                     let count = difference(part, moment(a, &types[1]), moment(b, &types[2])).unwrap_or(0);
@@ -383,7 +384,8 @@ fn months_between(a: (i64, u32), b: (i64, u32)) -> i128 {
         let (year, month, day) = civil::civil_from_days(days);
         (year * 12 + month as i64, days, day, (seconds.rem_euclid(civil::SECONDS_PER_DAY), nanos))
     };
-    let ((from, _, from_day, from_time), (to, to_days, to_day, to_time)) = (split(a), split(b));
+    let (from, _, from_day, from_time) = split(a);
+    let (to, to_days, to_day, to_time) = split(b);
     let is_last = civil::civil_from_days(to_days + 1).2 == 1;
     let day = if is_last { from_day.min(to_day) } else { from_day };
     (to - from - ((to_day, to_time) < (day, from_time)) as i64) as i128

@@ -179,9 +179,12 @@ pub(super) fn has_offset(text: &str) -> bool {
 
 pub(super) fn convert_tz(literals: &LiteralArguments) -> Result<Kernel, String> {
     let fixed = |i| literals.text(i).map(ZoneRules::parse).transpose();
-    let (from, to) = (fixed(1)?, fixed(2)?);
+    let from = fixed(1)?;
+    let to = fixed(2)?;
     Ok(Box::new(move |args, rows| {
-        let (texts, froms, tos) = (args[0].texts(), args[1].texts(), args[2].texts());
+        let texts = args[0].texts();
+        let froms = args[1].texts();
+        let tos = args[2].texts();
         build_texts(rows, |row, out| {
             let (Some(text), Some(from_name), Some(to_name)) = (texts.get(row), froms.get(row), tos.get(row)) else {
                 return Ok(false);

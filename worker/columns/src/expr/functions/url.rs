@@ -18,7 +18,8 @@ pub(super) fn kernel(function: Builtin) -> Result<Kernel, String> {
 
 fn parts() -> Kernel {
     Box::new(|args, rows| {
-        let (urls, parts) = (args[0].texts(), args[1].texts());
+        let urls = args[0].texts();
+        let parts = args[1].texts();
         let keys = args.get(2).map(ColumnOrConstant::texts);
         build_texts(rows, |row, out| {
             let Some((url, part)) = urls.get(row).zip(parts.get(row)) else { return Ok(false) };
@@ -50,7 +51,8 @@ fn encode(text: &str, out: &mut Vec<u8>) {
 
 /// Decodes a URL-encoded string. Returns `None` if a `%` is not followed by two hexadecimal digits.
 fn decode(text: &str) -> Option<String> {
-    let (mut bytes, mut decoded) = (text.bytes(), Vec::with_capacity(text.len()));
+    let mut bytes = text.bytes();
+    let mut decoded = Vec::with_capacity(text.len());
     while let Some(byte) = bytes.next() {
         decoded.push(match byte {
             b'+' => b' ',

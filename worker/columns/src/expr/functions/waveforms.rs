@@ -12,7 +12,8 @@ use std::sync::Arc;
 
 /// Copies the non-NULL items of a row's array into `samples`. Returns the number of NULL items, or `None` for a NULL array.
 pub(super) fn read(arrays: &ColumnOrConstant, row: usize, samples: &mut Vec<f64>) -> Option<usize> {
-    let (lists, row) = (arrays.array().as_list::<i32>(), if arrays.is_constant() { 0 } else { row });
+    let lists = arrays.array().as_list::<i32>();
+    let row = if arrays.is_constant() { 0 } else { row };
     if lists.is_null(row) {
         return None;
     }
@@ -43,7 +44,8 @@ pub(super) fn kernel(function: Builtin, literals: &LiteralArguments) -> Result<K
 
 /// Returns `None` where the statistic is undefined, such as the kurtosis of a constant.
 fn statistic(function: Builtin, samples: &[f64]) -> Option<f64> {
-    let (first, count) = (*samples.first()?, samples.len() as f64);
+    let first = *samples.first()?;
+    let count = samples.len() as f64;
     // Relative to the first sample, so that a constant has a deviation of exactly 0.
     let mean = || first + samples.iter().map(|value| value - first).sum::<f64>() / count;
     let moment =
@@ -109,7 +111,8 @@ impl SampleEncoding {
 fn samples(literals: &LiteralArguments) -> Result<Kernel, String> {
     let fixed = literals.text(1).map(SampleEncoding::parse).transpose()?;
     Ok(Box::new(move |args, rows| {
-        let (blocks, names) = (args[0].cells::<BinaryArray>(), args[1].texts());
+        let blocks = args[0].cells::<BinaryArray>();
+        let names = args[1].texts();
         let mut encodings = ParsedArgumentCache::new(fixed.as_ref(), SampleEncoding::parse);
         let mut out = ListBuilder::new(Float32Builder::new());
         for row in 0..rows {

@@ -60,7 +60,10 @@ impl FixedLayout {
             [tens, ones] => u32::from(tens - b'0') * 10 + u32::from(ones - b'0'),
             ref digits => digits.iter().fold(0, |value, digit| value * 10 + u32::from(digit - b'0')),
         };
-        let (year, hour, minute, second) = (read(0, 1970), read(3, 0), read(4, 0), read(5, 0));
+        let year = read(0, 1970);
+        let hour = read(3, 0);
+        let minute = read(4, 0);
+        let second = read(5, 0);
         let days = civil::checked_date(year.into(), read(1, 1), read(2, 1))?;
         let seconds = days * civil::SECONDS_PER_DAY + i64::from(hour * 3600 + minute * 60 + second);
         (year > 0 && hour < 24 && minute < 60 && second < 60).then(|| (seconds, read(6, 0) * self.fraction_nanos()))

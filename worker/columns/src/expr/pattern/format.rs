@@ -28,7 +28,8 @@ impl DateTimePattern {
         if self.layout().is_some_and(|layout| layout.format(seconds, nanos, out)) {
             return;
         }
-        let (local, instant) = (CalendarTime::new(seconds, nanos), seconds.saturating_sub(offset));
+        let local = CalendarTime::new(seconds, nanos);
+        let instant = seconds.saturating_sub(offset);
         self.write(&self.items, &ZonedTime { local, instant, offset, zone: Some(zone) }, out);
     }
 

@@ -119,7 +119,8 @@ impl DateTimePattern {
         if !is_lenient && !reader.rest.is_empty() {
             return None;
         }
-        let (seconds, nanos) = (reader.seconds()?, reader.get(Field::Nano).unwrap_or(0) as u32);
+        let seconds = reader.seconds()?;
+        let nanos = reader.get(Field::Nano).unwrap_or(0) as u32;
         Some(ParsedTime { seconds, nanos, offset: reader.offset, zone: reader.zone, dialect: self.dialect })
     }
 }
@@ -157,7 +158,8 @@ impl<'a> Reader<'a> {
     /// Reads `least` to `most` digits, but never more than 18.
     #[inline]
     fn digits(&mut self, least: usize, most: usize) -> Option<i64> {
-        let (mut value, mut count) = (0, 0);
+        let mut value = 0;
+        let mut count = 0;
         for digit in self.rest.bytes().take(most.min(18)).take_while(u8::is_ascii_digit) {
             (value, count) = (value * 10 + i64::from(digit - b'0'), count + 1);
         }
@@ -179,10 +181,13 @@ impl<'a> Reader<'a> {
                     let value = if is_free { self.digits(1, 9) } else { self.digits(*count, *count) }?;
                     self.set(Field::Nano, value * 10i64.pow(9 - (before - self.rest.len()) as u32))?;
                 }
-                Item::Name(field, length) => match self.is_lenient {
-                    true => self.name(*field, NameLength::Full).or_else(|| self.name(*field, NameLength::Short))?,
-                    false => self.name(*field, *length)?,
-                },
+                Item::Name(field, length) => {
+                    if self.is_lenient {
+                        self.name(*field, NameLength::Full).or_else(|| self.name(*field, NameLength::Short))?
+                    } else {
+                        self.name(*field, *length)?
+                    }
+                }
                 Item::Offset(style) => {
                     // Read only the style's own parts if more of them could be confused with the next item.
                     let is_confusable = |next: &Item| match next {
@@ -307,8 +312,10 @@ impl<'a> Reader<'a> {
             (year, of_era) => year.or(of_era),
         };
         let first_of_quarter = || self.get(Field::Quarter).map(|quarter| quarter * 3 - 2);
-        let (month, day) = (self.get(Field::Month), self.get(Field::DayOfMonth));
-        let (has_year, year) = (year.is_some(), year.unwrap_or(1970));
+        let month = self.get(Field::Month);
+        let day = self.get(Field::DayOfMonth);
+        let has_year = year.is_some();
+        let year = year.unwrap_or(1970);
         let (days, is_whole_date) = match self.get(Field::DayOfYear).filter(|_| month.is_none() || day.is_none()) {
             Some(n) if n < 1 || n > 365 + i64::from(civil::is_leap(year)) => return None,
             Some(n) => (civil::days_from_civil(year, 1, 1) + n - 1, has_year),
@@ -318,8 +325,10 @@ impl<'a> Reader<'a> {
                 (days, has_year && month.is_some() && day.is_some())
             }
         };
-        let (minute, second) = (self.get(Field::Minute).unwrap_or(0), self.get(Field::Second).unwrap_or(0));
-        let (hour, nanos) = (self.hour()?, self.get(Field::Nano).unwrap_or(0));
+        let minute = self.get(Field::Minute).unwrap_or(0);
+        let second = self.get(Field::Second).unwrap_or(0);
+        let hour = self.hour()?;
+        let nanos = self.get(Field::Nano).unwrap_or(0);
         let is_end_of_day = (hour, minute, second, nanos) == (24, 0, 0, 0);
         if (hour > 23 && !is_end_of_day) || minute > 59 || second > 59 || nanos > 999_999_999 {
             return None;

@@ -245,7 +245,8 @@ impl Sink for BroadcastSink {
 
     fn stage(&mut self, epoch: Epoch) -> Result<(Vec<u8>, Option<StagedSnapshot>)> {
         let blob = self.prepare(epoch)?;
-        let (sequence, version) = (self.upload.sequence + 1, self.table.version());
+        let sequence = self.upload.sequence + 1;
+        let version = self.table.version();
         let stored = self.upload.file.take().filter(|_| self.upload.is_confirmed && self.upload.version == version);
         self.upload = TableUpload { sequence, version, file: None, is_confirmed: false };
         let content = stored.map_or_else(|| StagedContent::Bytes(self.table.encode().into()), StagedContent::Reused);

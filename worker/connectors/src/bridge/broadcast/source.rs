@@ -68,7 +68,8 @@ impl TableCopySource {
     ) -> Result<TableCopySource> {
         let table = source.table.clone();
         let unknown = || Error::corrupt(format!("the stored copy of table `{table}` has an unknown format"));
-        let (mut stored, mut current_until_ms) = (None, 0);
+        let mut stored = None;
+        let mut current_until_ms = 0;
         if let Some(blob) = restored.first().filter(|blob| !blob.is_empty()) {
             let (time, copy) = blob.strip_prefix(&[VERSION]).and_then(<[u8]>::split_first_chunk).ok_or_else(unknown)?;
             stored = Some((Arc::new(SiteTableCopy::decode(copy)?), copy.to_vec()));

@@ -25,7 +25,8 @@ impl Turns {
     /// Copies the disk of a site that was restarted and has written nothing since.
     fn new(rng: &mut SmallRng, copies: usize) -> Turns {
         let receiver = BridgeReceiver::new(BTreeMap::new(), BridgeGapPolicy::Fail, 1);
-        let (first, read) = (vec![SimulatedBridgeSite::new(7 << 32)], BTreeMap::new());
+        let first = vec![SimulatedBridgeSite::new(7 << 32)];
+        let read = BTreeMap::new();
         let mut turns = Turns { copies: first, receiver, epoch: 0, session: 0, written: 0, read };
         turns.write(0, 2);
         turns.connect(0);

@@ -82,10 +82,18 @@ impl SimulatedBridgeSite {
     /// A backup of the site's disk, with no job running on it.
     pub fn image(&self) -> SimulatedBridgeSite {
         let SimulatedBridgeSite { rows, ends, first, dropped, synced, completed, generation, starts, .. } = self;
-        let (rows, ends, completed, starts) = (rows.clone(), ends.clone(), completed.clone(), starts.clone());
+        let rows = rows.clone();
+        let ends = ends.clone();
+        let completed = completed.clone();
+        let starts = starts.clone();
         let sender = BridgeSender::new("s", "a", *generation, starts.clone(), 0);
-        let (first, dropped, synced, generation) = (*first, *dropped, *synced, *generation);
-        let (prepared, link, fenced) = (None, None, false);
+        let first = *first;
+        let dropped = *dropped;
+        let synced = *synced;
+        let generation = *generation;
+        let prepared = None;
+        let link = None;
+        let fenced = false;
         SimulatedBridgeSite {
             rows,
             ends,

@@ -83,7 +83,8 @@ impl Connector for ImageFilesConnector {
     ) -> Result<PlannedSource, OptionError> {
         let options = ImageFilesOptions::parse(given, table.columns)?;
         image_source(given, table.columns)?;
-        let (text, bounded) = (format!("filesystem '{}' image", options.path), options.monitor_interval_ms.is_none());
+        let text = format!("filesystem '{}' image", options.path);
+        let bounded = options.monitor_interval_ms.is_none();
         Ok(PlannedSource::Described(SourceProperties {
             text,
             identity: format!("images in {}", options.path),

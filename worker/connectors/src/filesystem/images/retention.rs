@@ -124,7 +124,8 @@ impl RetentionLimits {
     /// Collects each image's modification time, path and size. What cannot be read is left out.
     fn list(&self, directory: &Path, images: &mut Vec<PublishedImage>) {
         for entry in std::fs::read_dir(directory).into_iter().flatten().flatten() {
-            let (path, is_hidden) = (entry.path(), entry.file_name().as_encoded_bytes().starts_with(b"."));
+            let path = entry.path();
+            let is_hidden = entry.file_name().as_encoded_bytes().starts_with(b".");
             let Some(found) = entry.metadata().ok().filter(|_| !is_hidden) else { continue };
             if found.is_dir() {
                 self.list(&path, images);

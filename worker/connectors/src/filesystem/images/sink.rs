@@ -84,8 +84,8 @@ impl ImageFilesSink {
         place: &SubtaskContext,
         restored: &[Vec<u8>],
     ) -> Result<ImageFilesSink> {
-        let (directory, template) =
-            (PathBuf::from(options.path), options.file_name.expect("the planner has required it"));
+        let directory = PathBuf::from(options.path);
+        let template = options.file_name.expect("the planner has required it");
         create(&directory.join(STAGING))?;
         let owner = format!("{}-{}.", place.job, place.operator);
         let has_ledger = options.max_age_ms.or(options.max_bytes).is_some() && !options.deletes_foreign_files;

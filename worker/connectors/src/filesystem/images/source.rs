@@ -58,7 +58,8 @@ impl ImageFilesSource {
             check_version("image files", u32::from(*version), u32::from(VERSION))?;
             done.extend(hashes.as_chunks().0.iter().copied().map(u64::from_le_bytes));
         }
-        let (source, share) = (source.clone(), (u64::from(place.index), u64::from(place.parallelism)));
+        let source = source.clone();
+        let share = (u64::from(place.index), u64::from(place.parallelism));
         let mut images = ImageFilesSource {
             options,
             source,
@@ -155,7 +156,9 @@ impl ImageFilesSource {
     }
 
     fn batch(&mut self) -> Result<SourceBatch> {
-        let (mut images, mut errors, mut bytes) = (Vec::new(), ErrorRows::default(), 0);
+        let mut images = Vec::new();
+        let mut errors = ErrorRows::default();
+        let mut bytes = 0;
         for _ in 0..batch_images() {
             let Some(file) = self.waiting.pop_front_if(|_| bytes < BATCH_BYTES_MAX) else { break };
             let Some(read) = self.read(&file) else { continue };

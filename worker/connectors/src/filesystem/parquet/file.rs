@@ -126,12 +126,11 @@ impl<'a> ParquetFile<'a> {
         let place = || format!("file \"{}\", row group {group}", self.store.show(&self.file.name));
         let mask = ProjectionMask::roots(self.metadata.parquet_schema(), columns.iter().copied());
         let row_group = self.metadata.metadata().row_group(group);
-        let (mut ranges, mut bytes) = (Vec::new(), 0u64);
+        let mut ranges = Vec::new();
+        let mut bytes = 0u64;
         for (_, chunk) in row_group.columns().iter().enumerate().filter(|(leaf, _)| mask.leaf_included(*leaf)) {
-            let (start, length) = (
-                chunk.dictionary_page_offset().unwrap_or(chunk.data_page_offset()) as u64,
-                chunk.compressed_size() as u64,
-            );
+            let start = chunk.dictionary_page_offset().unwrap_or(chunk.data_page_offset()) as u64;
+            let length = chunk.compressed_size() as u64;
             if start.saturating_add(length) > self.file.size {
                 return Err(Error::invalid(format!("{} ends after the end of the file", place())));
             }

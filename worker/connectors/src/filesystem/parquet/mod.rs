@@ -71,7 +71,8 @@ impl Connector for ParquetConnector {
         given: &mut TableOptions,
     ) -> Result<PlannedSource, OptionError> {
         let options = parse(table, given)?;
-        let (text, bounded) = (format!("filesystem '{}' parquet", options.path), options.monitor_interval_ms.is_none());
+        let text = format!("filesystem '{}' parquet", options.path);
+        let bounded = options.monitor_interval_ms.is_none();
         Ok(PlannedSource::Described(SourceProperties {
             text,
             identity: options.path,

@@ -7,15 +7,17 @@ const HIVE_NULL: &str = "__HIVE_DEFAULT_PARTITION__";
 
 fn escape(text: &str, escapes_first: bool, out: &mut String) {
     for (at, char) in text.char_indices() {
-        match char.is_ascii_control() || "\"#%'*/:=?\\{}[]^".contains(char) || at == 0 && escapes_first {
-            true => write!(out, "%{:02X}", char as u8).unwrap_or_default(),
-            false => out.push(char),
+        if char.is_ascii_control() || "\"#%'*/:=?\\{}[]^".contains(char) || at == 0 && escapes_first {
+            write!(out, "%{:02X}", char as u8).unwrap_or_default()
+        } else {
+            out.push(char)
         }
     }
 }
 
 fn unescape(text: &str) -> Vec<u8> {
-    let (mut rest, mut plain) = (text.as_bytes(), Vec::new());
+    let mut rest = text.as_bytes();
+    let mut plain = Vec::new();
     while let [first, after @ ..] = rest {
         let escaped = after
             .get(..2)

@@ -93,9 +93,10 @@ impl ParquetSink {
         for blob in restore.blobs.iter().filter(|blob| !blob.is_empty()) {
             let mut state = StagingState::decode(blob)?;
             state.files.retain(|file| is_mine(file.id.subtask));
-            match state.path == options.path || state.files.is_empty() {
-                true => area.publish(&state.files)?,
-                false => area_at(&state.path)?.publish(&state.files)?,
+            if state.path == options.path || state.files.is_empty() {
+                area.publish(&state.files)?
+            } else {
+                area_at(&state.path)?.publish(&state.files)?
             }
         }
         let next_id = PartId::first(place);
@@ -220,11 +221,14 @@ impl ParquetSink {
     /// The rows of each partition, by its folders.
     fn partitions(&self, batch: &RecordBatch) -> Result<BTreeMap<String, Vec<u32>>> {
         let views = self.formatter.views(batch)?;
-        let (mut partitions, mut folders, mut value) = (BTreeMap::<String, Vec<u32>>::new(), String::new(), Vec::new());
+        let mut partitions = BTreeMap::<String, Vec<u32>>::new();
+        let mut folders = String::new();
+        let mut value = Vec::new();
         'rows: for row in 0..batch.num_rows() {
             folders.clear();
             for column in &self.options.partition_keys {
-                let (name, start) = (&self.input.fields[*column].name, folders.len());
+                let name = &self.input.fields[*column].name;
+                let start = folders.len();
                 value.clear();
                 self.formatter.write(&views, *column, row, &mut value);
                 let value = str::from_utf8(&value).ok().filter(|_| !views[*column].is_null(row));

@@ -53,7 +53,8 @@ pub struct ParquetSource {
 
 /// Merges the positions of all subtasks of the previous run.
 fn merged(restored: &[Vec<u8>]) -> Result<Position> {
-    let (mut all, mut watermarks) = (Position { version: VERSION, ..Position::default() }, Vec::new());
+    let mut all = Position { version: VERSION, ..Position::default() };
+    let mut watermarks = Vec::new();
     for blob in restored {
         let position: Position =
             serde_json::from_slice(blob).corrupt(|| "cannot decode the position of a Parquet source".into())?;

@@ -212,7 +212,8 @@ impl FileStore {
                 walk(root, folder, 0, &mut found).unavailable(|| format!("cannot list `{}`", self.show(folder)))?
             }
             FileStore::Remote(remote) => {
-                let (store, prefix) = (&remote.root.store, remote.root.prefix.as_ref());
+                let store = &remote.root.store;
+                let prefix = remote.root.prefix.as_ref();
                 let mut objects: Vec<ObjectMeta> = remote
                     .request(folder, async |below| store.list(Some(below)).try_collect().await)?
                     .unwrap_or_default();

@@ -65,7 +65,8 @@ impl FilesystemSource {
                 self.decoder
                     .begin(form, DecodeStartPosition { offset: reader.offset, layout: chunk.layout.as_deref(), grows });
             }
-            let (from, lines) = (reader.offset, chunk.lines);
+            let from = reader.offset;
+            let lines = chunk.lines;
             let mut last = false;
             if reader.is_discarding() {
                 // While an overlong row is being skipped, the saved read position stays at its start until its end is found.
@@ -100,9 +101,12 @@ impl FilesystemSource {
                 let in_file = chunk.start == 0 || self.prescan_read_bytes.is_some();
                 let first = decoded.nulled.first.filter(|_| !std::mem::replace(&mut self.field_error_reported, true));
                 self.field_errors += decoded.nulled.fields;
-                let mut line_of = |error: &DecodeError| match in_file {
-                    true => Ok(lines + error.line + 1),
-                    false => input.lines.at(from + error.offset as u64, &input.file.path),
+                let mut line_of = |error: &DecodeError| {
+                    if in_file {
+                        Ok(lines + error.line + 1)
+                    } else {
+                        input.lines.at(from + error.offset as u64, &input.file.path)
+                    }
                 };
                 if let Some(error) = first {
                     let line = line_of(&error)?;

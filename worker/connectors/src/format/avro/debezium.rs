@@ -137,10 +137,8 @@ impl EventReader {
     }
 
     fn append_row(&self, event: &ChangeEvent, kind: RowKind, columns: &mut [DecoderColumn]) -> FieldParseResult<()> {
-        let (name, record, datum) = match kind.retracts() {
-            true => ("before", &self.before, event.before),
-            false => ("after", &self.after, event.after),
-        };
+        let (name, record, datum) =
+            if kind.retracts() { ("before", &self.before, event.before) } else { ("after", &self.after, event.after) };
         let datum = datum.ok_or_else(|| problem(describe_missing_row(kind)).within(name))?;
 
         let (op, columns) = columns.split_last_mut().expect("the decoder has the row kind column");

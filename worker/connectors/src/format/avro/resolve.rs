@@ -197,7 +197,8 @@ fn node(
 }
 
 fn ticks(from: TimestampUnit, to: TimestampUnit) -> AvroValueReader {
-    let (from, to) = (from.per_milli(), to.per_milli());
+    let from = from.per_milli();
+    let to = to.per_milli();
     if to >= from { AvroValueReader::Ticks(to / from, 1) } else { AvroValueReader::Ticks(1, from / to) }
 }
 

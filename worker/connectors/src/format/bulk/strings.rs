@@ -43,9 +43,12 @@ pub fn extend_strings(strings: &mut VarLengthBuilder, input: &[u8], spans: &[Val
 /// Appends all strings if all are plain, and otherwise none.
 fn append_group(strings: &mut VarLengthBuilder, input: &[u8], spans: &[ValueSpan], quoting: Quoting) -> bool {
     let VarLengthBuilder { offsets, bytes } = strings;
-    let (from, total) = (bytes.len(), spans.iter().map(|(start, end)| end - start).sum::<u32>() as usize);
+    let from = bytes.len();
+    let total = spans.iter().map(|(start, end)| end - start).sum::<u32>() as usize;
     bytes.resize(from + total + COPY_SLACK, 0);
-    let (out, mut at, mut ends) = (bytes.as_mut_slice(), from, [0; GROUP]);
+    let out = bytes.as_mut_slice();
+    let mut at = from;
+    let mut ends = [0; GROUP];
     for (span, offset) in spans.iter().zip(&mut ends) {
         let Some((start, end)) = unquoted(input, *span, quoting) else {
             bytes.truncate(from);
@@ -55,7 +58,8 @@ fn append_group(strings: &mut VarLengthBuilder, input: &[u8], spans: &[ValueSpan
         at += end - start;
         *offset = at as i32;
     }
-    let (text, ends) = (&out[from..at], &ends[..spans.len()]);
+    let text = &out[from..at];
+    let ends = &ends[..spans.len()];
     let is_whole = |text: &str| ends.iter().all(|end| text.is_char_boundary(*end as usize - from));
     let is_plain = !has_special(text) && (text.is_ascii() || std::str::from_utf8(text).is_ok_and(is_whole));
     bytes.truncate(if is_plain { at } else { from });
@@ -65,7 +69,10 @@ fn append_group(strings: &mut VarLengthBuilder, input: &[u8], spans: &[ValueSpan
 
 /// The byte that each letter stands for after a backslash, or 0.
 const ESCAPED: [u8; 256] = {
-    let (letters, bytes, mut table, mut at) = (b"\"\\/bfnrt", b"\"\\/\x08\x0c\n\r\t", [0; 256], 0);
+    let letters = b"\"\\/bfnrt";
+    let bytes = b"\"\\/\x08\x0c\n\r\t";
+    let mut table = [0; 256];
+    let mut at = 0;
     while at < letters.len() {
         table[letters[at] as usize] = bytes[at];
         at += 1;
@@ -76,7 +83,8 @@ const ESCAPED: [u8; 256] = {
 /// Appends the content of a JSON string. Returns false, and appends nothing, if it is invalid, has an escape with `u`,
 /// or is at the very end of the input.
 fn unescape(input: &[u8], start: usize, end: usize, bytes: &mut Vec<u8>) -> bool {
-    let (text, from) = (&input[start..end], bytes.len());
+    let text = &input[start..end];
+    let from = bytes.len();
     let has_control = text.iter().fold(false, |any, byte| any | (*byte < 0x20));
     if has_control || !(text.is_ascii() || std::str::from_utf8(text).is_ok()) {
         return false;
@@ -89,9 +97,11 @@ fn unescape(input: &[u8], start: usize, end: usize, bytes: &mut Vec<u8>) -> bool
 
 /// Copies the first `length` bytes with their escapes resolved, and returns the length of the copy.
 fn copy_unescaped(input: &[u8], length: usize, out: &mut [u8]) -> Option<usize> {
-    let (mut read, mut written) = (0, 0);
+    let mut read = 0;
+    let mut written = 0;
     while read < length {
-        let (base, block) = (read, input[read..].first_chunk()?);
+        let base = read;
+        let block = input[read..].first_chunk()?;
         let end = length.min(base + 64);
         let mut marks = (positions_of(block, b'\\') | positions_of(block, b'"')) & u64::MAX >> (64 - (end - base));
         while marks != 0 {
@@ -118,7 +128,8 @@ fn copy_unescaped(input: &[u8], length: usize, out: &mut [u8]) -> Option<usize> 
 /// The span without the quotes around it. None if it needs quotes and has none.
 #[inline(always)]
 pub fn unquoted(input: &[u8], (start, end): ValueSpan, quoting: Quoting) -> Option<(usize, usize)> {
-    let (start, end) = (start as usize, end as usize);
+    let start = start as usize;
+    let end = end as usize;
     match input[start..end] {
         [b'"', .., b'"'] => Some((start + 1, end - 1)),
         _ => (quoting == Quoting::Optional).then_some((start, end)),
@@ -131,7 +142,8 @@ pub fn is_plain_string(input: &[u8], start: usize, end: usize) -> bool {
     let text = &input[start..end];
     let (special, high) = match input[start..].first_chunk::<16>() {
         Some(sixteen) if text.len() < 16 => {
-            let (both, mask) = (u128::from_le_bytes(*sixteen), (1u128 << (8 * text.len())) - 1);
+            let both = u128::from_le_bytes(*sixteen);
+            let mask = (1u128 << (8 * text.len())) - 1;
             let special = u128::from(special_bytes(both as u64)) | u128::from(special_bytes((both >> 64) as u64)) << 64;
             (special & mask != 0, both & mask & u128::from_le_bytes([0x80; 16]) != 0)
         }

@@ -22,7 +22,8 @@ pub(super) struct CsvRunBuffers {
 impl CsvDecoder {
     /// Whether fields are in the standard notation, and a record that can be read is a row whatever it contains.
     fn is_regular(&self) -> bool {
-        let (layout, marks) = (&self.layout, &self.marks);
+        let layout = &self.layout;
+        let marks = &self.marks;
         let is_scalar = |column: &DecoderColumn| !matches!(column.ty, DataType::Array(_) | DataType::Row(_));
         (marks.quote == Some(b'"') && marks.escape.is_none() && marks.null_literal.is_none())
             && !matches!(marks.delimiter, b'"' | b'\r' | b'\n')
@@ -39,7 +40,8 @@ impl CsvDecoder {
             return 0;
         }
         let CsvRunBuffers { splitter, spans, nulls, is_read } = &mut self.runs;
-        let (delimiter, fields) = (self.marks.delimiter, self.layout.fields);
+        let delimiter = self.marks.delimiter;
+        let fields = self.layout.fields;
         let lines = splitter.split(input, delimiter, fields, (self.rows, bytes));
         // Other lines may be blank, or comments.
         let is_record = |first: u8| first > b' ' && first != delimiter && first != b'#';

@@ -38,7 +38,8 @@ impl CsvLayoutDetector<'_> {
     /// The order of day and month, if some date can only be read in one way: `31/01/2026`.
     pub(super) fn order(&self, text: &[u8], layout: &CsvLayout, whole: bool) -> Option<DateOrder> {
         let is_date = |ty: &DataType| matches!(ty, DataType::Date | DataType::Timestamp(_) | DataType::TimestampLtz(_));
-        let (mut day, mut month) = (false, false);
+        let mut day = false;
+        let mut month = false;
         self.values(text, layout, whole, is_date, |text| {
             let reads = |order| lenient::parse(text.trim_ascii(), Some(order)).is_ok();
             match (reads(DateOrder::DayFirst), reads(DateOrder::MonthFirst)) {
@@ -61,7 +62,8 @@ impl CsvLayoutDetector<'_> {
     pub(super) fn has_serial_dates(&self, text: &[u8], layout: &CsvLayout, whole: bool) -> bool {
         let is_date = |ty: &DataType| *ty == DataType::Date || ty.is_timestamp();
         let needs_fraction = self.fields.iter().any(|field| field.ty.is_timestamp());
-        let (mut found, mut fits) = (false, self.options.spelling.epoch_unit.is_none());
+        let mut found = false;
+        let mut fits = self.options.spelling.epoch_unit.is_none();
         self.values(text, layout, whole, is_date, |text| {
             let text = text.trim_ascii();
             // Words are missing values or summary rows.
@@ -85,7 +87,9 @@ impl CsvLayoutDetector<'_> {
     ) {
         let columns = self.fields.iter().enumerate().filter(|(_, field)| of(&field.ty));
         let places: Vec<usize> = columns.map(|(column, _)| layout.place(column)).collect();
-        let (marks, mut record, mut at) = (self.marks(layout.delimiter), CsvRecord::default(), 0);
+        let marks = self.marks(layout.delimiter);
+        let mut record = CsvRecord::default();
+        let mut at = 0;
         while at < text.len() && !places.is_empty() {
             let (CsvSplitResult::Record(length) | CsvSplitResult::Broken(length, _)) =
                 record.split(&marks, &text[at..], whole)

@@ -37,7 +37,8 @@ impl CsvDecoder {
         let mut others =
             DELIMITERS.iter().filter(|b| **b != self.marks.delimiter && memchr::memchr(**b, text).is_some());
         others.find_map(|delimiter| {
-            let (marks, mut record) = (CsvSyntax { delimiter: *delimiter, ..self.marks.clone() }, CsvRecord::default());
+            let marks = CsvSyntax { delimiter: *delimiter, ..self.marks.clone() };
+            let mut record = CsvRecord::default();
             let CsvSplitResult::Record(_) = record.split(&marks, text, true) else { return None };
             let places = self.places_in(&names_of(&record)).into_iter().collect::<Option<Vec<_>>>()?;
             Some(self.layout_below(&record, text, places, *delimiter))
@@ -106,11 +107,12 @@ impl CsvDecoder {
     }
 
     fn layout_below(&self, header: &CsvRecord, text: &[u8], places: Vec<usize>, delimiter: u8) -> CsvLayout {
-        let mut layout = match delimiter == self.marks.delimiter {
-            true => self.layout.clone(),
+        let mut layout = if delimiter == self.marks.delimiter {
+            self.layout.clone()
+        } else {
             // A header with another delimiter was probably written by another tool, so detect the notation of numbers
             // and dates again.
-            false => CsvLayout { delimiter, ..CsvLayout::of_options(&self.options, self.fields.len()) },
+            CsvLayout { delimiter, ..CsvLayout::of_options(&self.options, self.fields.len()) }
         };
         layout.header = without_line_end(text).to_vec();
         (layout.fields, layout.least) = (header.fields.len(), header.filled().max(1));
@@ -125,7 +127,8 @@ impl CsvDecoder {
         if self.has_value(&self.record) || !self.resembles_title() {
             return Some(false);
         }
-        let (mut record, mut at) = (CsvRecord::default(), 0);
+        let mut record = CsvRecord::default();
+        let mut at = 0;
         for _ in 0..TITLES {
             match record.split(&self.marks, &behind[at..], last) {
                 _ if at == behind.len() => return last.then_some(false),
@@ -157,7 +160,8 @@ impl CsvDecoder {
     fn has_value(&self, record: &CsvRecord) -> bool {
         let times = self.fields.iter().any(|field| is_time(&field.ty));
         (0..self.fields.len()).any(|column| {
-            let (field, place) = (&self.fields[column], self.layout.place(column));
+            let field = &self.fields[column];
+            let place = self.layout.place(column);
             let counts = if times { is_time(&field.ty) } else { !is_text(&field.ty) };
             counts && place < record.fields.len() && reads(field, record.field(place).0)
         })

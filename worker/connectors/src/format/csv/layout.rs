@@ -191,7 +191,8 @@ impl CsvLayoutDetector<'_> {
     /// Detects the layout from the first bytes of a CSV file. None: more bytes are needed.
     pub fn run(&self, head: FileHead<'_>) -> std::result::Result<Option<DetectedCsvLayout>, Box<DecodeError>> {
         let text = head.bytes;
-        let (reading, wanted) = (&self.options.reading, self.fields.len());
+        let reading = &self.options.reading;
+        let wanted = self.fields.len();
         let mut start = 0;
         for _ in 0..reading.skip_lines {
             match memchr::memchr(b'\n', &text[start..]) {
@@ -322,8 +323,10 @@ impl CsvLayoutDetector<'_> {
     }
 
     fn sample(&self, text: &[u8], start: usize, delimiter: u8, whole: bool) -> DelimiterSample {
-        let (marks, mut record) = (self.marks(delimiter), CsvRecord::default());
-        let (mut at, mut lines) = (start, Vec::new());
+        let marks = self.marks(delimiter);
+        let mut record = CsvRecord::default();
+        let mut at = start;
+        let mut lines = Vec::new();
         while at < text.len() && lines.len() < TITLES + AGREEING {
             let line_end = memchr::memchr(b'\n', &text[at..]).map(|end| at + end + 1);
             if self.options.comments && text[at] == b'#' {
@@ -485,12 +488,14 @@ impl CsvLayoutDetector<'_> {
         }
         let (_, sample, line) = best;
         let separator = char::from(sample.delimiter).to_string();
-        let (names, found) = (names.join(&separator), line.names().join(&separator));
+        let names = names.join(&separator);
+        let found = line.names().join(&separator);
         let mut reason = format!("expected the header {names}, found {found}");
         let other = DELIMITERS.iter().filter(|b| samples.iter().all(|sample| sample.delimiter != **b));
         for delimiter in other {
             if self.named(&self.sample(text, start, *delimiter, whole)).is_some() {
-                let (set, found) = (shown(self.options.delimiter), shown(*delimiter));
+                let set = shown(self.options.delimiter);
+                let found = shown(*delimiter);
                 reason = format!("{reason}; its fields are separated by {found}, and 'csv.field-delimiter' is {set}");
             }
         }
@@ -520,13 +525,14 @@ pub(super) fn reads(field: &Field, text: &[u8]) -> bool {
         if scalar::append(&mut column, text) {
             return Ok(true);
         }
-        Ok(match is_number(&field.ty) {
-            true => match number::respelled(text, None) {
+        Ok(if is_number(&field.ty) {
+            match number::respelled(text, None) {
                 NormalizedNumber::Plain(text) => scalar::append(&mut column, &text),
                 NormalizedNumber::Ambiguous => true,
                 NormalizedNumber::No => false,
-            },
-            false => is_open_time(&field.ty, text),
+            }
+        } else {
+            is_open_time(&field.ty, text)
         })
     };
     append().unwrap_or(false)

@@ -65,9 +65,10 @@ impl CsvDecoder {
         let follows = self.options.header || self.options.reading.find_header;
         if follows && (!clean || self.reads_headers) {
             let repeats = !self.layout.header.is_empty() && without_line_end(record) == self.layout.header;
-            let layout = match repeats {
-                true => Some(CsvLayout { heading: 1, ..self.layout.clone() }),
-                false => self.named_layout(&self.record, record),
+            let layout = if repeats {
+                Some(CsvLayout { heading: 1, ..self.layout.clone() })
+            } else {
+                self.named_layout(&self.record, record)
             };
             if let Some(layout) = layout {
                 self.enter(layout, record);

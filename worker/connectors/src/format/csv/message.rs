@@ -31,7 +31,9 @@ impl CsvDecoder {
     /// Tries other delimiters for a message that cannot be read with the current one.
     #[cold]
     pub(super) fn message_otherwise(&mut self, payload: &[u8]) -> bool {
-        let (rows, before, several) = (self.rows, self.marks.delimiter, self.columns.len() > 1);
+        let rows = self.rows;
+        let before = self.marks.delimiter;
+        let several = self.columns.len() > 1;
         for delimiter in DELIMITERS.into_iter().filter(|b| *b != before && several) {
             self.marks.delimiter = delimiter;
             match self.message(payload) {
@@ -74,7 +76,9 @@ impl CsvDecoder {
             return Some(Err(bad(None, excess.reason)));
         }
 
-        let (rows, delimiter, mut at) = (self.rows, self.marks.delimiter, found.preamble);
+        let rows = self.rows;
+        let delimiter = self.marks.delimiter;
+        let mut at = found.preamble;
         let before = std::mem::replace(&mut self.layout, found.layout);
         self.follow_layout();
         self.is_whole = true;

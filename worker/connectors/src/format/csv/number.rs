@@ -29,7 +29,8 @@ fn parts(text: &[u8]) -> Option<Parts> {
     let text = std::str::from_utf8(text).ok()?.trim();
     let bracketed = text.strip_prefix('(').and_then(|text| text.strip_suffix(')'));
     let minus = |c: char| matches!(c, '-' | '\u{2212}');
-    let (mut negative, mut text) = (bracketed.is_some(), bracketed.unwrap_or(text));
+    let mut negative = bracketed.is_some();
+    let mut text = bracketed.unwrap_or(text);
     if !negative {
         let signless = text.strip_prefix(minus).or_else(|| text.strip_suffix(minus));
         negative = signless.is_some();
@@ -64,7 +65,8 @@ pub(super) fn evidence(text: &[u8]) -> Option<DecimalMark> {
         return groups(&body, Some(last)).then(|| other(last));
     }
     let at = body.iter().position(|b| *b == last)?;
-    let (whole, fraction) = (&body[..at], &body[at + 1..]);
+    let whole = &body[..at];
+    let fraction = &body[at + 1..];
     if !fraction.iter().all(u8::is_ascii_digit) || !groups(whole, None) {
         return None;
     }
@@ -100,9 +102,10 @@ pub(super) fn respelled(text: &[u8], decimal: Option<DecimalMark>) -> Normalized
         Some(at) => (&body[..at], &body[at + 1..]),
         None => (&body[..], &body[body.len()..]),
     };
-    match (whole.is_empty() || groups(whole, None)) && fraction.iter().all(u8::is_ascii_digit) {
-        true => NormalizedNumber::Plain(plain(negative, whole, fraction, &exponent)),
-        false => NormalizedNumber::No,
+    if (whole.is_empty() || groups(whole, None)) && fraction.iter().all(u8::is_ascii_digit) {
+        NormalizedNumber::Plain(plain(negative, whole, fraction, &exponent))
+    } else {
+        NormalizedNumber::No
     }
 }
 

@@ -130,11 +130,12 @@ impl CsvRecord {
                 loop {
                     let rest = &input[at..];
                     let Some(run) = memchr::memchr2(quote, escape.unwrap_or(quote), rest) else {
-                        return match last {
+                        return if last {
                             // An unclosed quote swallows the following lines, so reject only the first line: the others
                             // may be valid rows.
-                            true => CsvSplitResult::Broken(first_line(input), "a quoted field is never closed"),
-                            false => CsvSplitResult::Part,
+                            CsvSplitResult::Broken(first_line(input), "a quoted field is never closed")
+                        } else {
+                            CsvSplitResult::Part
                         };
                     };
                     content.extend_from_slice(&rest[..run]);

@@ -30,9 +30,10 @@ pub(super) fn changelog_json(kind: RowKind) -> (&'static str, &'static str) {
 }
 
 pub(super) fn debezium_json(kind: RowKind) -> (&'static str, &'static str) {
-    match kind.retracts() {
-        true => (r#"{"before":"#, r#","after":null,"op":"d"}"#),
-        false => (r#"{"before":null,"after":"#, r#","op":"c"}"#),
+    if kind.retracts() {
+        (r#"{"before":"#, r#","after":null,"op":"d"}"#)
+    } else {
+        (r#"{"before":null,"after":"#, r#","op":"c"}"#)
     }
 }
 

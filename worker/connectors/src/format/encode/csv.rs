@@ -179,7 +179,8 @@ impl super::RowEncoder for CsvEncoder {
     }
 
     fn encode(&mut self, batch: &RecordBatch, out: &mut Vec<u8>) -> Result<()> {
-        let (mut start, mut marked) = (out.len(), Ok(()));
+        let mut start = out.len();
+        let mut marked = Ok(());
         self.rows(batch, out, &mut |out| {
             if out[start..].iter().all(|b| *b == self.options.delimiter || *b == b' ') && marked.is_ok() {
                 marked = self.mark_empty(start, out);

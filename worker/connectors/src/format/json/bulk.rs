@@ -71,7 +71,9 @@ impl MemberTemplate {
         spans: &mut [ValueSpan],
         is_framed: impl Fn(u32, u32) -> bool,
     ) -> usize {
-        let (before, after, mut count) = (self.before.length, self.after.length, 0);
+        let before = self.before.length;
+        let after = self.after.length;
+        let mut count = 0;
         for (span, (start, end)) in spans.iter_mut().zip(fields) {
             if end - start <= before + after || !is_framed(start, end - after) {
                 break;
@@ -128,8 +130,11 @@ impl JsonRunDecoder {
 /// The form of the first line. None unless it is one object that has each column at most once, and all needed ones.
 fn template(table: &mut JsonRowBuilder, input: &[u8]) -> Option<Vec<MemberTemplate>> {
     let mut cursor = JsonCursor::new(input);
-    let (mut members, mut is_read) = (Vec::new(), vec![false; table.columns.len()]);
-    let (mut name, mut first, mut from) = (Vec::new(), true, 0);
+    let mut members = Vec::new();
+    let mut is_read = vec![false; table.columns.len()];
+    let mut name = Vec::new();
+    let mut first = true;
+    let mut from = 0;
     cursor.space();
     (cursor.peek() == b'{').then(|| cursor.open(1))?.ok()?;
     while cursor.more(b'}', &mut first).ok()? {
@@ -144,7 +149,8 @@ fn template(table: &mut JsonRowBuilder, input: &[u8]) -> Option<Vec<MemberTempla
         cursor.space();
         let is_last = cursor.literal(b"}");
         cursor.space();
-        let (before, after) = (FixedText::new(&input[from..start]), FixedText::new(&input[end..cursor.at]));
+        let before = FixedText::new(&input[from..start]);
+        let after = FixedText::new(&input[end..cursor.at]);
         members.push(MemberTemplate { before, after, column });
         from = cursor.at + 1;
         if is_last {

@@ -89,8 +89,11 @@ pub(super) fn variable_decimal(
     depth: u32,
 ) -> FieldParseResult<bool> {
     cursor.open(depth + 1)?;
-    let (mut first, mut name, mut text) = (true, Vec::new(), Vec::new());
-    let (mut scale, mut value) = (None, None);
+    let mut first = true;
+    let mut name = Vec::new();
+    let mut text = Vec::new();
+    let mut scale = None;
+    let mut value = None;
     while cursor.more(b'}', &mut first)? {
         cursor.key(&mut name)?;
         match (name.as_slice(), cursor.peek()) {

@@ -34,7 +34,8 @@ pub(crate) struct JsonCursor<'a> {
 /// may be marked wrongly.
 #[inline(always)]
 pub(crate) fn special_bytes(word: u64) -> u64 {
-    let (quote, back) = (word ^ (ONES * b'"' as u64), word ^ (ONES * b'\\' as u64));
+    let quote = word ^ (ONES * b'"' as u64);
+    let back = word ^ (ONES * b'\\' as u64);
     (quote.wrapping_sub(ONES) & !quote | back.wrapping_sub(ONES) & !back | word.wrapping_sub(ONES * 0x20) & !word)
         & HIGH
 }
@@ -109,9 +110,10 @@ impl<'a> JsonCursor<'a> {
                 let plain = !text.chars().any(char::is_control);
                 let _ = if plain { write!(reason, "{text}{cut}") } else { write!(reason, "{text:?}{cut}") };
                 if self.non_finite.is_none() && self.word_for_number().is_some() {
-                    reason.push_str(match self.has_nan_option {
-                        true => ", which 'json.nan' = 'null' or 'keep' accepts",
-                        false => ", which is not valid JSON",
+                    reason.push_str(if self.has_nan_option {
+                        ", which 'json.nan' = 'null' or 'keep' accepts"
+                    } else {
+                        ", which is not valid JSON"
                     });
                 }
             }

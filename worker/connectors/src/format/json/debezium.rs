@@ -86,7 +86,8 @@ fn change(input: &[u8], at: usize) -> FieldParseResult<(DebeziumEnvelope, usize)
         return Err(cursor.unexpected("a JSON object"));
     }
     cursor.open(1)?;
-    let (mut first, mut name) = (true, Vec::new());
+    let mut first = true;
+    let mut name = Vec::new();
     while cursor.more(b'}', &mut first)? {
         cursor.key(&mut name)?;
         let from = cursor.at;

@@ -58,7 +58,9 @@ pub(super) fn is_document(head: &[u8], whole: bool, last: bool) -> Option<bool> 
 
 /// The end of the value that begins at `start`, found by its brackets alone. None: the value is incomplete.
 fn end_of(input: &[u8], start: usize) -> Option<usize> {
-    let (mut open, mut in_string, mut at) = (Vec::new(), false, start);
+    let mut open = Vec::new();
+    let mut in_string = false;
+    let mut at = start;
     while at < input.len() {
         match input[at] {
             b'\\' if in_string => at += 1,
@@ -139,9 +141,10 @@ impl JsonDecoder {
             cursor.nulled = 0;
             cursor.expansion = Default::default();
             let is_value = matches!(cursor.peek(), b'{' | b'[');
-            let read = match is_value {
-                true => self.rows.append(&mut self.table, &mut cursor),
-                false => Err(cursor.unexpected("a JSON object")),
+            let read = if is_value {
+                self.rows.append(&mut self.table, &mut cursor)
+            } else {
+                Err(cursor.unexpected("a JSON object"))
             };
             // Leave the last row undecoded until the input is complete, so that a missing closing bracket can then be reported.
             if read.is_ok() && !last && cursor.at == input.len() {

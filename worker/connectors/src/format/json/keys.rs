@@ -22,7 +22,8 @@ struct Key {
 impl Key {
     fn new(name: &[u8]) -> Key {
         let text = [b"\"", name, b"\":"].concat();
-        let (mut bytes, mut mask) = ([0; 16], [0; 16]);
+        let mut bytes = [0; 16];
+        let mut mask = [0; 16];
         for (at, byte) in text.iter().take(16).enumerate() {
             (bytes[at], mask[at]) = (*byte, 0xff);
         }

@@ -64,7 +64,8 @@ impl Objects {
         depth: u32,
         in_array: bool,
     ) -> FieldParseResult<()> {
-        let (mut first, mut name) = (true, Vec::new());
+        let mut first = true;
+        let mut name = Vec::new();
         match cursor.peek() {
             b'{' => {
                 cursor.open(depth)?;

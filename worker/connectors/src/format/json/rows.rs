@@ -89,7 +89,8 @@ fn objects(
         b'{' => each(cursor, depth),
         b'[' => {
             cursor.open(depth)?;
-            let (mut first, mut index) = (true, 0);
+            let mut first = true;
+            let mut index = 0;
             while cursor.more(b']', &mut first)? {
                 match cursor.peek() {
                     b'{' => each(cursor, depth + 1),
@@ -116,7 +117,10 @@ fn behind(
 ) -> FieldParseResult<()> {
     let Some((key, inner)) = keys.split_first() else { return row(table, outer, cursor, depth) };
     let around = outer.len();
-    let (mut first, mut name, mut next, mut members) = (true, Vec::new(), None, Vec::new());
+    let mut first = true;
+    let mut name = Vec::new();
+    let mut next = None;
+    let mut members = Vec::new();
     cursor.open(depth)?;
     while cursor.more(b'}', &mut first)? {
         cursor.key(&mut name)?;
@@ -167,7 +171,9 @@ fn arrays(
         return Err(cursor.unexpected("a JSON array, as 'json.items' is set"));
     }
     cursor.open(depth)?;
-    let (has_rows, mut first, mut index) = (matches!(cursor.peek(), b'[' | b']'), true, 0);
+    let has_rows = matches!(cursor.peek(), b'[' | b']');
+    let mut first = true;
+    let mut index = 0;
     while cursor.more(b']', &mut first)? {
         match table.items.get(index) {
             _ if has_rows => arrays(table, outer, cursor, depth + 1),

@@ -30,9 +30,11 @@ pub(super) struct SenmlPack {
 impl SenmlPack {
     /// Reads the record at the cursor as a row.
     pub fn record(&mut self, table: &mut JsonRowBuilder, cursor: &mut JsonCursor, depth: u32) -> FieldParseResult<()> {
-        let (mut first, mut name) = (true, Vec::new());
+        let mut first = true;
+        let mut name = Vec::new();
         let mut own: [Option<&[u8]>; 5] = [None; 5];
-        let (mut text, mut has_value) = (b"{".to_vec(), false);
+        let mut text = b"{".to_vec();
+        let mut has_value = false;
         let record_start = cursor.at;
         cursor.open(depth)?;
         while cursor.more(b'}', &mut first)? {
@@ -130,8 +132,10 @@ fn time(base: Option<&[u8]>, own: Option<&[u8]>) -> Option<Vec<u8>> {
 }
 
 fn written(units: i128) -> Vec<u8> {
-    let (sign, units) = (if units < 0 { "-" } else { "" }, units.unsigned_abs());
-    let (whole, rest) = (units / UNITS as u128, units % UNITS as u128);
+    let sign = if units < 0 { "-" } else { "" };
+    let units = units.unsigned_abs();
+    let whole = units / UNITS as u128;
+    let rest = units % UNITS as u128;
     let text = format!("{sign}{whole}.{rest:0width$}", width = DECIMALS as usize);
     text.trim_end_matches('0').trim_end_matches('.').as_bytes().to_vec()
 }

@@ -40,7 +40,9 @@ pub(super) fn members(
     depth: u32,
 ) -> FieldParseResult<usize> {
     cursor.open(depth)?;
-    let (mut first, mut position, mut filled) = (true, 0, 0);
+    let mut first = true;
+    let mut position = 0;
+    let mut filled = 0;
     while cursor.more(b'}', &mut first)? {
         match keys.next(cursor, position)? {
             Some(index) => {
@@ -164,7 +166,9 @@ fn rare(
     scratch: &mut Vec<u8>,
     depth: u32,
 ) -> FieldParseResult<()> {
-    let (start, len, nulled) = (cursor.at, column.len, cursor.nulled);
+    let start = cursor.at;
+    let len = column.len;
+    let nulled = cursor.nulled;
     match exact(column, cursor, scratch, depth) {
         Err(problem) if cursor.lenient && column.nullable => {
             column.truncate(len);
@@ -310,7 +314,9 @@ fn map(
     scratch: &mut Vec<u8>,
     depth: u32,
 ) -> FieldParseResult<()> {
-    let (start, before, nulled) = (cursor.at, keys.len, cursor.nulled);
+    let start = cursor.at;
+    let before = keys.len;
+    let nulled = cursor.nulled;
     cursor.open(depth)?;
     let mut first = true;
     while cursor.more(b'}', &mut first)? {

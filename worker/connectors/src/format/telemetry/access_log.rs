@@ -29,7 +29,8 @@ fn find(text: &[u8], literal: &[u8]) -> Option<usize> {
 
 /// Resolves `\xHH`, `\"` and `\\`. The value stays as it was logged if the result is not printable UTF-8.
 fn unescaped(value: &[u8]) -> String {
-    let (mut rest, mut plain) = (value, Vec::with_capacity(value.len()));
+    let mut rest = value;
+    let mut plain = Vec::with_capacity(value.len());
     while let [first, after @ ..] = rest {
         let hex = |digits: &[u8]| u8::from_str_radix(str::from_utf8(digits).ok()?, 16).ok();
         let (byte, length) = match after {
@@ -65,17 +66,17 @@ impl AccessLogParser {
             .ok_or_else(|| mismatch(format!("{:?} at its start", self.leading)))?;
         let mut values = Vec::with_capacity(self.variables.len() + 3);
         for (name, literal) in &self.variables {
-            let end = match literal.is_empty() {
-                true => memchr::memchr(b' ', rest).unwrap_or(rest.len()),
-                false => {
-                    find(rest, literal.as_bytes()).ok_or_else(|| mismatch(format!("{literal:?} after ${name}")))?
-                }
+            let end = if literal.is_empty() {
+                memchr::memchr(b' ', rest).unwrap_or(rest.len())
+            } else {
+                find(rest, literal.as_bytes()).ok_or_else(|| mismatch(format!("{literal:?} after ${name}")))?
             };
             values.push(&rest[..end]);
             rest = &rest[end + literal.len()..];
         }
         if let Some(at) = self.variables.iter().position(|(name, _)| name == "request") {
-            let (request, is_space) = (values[at], |byte: &u8| *byte == b' ');
+            let request = values[at];
+            let is_space = |byte: &u8| *byte == b' ';
             let spaces = request.iter().position(is_space).zip(request.iter().rposition(is_space));
             // A request that is not HTTP, such as a TLS handshake at a plain port, has no parts.
             values.extend(

@@ -16,7 +16,8 @@ use ef_proto::schema::{DataType, Schema};
 
 /// The bytes at which the scan of a name stops: separators, the backslash, and control characters.
 const IS_SPECIAL: [bool; 256] = {
-    let (mut table, mut byte) = ([false; 256], 0);
+    let mut table = [false; 256];
+    let mut byte = 0;
     while byte < 256 {
         table[byte] = byte <= 0x20 || matches!(byte as u8, b',' | b'=' | b'\\' | 0x7f);
         byte += 1;
@@ -212,8 +213,9 @@ fn nanos(time: i64, precision: Option<EpochUnit>) -> Option<i64> {
 impl LineProtocolParser {
     pub fn new(schema: &Schema, precision: Option<EpochUnit>, writer: CellWriter) -> LineProtocolParser {
         let map = |name| schema.index_of(name).filter(|at| matches!(schema.fields[*at].ty, DataType::Map(..)));
-        let (measurement, time, maps) =
-            (schema.index_of("measurement"), schema.index_of("time"), [map("tags"), map("fields")]);
+        let measurement = schema.index_of("measurement");
+        let time = schema.index_of("time");
+        let maps = [map("tags"), map("fields")];
         let is_special = |at: usize| [measurement, time, maps[0], maps[1]].contains(&Some(at));
         // No key is empty, so the special columns are never matched by name.
         let names =
@@ -241,7 +243,8 @@ impl LineProtocolParser {
         row: usize,
         nulled: &mut NulledFields,
     ) -> FieldParseResult<()> {
-        let (map, mut entries) = (self.maps[usize::from(ARE_FIELDS)], Vec::new());
+        let map = self.maps[usize::from(ARE_FIELDS)];
+        let mut entries = Vec::new();
         let [key, value] = &mut self.scratch;
         loop {
             let start = cursor.at;
@@ -335,7 +338,8 @@ impl RecordParser for LineProtocolParser {
         rows: usize,
         nulled: &mut NulledFields,
     ) -> FieldParseResult<usize> {
-        let (mut cursor, mut row) = (LineCursor { input: payload, at: 0 }, rows);
+        let mut cursor = LineCursor { input: payload, at: 0 };
+        let mut row = rows;
         while cursor.at < payload.len() {
             cursor.skip_spaces();
             if cursor.peek() == b'#' {

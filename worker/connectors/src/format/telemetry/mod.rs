@@ -24,7 +24,8 @@ use ef_proto::schema::Schema;
 pub use influx::parse_precision;
 
 pub(super) fn decoder(schema: &Schema, options: &TelemetryOptions) -> Result<Box<dyn RowDecoder>> {
-    let (on_error, charset) = (options.on_error, TextCharset::Auto);
+    let on_error = options.on_error;
+    let charset = TextCharset::Auto;
     let writer = cell::CellWriter { is_lenient: on_error == OnError::Null };
     Ok(match options.format {
         TelemetryFormat::Influx => {

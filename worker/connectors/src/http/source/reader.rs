@@ -253,7 +253,9 @@ fn parse_message(chunk: &[u8], number: u64) -> Result<LoggedMessage<'_>> {
 
 impl HttpSourceReader {
     fn read(&mut self) -> Result<SourceBatch> {
-        let (mut errors, mut nulled, mut bytes) = (ErrorRows::default(), NulledFieldErrors::default(), 0);
+        let mut errors = ErrorRows::default();
+        let mut nulled = NulledFieldErrors::default();
+        let mut bytes = 0;
         while self.next < self.log.durable()
             && self.decoder.format.rows() + errors.len() < self.rows_max
             && bytes < BATCH_BYTES
@@ -280,9 +282,12 @@ impl HttpSourceReader {
                 }
             };
             for (_, is_path, column) in &mut self.metadata {
-                (0..rows).for_each(|_| match is_path {
-                    true => metadata::text(column, Some(path)),
-                    false => metadata::number(column, Some(message.received_ms)),
+                (0..rows).for_each(|_| {
+                    if is_path {
+                        metadata::text(column, Some(path))
+                    } else {
+                        metadata::number(column, Some(message.received_ms))
+                    }
                 });
             }
             if self.decoder.has_rest() {

@@ -264,7 +264,8 @@ impl Shared {
             if self.stop.load(Ordering::Relaxed) {
                 return None;
             }
-            let (now, permitted) = (now_ms(), state.permitted);
+            let now = now_ms();
+            let permitted = state.permitted;
             let live = |slot: &&OwnedSlot| !slot.is_done_with(permitted);
             for (at, slot) in state.slots.iter().enumerate().filter(|(_, slot)| live(slot)) {
                 if let Some(action) = slot.rules.next(permitted, now) {
@@ -298,7 +299,8 @@ fn execute(
         Action::ReadMarker => target.read_marker(&job.segments).map(Event::Marker),
         Action::Commit { skip, upto } => {
             let sent = target.commit(skip, upto, &job.segments, stop);
-            let (took_ms, twice) = (now_ms() - started_ms, target.ended_twice());
+            let took_ms = now_ms() - started_ms;
+            let twice = target.ended_twice();
             sent.map(|upto| Event::Committed { upto, took_ms, twice })
         }
     }

@@ -19,7 +19,8 @@ pub fn is_compacted(config: &ClientConfig, whose: &KafkaSinkIdentity) -> bool {
 fn cleanup_policy(config: &ClientConfig, whose: &KafkaSinkIdentity) -> Option<String> {
     let context = KafkaClientContext::new(whose.name.clone(), whose.now_ms);
     let admin: AdminClient<KafkaClientContext> = config.create_with_context(context).ok()?;
-    let (topic, options) = (ResourceSpecifier::Topic(&whose.topic), AdminOptions::new().request_timeout(Some(TIMEOUT)));
+    let topic = ResourceSpecifier::Topic(&whose.topic);
+    let options = AdminOptions::new().request_timeout(Some(TIMEOUT));
     let runtime = tokio::runtime::Builder::new_current_thread().build().ok()?;
     let described = runtime.block_on(admin.describe_configs([&topic], &options)).ok()?.pop()?.ok()?;
     described.get("cleanup.policy")?.value.clone()

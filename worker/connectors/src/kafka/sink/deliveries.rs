@@ -241,11 +241,14 @@ impl ProducerContext for KafkaDeliveryReports {
                 }
             }
             Err((error, message)) => {
-                let (code, key, value) = (error.rdkafka_error_code(), message.key(), message.payload());
+                let code = error.rdkafka_error_code();
+                let key = message.key();
+                let value = message.payload();
                 let bytes = key.map_or(0, <[u8]>::len) + value.map_or(0, <[u8]>::len);
                 let fault = |(code, batch_bytes)| RecordFault::of_delivery(code, bytes, batch_bytes);
                 if let Some(fault) = code.zip(self.batch_bytes).and_then(fault) {
-                    let (key, value) = (key.map(<[u8]>::to_vec), value.map(<[u8]>::to_vec));
+                    let key = key.map(<[u8]>::to_vec);
+                    let value = value.map(<[u8]>::to_vec);
                     lock(&self.refused).push(RefusedRecord { number, fault, key, value });
                     return;
                 }

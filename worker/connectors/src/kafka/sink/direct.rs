@@ -37,7 +37,8 @@ impl DirectKafkaSink {
 impl Sink for DirectKafkaSink {
     fn write(&mut self, batch: &RecordBatch) -> Result<()> {
         self.settle()?;
-        let (sender, bytes) = (&mut self.sender, &mut self.bytes);
+        let sender = &mut self.sender;
+        let bytes = &mut self.bytes;
         self.rows.each(batch, |record| {
             *bytes += record.bytes() as u64;
             sender.send(record)

@@ -116,7 +116,8 @@ pub fn sink(
     let rejected = rows.rejected().clone();
     // Without an error table the first refused row fails the job, so the request would save nothing.
     if rejected.has_table() {
-        let (config, whose) = (plain.clone(), whose.clone());
+        let config = plain.clone();
+        let whose = whose.clone();
         rows.check_compaction_with(move || compaction::is_compacted(&config, &whose));
     }
     let transaction_ms = number(&producer, "transaction.timeout.ms").unwrap_or(TRANSACTION_TIMEOUT_MS);
@@ -274,11 +275,10 @@ impl ExactlyOnceKafkaSink {
         if !is_full() {
             return Ok(());
         }
-        match disk_is_full() {
-            true => self.shortage.meets(SubtaskStallKind::Disk, self.room.shortage()),
-            false => {
-                self.shortage.meets(SubtaskStallKind::Room, "too many rows wait for Kafka ('sink.spool.max-size')")
-            }
+        if disk_is_full() {
+            self.shortage.meets(SubtaskStallKind::Disk, self.room.shortage())
+        } else {
+            self.shortage.meets(SubtaskStallKind::Room, "too many rows wait for Kafka ('sink.spool.max-size')")
         }
         let waited = self.committer.wait(&self.left, |state| !is_full() || !state.is_sending());
         self.shortage.clear();
@@ -305,7 +305,8 @@ fn owned(
         let committed = committed.map(|whole| CommitPosition::from_stored(whole, next_bytes));
         let rules = TransactionSlot::new(committed, options.marker_lost, fresh.budget, fresh.bugs);
         let rules = rules.restored_from(permitted, unchecked).allow_rewind(options.allow_rewind);
-        let (segments_left, tolerance) = (VecDeque::new(), fresh.tolerance);
+        let segments_left = VecDeque::new();
+        let tolerance = fresh.tolerance;
         let mut slot = OwnedSlot { inherited, rules, segments: segments_left, id, subtask, job, topic, tolerance };
         let directory = directory.join(format!("restored-{number}"));
         for (number, state) in segments.into_iter().enumerate() {
@@ -336,7 +337,8 @@ fn inheritance(restore: &SinkRestore<'_>, place: &SubtaskContext) -> Result<Vec<
 impl Sink for ExactlyOnceKafkaSink {
     fn write(&mut self, batch: &RecordBatch) -> Result<()> {
         self.hold_back()?;
-        let (spool, bytes) = (&mut self.spool, &mut self.bytes);
+        let spool = &mut self.spool;
+        let bytes = &mut self.bytes;
         self.rows.each(batch, |record| {
             *bytes += record.bytes() as u64;
             spool.append(record)
@@ -368,7 +370,8 @@ impl Sink for ExactlyOnceKafkaSink {
         if let Some(segment) = segment {
             own.add(segment);
         }
-        let (mut files, mut uploads) = (Vec::new(), Vec::new());
+        let mut files = Vec::new();
+        let mut uploads = Vec::new();
         let mut segments = Vec::new();
         for segment in &own.segments {
             let name = format!("{}.{:020}.rows", own.id, segment.epoch);

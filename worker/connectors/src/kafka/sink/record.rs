@@ -52,7 +52,8 @@ impl KafkaProducerRecord<'_> {
             let length = rest.try_get_u32_le().ok()? as usize;
             rest.split_off(..length).map(Some)
         };
-        let (key, value) = (part(HAS_KEY)?, part(HAS_VALUE)?);
+        let key = part(HAS_KEY)?;
+        let value = part(HAS_VALUE)?;
         Some((KafkaProducerRecord { key, value }, bytes.len() - rest.len()))
     }
 

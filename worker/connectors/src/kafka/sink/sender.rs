@@ -185,9 +185,10 @@ impl KafkaRecordSender {
     }
 
     fn stay(&self) -> Result<()> {
-        match self.left.load(Ordering::Relaxed) {
-            true => Err(Error::new(ErrorCode::Unavailable, "the task was cancelled while it waited for Kafka")),
-            false => Ok(()),
+        if self.left.load(Ordering::Relaxed) {
+            Err(Error::new(ErrorCode::Unavailable, "the task was cancelled while it waited for Kafka"))
+        } else {
+            Ok(())
         }
     }
 
@@ -213,7 +214,9 @@ impl KafkaRecordSender {
             self.replace_producer()?;
             self.outbox.acknowledge(deliveries.take_acknowledged());
             self.refused_upto = self.outbox.next();
-            let (producer, topic, left) = (&self.producer, &self.whose.topic, &self.left);
+            let producer = &self.producer;
+            let topic = &self.whose.topic;
+            let left = &self.left;
             let sent =
                 self.outbox.each(|number, partition, record| send(producer, topic, partition, record, number, left));
             match sent {

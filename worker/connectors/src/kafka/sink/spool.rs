@@ -110,7 +110,8 @@ impl KafkaSpool {
         };
         self.buffer.clear();
         let crc32 = std::mem::take(&mut self.crc).finalize();
-        let (rows, bytes) = (std::mem::take(&mut self.rows), std::mem::take(&mut self.bytes));
+        let rows = std::mem::take(&mut self.rows);
+        let bytes = std::mem::take(&mut self.bytes);
         let held = self.held.clone();
         Ok(Some(SpoolSegment { epoch, rows, bytes, crc32, content, held, is_intact: AtomicBool::new(false) }))
     }
@@ -183,7 +184,8 @@ impl SpoolSegment {
 
     /// Calls `f` with every record in order. Also fails at the end, if the checksum is wrong.
     pub fn each(&self, mut f: impl FnMut(KafkaProducerRecord<'_>) -> Result<()>) -> Result<()> {
-        let (mut rows, mut crc) = (0, crc32fast::Hasher::new());
+        let mut rows = 0;
+        let mut crc = crc32fast::Hasher::new();
         let counted = |record: KafkaProducerRecord<'_>| {
             rows += 1;
             f(record)

@@ -171,7 +171,8 @@ impl TransactionalProducer {
                     Ok(Some(mark))
                 }
                 None => {
-                    let (group, metadata) = (marker_group(&self.whose.id), marker.metadata());
+                    let group = marker_group(&self.whose.id);
+                    let metadata = marker.metadata();
                     let what = format!(
                         "group \"{group}\": offset {offset} has the metadata `{metadata}`, which this version \
                                         of EdgeFlow does not know: the rows were written by a newer one"
@@ -299,7 +300,8 @@ impl TransactionalProducer {
         let deliveries = producer.context().clone();
         let before = deliveries.delivered();
         producer.begin_transaction().map_err(|e| deliveries.why(&self.whose, &e))?;
-        let (mut rows, mut reached) = (0, upto);
+        let mut rows = 0;
+        let mut reached = upto;
         // A record's number is the count of bytes between the first record of the transaction and this one.
         let mut next_number = 0;
         for (at, segment) in segments.iter().enumerate() {
@@ -307,7 +309,8 @@ impl TransactionalProducer {
             let from = if at == 0 { skip } else { 0 };
             let mut next_byte = from;
             let sent = segment.part(from, upto.end_in(segment.epoch), |record| {
-                let (row, number) = (RecordPosition { epoch: segment.epoch, byte: next_byte }, next_number);
+                let row = RecordPosition { epoch: segment.epoch, byte: next_byte };
+                let number = next_number;
                 next_byte += record.encoded_bytes() as u64;
                 next_number += record.encoded_bytes();
                 if self.omitted.fault(row).is_some() {
@@ -378,7 +381,8 @@ impl TransactionalProducer {
         stop: &AtomicBool,
     ) -> Done<(BaseProducer<KafkaDeliveryReports>, ConsumerGroupMetadata)> {
         let deliveries = producer.context().clone();
-        let (whose, abandoned_call) = (self.whose.clone(), Arc::new(AtomicBool::new(false)));
+        let whose = self.whose.clone();
+        let abandoned_call = Arc::new(AtomicBool::new(false));
         let (answer, answered) = mpsc::sync_channel(1);
         let call = {
             let abandoned_call = abandoned_call.clone();

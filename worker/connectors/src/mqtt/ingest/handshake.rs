@@ -12,7 +12,8 @@ impl Connection {
     /// Returns the SUBSCRIBE packets of a new connection, to be sent once any loss of the old broker session is recorded on disk.
     pub(super) fn greet(&mut self, ack: &ConnAck) -> Option<Vec<u8>> {
         let version = self.dialler.connection.version;
-        let (now_ms, seen) = (self.now_ms(), self.inbox.next());
+        let now_ms = self.now_ms();
+        let seen = self.inbox.next();
         self.server.clear();
         if let Some(group) = self.group.as_mut().filter(|_| !ack.session_present) {
             group.forget_deliveries();
@@ -66,7 +67,8 @@ impl Connection {
 
     /// Logs a warning if the broker does not support what the table asks for.
     fn look_at(&mut self, ack: &ConnAck) {
-        let (name, asked) = (&self.name, &self.dialler.connection);
+        let name = &self.name;
+        let asked = &self.dialler.connection;
         if ack.max_qos.is_some_and(|most| most < self.subscription.qos) {
             tracing::warn!("{name}: the broker offers QoS {} at most", ack.max_qos.unwrap_or(0));
         }

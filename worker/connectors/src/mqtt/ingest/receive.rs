@@ -111,7 +111,8 @@ impl Connection {
         let table = self.subscription.overlapping.as_ref();
         let first = table.and_then(|table| find_first_match(table, std::str::from_utf8(publish.topic).ok()?));
         let Some(first) = first.and_then(|at| self.filter_ids.get(at)) else { return false };
-        let (mut properties, mut of_others) = (MqttProperties(publish.properties), false);
+        let mut properties = MqttProperties(publish.properties);
+        let mut of_others = false;
         while let Ok(Some((id, value))) = properties.read() {
             if let (property::SUBSCRIPTION, MqttPropertyValue::Number(of)) = (id, value) {
                 if of == *first {

@@ -54,7 +54,9 @@ pub struct IngestRecord<'a> {
 impl IngestRecord<'_> {
     pub fn change(kind: IngestRecordKind, pkid: u16, received_ms: i64) -> IngestRecord<'static> {
         let none: &[u8] = &[];
-        let (topic, properties, payload) = (none, none, none);
+        let topic = none;
+        let properties = none;
+        let payload = none;
         IngestRecord {
             kind,
             qos: 0,

@@ -43,7 +43,8 @@ pub(super) fn covers(filter: &str, other: &str) -> bool {
     if other.starts_with('$') && filter.starts_with(['+', '#']) {
         return false;
     }
-    let (mut filter, mut other) = (filter.split('/'), other.split('/'));
+    let mut filter = filter.split('/');
+    let mut other = other.split('/');
     loop {
         match (filter.next(), other.next()) {
             // In MQTT, the filter `a/#` also matches the topic `a` itself.
@@ -61,7 +62,8 @@ pub(super) fn overlap(one: &str, other: &str) -> bool {
     if (one.starts_with('$') && wildcard(other)) || (other.starts_with('$') && wildcard(one)) {
         return false;
     }
-    let (mut one, mut other) = (one.split('/'), other.split('/'));
+    let mut one = one.split('/');
+    let mut other = other.split('/');
     loop {
         match (one.next(), other.next()) {
             (Some("#"), _) | (_, Some("#")) | (None, None) => return true,

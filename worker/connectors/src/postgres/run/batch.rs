@@ -131,7 +131,8 @@ impl CopyBuffer {
 
     /// Takes all buffered rows.
     pub fn take(&mut self) -> CopyChunk {
-        let (lines, rows) = (std::mem::take(&mut self.lines), std::mem::take(&mut self.rows));
+        let lines = std::mem::take(&mut self.lines);
+        let rows = std::mem::take(&mut self.rows);
         let mut kept: Vec<&Line> = rows.iter().collect();
         if self.keyed {
             let mut seen: HashSet<&[u8]> = HashSet::default();

@@ -58,10 +58,12 @@ fn value_of<'a>(pair: Element<'a>, identifier: &[u8]) -> Option<&'a [u8]> {
 impl<'a> CertificateFields<'a> {
     pub fn parse(der: &'a [u8]) -> Option<CertificateFields<'a>> {
         let mut certificate = elements(elements(der).next()?.content);
-        let (signed, algorithm) = (certificate.next()?, certificate.next()?);
+        let signed = certificate.next()?;
+        let algorithm = certificate.next()?;
         // The subject follows the serial number, the algorithm, the issuer and the validity.
         let mut fields = elements(signed.content).filter(|field| field.tag != VERSION).skip(4);
-        let (subject, public_key) = (fields.next()?, fields.next()?);
+        let subject = fields.next()?;
+        let public_key = fields.next()?;
         let extensions = fields.find(|field| field.tag == EXTENSIONS).and_then(|field| elements(field.content).next());
         let has_names = extensions.is_some_and(|list| {
             elements(list.content).any(|extension| value_of(extension, SUBJECT_ALT_NAME).is_some())

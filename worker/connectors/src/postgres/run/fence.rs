@@ -49,7 +49,8 @@ impl ConnectionFence {
         );
         for _ in 0..LOOKS {
             let found = session.read(&sql, &[format!("{family}%")]).await?;
-            let (ended, newer): (i64, Option<i64>) = (found[0].get(0), found[0].get(1));
+            let ended: i64 = found[0].get(0);
+            let newer: Option<i64> = found[0].get(1);
             if let Some(newer) = newer {
                 let what = format!(
                     "deployment {newer} of this job already writes to this server, and this is the older deployment {incarnation}"

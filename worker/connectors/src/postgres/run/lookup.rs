@@ -62,7 +62,11 @@ impl Postgres {
     async fn prepare(&self, session: PostgresSession) -> CallResult<Connection> {
         let table = DatabaseTable::describe(&session, &self.table).await?;
         check(&table, &self.values, TransferDirection::Read)?;
-        let (mut arrays, mut names, mut casts, mut same, mut is_uuid) = (vec![], vec![], vec![], vec![], vec![]);
+        let mut arrays = vec![];
+        let mut names = vec![];
+        let mut casts = vec![];
+        let mut same = vec![];
+        let mut is_uuid = vec![];
         for (at, field) in self.keys.iter().enumerate() {
             // The key's type may be narrower or wider than the column's.
             let fits = |way| check(&table, std::slice::from_ref(field), way);
@@ -83,7 +87,8 @@ impl Postgres {
             is_uuid.push(column.ty == "uuid");
         }
         let keys = format!("unnest({}) WITH ORDINALITY AS k({}, n)", arrays.join(", "), names.join(", "));
-        let (row, same) = (json_row(&table, &self.values)?, same.join(" AND "));
+        let row = json_row(&table, &self.values)?;
+        let same = same.join(" AND ");
         let select = format!("SELECT k.n, {row} FROM {keys} JOIN {} t ON {same} ORDER BY k.n", table.name);
         Ok(Connection { session, select, cast: format!("SELECT {} FROM {keys}", casts.join(", ")), is_uuid })
     }
@@ -103,14 +108,16 @@ impl Connection {
         };
         let mut found: Vec<Vec<u8>> = vec![Vec::new(); keys.len()];
         for row in rows {
-            let (number, object): (i64, &str) = (row.get(0), row.get(1));
+            let number: i64 = row.get(0);
+            let object: &str = row.get(1);
             let array = &mut found[asked[number as usize - 1]];
             array.push(if array.is_empty() { b'[' } else { b',' });
             array.extend_from_slice(object.as_bytes());
         }
-        let raw = |mut array: Vec<u8>| match array.is_empty() {
-            true => RawLookupValue::Missing,
-            false => {
+        let raw = |mut array: Vec<u8>| {
+            if array.is_empty() {
+                RawLookupValue::Missing
+            } else {
                 array.push(b']');
                 RawLookupValue::Document(array)
             }
@@ -122,7 +129,8 @@ impl Connection {
     /// of its rows is never blamed on a key.
     async fn valid(&self, keys: &[&[String]], asked: &[usize]) -> CallResult<Vec<usize>> {
         self.query(&self.cast, keys, &[]).await?;
-        let (mut parts, mut valid) = (Halving::new(asked.len()), Vec::new());
+        let mut parts = Halving::new(asked.len());
+        let mut valid = Vec::new();
         while let Some(part) = parts.current() {
             match self.query(&self.cast, keys, &asked[part.clone()]).await {
                 Ok(_) => {

@@ -163,7 +163,8 @@ impl CopyRowEncoder {
 
 /// Appends the escaped value. False: it has a NUL character.
 fn escape(value: &[u8], out: &mut Vec<u8>) -> bool {
-    let (mut copied, mut is_storable) = (0, true);
+    let mut copied = 0;
+    let mut is_storable = true;
     for (at, byte) in value.iter().enumerate() {
         let letter = match byte {
             b'\\' => b'\\',

@@ -71,7 +71,8 @@ impl PostgresSink {
             PostgresWriter::new(settings, layout.clone(), marked.then(|| uid.clone()), rejected.clone(), place)?;
         let written = writer.written();
         let outbox = start(writer, RetryPolicy { retries_max: settings.sink.max_retries }, place, "postgres")?;
-        let (is_restored, mut first) = (!restored.is_empty(), vec![PostgresWriteBatch::default()]);
+        let is_restored = !restored.is_empty();
+        let mut first = vec![PostgresWriteBatch::default()];
         // The empty first batch opens the connection, so that a mismatched table is detected at once.
         first.extend(restored);
         outbox.preload(first);
@@ -132,7 +133,8 @@ impl Sink for PostgresSink {
         let PostgresSink {
             rows, layout, pending, rejected, outbox, held, written, bytes_written, settings, table, ..
         } = self;
-        let (rows_max, bytes_max) = (settings.sink.flush_rows, settings.sink.flush_bytes);
+        let rows_max = settings.sink.flush_rows;
+        let bytes_max = settings.sink.flush_bytes;
         let refuse = |line: &[u8], why: &str| rejected.reject(&layout.describe(line), why);
         rows.each(batch, pending, refuse, |pending| {
             if pending.rows() < rows_max && pending.bytes() < bytes_max {

@@ -42,7 +42,8 @@ impl SnapshotSource {
         source: &plan::Source,
         restored: &[Vec<u8>],
     ) -> Result<SnapshotSource> {
-        let (table, reads) = (source.table.clone(), opening.place.index == 0);
+        let table = source.table.clone();
+        let reads = opening.place.index == 0;
         let position = restored.iter().find(|blob| reads && !blob.is_empty()).cloned().unwrap_or_default();
         let mut rows = Snapshot::new();
         if let Some((version, stored)) = position.split_first() {

@@ -49,7 +49,8 @@ impl PostgresSource {
         source: &plan::Source,
         restored: &[Vec<u8>],
     ) -> Result<PostgresSource> {
-        let (place, bounded) = (opening.place, settings.scan.interval_ms.is_none());
+        let place = opening.place;
+        let bounded = settings.scan.interval_ms.is_none();
         let mut position = ScanPosition { version: VERSION, ..ScanPosition::default() };
         if let Some(blob) = restored.iter().find(|blob| !blob.is_empty()) {
             let what = || format!("the position of source `{}` cannot be decoded", source.table);
@@ -84,7 +85,8 @@ pub(super) fn scan(
     fields: Vec<Field>,
     position: ScanPosition,
 ) -> Result<ScanThread> {
-    let (place, primary_key) = (opening.place, opening.table.primary_key.to_vec());
+    let place = opening.place;
+    let primary_key = opening.table.primary_key.to_vec();
     let scanner = TableScanner {
         dialler: PostgresDialler::new(&settings.server, format!("edgeflow {}", source.table), place)?,
         table: settings.table.clone(),

@@ -56,7 +56,9 @@ impl WriteTarget {
         let columns =
             layout.fields.iter().map(|field| table.column(&field.name).cloned()).collect::<Result<Vec<_>>>()?;
         let omitted = table.columns.iter().filter(|column| !columns.contains(column)).map(|column| column.name.clone());
-        let (omitted, target, all) = (omitted.collect(), &table.name, names(&columns));
+        let omitted = omitted.collect();
+        let target = &table.name;
+        let all = names(&columns);
         let (keys, values) = columns.split_at(layout.keys);
         if keys.is_empty() && table.accepts_copy {
             return Ok(WriteTarget { omitted, copy: format!("COPY {target} ({all}) FROM STDIN"), stage: None });
@@ -76,9 +78,10 @@ impl WriteTarget {
         let on_commit = if is_pooled { "DROP" } else { "DELETE ROWS" };
         let key = names(keys);
         // One key may have several spellings, as a uuid has. Only the server knows which rows have the same key.
-        let rows = match has_spellings {
-            true => format!("(SELECT DISTINCT ON ({key}) * FROM {stage} ORDER BY {key}, {ORDINAL} DESC)"),
-            false => stage.clone(),
+        let rows = if has_spellings {
+            format!("(SELECT DISTINCT ON ({key}) * FROM {stage} ORDER BY {key}, {ORDINAL} DESC)")
+        } else {
+            stage.clone()
         };
         let same: Vec<String> = keys.iter().map(|column| format!("t.{0} = s.{0}", quoted(&column.name))).collect();
         let set: Vec<String> =

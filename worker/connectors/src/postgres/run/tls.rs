@@ -47,7 +47,8 @@ struct Trusted {
 
 impl Trusted {
     fn load(ca: Option<&str>) -> Result<Trusted> {
-        let (mut roots, mut given) = (RootCertStore::empty(), Vec::new());
+        let mut roots = RootCertStore::empty();
+        let mut given = Vec::new();
         match ca {
             Some(text) => {
                 let pem = |what: String| Error::invalid(format!("option 'tls.ca.pem': {what}, expected PEM text"));

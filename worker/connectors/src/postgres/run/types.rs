@@ -78,7 +78,8 @@ fn fits(declared: &DataType, real: &str, way: TransferDirection) -> bool {
         DataType::Float32 => name == "real" || written && name == "double precision",
         DataType::Float64 => name == "double precision" || !written && name == "real",
         DataType::Decimal { precision, scale } => {
-            let (precision, scale) = (i32::from(*precision), i32::from(*scale));
+            let precision = i32::from(*precision);
+            let scale = i32::from(*scale);
             name == "numeric"
                 && match numbers[..] {
                     [digits, places] => ordered(scale, places) && ordered(precision - scale, digits - places),

@@ -129,7 +129,8 @@ impl UncommittedEpochs {
 
     /// Encodes the checkpointed state as a header and the rows. With `file` the rows are to be stored under that name.
     pub fn encode(&self, file: Option<String>) -> Result<(Vec<u8>, Bytes)> {
-        let (mut body, mut epochs) = (Vec::with_capacity(self.bytes()), Vec::new());
+        let mut body = Vec::with_capacity(self.bytes());
+        let mut epochs = Vec::new();
         for UncommittedEpoch { epoch, chunks, .. } in &self.epochs {
             chunks.iter().for_each(|chunk| body.extend_from_slice(&chunk.text));
             let head =

@@ -19,7 +19,8 @@ pub fn json_row(table: &DatabaseTable, fields: &[Field]) -> Result<String> {
 }
 
 fn value(declared: &DataType, column: &DatabaseColumn) -> String {
-    let (sql, (ty, modifiers)) = (column.of_t(), split(&column.ty));
+    let sql = column.of_t();
+    let (ty, modifiers) = split(&column.ty);
     match (declared, item(declared)) {
         (DataType::Array(_), Some(item)) => array(&sql, depth(declared), item, ty.trim_end_matches("[]"), &modifiers),
         (DataType::Bytes, _) => base64(&sql),

@@ -117,7 +117,8 @@ impl PostgresWriter {
 
     async fn write(&self, connection: &mut Connection, batch: &PostgresWriteBatch) -> CallResult<()> {
         let Connection { session, is_pooled, target, marks } = connection;
-        let (layout, rejected) = (batch.layout.as_ref().unwrap_or(&self.layout), &self.rejected);
+        let layout = batch.layout.as_ref().unwrap_or(&self.layout);
+        let rejected = &self.rejected;
         let mut write = BatchWrite { session, batch, layout, marks: marks.clone(), rejected };
         if *layout != self.layout {
             // A table of marks that no longer exists was renamed to the current one.
@@ -198,7 +199,8 @@ impl BatchWrite<'_> {
         target.write(session, Bytes::new(), false).await?;
         // A deferred constraint would fail the COMMIT, which belongs to no part.
         session.execute("SET CONSTRAINTS ALL IMMEDIATE; SAVEPOINT part").await?;
-        let (mut refused, mut first) = (RefusedRowList::default(), 0);
+        let mut refused = RefusedRowList::default();
+        let mut first = 0;
         for chunk in &self.batch.chunks {
             let lines = chunk.lines()?;
             let mut parts = Halving::new(lines.count());

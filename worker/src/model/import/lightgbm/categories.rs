@@ -81,7 +81,8 @@ fn parse_lists(text: &str) -> Result<Vec<TensorValues>, String> {
     if let DocumentValue::Null = document {
         return Ok(Vec::new());
     }
-    let (mut lists, mut total) = (Vec::new(), 0);
+    let mut lists = Vec::new();
+    let mut total = 0;
     for list in document.as_list().ok_or("it is not a list of lists")? {
         let is_mixed = list.as_list().is_some_and(|items| items.iter().any(|item| item.as_text().is_some()));
         let numbers = || Some(booster::numeric_categories(&list.as_numbers().filter(|_| !is_mixed)?));

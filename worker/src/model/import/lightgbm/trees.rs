@@ -21,14 +21,19 @@ pub fn add(tree: &Section, output: usize, forest: &mut Forest, features: &mut [I
     let leaves = tree.numbers("leaf_value", tree.count("num_leaves")?)?;
     let splits = leaves.len().saturating_sub(1);
     let per_split = |key: &str| tree.numbers(key, splits);
-    let (tested, thresholds, kinds) =
-        (per_split("split_feature")?, per_split("threshold")?, per_split("decision_type")?);
-    let (left, right) = (per_split("left_child")?, per_split("right_child")?);
+    let tested = per_split("split_feature")?;
+    let thresholds = per_split("threshold")?;
+    let kinds = per_split("decision_type")?;
+    let left = per_split("left_child")?;
+    let right = per_split("right_child")?;
     let mut sets = CategorySets::parse(tree)?;
     // Leaf n is written as −1 − n. Here, the leaves are numbered after the splits.
-    let child = |number: f64| match number < 0.0 {
-        true => index(-1.0 - number).map(|leaf| splits + leaf),
-        false => index(number).filter(|split| *split < splits),
+    let child = |number: f64| {
+        if number < 0.0 {
+            index(-1.0 - number).map(|leaf| splits + leaf)
+        } else {
+            index(number).filter(|split| *split < splits)
+        }
     };
     forest.add_tree(splits + leaves.len(), |at| {
         if at >= splits {
@@ -64,7 +69,8 @@ fn numeric_split(threshold: f64, kind: usize) -> (Vec<f64>, usize) {
         true => ZERO,
         false => threshold,
     };
-    let (side_of_zero, side_of_missing) = (usize::from(threshold < 0.0), usize::from(kind & MISSING_IS_LEFT == 0));
+    let side_of_zero = usize::from(threshold < 0.0);
+    let side_of_missing = usize::from(kind & MISSING_IS_LEFT == 0);
     match kind >> 2 {
         // Training saw no missing value. NaN counts as zero.
         0 => (vec![threshold], side_of_zero),

@@ -121,9 +121,11 @@ fn categories(tree: &DocumentValue) -> Result<HashMap<usize, Vec<usize>>, String
         let indexes: Option<Vec<usize>> = tree.numbers(name)?.into_iter().map(index).collect();
         indexes.ok_or_else(|| format!("`{name}` is not a list of non-negative integers"))
     };
-    let (codes, nodes) = (indexes("categories")?, indexes("categories_nodes")?);
+    let codes = indexes("categories")?;
+    let nodes = indexes("categories_nodes")?;
     let segments = indexes("categories_segments")?.into_iter().zip(indexes("categories_sizes")?);
-    let (mut by_node, mut end) = (HashMap::new(), 0);
+    let mut by_node = HashMap::new();
+    let mut end = 0;
     for (node, (start, size)) in nodes.into_iter().zip(segments) {
         let segment = codes.get(start..start + size).filter(|_| start >= end);
         let mut segment = segment.ok_or("the ranges in `categories_segments` do not match `categories`")?.to_vec();

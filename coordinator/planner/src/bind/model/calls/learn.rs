@@ -23,8 +23,10 @@ impl ModelFunctionCall<'_> {
                 "accepted: a model with 'provider' = 'learn', without a version",
             );
         };
-        let (inputs, keys) = (self.inputs(&declared.model)?, self.keys()?);
-        let (label, reset) = (self.label(&training)?, self.reset(&training)?);
+        let inputs = self.inputs(&declared.model)?;
+        let keys = self.keys()?;
+        let label = self.label(&training)?;
+        let reset = self.reset(&training)?;
         let site = self.find_site_column(&training, !keys.is_empty())?;
         if !keys.is_empty() {
             self.check_keyed(&training)?;
@@ -59,7 +61,8 @@ impl ModelFunctionCall<'_> {
     fn label(&self, TrainingSpec { learner, model, .. }: &TrainingSpec) -> Result<Option<ColumnArgument>> {
         let has_label = self.descriptors.len() == 2;
         if has_label != learner.algorithm.needs_label() {
-            let (name, with) = (learner.algorithm.name(), if has_label { "with" } else { "without" });
+            let name = learner.algorithm.name();
+            let with = if has_label { "with" } else { "without" };
             let hint = if has_label {
                 "accepted: only DESCRIPTOR(column, …)"
             } else {

@@ -34,7 +34,8 @@ impl ExprLowering<'_> {
     /// The number of fractional-second digits of a time expression, if it differs from the default of its [`DataType`],
     /// as for TIMESTAMP(0).
     pub fn digits(&self, expr: &DfExpr) -> Option<u8> {
-        let (was, is) = (self.declared_digits(expr), self.typed_digits(expr));
+        let was = self.declared_digits(expr);
+        let is = self.typed_digits(expr);
         if was == is || since(PlannerEdition::Second) { is } else { was }
     }
 

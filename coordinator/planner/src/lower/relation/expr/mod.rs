@@ -146,7 +146,8 @@ impl ExprLowering<'_> {
     }
 
     fn binary(&self, whole: &DfExpr, binary: &df::BinaryExpr) -> LoweredExprResult {
-        let (left, right) = (self.expr(&binary.left)?, self.expr(&binary.right)?);
+        let left = self.expr(&binary.left)?;
+        let right = self.expr(&binary.right)?;
         let op = match binary.op {
             Operator::Eq => BinaryOp::Eq,
             Operator::NotEq => BinaryOp::NotEq,
@@ -370,7 +371,8 @@ impl ExprLowering<'_> {
                     Expr { kind: ExprKind::Field { input: Box::new(value), index }, ty }
                 }
                 (DataType::Map(key_ty, item), _) => {
-                    let (key, ty) = (to_type(key, key_ty), (**item).clone());
+                    let key = to_type(key, key_ty);
+                    let ty = (**item).clone();
                     Expr::call(Builtin::ElementAt.name(), vec![value, key], ty)
                 }
                 (ty, _) => {
@@ -429,7 +431,8 @@ fn alike(left: Expr, right: Expr, op: &Operator) -> Result<(Expr, Expr), String>
     {
         return Ok((to_type(left, &DataType::Float64), to_type(right, &DataType::Float64)));
     }
-    let (l, r) = (left.ty.to_arrow(), right.ty.to_arrow());
+    let l = left.ty.to_arrow();
+    let r = right.ty.to_arrow();
     let common = BinaryTypeCoercer::new(&l, op, &r).get_input_types();
     let common = common.ok().and_then(|(l, r)| Some((DataType::from_arrow(&l)?, DataType::from_arrow(&r)?)));
     match common {

@@ -19,7 +19,8 @@ fn compared(op: BinaryOp, df_op: Operator, left: Expr, right: Expr) -> LoweredEx
 
 impl ExprLowering<'_> {
     pub fn overlaps(&self, args: [&DfExpr; 4]) -> LoweredExprResult {
-        let (first, second) = (self.period(args[0], args[1])?, self.period(args[2], args[3])?);
+        let first = self.period(args[0], args[1])?;
+        let second = self.period(args[2], args[3])?;
         let one = compared(BinaryOp::GtEq, Operator::GtEq, first.1, second.0)?;
         let other = compared(BinaryOp::GtEq, Operator::GtEq, second.1, first.0)?;
         Ok(one.and(other))
@@ -27,7 +28,8 @@ impl ExprLowering<'_> {
 
     /// The earlier and the later bound of a period. If one is NULL, Flink treats the second as the earlier one.
     fn period(&self, one: &DfExpr, other: &DfExpr) -> Result<(Expr, Expr), PlannerError> {
-        let (one, mut other) = (self.expr(one)?, self.expr(other)?);
+        let one = self.expr(one)?;
+        let mut other = self.expr(other)?;
         let moment =
             |ty: &DataType| ty.is_timestamp() || matches!(ty, DataType::Date | DataType::Time | DataType::Null);
         if !moment(&one.ty) || !moment(&other.ty) && other.ty != DataType::Interval {

@@ -22,7 +22,8 @@ pub fn interval(conditions: &[Expr], times: &[usize], width: usize) -> Option<Jo
     let found = all.into_iter().find_map(|(columns, bounds)| Some((columns, bounds.least?, bounds.most?)));
     let ((left, right), least, most) = found.filter(|(_, least, most)| least <= most)?;
     // Event time has millisecond precision, so round the bounds outwards.
-    let (least_ms, most_ms) = (least.div_euclid(NANOS), -(-most).div_euclid(NANOS));
+    let least_ms = least.div_euclid(NANOS);
+    let most_ms = -(-most).div_euclid(NANOS);
     Some(JoinInterval {
         left_time: left,
         right_time: right - width,
@@ -68,7 +69,8 @@ fn shifted(expr: &Expr) -> Option<(usize, i128)> {
         ExprKind::Column(column) => Some((*column, 0)),
         // Look through a cast that only changes the precision.
         ExprKind::Cast { input, .. } => {
-            let (from, to) = (&input.ty, &expr.ty);
+            let from = &input.ty;
+            let to = &expr.ty;
             let same = matches!(
                 (from, to),
                 (DataType::Timestamp(_), DataType::Timestamp(_))

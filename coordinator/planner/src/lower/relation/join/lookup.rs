@@ -66,7 +66,8 @@ impl LookupSide {
         let readable = Schema::new(physical.fields.iter().cloned().chain(metadata).collect());
         let scope = DFSchema::try_from(readable.to_arrow().as_ref().clone()).map_err(datafusion)?;
         let all: Vec<usize> = (0..table.columns.len()).collect();
-        let (mut columns, mut names) = (Vec::new(), Vec::new());
+        let mut columns = Vec::new();
+        let mut names = Vec::new();
         for at in scan.projection.as_ref().unwrap_or(&all) {
             let column = &table.columns[*at];
             let field = &column.field;
@@ -132,7 +133,8 @@ impl RelationLowering<'_> {
         let physical = table.physical();
         let fail = |error: OptionError| table.option_error(error);
         let mut given = DeferredOptions::new(&table.name, &table.options, &physical, &[]);
-        let (capacity, timeout_ms) = (self.settings.lookup_capacity, self.settings.lookup_timeout_ms);
+        let capacity = self.settings.lookup_capacity;
+        let timeout_ms = self.settings.lookup_timeout_ms;
         let parsed = given.sample(|given, options| {
             let (connector, format) = ef_connectors::parse_lookup(given, options)?;
             Ok((connector, format, LookupOptions::parse(options, capacity, timeout_ms)?))
@@ -228,7 +230,8 @@ fn comparisons(
     visible: usize,
 ) -> Result<(Vec<KeyComparison>, Vec<Expr>), PlannerError> {
     let shifted = |expr: Expr| expr.map_columns(&|at| visible + at);
-    let (mut compared, mut conjuncts) = (Vec::new(), Vec::new());
+    let mut compared = Vec::new();
+    let mut conjuncts = Vec::new();
     for (l, r) in &join.on {
         let value = expr::lower(l, join.left.schema())?;
         let r = expr::lower(r, join.right.schema())?.substitute(&right.columns);

@@ -51,7 +51,8 @@ impl RelationLowering<'_> {
         }
         let (kind, is_swapped) = kind(join)?;
         let plans: [&LogicalPlan; 2] = if is_swapped { [&join.right, &join.left] } else { [&join.left, &join.right] };
-        let (mut left, mut right) = (self.plan(plans[0])?, self.plan(plans[1])?);
+        let mut left = self.plan(plans[0])?;
+        let mut right = self.plan(plans[1])?;
         // Compute expensive column expressions in a Calc first, so that one used by both the join condition and the
         // output is evaluated once.
         self.made_if_costly(&mut left)?;

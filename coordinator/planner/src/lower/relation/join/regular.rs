@@ -17,7 +17,8 @@ use ef_proto::schema::DataType;
 
 impl RelationLowering<'_> {
     pub fn regular_join(&mut self, mut inputs: JoinInputs) -> Result<PendingRelation, PlannerError> {
-        let (join, kind) = (inputs.join, inputs.kind);
+        let join = inputs.join;
+        let kind = inputs.kind;
         let mut keys = inputs.keys();
         let excluding = inputs.excluding(&mut keys)?;
         if keys.is_empty() {
@@ -37,8 +38,10 @@ impl RelationLowering<'_> {
             let one = Expr::literal(LiteralValue::Int(1), DataType::Int32);
             keys.push((one.clone(), one));
         }
-        let (left_ttl_ms, right_ttl_ms) = (self.ttl_ms(&inputs.left), self.ttl_ms(&inputs.right));
-        let (left_retracting, right_retracting) = (inputs.left.changelog, inputs.right.changelog);
+        let left_ttl_ms = self.ttl_ms(&inputs.left);
+        let right_ttl_ms = self.ttl_ms(&inputs.right);
+        let left_retracting = inputs.left.changelog;
+        let right_retracting = inputs.right.changelog;
         let matches_nulls = join.null_equality == NullEquality::NullEqualsNull;
         let equal = std::mem::take(&mut inputs.equal);
         let PreparedJoin { both, keys, filter, .. } = inputs.paired(keys, excluding, &[], self)?;
@@ -47,7 +50,8 @@ impl RelationLowering<'_> {
         } else {
             let (l, r) = both.visible.split_at(both.of_left);
             let equal = equal.into_iter().map(|(left, right)| {
-                let (left, right) = (left.map_columns(&|column| l[column]), right.map_columns(&|column| r[column]));
+                let left = left.map_columns(&|column| l[column]);
+                let right = right.map_columns(&|column| r[column]);
                 Expr::binary(BinaryOp::Eq, left, right, DataType::Boolean)
             });
             let times = both.visible.iter().zip(&both.roles).filter(|(_, role)| role.is_time()).map(|(at, _)| *at);

@@ -23,7 +23,8 @@ impl RelationLowering<'_> {
         if left.changelog {
             return Err(takes_no_changelog("a join with FOR SYSTEM_TIME AS OF", node.span));
         }
-        let (windowing, changelog) = (left.windowing.clone(), right.changelog);
+        let windowing = left.windowing.clone();
+        let changelog = right.changelog;
         let is_single_row = changelog && key.is_empty() && subquery::has_one_row(&node.right);
         if changelog && key.is_empty() && !is_single_row {
             let message = "FOR SYSTEM_TIME AS OF a table whose rows are updated needs its key: declare a primary key on \

@@ -76,9 +76,11 @@ impl MaterializedJoinInputs {
     ) -> Result<MaterializedJoinInputs, PlannerError> {
         let names = left.rel.names.iter().chain(&right.rel.names).cloned().collect();
         let roles = left.roles().chain(right.roles()).collect();
-        let (of_left, of_right) = (left.rel.columns.len(), right.rel.columns.len());
+        let of_left = left.rel.columns.len();
+        let of_right = right.rel.columns.len();
         let mut made = |side: JoinInputColumns| side.rel.make_columns(&side.wanted, &mut lowering.graph);
-        let (left, right) = (made(left)?, made(right)?);
+        let left = made(left)?;
+        let right = made(right)?;
         let width = left.schema.len();
         let at_right = right.at[..of_right].iter().map(|at| width + at);
         let visible = left.at[..of_left].iter().copied().chain(at_right).collect();

@@ -20,15 +20,19 @@ fn calls_geo(expr: &Expr) -> bool {
 
 /// Whether a query calls a function such as ST_CONTAINS.
 pub fn uses_geometries(plan: &LogicalPlan) -> bool {
-    let visit = |plan: &LogicalPlan| match plan.expressions().iter().any(calls_geo) {
-        true => Ok(TreeNodeRecursion::Stop),
-        false => Ok(TreeNodeRecursion::Continue),
+    let visit = |plan: &LogicalPlan| {
+        if plan.expressions().iter().any(calls_geo) {
+            Ok(TreeNodeRecursion::Stop)
+        } else {
+            Ok(TreeNodeRecursion::Continue)
+        }
     };
     plan.apply_with_subqueries(visit).is_ok_and(|ended| ended == TreeNodeRecursion::Stop)
 }
 
 fn upstream(graph: &OperatorGraph, ports: &[OutputPort]) -> BTreeSet<NodeId> {
-    let (mut found, mut next) = (BTreeSet::new(), ports.to_vec());
+    let mut found = BTreeSet::new();
+    let mut next = ports.to_vec();
     while let Some(port) = next.pop() {
         if found.insert(port.node) {
             next.extend(graph.nodes[port.node.0].inputs.iter().flatten());
@@ -71,7 +75,9 @@ impl RelationLowering<'_> {
             inputs.plans.reverse();
             inputs.equal.iter_mut().for_each(|(left, right)| std::mem::swap(left, right));
         }
-        let (kind, keys, windowing) = (inputs.kind, inputs.keys(), inputs.left.windowing.clone());
+        let kind = inputs.kind;
+        let keys = inputs.keys();
+        let windowing = inputs.left.windowing.clone();
         let PreparedJoin { mut both, keys, filter, .. } = inputs.paired(keys, None, &[], self)?;
         let join = TemporalJoin {
             outer: kind == JoinKind::Left,

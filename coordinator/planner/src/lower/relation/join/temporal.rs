@@ -84,7 +84,8 @@ impl RelationLowering<'_> {
         let windowing = left.windowing.clone();
         let mut sides = [JoinInputColumns::of(left), JoinInputColumns::of(right)];
         let pairs: Vec<(usize, usize)> = keys.into_iter().map(|pair| push_keys(&mut sides, pair)).collect();
-        let (left_time, right_time) = (sides[0].push(left_time), sides[1].push(version_time));
+        let left_time = sides[0].push(left_time);
+        let right_time = sides[1].push(version_time);
         let passes = passes.map(|passes| sides[1].push(expr::to_type(passes, &DataType::Boolean)));
         let both = MaterializedJoinInputs::make(sides, self)?;
         let passes = passes.map(|passes| Expr::column(both.width() + both.right.at[passes], DataType::Boolean));
@@ -124,9 +125,10 @@ impl RelationLowering<'_> {
         join: TemporalJoin,
     ) -> PendingRelation {
         let ports = std::mem::take(&mut both.right.ports);
-        both.right.ports = match changelog {
-            true => self.graph.as_changelog(ports, &both.right.schema),
-            false => self.graph.with_op(ports, &both.right.schema),
+        both.right.ports = if changelog {
+            self.graph.as_changelog(ports, &both.right.schema)
+        } else {
+            self.graph.with_op(ports, &both.right.schema)
         };
         let kind = if node.outer { JoinKind::Left } else { JoinKind::Inner };
         let mut out = both.joined(kind, OperatorKind::TemporalJoin(join), false, &mut self.graph);

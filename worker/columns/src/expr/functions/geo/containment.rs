@@ -56,17 +56,20 @@ fn edges(geometry: &Geometry) -> Vec<Line> {
 
 /// Where each piece of the edges of `geometry` lies relative to `other`.
 fn positions(geometry: &Geometry, other: &Geometry) -> Vec<CoordPos> {
-    let (borders, mut found) = (edges(other), Vec::new());
+    let borders = edges(other);
+    let mut found = Vec::new();
     for edge in edges(geometry) {
         let Coord { x, y } = edge.delta();
         let fraction =
             |at: Coord| if x.abs() > y.abs() { (at.x - edge.start.x) / x } else { (at.y - edge.start.y) / y };
-        let (mut cuts, mut shared) = (vec![0.0, 1.0], Vec::new());
+        let mut cuts = vec![0.0, 1.0];
+        let mut shared = Vec::new();
         for meeting in borders.iter().filter_map(|border| line_intersection(edge, *border)) {
             match meeting {
                 LineIntersection::SinglePoint { intersection, .. } => cuts.push(fraction(intersection)),
                 LineIntersection::Collinear { intersection } => {
-                    let (a, b) = (fraction(intersection.start), fraction(intersection.end));
+                    let a = fraction(intersection.start);
+                    let b = fraction(intersection.end);
                     cuts.extend([a, b]);
                     shared.push(a.min(b)..=a.max(b));
                 }
@@ -76,9 +79,10 @@ fn positions(geometry: &Geometry, other: &Geometry) -> Vec<CoordPos> {
         cuts.dedup();
         // The middle of a shared piece is rounded, and may miss the edge that it lies on.
         found.extend(cuts.windows(2).map(|ends| ends[0].midpoint(ends[1])).map(|middle| {
-            match shared.iter().any(|piece| piece.contains(&middle)) {
-                true => CoordPos::OnBoundary,
-                false => other.coordinate_position(&(edge.start + edge.delta() * middle)),
+            if shared.iter().any(|piece| piece.contains(&middle)) {
+                CoordPos::OnBoundary
+            } else {
+                other.coordinate_position(&(edge.start + edge.delta() * middle))
             }
         }));
     }
@@ -88,7 +92,8 @@ fn positions(geometry: &Geometry, other: &Geometry) -> Vec<CoordPos> {
 /// A point inside a polygon, right beside one of its edges.
 fn inner_point(polygon: &Geometry) -> Option<Coord> {
     let beside = |edge: Line| {
-        let (middle, step) = ((edge.start + edge.end) / 2.0, Coord { x: -edge.dy(), y: edge.dx() } * 1e-6);
+        let middle = (edge.start + edge.end) / 2.0;
+        let step = Coord { x: -edge.dy(), y: edge.dx() } * 1e-6;
         [middle + step, middle - step]
     };
     edges(polygon).into_iter().flat_map(beside).find(|point| polygon.contains(point))

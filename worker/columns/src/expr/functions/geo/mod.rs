@@ -38,8 +38,10 @@ pub(super) fn kernel(function: Builtin) -> Kernel {
 
 /// ST_POINT. The result is NULL for a position that is not on earth, as receivers report before their first fix.
 fn points(args: &[ColumnOrConstant], rows: usize) -> Result<ArrayRef, String> {
-    let (longitudes, latitudes) = (args[0].cells::<Float64Array>(), args[1].cells::<Float64Array>());
-    let (mut out, mut bytes) = (BinaryBuilder::new(), Vec::new());
+    let longitudes = args[0].cells::<Float64Array>();
+    let latitudes = args[1].cells::<Float64Array>();
+    let mut out = BinaryBuilder::new();
+    let mut bytes = Vec::new();
     for row in 0..rows {
         let point =
             longitudes.get(row).zip(latitudes.get(row)).map(Point::from).filter(|point| wkb::is_on_earth(point.0));
@@ -52,7 +54,8 @@ fn points(args: &[ColumnOrConstant], rows: usize) -> Result<ArrayRef, String> {
 
 /// ST_GEOMFROMGEOJSON. After a join the same few strings repeat, so each is parsed once per batch.
 fn parse_all(args: &[ColumnOrConstant], rows: usize) -> Result<ArrayRef, String> {
-    let (strings, mut out) = (args[0].texts(), BinaryBuilder::new());
+    let strings = args[0].texts();
+    let mut out = BinaryBuilder::new();
     let mut parsed: HashMap<&str, Vec<u8>> = HashMap::new();
     for row in 0..rows {
         match strings.get(row).map(|json| parsed.entry(json)) {
@@ -161,7 +164,8 @@ impl AreaIndex {
 
     /// Appends the rows of the areas that contain `place` to `found`, in ascending order.
     pub fn containing(&self, place: &[u8], found: &mut Vec<u32>) -> Result<(), String> {
-        let (place, before) = (wkb::read(place)?, found.len());
+        let place = wkb::read(place)?;
+        let before = found.len();
         let Some(vertex) = place.coords_iter().next() else { return Ok(()) };
         let near = self.0.locate_in_envelope_intersecting(AABB::from_point(vertex.into()));
         found.extend(near.filter(|area| contains(&area.data.1, &place)).map(|area| area.data.0));

@@ -24,7 +24,8 @@ pub(super) fn kernel(function: Builtin, types: &[DataType], literals: &LiteralAr
         Builtin::JsonString => {
             let form = JsonValueWriter::of(&types[0])?;
             Ok(Box::new(move |args, rows| {
-                let (column, mut scratch) = (args[0].to_array(rows), Vec::new());
+                let column = args[0].to_array(rows);
+                let mut scratch = Vec::new();
                 build_texts(rows, |row, out| {
                     if is_null(&column, row) {
                         return Ok(false);
@@ -67,7 +68,8 @@ fn is_null(column: &ArrayRef, row: usize) -> bool {
 
 /// The strings in one row of a list column; empty if that row is NULL.
 fn items(lists: &ListArray, row: usize) -> impl Iterator<Item = Option<&str>> {
-    let (offsets, texts) = (lists.value_offsets(), lists.values().as_string_opt::<i32>());
+    let offsets = lists.value_offsets();
+    let texts = lists.values().as_string_opt::<i32>();
     let places = if lists.is_valid(row) { offsets[row] as usize..offsets[row + 1] as usize } else { 0..0 };
     places.map(move |at| texts.filter(|texts| texts.is_valid(at)).map(|texts| texts.value(at)))
 }

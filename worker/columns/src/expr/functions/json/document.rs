@@ -28,7 +28,10 @@ fn is_flat(text: &str) -> bool {
 }
 
 fn levels(text: &str) -> usize {
-    let (mut level, mut deepest, mut in_string, mut is_escaped) = (0usize, 0, false, false);
+    let mut level = 0usize;
+    let mut deepest = 0;
+    let mut in_string = false;
+    let mut is_escaped = false;
     for byte in text.bytes() {
         match byte {
             _ if is_escaped => is_escaped = false,
@@ -138,10 +141,7 @@ impl<'de> Visitor<'de> for Field<'_> {
     fn visit_map<A: MapAccess<'de>>(self, mut map: A) -> Result<Self::Value, A::Error> {
         let mut found = None;
         while let Some(is_it) = map.next_key_seed(KeyEquals(self.0))? {
-            match is_it {
-                true => found = Some(map.next_value()?),
-                false => drop(map.next_value::<IgnoredAny>()?),
-            }
+            if is_it { found = Some(map.next_value()?) } else { drop(map.next_value::<IgnoredAny>()?) }
         }
         Ok(found)
     }

@@ -74,7 +74,8 @@ impl DocumentIndex {
             return None;
         }
         for step in steps {
-            let (outer, end) = (&self.values[at], self.values[at].next as usize);
+            let outer = &self.values[at];
+            let end = self.values[at].next as usize;
             let within = |at: usize| (at < end).then_some(at);
             let mut members = std::iter::successors(within(at + 1), |at| within(self.values[*at].next as usize));
             let member = match (step, bytes(&outer.text)[0]) {

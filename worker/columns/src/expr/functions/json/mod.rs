@@ -70,7 +70,9 @@ fn word<'a>(args: &'a [ColumnOrConstant], at: usize, row: usize, default: &'stat
 fn value(literals: &LiteralArguments) -> Result<Kernel, String> {
     let fixed = literals.text(1).map(JsonPath::parse).transpose()?;
     Ok(Box::new(move |args, rows| {
-        let (texts, paths, index) = (args[0].texts(), args[1].texts(), DocumentIndex::of(args[0].array()));
+        let texts = args[0].texts();
+        let paths = args[1].texts();
+        let index = DocumentIndex::of(args[0].array());
         let mut prepared = ParsedArgumentCache::new(fixed.as_ref(), JsonPath::parse);
         build_texts(rows, |row, out| {
             let Some((text, path)) = texts.get(row).zip(paths.get(row)) else { return Ok(false) };
@@ -94,7 +96,9 @@ fn value(literals: &LiteralArguments) -> Result<Kernel, String> {
 fn query(literals: &LiteralArguments) -> Result<Kernel, String> {
     let fixed = literals.text(1).map(JsonPath::parse).transpose()?;
     Ok(Box::new(move |args, rows| {
-        let (texts, paths, index) = (args[0].texts(), args[1].texts(), DocumentIndex::of(args[0].array()));
+        let texts = args[0].texts();
+        let paths = args[1].texts();
+        let index = DocumentIndex::of(args[0].array());
         let mut prepared = ParsedArgumentCache::new(fixed.as_ref(), JsonPath::parse);
         build_texts(rows, |row, out| {
             let Some((text, path)) = texts.get(row).zip(paths.get(row)) else { return Ok(false) };
@@ -147,7 +151,8 @@ fn query(literals: &LiteralArguments) -> Result<Kernel, String> {
 
 /// Splits a JSON array into its items: strings without their quotes, and other values as JSON. NULL for anything else.
 fn items(args: &[ColumnOrConstant], rows: usize) -> Result<ArrayRef, String> {
-    let (mut out, mut item) = (ListBuilder::new(StringBuilder::new()), Vec::new());
+    let mut out = ListBuilder::new(StringBuilder::new());
+    let mut item = Vec::new();
     for row in 0..rows {
         let list = args[0].texts().get(row).and_then(document::read);
         let list = list.filter(|list| document::kind(list) == JsonValueKind::List);
@@ -174,7 +179,9 @@ fn write_list(values: &[&RawValue], out: &mut Vec<u8>) {
 fn exists(literals: &LiteralArguments) -> Result<Kernel, String> {
     let fixed = literals.text(1).map(JsonPath::parse).transpose()?;
     Ok(Box::new(move |args, rows| {
-        let (texts, paths, index) = (args[0].texts(), args[1].texts(), DocumentIndex::of(args[0].array()));
+        let texts = args[0].texts();
+        let paths = args[1].texts();
+        let index = DocumentIndex::of(args[0].array());
         let mut prepared = ParsedArgumentCache::new(fixed.as_ref(), JsonPath::parse);
         let mut out = BooleanArray::builder(rows);
         for row in 0..rows {

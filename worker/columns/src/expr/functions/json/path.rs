@@ -119,7 +119,8 @@ impl Step {
             Step::Key(_) | Step::Index(_) => self.of(at).into_iter().collect(),
             Step::Each => inside(at),
             Step::Below => {
-                let (mut found, mut waiting) = (Vec::new(), vec![at]);
+                let mut found = Vec::new();
+                let mut waiting = vec![at];
                 while let Some(next) = waiting.pop() {
                     found.push(next);
                     waiting.extend(inside(next).into_iter().rev());
@@ -233,7 +234,8 @@ fn bracket(text: &str, levels: usize) -> Option<(Step, &str)> {
 /// Parses a single- or double-quoted string and returns the remaining input.
 fn quoted(text: &str) -> Option<(String, &str)> {
     let quote = text.chars().next().filter(|c| matches!(c, '\'' | '"'))?;
-    let (mut inside, mut is_escaped) = (String::new(), false);
+    let mut inside = String::new();
+    let mut is_escaped = false;
     for (at, c) in text.char_indices().skip(1) {
         match c {
             _ if is_escaped => {
@@ -270,7 +272,8 @@ fn joined<'t>(
 }
 
 fn one(text: &str, levels: usize) -> Option<(PathFilter, &str)> {
-    let (text, levels) = (text.trim_start(), levels.checked_sub(1)?);
+    let text = text.trim_start();
+    let levels = levels.checked_sub(1)?;
     if let Some(after) = text.strip_prefix('!') {
         let (test, after) = one(after, levels)?;
         return Some((PathFilter::Not(Box::new(test)), after));

@@ -92,8 +92,8 @@ pub(crate) fn element(key: &DataType) -> Kernel {
     let key = key.clone();
     Box::new(move |args, rows| {
         let texts = args[0].texts();
-        let (names, places) =
-            (if key == DataType::String { Some(args[1].texts()) } else { None }, I64Reader::of(&args[1], &key));
+        let names = if key == DataType::String { Some(args[1].texts()) } else { None };
+        let places = I64Reader::of(&args[1], &key);
         build_texts(rows, |row, out| {
             let Some(text) = texts.get(row) else { return Ok(false) };
             let value = document::read(text).ok_or_else(|| format!("{} is not JSON", super::excerpt(text)))?;

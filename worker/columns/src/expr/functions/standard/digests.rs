@@ -17,7 +17,8 @@ pub(super) fn hash<D: Digest>(bytes: &[u8], out: &mut Vec<u8>) {
 
 pub(super) fn kernel(hash: DigestFn) -> Kernel {
     Box::new(move |args, rows| {
-        let (mut builder, mut digest) = (BinaryBuilder::new(), Vec::new());
+        let mut builder = BinaryBuilder::new();
+        let mut digest = Vec::new();
         for bytes in &binary(&args[0], rows) {
             digest.clear();
             builder.append_option(bytes.map(|bytes| hash(bytes, &mut digest)).and(Some(&digest)));

@@ -45,23 +45,22 @@ pub(super) fn cased(ascii: fn(&mut [u8]), write: StringFn) -> Kernel {
 }
 
 fn push(c: char, out: &mut Vec<u8>) {
-    match c.is_ascii() {
-        true => out.push(c as u8),
-        false => out.extend_from_slice(c.encode_utf8(&mut [0; 4]).as_bytes()),
-    }
+    if c.is_ascii() { out.push(c as u8) } else { out.extend_from_slice(c.encode_utf8(&mut [0; 4]).as_bytes()) }
 }
 
 pub(super) fn upper(args: &[&str], out: &mut Vec<u8>) {
-    match args[0].is_ascii() {
-        true => out.extend(args[0].bytes().map(|byte| byte.to_ascii_uppercase())),
-        false => out.extend_from_slice(args[0].to_uppercase().as_bytes()),
+    if args[0].is_ascii() {
+        out.extend(args[0].bytes().map(|byte| byte.to_ascii_uppercase()))
+    } else {
+        out.extend_from_slice(args[0].to_uppercase().as_bytes())
     }
 }
 
 pub(super) fn lower(args: &[&str], out: &mut Vec<u8>) {
-    match args[0].is_ascii() {
-        true => out.extend(args[0].bytes().map(|byte| byte.to_ascii_lowercase())),
-        false => out.extend_from_slice(args[0].to_lowercase().as_bytes()),
+    if args[0].is_ascii() {
+        out.extend(args[0].bytes().map(|byte| byte.to_ascii_lowercase()))
+    } else {
+        out.extend_from_slice(args[0].to_lowercase().as_bytes())
     }
 }
 
@@ -78,9 +77,10 @@ pub(super) fn trim<const START: bool, const END: bool>(args: &[&str], out: &mut 
 pub(super) fn capitalize(args: &[&str], out: &mut Vec<u8>) {
     let mut is_in_word = false;
     for c in args[0].chars() {
-        match is_in_word {
-            true => c.to_lowercase().for_each(|c| push(c, out)),
-            false => c.to_uppercase().for_each(|c| push(c, out)),
+        if is_in_word {
+            c.to_lowercase().for_each(|c| push(c, out))
+        } else {
+            c.to_uppercase().for_each(|c| push(c, out))
         }
         is_in_word = c.is_alphanumeric();
     }
@@ -88,7 +88,9 @@ pub(super) fn capitalize(args: &[&str], out: &mut Vec<u8>) {
 
 /// REPLACE. An empty search string matches nowhere.
 pub(super) fn replace(args: &[&str], out: &mut Vec<u8>) {
-    let (text, old, new) = (args[0].as_bytes(), args[1].as_bytes(), args[2].as_bytes());
+    let text = args[0].as_bytes();
+    let old = args[1].as_bytes();
+    let new = args[2].as_bytes();
     let mut rest = text;
     while !old.is_empty()
         && let Some(at) = memchr::memmem::find(rest, old)
@@ -107,7 +109,8 @@ pub(super) fn reverse(args: &[&str], out: &mut Vec<u8>) {
 /// TRANSLATE: replaces each character that occurs in the second argument with the character at the same position in the
 /// third, or removes it if the third is too short. A character's first occurrence counts.
 pub(super) fn translate(args: &[&str], out: &mut Vec<u8>) {
-    let (from, to) = (args[1], args[2]);
+    let from = args[1];
+    let to = args[2];
     let is_ascii = from.is_ascii() && to.is_ascii();
     for c in args[0].chars() {
         let translated = match from.find(c) {
@@ -131,7 +134,8 @@ pub(super) fn first_code() -> Kernel {
 /// The 1-based position of the second string in the first; 0 if it does not occur.
 pub(super) fn position() -> Kernel {
     Box::new(|args, rows| {
-        let (texts, parts) = (args[0].texts(), args[1].texts());
+        let texts = args[0].texts();
+        let parts = args[1].texts();
         let fixed = if args[1].is_constant() { parts.get(0).map(Finder::new) } else { None };
         build::<Int32Type>(rows, &DataType::Int32, |row| {
             let Some((text, part)) = texts.get(row).zip(parts.get(row)) else { return Ok(None) };
@@ -146,7 +150,8 @@ pub(super) fn position() -> Kernel {
 
 pub(super) fn test(passes: fn(&str, &str) -> bool) -> Kernel {
     Box::new(move |args, rows| {
-        let (texts, parts) = (args[0].texts(), args[1].texts());
+        let texts = args[0].texts();
+        let parts = args[1].texts();
         let passed: BooleanArray = (0..rows).map(|row| Some(passes(texts.get(row)?, parts.get(row)?))).collect();
         Ok(Arc::new(passed))
     })

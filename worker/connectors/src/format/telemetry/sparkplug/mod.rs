@@ -131,7 +131,8 @@ fn session(payload: &Payload<'_>) -> Option<u64> {
 }
 
 fn declared(payload: &Payload<'_>) -> FieldParseResult<Birth> {
-    let (mut birth, mut bytes) = (Birth { session: session(payload), ..Birth::default() }, 0);
+    let mut birth = Birth { session: session(payload), ..Birth::default() };
+    let mut bytes = 0;
     visit(&payload.metrics, (b"", 0), None, &mut |name, metric| {
         bytes += name.len();
         let name = String::from_utf8_lossy(name).into_owned();
@@ -148,7 +149,8 @@ fn text(text: &[u8]) -> Cell<'_> {
 
 impl SparkplugParser {
     pub fn new(schema: &Schema, options: SparkplugOptions, writer: CellWriter) -> Result<SparkplugParser> {
-        let (positions, births) = (positions(schema, &SPARKPLUG_COLUMNS)?, Births::default());
+        let positions = positions(schema, &SPARKPLUG_COLUMNS)?;
+        let births = Births::default();
         Ok(SparkplugParser {
             positions,
             writer,
@@ -247,7 +249,8 @@ impl SparkplugParser {
         nulled: &mut NulledFields,
     ) -> FieldParseResult<usize> {
         let birth = self.births.get(&self.key);
-        let (mut rows, mut bytes) = (0, 0);
+        let mut rows = 0;
+        let mut bytes = 0;
         let mut put_row = |device: &str, name: &[u8], metric: &Metric<'_>| {
             (rows, bytes) = (rows + 1, bytes + self.key.len() + device.len() + name.len());
             check_expansion(bytes)?;

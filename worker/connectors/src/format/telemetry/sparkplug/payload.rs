@@ -201,7 +201,9 @@ fn write_data_set(bytes: &[u8], json: &mut Vec<u8>) -> FieldParseResult<()> {
     // Two bytes may be a cell.
     check_expansion(bytes.len() / 2 * size_of::<Cell>())?;
 
-    let (mut names, mut types, mut rows) = (Vec::new(), Vec::new(), Vec::new());
+    let mut names = Vec::new();
+    let mut types = Vec::new();
+    let mut rows = Vec::new();
     fields(bytes, |field, value| {
         match (field, value) {
             (2, WireValue::Bytes(name)) => names.push(Cell::Text(name)),
@@ -220,7 +222,8 @@ fn write_data_set(bytes: &[u8], json: &mut Vec<u8>) -> FieldParseResult<()> {
         let mut cells = Vec::new();
         fields(row, |field, element| {
             let (1, WireValue::Bytes(element)) = (field, element) else { return Ok(()) };
-            let (datatype, mut cell) = (types.get(cells.len()).copied().unwrap_or(0), Cell::Null);
+            let datatype = types.get(cells.len()).copied().unwrap_or(0);
+            let mut cell = Cell::Null;
             fields(element, |position, value| {
                 match MetricValue::of(position, value) {
                     Some(MetricValue::Integer(bits)) => cell = number(bits, datatype),
@@ -282,7 +285,8 @@ impl<'a> Metric<'a> {
 
     #[inline(always)]
     fn read(bytes: &'a [u8]) -> FieldParseResult<Metric<'a>> {
-        let (mut metric, mut is_null) = (Metric::default(), false);
+        let mut metric = Metric::default();
+        let mut is_null = false;
         fields(bytes, |field, value| {
             match (field, value) {
                 (1, WireValue::Bytes(name)) => metric.name = name,

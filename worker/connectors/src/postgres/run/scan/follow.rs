@@ -97,7 +97,8 @@ impl FollowingScan {
     /// Adds a warning if new rows may appear below the position.
     async fn warn_of_missed_rows(&mut self, declared: &ScanDeclaration) -> CallResult<()> {
         let TableReader { table, serial, order, .. } = &self.reader;
-        let (name, has_delay) = (&order[0].name, self.settings.delay_ms > 0);
+        let name = &order[0].name;
+        let has_delay = self.settings.delay_ms > 0;
         let hidden: Option<String> = self.catalog(HIDDEN_WRITERS).await?[0].get(0);
         let notice = if declared.growing(table, serial)? != order.first() {
             format!(
@@ -244,7 +245,8 @@ impl FollowingScan {
         let Some(evidence) = ResetEvidence::gather(&self.reader, &position.after, previous, files).await? else {
             return Ok(position.clone());
         };
-        let (name, table) = (&self.reader.order[0].name, &self.reader.table.name);
+        let name = &self.reader.order[0].name;
+        let table = &self.reader.table.name;
         let what = format!(
             "column `{name}` of {table} has gone back to lower values: there are new rows at or below {at}, the value up to \
              which the table was already read"

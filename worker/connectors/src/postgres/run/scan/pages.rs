@@ -71,7 +71,8 @@ impl TableReader {
         // Sorted, so that the checksum of a cursor does not depend on the order in which the columns are declared.
         let mut fields = declared.fields.clone();
         fields.sort_by(|a, b| a.name.cmp(&b.name));
-        let (row, rows) = (json_row(&table, &fields)?, format!("FROM {} t WHERE {range}", table.name));
+        let row = json_row(&table, &fields)?;
+        let rows = format!("FROM {} t WHERE {range}", table.name);
         let selection = declared.primary_key.is_empty().then(|| hash_bytes(row.as_bytes()));
         Ok(TableReader { selection, session, table, serial, order, row, rows, fetch_rows: settings.fetch_rows })
     }
@@ -99,14 +100,16 @@ impl TableReader {
 
     /// The error for a row that has no place in the order.
     pub fn null_error(&self, column: usize) -> PostgresCallError {
-        let (name, table) = (&self.order[column].name, &self.table.name);
+        let name = &self.order[column].name;
+        let table = &self.table.name;
         let what = format!("a row of {table} has NULL in `{name}`, by which the rows are read");
         Error::invalid(format!("{what}; expected a value in every row, or another 'scan.column'")).into()
     }
 
     /// The FROM and WHERE clauses for the rows after the position and up to the bound, and their parameters.
     fn between<'a>(&self, after: &'a [String], bound: &'a ScanBound) -> (String, Vec<&'a String>) {
-        let (first, compared) = (self.order[0].of_t(), if bound.inclusive { "<=" } else { "<" });
+        let first = self.order[0].of_t();
+        let compared = if bound.inclusive { "<=" } else { "<" };
         let mut rows = format!("{} AND {first} {compared} {}", self.rows, self.scan_value(1));
         let later = format!("({}) > ({})", self.ordering(""), self.order_values(2));
         if !after.is_empty() && self.order[1..].iter().all(|column| column.not_null) {
@@ -127,7 +130,8 @@ impl TableReader {
     /// Reads the next page of rows. If no row up to `bound` is left, the page's position is marked as ended.
     pub async fn page(&self, position: &ScanPosition, bound: &ScanBound) -> CallResult<ScanPage> {
         let (rows, values) = self.between(&position.after, bound);
-        let (order, width) = (self.ordering(""), self.order.len());
+        let order = self.ordering("");
+        let width = self.order.len();
         // The declared PRIMARY KEY is not enforced, so only an index shows that no two rows are equal in the order.
         let is_unique = self.table.is_unique(&self.order);
         // Equal rows have the same rank. Their text may differ, as that of 1.0 and 1.00 does.

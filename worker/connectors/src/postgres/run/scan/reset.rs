@@ -37,8 +37,10 @@ impl ResetEvidence {
         previous: Option<&ScanAnchor>,
         files: &StorageFiles,
     ) -> CallResult<Option<Self>> {
-        let (column, rows) = (reader.order[0].of_t(), &reader.rows);
-        let (earlier, position) = (reader.scan_value(1), reader.scan_value(2));
+        let column = reader.order[0].of_t();
+        let rows = &reader.rows;
+        let earlier = reader.scan_value(1);
+        let position = reader.scan_value(2);
         let version = if reader.table.has_row_versions { "t.xmin::text" } else { "''" };
         let sql = format!(
             "SELECT {column}::text, {version}, {column} > {earlier}, NOT EXISTS (SELECT {rows} AND {column} >= {position}) \

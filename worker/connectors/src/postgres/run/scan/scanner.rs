@@ -73,7 +73,8 @@ impl TableScanner {
     /// Starts the thread. `table` is the table's name in the SQL.
     pub fn start(self, table: &str) -> Result<ScanThread, Error> {
         // One page is queued for the task, so that it is read while another is processed.
-        let ((sender, events), (left, leaves)) = (sync_channel(1), sync_channel(0));
+        let (sender, events) = sync_channel(1);
+        let (left, leaves) = sync_channel(0);
         let thread = std::thread::Builder::new().name(format!("postgres {table}"));
         thread
             .spawn(move || self.run(&sender, &leaves))
@@ -83,15 +84,18 @@ impl TableScanner {
 
     /// Runs until the table is read, or the source is dropped, which disconnects `left`.
     fn run(mut self, events: &SyncSender<ScanEvent>, left: &Receiver<()>) {
-        let (mut scan, mut pending, mut warned) = (None, None, Vec::new());
+        let mut scan = None;
+        let mut pending = None;
+        let mut warned = Vec::new();
         let mut attempts = RetryAttempts::new(RetryPolicy { retries_max: None });
         let waits = |ms| matches!(left.recv_timeout(Duration::from_millis(ms)), Err(RecvTimeoutError::Timeout));
         while !self.position.ended {
             let wait_ms = match self.step(&mut scan, &mut pending) {
                 Ok(ScanStep { page, notices, wait_ms }) => {
-                    match pending.as_ref().is_some_and(PendingBound::is_overdue) {
-                        true => self.server.meets(SubtaskStallKind::Server, self.dialler.with_server(HELD_UP)),
-                        false => self.server.clear(),
+                    if pending.as_ref().is_some_and(PendingBound::is_overdue) {
+                        self.server.meets(SubtaskStallKind::Server, self.dialler.with_server(HELD_UP))
+                    } else {
+                        self.server.clear()
                     }
                     attempts.failures = 0;
                     if let Some(page) = &page {

@@ -34,10 +34,12 @@ impl SnapshotScan {
 
     pub async fn step(&mut self) -> CallResult<ScanStep> {
         const CHECKSUM: &str = "sum(hashtextextended(r, 0))";
-        let (session, rows) = (&self.reader.session, &self.rows);
+        let session = &self.reader.session;
+        let rows = &self.rows;
         let sql = format!("SELECT coalesce({CHECKSUM}, 0)::text, coalesce(sum(octet_length(r)), 0) FROM {rows}");
         let summary = session.read_typed(&sql, &[]).await?;
-        let (checksum, bytes): (String, i64) = (summary[0].get(0), summary[0].get(1));
+        let checksum: String = summary[0].get(0);
+        let bytes: i64 = summary[0].get(1);
         if bytes > TABLE_BYTES_MAX {
             return Err(Error::invalid(format!(
                 "{} has {} MiB as JSON, and 'scan.mode' = 'snapshot' reads at most {} MiB; use a lookup join, or change \
