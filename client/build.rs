@@ -15,9 +15,11 @@ fn commit() -> Option<String> {
     if let Ok(commit) = std::env::var("EDGEFLOW_COMMIT") {
         return Some(commit);
     }
+
     // Check that git tracks this source tree: if it was unpacked inside an unrelated repository, that repository's
     // commit must not be reported.
     git(&["ls-files", "--error-unmatch", "build.rs"])?;
+
     // Watch the reflog, to which every commit and checkout appends. Watch only files that exist: for a missing one,
     // cargo would rerun this script on every build.
     for file in ["HEAD", "logs/HEAD"] {

@@ -6,6 +6,7 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
     // Compile the messages that are stored or shared before the gRPC services, which refer to those messages by their
     // module path in this crate.
     let messages = protox::compile(["proto/checkpoint.proto", "proto/plan.proto"], ["proto"])?;
+
     // Use sorted maps, so that a message has a deterministic encoding.
     tonic_prost_build::configure().btree_map(".").compile_fds(messages)?;
     let files = [
@@ -22,6 +23,7 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
         "proto/peers.proto",
         "proto/site.proto",
     ];
+
     let services = protox::compile(files, ["proto"])?;
     std::fs::write(std::path::Path::new(&std::env::var("OUT_DIR")?).join("methods.rs"), methods(&services))?;
     tonic_prost_build::configure()

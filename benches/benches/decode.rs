@@ -25,6 +25,7 @@ fn decode(decoder: &mut dyn RowDecoder, input: &[u8]) -> usize {
     let form =
         decoder.examine(head).expect("rows of the schema").expect("the format is detected at the end of the input");
     decoder.begin(&Arc::new(form), DecodeStartPosition::default());
+
     let mut at = 0;
     let mut rows = 0;
     loop {

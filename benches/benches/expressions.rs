@@ -75,6 +75,7 @@ fn own_functions(c: &mut Criterion, path: &str) {
         eprintln!("{} is missing: skipping user-defined functions", module.display());
         return;
     }
+
     let module = module.to_string_lossy();
     let mut group = c.benchmark_group("functions");
     for (name, ty, select) in [

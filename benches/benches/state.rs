@@ -32,14 +32,17 @@ fn benches(c: &mut Criterion) {
     let keys = keys();
     let mut rocks = store(StateBackendKind::RocksDb, folder.path());
     put(rocks.as_mut(), &keys);
+
     let mut group = c.benchmark_group("state");
     group.sampling_mode(SamplingMode::Flat);
     group.throughput(Throughput::Elements(KEYS));
     group.bench_function("rocksdb/put", |b| b.iter(|| put(rocks.as_mut(), &keys)));
+
     // Take every 12th key, so that each batched lookup spans the whole database, as the keys of a real batch do.
     let step = KEYS as usize / LOOKUPS;
     let rounds: Vec<Vec<&[u8]>> =
         (0..step).map(|from| keys.iter().skip(from).step_by(step).map(Vec::as_slice).collect()).collect();
+
     group.bench_function("rocksdb/get_many", |b| {
         b.iter(|| {
             let mut found = 0;
@@ -53,12 +56,14 @@ fn benches(c: &mut Criterion) {
             assert_eq!(found as u64, KEYS);
         })
     });
+
     group.bench_function("rocksdb/snapshot after put", |b| {
         b.iter(|| {
             put(rocks.as_mut(), &keys);
             rocks.snapshot().expect("a snapshot").files.len()
         })
     });
+
     let mut memory = store(StateBackendKind::Memory, folder.path());
     group.bench_function("checkpoint entries", |b| {
         b.iter(|| {

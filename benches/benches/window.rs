@@ -20,6 +20,7 @@ fn windows(c: &mut Criterion) {
     let path = sensor::file(folder.path(), ROWS).expect("a sensor file");
     let mut group = c.benchmark_group("window");
     group.sampling_mode(SamplingMode::Flat);
+
     for (name, query) in [("tumble 5 s", "tumble"), ("hop 1 min by 5 s", "hop"), ("session 10 s of silence", "session")]
     {
         let text = sql::sensor(&path.to_string_lossy(), query).expect("a query of the workload");
@@ -78,10 +79,12 @@ fn groups(c: &mut Criterion) {
         let mut store = store(backend, &folder.path().join("db"));
         let mut operator = stage.operator();
         operator.restore(store.as_mut(), &[]).expect("nothing to restore");
+
         let mut next = 0;
         while next < rows.len() {
             feed(operator.as_mut(), &rows, &mut next, store.as_mut());
         }
+
         group.throughput(Throughput::Elements((BATCHES * rows[0].num_rows()) as u64));
         group.bench_function(name, |b| {
             b.iter(|| {

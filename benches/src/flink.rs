@@ -14,6 +14,7 @@ pub fn run(sql: &Path, variables: &[(&str, String)]) -> Result<JobResourceUsage>
     let done = command.stderr(Stdio::inherit()).output()?;
     let said = String::from_utf8_lossy(&done.stdout);
     ensure!(done.status.success(), "{} has failed: {said}", script.display());
+
     let measurements: BTreeMap<&str, f64> = said
         .split_whitespace()
         .filter_map(|pair| pair.split_once('='))

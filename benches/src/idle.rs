@@ -24,6 +24,7 @@ pub fn measure(scratch: &Path, outputs: usize, seconds: u64) -> Result<u64> {
     for home in &homes {
         std::fs::create_dir_all(home.join("in"))?;
     }
+
     let grpc = format!("{}:7070", cloud.ip);
     let http = format!("{}:7071", cloud.ip);
     let _cloud = serve(&cloud, &homes[0], &["--listen", &grpc, "--http", &http])?;
@@ -35,12 +36,14 @@ pub fn measure(scratch: &Path, outputs: usize, seconds: u64) -> Result<u64> {
         ensure!(done.status.success(), "efctl {}: {}", args.join(" "), String::from_utf8_lossy(&done.stderr));
         Ok(String::from_utf8(done.stdout)?)
     };
+
     let token = above(&["token", "create", "--role", "site"])?;
     let _site = serve(&site, &homes[1], &["--parent", &grpc, "--join", token.trim(), "--site", "plant-a/line-1"])?;
     if outputs > 0 {
         std::fs::write(homes[0].join("job.sql"), silent_job(&homes[1].join("in"), outputs)?)?;
         above(&["submit", "job.sql"])?;
     }
+
     let mut runs = false;
     for _ in 0..PATIENCE.as_secs() {
         let sites: Value = serde_json::from_str(&above(&["get", "sites", "-o", "json"])?)?;
@@ -51,6 +54,7 @@ pub fn measure(scratch: &Path, outputs: usize, seconds: u64) -> Result<u64> {
         }
         std::thread::sleep(Duration::from_secs(1));
     }
+
     ensure!(runs, "the site does not run the job");
     std::thread::sleep(SETTLES);
     let before = passed(&site)?;
@@ -79,6 +83,7 @@ fn silent_job(input: &Path, outputs: usize) -> Result<String> {
            'tier' = 'gateway');\n",
         input.display()
     );
+
     for output in 0..outputs {
         writeln!(
             sql,

@@ -30,12 +30,14 @@ impl KuiperProcess {
         for folder in ["bin", "data", "log", "plugins"] {
             std::fs::create_dir_all(home.join(folder))?;
         }
+
         let program = home.join("bin/kuiperd");
         let program_bytes = std::fs::copy(built.join("kuiperd"), &program).context("no `kuiperd` in --ekuiper")?;
         ensure!(
             Command::new("cp").arg("-r").arg(built.join("etc")).arg(home).status()?.success(),
             "no `etc` in --ekuiper"
         );
+
         let port = free_port()?;
         let mut command = Command::new(program);
         command.current_dir(home).env("KuiperBaseKey", home);
@@ -51,12 +53,14 @@ impl KuiperProcess {
         ] {
             command.env(key, value);
         }
+
         let kuiper = KuiperProcess { process: TestProcess::start("kuiperd", command, home)?, program_bytes, port };
         let answers = wait::until(PATIENCE, || kuiper.ask("GET /rules", &Value::Null).is_ok());
         ensure!(answers, "eKuiper does not answer\n{}", kuiper.process.tail(10));
         let stream = r#"CREATE STREAM sensor (device_id STRING, ts BIGINT, temperature FLOAT, vibration FLOAT, pressure FLOAT)
             WITH (DATASOURCE = "sensors/#", FORMAT = "json", TIMESTAMP = "ts")"#;
         kuiper.ask("POST /streams", &json!({ "sql": stream }))?;
+
         let rule = json!({
             "id": "pump",
             "sql": "SELECT device_id, window_start() AS window_start, count(*) AS n, avg(temperature) AS mean,
@@ -70,6 +74,7 @@ impl KuiperProcess {
                 "planOptimizeStrategy": { "enableIncrementalWindow": true },
             },
         });
+
         kuiper.ask("POST /rules", &rule)?;
         Ok(kuiper)
     }

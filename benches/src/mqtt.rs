@@ -34,12 +34,14 @@ impl SubscriberConnection {
         let (mut stream, _) = wait::found(PATIENCE, || listener.accept().ok()).context("no client connects")?;
         stream.set_nodelay(true)?;
         stream.set_read_timeout(Some(PATIENCE))?;
+
         let connect = packet(&mut stream)?;
         // In the CONNECT packet, skip protocol name, version, flags, keep-alive and properties length. The properties
         // are session expiry, then Receive Maximum.
         let at = connect.iter().skip(16).position(|id| *id == 33).context("no receive maximum")? + 16;
         let window = u64::from(u16::from_be_bytes([connect[at + 1], connect[at + 2]]));
         stream.write_all(&[0x20, 3, 0, 0, 0])?;
+
         let subscribe = packet(&mut stream)?;
         stream.write_all(&[0x90, 4, subscribe[0], subscribe[1], 0, 1])?;
         Ok(SubscriberConnection { stream, window })
@@ -53,6 +55,7 @@ impl SubscriberConnection {
         let mut out = Vec::new();
         let mut input = vec![0; 256 << 10];
         let mut held = 0;
+
         while taken < messages {
             let allowed = messages.min(taken + self.window);
             let upto = per_second.map_or(allowed, |rate| due(started, rate).min(allowed));
@@ -61,6 +64,7 @@ impl SubscriberConnection {
                 message(&mut out, sent, pkid(sent));
                 sent += 1;
             }
+
             self.stream.write_all(&out)?;
             if sent < allowed {
                 if sent == upto {
@@ -68,6 +72,7 @@ impl SubscriberConnection {
                 }
                 continue;
             }
+
             let read = self.stream.read(&mut input[held..])?;
             ensure!(read > 0, "the client has hung up after {taken} messages");
             held += read;
@@ -79,6 +84,7 @@ impl SubscriberConnection {
                 taken += u64::from(input[at] == 0x40);
                 at += 2 + usize::from(input[at + 1]);
             }
+
             input.copy_within(at..held, 0);
             held -= at;
         }
@@ -118,11 +124,13 @@ impl MosquittoProcess {
         stream.set_nodelay(true)?;
         stream.write_all(b"\x10\x12\0\x04MQTT\x05\x02\0\0\0\0\x05bench")?;
         ensure!(packet(&mut stream)?.get(1) == Some(&0), "Mosquitto refuses the publisher");
+
         let mut acks = stream.try_clone()?;
         let reading = std::thread::spawn(move || std::io::copy(&mut acks, &mut std::io::sink()));
         let started = Instant::now();
         let mut sent = 0;
         let mut out = Vec::new();
+
         while sent < messages {
             let upto = due(started, per_second).min(messages);
             out.clear();
@@ -131,6 +139,7 @@ impl MosquittoProcess {
             stream.write_all(&out)?;
             std::thread::sleep(TICK);
         }
+
         stream.shutdown(Shutdown::Write)?;
         reading.join().expect("a copy does not panic")?;
         Ok(())

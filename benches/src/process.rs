@@ -20,6 +20,7 @@ pub fn wait(child: Child) -> Result<JobResourceUsage> {
     let started = Instant::now();
     let mut status = 0;
     let pid = child.id() as i32;
+
     // SAFETY: this is our own child and nothing else waits for it; both out-pointers are valid until the call returns.
     let (waited, usage) = unsafe {
         let mut usage: libc::rusage = std::mem::zeroed();
@@ -27,6 +28,7 @@ pub fn wait(child: Child) -> Result<JobResourceUsage> {
     };
     ensure!(waited == pid, "the engine cannot be waited for: {}", std::io::Error::last_os_error());
     ensure!(status == 0, "the engine has failed: wait status {status}");
+
     let seconds = |time: libc::timeval| time.tv_sec as f64 + time.tv_usec as f64 / 1e6;
     Ok(JobResourceUsage {
         rows: 0,

@@ -16,6 +16,7 @@ pub fn file(folder: &Path, rows: u64) -> std::io::Result<PathBuf> {
     if path.exists() {
         return Ok(path);
     }
+
     let partial = folder.join(format!(".sensor-{rows}.partial"));
     let mut out = BufWriter::with_capacity(1 << 20, std::fs::File::create(&partial)?);
     let mut rng = SmallRng::seed_from_u64(42);
@@ -24,6 +25,7 @@ pub fn file(folder: &Path, rows: u64) -> std::io::Result<PathBuf> {
         let ts = BASE_MS + i as i64 + rng.random_range(0..2000);
         writeln!(out, r#"{{"device_id":"dev-{device}","ts":{ts},{}}}"#, values(&mut rng))?;
     }
+
     out.into_inner()?.sync_all()?;
     std::fs::rename(partial, &path)?;
     Ok(path)

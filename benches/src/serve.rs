@@ -22,6 +22,7 @@ pub fn serve(directory: &Path, name: &str, flags: &[&str]) -> Result<(TestProces
         "--data-dir",
         name,
     ]);
+
     command.args(flags).current_dir(directory);
     let mut process = TestProcess::start(name, command, directory)?;
     let address = process.ready(PATIENCE)?.remove("grpc").context("no address")?;

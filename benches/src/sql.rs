@@ -48,6 +48,7 @@ pub fn sensor(path: &str, query: &str) -> Option<String> {
         );
         over_sensor(path, columns, &select)
     };
+
     Some(match query {
         "filter" => over_sensor(
             path,
@@ -102,6 +103,7 @@ pub fn nexmark(events: u64, query: &str) -> Option<String> {
          CREATE VIEW auction AS SELECT auction.id, auction.seller, ts FROM events WHERE event_type = 1;
          CREATE VIEW bid AS SELECT bid.auction, bid.bidder, bid.price, ts, bid.extra FROM events WHERE event_type = 2;"
     );
+
     let hot = "SELECT auction, COUNT(*) AS num, window_start, window_end
         FROM TABLE(HOP(TABLE bid, DESCRIPTOR(ts), INTERVAL '2' SECOND, INTERVAL '10' SECOND))
         GROUP BY auction, window_start, window_end";
@@ -144,6 +146,7 @@ pub fn nexmark(events: u64, query: &str) -> Option<String> {
         ),
         _ => return None,
     };
+
     Some(format!(
         "{source}\nCREATE TABLE result ({columns}) WITH ('connector' = 'blackhole');\nINSERT INTO result {select};"
     ))

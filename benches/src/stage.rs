@@ -199,6 +199,7 @@ pub fn stream(operator: &mut dyn StreamOperator, batches: &[RecordBatch], time: 
         watermark = watermark.max(latest.saturating_sub(delay_ms));
         operator.on_watermark(watermark, &mut scope).unwrap_or_else(|e| panic!("{e}"));
     }
+
     let mut scope = scope(&mut out, store.as_mut());
     operator.on_watermark(END_OF_TIME, &mut scope).unwrap_or_else(|e| panic!("{e}"));
     out.0

@@ -24,6 +24,7 @@ fn run(file: &str) -> Result<(), String> {
         let column: Float64Array = rows.map(|(celsius, humidity)| Some(dew_point(celsius?, humidity?))).collect();
         Ok(Arc::new(column) as ArrayRef)
     })?;
+
     let sql = std::fs::read_to_string(file).map_err(|error| format!("{file}: {error}"))?;
     let plan = embedded::plan(&sql, &BTreeMap::new(), "own functions", None)?;
     let options = RunOptions {

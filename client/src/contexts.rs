@@ -106,6 +106,7 @@ impl Store {
             Err(e) => return Err(failed(e)),
         };
         let mode = file.metadata().map_err(failed)?.permissions().mode() & 0o777;
+
         if mode & 0o077 != 0 {
             return Err(Error::new(
                 ErrorCode::Conflict,
@@ -116,6 +117,7 @@ impl Store {
                 ),
             ));
         }
+
         let text = std::io::read_to_string(file).map_err(failed)?;
         // The JSON error is safe to show: it contains only a position, never the file's tokens.
         serde_json::from_str(&text).map_err(|e| Error::corrupt(format!("{path} is not a valid contexts file: {e}")))

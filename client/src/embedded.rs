@@ -198,6 +198,7 @@ async fn run_async(
     // Install the signal handlers first, so that a Ctrl-C during startup is handled too.
     let (requests, requests_rx) = mpsc::channel(4);
     tokio::spawn(interrupts(requests).map_err(Error::invalid)?);
+
     let clock = Arc::new(ForwardOnlyClock::new());
     let directories = Directories::open(state_dir.as_deref()).map_err(Error::invalid)?;
     let nonce = directories::nonce();
@@ -210,10 +211,12 @@ async fn run_async(
         let summary = Summary { job: name, status: "finished".into(), restored_epoch, ..Summary::default() };
         return Ok(Ended { summary });
     }
+
     let set = plan.config.get("worker.memory").map(String::as_str);
     let memory_bytes = memory_bytes.map_or_else(|| config::memory_bytes(set, resources::machine_memory_bytes()), Ok)?;
     settings::defaults(&mut plan, state_dir.is_some());
     let state = directories.state.to_string();
+
     let submitted = SubmittedJob {
         part: None,
         job: start.manifests.job().clone(),
@@ -228,6 +231,7 @@ async fn run_async(
         restore: None,
         owned: None,
     };
+
     let id = submitted.job.clone();
     let registry =
         Feature::Learning.is_built().then(|| settings::registry(&plan, &state, clock.clone())).transpose()?;
@@ -239,6 +243,7 @@ async fn run_async(
     let leading = tokio::spawn(leader.run(until(stopped.clone())));
     let (models, _serving) = registry.map(|registry| ModelCoordinator::start(registry, handle.clone())).unzip();
     serve(handle.clone(), models, stopped).await?;
+
     let time = clock.clone();
     let worker = WorkerHost {
         home: WorkerDataDir::passing(directories.work.clone(), directories.durable.clone()),
@@ -254,6 +259,7 @@ async fn run_async(
         seen: Some(seen.clone()),
         bugs: PlantedWorkerBugs { commit_early, ..PlantedWorkerBugs::default() },
     };
+
     let (leave, left) = oneshot::channel::<()>();
     let working = tokio::spawn(async move {
         // Ignore the error: a closed channel, like a stop signal, means that the job has ended.
@@ -264,6 +270,7 @@ async fn run_async(
             })
             .await
     });
+
     #[expect(clippy::disallowed_methods, reason = "elapsed time for the person who runs the job")]
     let started = Instant::now();
     let mut screen = Screen::new(plan, seen, clock);
@@ -277,10 +284,12 @@ async fn run_async(
         Ok(Err(error)) => tracing::warn!(%error, "the worker has failed"),
         Err(error) => tracing::warn!(%error, "the worker has failed"),
     }
+
     stop.send_replace(true);
     if !job.leading.is_finished() {
         let _ = job.leading.await;
     }
+
     let mut summary = screen.sum_up(name, &job.progress.borrow());
     summary.restored_epoch = restored_epoch;
     summary.elapsed_seconds = started.elapsed().as_secs_f64();
@@ -331,6 +340,7 @@ impl RunningEmbeddedJob {
         let mut restarts = 0;
         let mut failed = 0;
         let mut waits = String::new();
+
         loop {
             let now = self.progress.borrow_and_update().clone();
             if std::mem::replace(&mut failed, now.failed) < now.failed {
@@ -339,6 +349,7 @@ impl RunningEmbeddedJob {
             if std::mem::replace(&mut restarts, now.restarts) < now.restarts {
                 tell_meanwhile(format_args!("the job has failed and is restarting: {}", now.reason));
             }
+
             if waits != now.waits {
                 match now.waits.as_str() {
                     "" if now.state == Some(JobState::Running) => tell_meanwhile("the job has resumed"),
@@ -347,9 +358,11 @@ impl RunningEmbeddedJob {
                 }
                 waits.clone_from(&now.waits);
             }
+
             if let Some(outcome) = self.last.outcome(&now) {
                 return outcome;
             }
+
             if self.last.is_to_be_asked_for(&now) {
                 let request = JobRequest { job: self.id.0.clone() };
                 // Ask the leader to stop the job with a final checkpoint. This fails if the job has just stopped
@@ -358,6 +371,7 @@ impl RunningEmbeddedJob {
                     self.last.asked = Some(now.failed);
                 }
             }
+
             tokio::select! {
                 changed = self.progress.changed() => if changed.is_err() {
                     return Outcome::Failed("the embedded coordinator has stopped".into());
@@ -388,6 +402,7 @@ pub fn here(handle: leader::LeaderHandle) -> CoordinatorEndpoint {
                 tokio::time::sleep(Duration::from_millis(2)).await
             }
         }
+
         for number in 0.. {
             let Some(InProcessSession { reports, orders }) = sessions.recv().await else { return };
             workers::attach(handle.clone(), number, reports, orders).await;
@@ -443,6 +458,7 @@ impl FinalCheckpoint {
             }
             _ => {}
         }
+
         if now.suspended {
             return Some(Outcome::Stopped(Ok(())));
         }
@@ -456,10 +472,12 @@ fn interrupts(requests: mpsc::Sender<StopRequest>) -> Result<impl Future<Output 
     let handler = |kind| signal(kind).map_err(|e| format!("cannot handle signals: {e}"));
     let mut interrupt = handler(SignalKind::interrupt())?;
     let mut terminate = handler(SignalKind::terminate())?;
+
     // If SIGHUP is ignored, as under `nohup`, the job outlives its terminal.
     let mut hangup = if resources::ignores(libc::SIGHUP) { None } else { Some(handler(SignalKind::hangup())?) };
     // With a SIGXFSZ handler, exceeding the file size limit fails the write instead of killing the process.
     drop(handler(SignalKind::from_raw(libc::SIGXFSZ))?);
+
     Ok(async move {
         let mut request = StopRequest::StopWithCheckpoint;
         loop {

@@ -127,6 +127,7 @@ impl Cluster {
                 ("--id", name.clone()),
                 ("--peer", peer.clone()),
             ];
+
             let mut process = ClusterProcess::start(&name, &coordinator, &args, &logs)?;
             process.ready(START_LIMIT).await?;
             processes.push(process);
@@ -143,6 +144,7 @@ impl Cluster {
                 0 => ("cloud".to_string(), None),
                 count => options.tiers[index % count].clone(),
             };
+
             let mut args = vec![
                 ("--coordinator", url.clone()),
                 ("--id", name.clone()),
@@ -152,6 +154,7 @@ impl Cluster {
                 ("--memory", (options.memory_bytes / options.workers as u64).to_string()),
                 ("--tier", tier),
             ];
+
             args.extend(site.map(|site| ("--site", site)));
             processes.push(ClusterProcess::start(&name, &worker, &args, &logs)?);
         }
@@ -205,6 +208,7 @@ fn peer_ports(data_dir: &Path, coordinators: usize) -> Result<Vec<u16>, String> 
         let known = ports.len() + 1;
         return Err(format!("the cluster in {shown} has {known} coordinators; give --coordinators {known}"));
     }
+
     let free = (ports.len() + 1..coordinators).map(|_| std::net::TcpListener::bind(("127.0.0.1", 0)));
     let free: Vec<_> = free.collect::<Result<_, _>>().map_err(|e| format!("cannot find a free port: {e}"))?;
     if !free.is_empty() {
@@ -240,6 +244,7 @@ async fn workers_ready(url: &str, ids: &[String]) -> Result<(), String> {
         let missing: Vec<&str> = missing.map(String::as_str).collect();
         Ok(if missing.is_empty() { Break(String::new()) } else { Continue(missing.join(", ")) })
     });
+
     match looked.await.map_err(|e| e.message)? {
         crate::remote::Waited::Done(_) => Ok(()),
         crate::remote::Waited::Limit(missing) => Err(format!(

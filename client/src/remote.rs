@@ -191,12 +191,14 @@ impl Client {
         let mut deadline = Instant::now() + ELECTION;
         let limit = if kind == CallKind::Submit { SUBMIT_TIMEOUT } else { CALL_TIMEOUT };
         let mut pause = PAUSE_MIN;
+
         // A connection may have gone stale since the last call, so a read is retried once.
         let mut once_more = kind == CallKind::Read;
         let key = matches!(kind, CallKind::Change | CallKind::Submit)
             .then(TokenSecret::new)
             .transpose()?
             .map(|key| key.reveal());
+
         // The error to return if no retry succeeds, once an attempt may have taken effect.
         let mut unknown = None;
         loop {
@@ -213,6 +215,7 @@ impl Client {
                     Ok(Err(status)) => peer.fault(&status).await,
                     Err(_) => CallFailure::Lost(format!("no answer within {} s", limit.as_secs())),
                 };
+
                 match found {
                     CallFailure::Answer(error) => {
                         self.current.store(index, Ordering::Relaxed);
@@ -231,6 +234,7 @@ impl Client {
                     found => faults.push((peer.url.as_str(), found)),
                 }
             }
+
             let electing = faults.iter().any(|(_, fault)| fault.is_election());
             let lost = faults.iter().any(|(_, fault)| matches!(fault, CallFailure::Lost(_)));
             if electing && Instant::now() < deadline {

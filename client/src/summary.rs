@@ -144,6 +144,7 @@ impl fmt::Display for Summary {
                 writeln!(f, "  {kind:<6} {:<width$} {:>12} {:>10}", table.table, table.rows, bytes(table.bytes))?;
             }
         }
+
         let late = self.late.iter().map(|late| format!("{} in {}", late.rows, late.operator)).collect::<Vec<_>>();
         for (counter, value) in self.counts.0.iter().filter(|(counter, _)| counter.is_told()) {
             let more = match counter {
@@ -157,6 +158,7 @@ impl fmt::Display for Summary {
             let more = more.map_or_else(String::new, |more| format!(" ({more})"));
             writeln!(f, "  {counter}: {}{more}. {}", amount(counter, value), counter.help())?;
         }
+
         let time = shown(&self.counts.0, |counter| !counter.is_told());
         if !time.is_empty() {
             writeln!(f, "  tasks: {time}")?;
@@ -164,11 +166,13 @@ impl fmt::Display for Summary {
         if let Some(epoch) = self.restored_epoch {
             writeln!(f, "  resumed from checkpoint {epoch}")?;
         }
+
         let c = &self.checkpoints;
         write!(f, "  checkpoints: {} completed, {} failed", c.completed, c.failed)?;
         if let Some(epoch) = c.last_epoch {
             write!(f, "; last {epoch}, {} ms, {}", c.last_duration_ms, bytes(c.last_bytes))?;
         }
+
         writeln!(f)?;
         write!(f, "  cpu {:.2} s, peak memory {}", self.cpu_seconds, bytes(self.peak_rss_bytes))
     }

@@ -22,6 +22,7 @@ impl Hidden {
         if !stdin().is_terminal() {
             return None;
         }
+
         // SAFETY: the call fills the struct it is given, for which all-zero is valid. It fails only if stdin is not a terminal.
         let (result, before) = unsafe {
             let mut before: libc::termios = std::mem::zeroed();
@@ -30,6 +31,7 @@ impl Hidden {
         if result != 0 {
             return None;
         }
+
         let mut silent = before;
         silent.c_lflag &= !libc::ECHO;
         set(&silent);

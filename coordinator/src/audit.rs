@@ -119,6 +119,7 @@ impl AuditLog {
         let from = length.saturating_sub(LINE_BYTES_MAX);
         let mut end = Vec::new();
         file.seek(SeekFrom::Start(from)).and_then(|_| file.read_to_end(&mut end)).map_err(failed)?;
+
         // A crash may have left a partial last line in the audit log. Truncate it; replaying the replicated log writes it again.
         let whole = end.iter().rposition(|byte| *byte == b'\n').map_or(0, |last| last + 1);
         let last = end[..whole].split(|byte| *byte == b'\n').rev().find(|line| !line.is_empty());
@@ -238,6 +239,7 @@ pub fn read(
     let mut before = String::new();
     let mut number = 0;
     let mut last = 0;
+
     for text in BufReader::new(file).lines() {
         let text = text.map_err(|e| Error::corrupt(format!("cannot read {}: {e}", path.display())))?;
         let line = serde_json::from_str::<Line>(&text);
@@ -245,6 +247,7 @@ pub fn read(
         if line.as_ref().is_ok_and(|line| line.index > head.index) {
             break;
         }
+
         (number, last) = (number + 1, line.as_ref().map_or(last, |line| line.index));
         let fault = match line {
             Err(_) => "this line was altered after it was written to the audit log".into(),
@@ -256,11 +259,13 @@ pub fn read(
             }
             Ok(_) => String::new(),
         };
+
         before = fingerprint(text.as_bytes()).to_string();
         if number > after && !take(text, fault) {
             return Ok(());
         }
     }
+
     if last != head.index {
         take(String::new(), "lines are missing at the end of the audit log".into());
     }

@@ -168,6 +168,7 @@ fn execute(log: LogFlags, command: impl Future<Output = anyhow::Result<()>>) -> 
         Ok(most) => tracing::info!("this process may have up to {most} files and connections open at a time"),
         Err(error) => tracing::warn!(%error, "cannot raise the limit of open files"),
     }
+
     let runtime = match tokio::runtime::Builder::new_multi_thread().worker_threads(2).enable_all().build() {
         Ok(runtime) => runtime,
         Err(error) => {
@@ -175,6 +176,7 @@ fn execute(log: LogFlags, command: impl Future<Output = anyhow::Result<()>>) -> 
             return std::process::ExitCode::FAILURE;
         }
     };
+
     let ended = runtime.block_on(command);
     runtime.shutdown_timeout(Duration::from_millis(500));
     match ended {
@@ -201,6 +203,7 @@ async fn join(args: &Args, membership: &MembershipOptions, state: &str) -> anyho
     if args.listen.port() == 0 && args.advertise.is_none() {
         bail!("--peer needs a fixed port in --listen, at which the other coordinators reach this one");
     }
+
     let certificates = args.tls.files();
     let always = args.tls.tls || certificates.is_some() || remembers_tls(&args.data_dir);
     let settings = GroupSettings {
@@ -211,6 +214,7 @@ async fn join(args: &Args, membership: &MembershipOptions, state: &str) -> anyho
         uses_tls: !args.insecure && (always || !args.listen.ip().is_loopback()),
         has_certificate_files: certificates.is_some(),
     };
+
     let process = membership.process(args.listen, &args.tls.name, args.test_feature_level.unwrap_or(FEATURE_LEVEL));
     let token = args.place.join.as_deref();
     let name = args.id.as_deref();
@@ -222,6 +226,7 @@ async fn run(args: Args) -> anyhow::Result<()> {
     if args.heartbeat_timeout <= args.heartbeat_interval {
         bail!("--heartbeat-timeout must be longer than --heartbeat-interval");
     }
+
     std::fs::create_dir_all(&args.data_dir)
         .with_context(|| format!("cannot create the data directory {}", args.data_dir.display()))?;
     let nonce = RandomState::new().hash_one(std::process::id());
@@ -236,6 +241,7 @@ async fn run(args: Args) -> anyhow::Result<()> {
     if args.restore.is_some() && !args.peer.is_empty() && args.founder.is_none() {
         bail!("--restore and --peer contradict each other: restore one coordinator, and let the others join it");
     }
+
     if let Some(key) = args.restore.as_ref().filter(|_| is_founder || args.founder.is_none()) {
         match group::restore(&args.data_dir, &state, key, args.id.as_deref(), args.force_restore, read_system_ms())
             .await
@@ -246,22 +252,26 @@ async fn run(args: Args) -> anyhow::Result<()> {
             restored => restored?,
         }
     }
+
     if !args.peer.is_empty() {
         if !is_founder || group::founder_must_join(&args.data_dir, &state).await? {
             join(&args, &membership, &state).await?;
         }
         flags.join = None; // the token was for the peers, not for the parent
     }
+
     let given_key = args.tls.access_secrets.as_ref().map(|secrets| secrets.join("cluster.key"));
     if let Some(key) = given_key.filter(|key| key.exists() && !args.new_cluster) {
         group::found_with_key(&args.data_dir, &state, &key, args.id.as_deref(), read_system_ms()).await?;
     }
+
     // A coordinator with peers does not enrol at its parent here: the leader's uplink does that, once for all of them.
     let join = flags.join.clone().filter(|_| GroupIdentity::has_peers(&args.data_dir) != Ok(true));
     let parent = ParentFlags { join, ..flags.clone() }.settle(&args.data_dir, nonce).await?;
     if parent.is_none() && has_place {
         bail!("--site and --label are for a coordinator that has a parent; name the parent with --parent URL");
     }
+
     let (site, labels) = parent.as_ref().map(|parent| (parent.site.clone(), parent.labels.clone())).unwrap_or_default();
     let config = LeaderConfig {
         heartbeat_interval_ms: args.heartbeat_interval,
@@ -275,6 +285,7 @@ async fn run(args: Args) -> anyhow::Result<()> {
         feature_level: args.test_feature_level.unwrap_or(FEATURE_LEVEL),
         ..LeaderConfig::new(state)
     };
+
     let mut coordinator = RunningCoordinator::start(CoordinatorOptions {
         listen: args.listen,
         http: args.http,
@@ -297,6 +308,7 @@ async fn run(args: Args) -> anyhow::Result<()> {
         inside: None,
     })
     .await?;
+
     let _ = writeln!(std::io::stdout(), "{}", coordinator.ready).and_then(|()| std::io::stdout().flush());
     let mut interrupt = signal(SignalKind::interrupt())?;
     let mut terminate = signal(SignalKind::terminate())?;

@@ -46,11 +46,13 @@ impl DeviceCoordinator {
         let (mut leader, handle) = LeaderLoop::new(log, outputs, options);
         let (up, connected) = watch::channel(None);
         leader.plan_with(uplink::planner(connected.clone()));
+
         let settings = ModelServiceSettings::of(registry, clocks.wall.clone(), Some((&parent, &connected)));
         let _models = Feature::Learning.is_built().then(|| ModelCoordinator::start(settings, handle.clone()).1);
         let relay = BridgeRelay::new(handle.clone(), None, None, connected);
         let bridges = BridgeServer::new(relay).max_decoding_message_size(BRIDGE_MESSAGE_BYTES_MAX);
         tokio::spawn(Server::builder().serve_with_incoming(bridges, inside));
+
         let uplink = uplink::start(parent, &handle, clocks, up, watch::Sender::new(None));
         Ok(DeviceCoordinator {
             handle,

@@ -88,11 +88,13 @@ impl FileLog {
         let (found, length) = records(&fs::read(path).map_err(failed)?).map_err(|at| {
             Error::corrupt(format!("`{}` is damaged at byte {at}; restore the directory from a copy", path.display()))
         })?;
+
         // Sync the log file on opening, because the previous process may have crashed between a write and its fsync.
         file.set_len(length as u64).and_then(|()| file.sync_all()).map_err(failed)?;
         let (orders, ordered) = mpsc::channel(QUEUE);
         let (outputs, put_out) = mpsc::channel(QUEUE);
         let writer = Writer { path: path.into(), file, length: length as u64, term: 0, index: 0, outputs };
+
         // The log's writer thread is not joined: it exits when the leader is dropped.
         let thread = std::thread::Builder::new().name("decisions".into()).spawn(move || writer.run(found, ordered));
         thread.map_err(failed)?;
@@ -170,9 +172,11 @@ impl Writer {
             }
             std::thread::sleep(AGAIN);
         }
+
         if waits {
             self.put_out(LogOutput::Full(false))?;
         }
+
         self.length += bytes.len() as u64;
         self.apply(record)
     }

@@ -20,6 +20,7 @@ pub async fn check(data_dir: &Path, state: &str) -> Result<(), Error> {
         Ok((manifests::unfinished_jobs(&root).await?, group::replicated_clusters(&root).await?))
     };
     let late = |_| Error::new(ErrorCode::Unavailable, format!("no answer within {} s", PATIENCE.as_secs()));
+
     let jobs = match tokio::time::timeout(PATIENCE, listing).await.map_err(late).flatten() {
         Ok((_, clusters)) if !clusters.is_empty() => {
             let message = format!(
@@ -38,6 +39,7 @@ pub async fn check(data_dir: &Path, state: &str) -> Result<(), Error> {
             return Ok(());
         }
     };
+
     let state = state.trim_end_matches('/');
     let mut paths: Vec<String> = jobs.iter().take(NAMED_MAX).map(|job| format!("  {state}/jobs/{job}")).collect();
     paths.extend((jobs.len() > NAMED_MAX).then(|| format!("  and {} more", jobs.len() - NAMED_MAX)));

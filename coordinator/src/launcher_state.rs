@@ -84,6 +84,7 @@ impl LauncherState {
         if self.installed != installed {
             *self = LauncherState { installed: installed.into(), ..LauncherState::default() };
         }
+
         // A crash may have left the file of a release that has had its trial.
         let is_new = |staged: &ReleaseTrial| {
             self.outcome
@@ -116,6 +117,7 @@ impl LauncherState {
             ),
             (None, None) => return SiteRelease::default(),
         };
+
         let reason = reason.map(|reason| format!("rolled back: {reason}")).unwrap_or_default();
         SiteRelease { version, upgrade, target, stage: stage.into(), reason }
     }

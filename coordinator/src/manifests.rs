@@ -117,6 +117,7 @@ impl ManifestStore {
                 None => Ok(None),
             };
         }
+
         // Compare incarnations (deployment attempt numbers) before epochs: a fenced process may have written a manifest
         // with a higher epoch whose rows were never committed.
         let mut newest: Option<Manifest> = None;
@@ -163,6 +164,7 @@ impl ManifestStore {
         let taken = self.root.names("incarnations").await?;
         let highest = taken.iter().filter_map(|name| name.strip_prefix("incarnations/")?.parse::<u64>().ok()).max();
         let mut next = Incarnation(highest.unwrap_or(0) + 1);
+
         loop {
             let name = incarnation(next);
             match self.root.create(&name, format!("{nonce:016x}").into()).await? {

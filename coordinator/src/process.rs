@@ -125,10 +125,12 @@ impl RunningCoordinator {
                 "`{shown}` is the directory of a device's standalone binary; give another --data-dir"
             )));
         }
+
         // A site gets its jobs from its parent again.
         if !options.new_cluster && parent.is_none() && !data_dir.join("log").exists() {
             first_start::check(&data_dir, &config.state).await?;
         }
+
         // Open the Raft log before binding ports, so that a second coordinator on the same data directory fails on the
         // log's lock.
         let identity = GroupIdentity::open(&data_dir, options.membership.name.as_deref())?;
@@ -144,6 +146,7 @@ impl RunningCoordinator {
                  requires a login again"
             );
         }
+
         let settings = GroupSettings {
             state: config.state.clone(),
             heartbeat_interval_ms: config.heartbeat_interval_ms,
@@ -152,6 +155,7 @@ impl RunningCoordinator {
             uses_tls: !insecure && (always || !listen.ip().is_loopback()),
             has_certificate_files: certificates.is_some(),
         };
+
         let certificate_clock = Arc::new(CertificateClock::open(&data_dir, wall.clone(), clock.clone()));
         let security = match certificates {
             Some(_) if insecure => {
@@ -169,6 +173,7 @@ impl RunningCoordinator {
                 Some(CoordinatorCertificates::own(&data_dir, hosts, lives, Arc::new(move || clock.now_ms()))?)
             }
         };
+
         config.shared_tokens = options.shared_secrets.tokens();
         security.as_ref().map(|security| security.prove(options.shared_secrets.secrets())).transpose()?;
         let registry = config.state.clone();
@@ -184,6 +189,7 @@ impl RunningCoordinator {
         let audit = Arc::new(Mutex::new(AuditLog::open(&record)?));
         leader.record_in(audit.clone());
         leader.set_generation(identity.generation());
+
         let mut listeners = api::bind(listen, http).await?;
         listeners.socket = own_socket(&data_dir);
         let ready = listeners.ready.clone();
@@ -193,6 +199,7 @@ impl RunningCoordinator {
             tracing::info!("TLS is on; run `efctl login {}` on this machine to log in as admin", whole.display());
             tokio::spawn(security.clone().keep());
         }
+
         let hosts = (!insecure).then_some(names);
         let (up, connected) = watch::channel(None);
         let fleet = FleetHub::open(handle.clone(), &data_dir, registry.clone());
@@ -201,11 +208,13 @@ impl RunningCoordinator {
         if let Some(security) = security.clone().filter(|security| security.root().is_some()) {
             _fleet.spawn(follow_parent_clock(connected.clone(), certificate_clock, security));
         }
+
         if let Some((_, parent)) = &parent {
             let site = parent.site.clone();
             let wall = clocks.wall.clone();
             _fleet.spawn(fleet::run_agent(fleet.clone(), site, connected.clone(), options.upgrades, wall));
         }
+
         let above = parent.as_ref().map(|(_, parent)| (parent, &connected));
         let (models, _models) =
             ModelCoordinator::start(ModelServiceSettings::of(registry, clocks.wall.clone(), above), handle.clone());
@@ -215,10 +224,12 @@ impl RunningCoordinator {
         if let Some(inside) = inside {
             tokio::spawn(Server::builder().add_service(bridges.clone()).serve_with_incoming(inside));
         }
+
         let (outage, parent_outage) = watch::channel(None);
         let uplink = parent.map(|(flags, config)| SiteUplink { flags, config, up, outage });
         let history = Arc::default();
         let cluster_key = Some(identity.key.clone());
+
         let parts = GroupParts {
             seeds: options.membership.seeds.clone(),
             identity,
@@ -239,12 +250,14 @@ impl RunningCoordinator {
             models: models.clone(),
             clocks,
         };
+
         let (group, _links) = GroupMember::start(parts, packets, uplink);
         let services = Some(group.add_service(Routes::new(bridges)));
         let models = Some(models);
         let audit = Some(record);
         let data_dir = Some(data_dir);
         let log_writes = Some(log_writes);
+
         let api_config = api::ApiConfig {
             security,
             always,
@@ -262,6 +275,7 @@ impl RunningCoordinator {
             is_on_flash,
             ..api::ApiConfig::default()
         };
+
         let (stop, stopped) = watch::channel(false);
         let until = |mut stopped: watch::Receiver<bool>| async move {
             // The watch channel cannot close early: its sender lives as long as the coordinator.

@@ -57,6 +57,7 @@ pub fn guards_loopback(directory: &Path, tls: bool, insecure: bool) -> Result<bo
         write_private(&mark, "--tls was given: a login on this machine's own addresses, too. --insecure ends it.\n")?;
         return Ok(true);
     }
+
     let is_marked = mark.exists();
     if is_marked && insecure {
         let failed = |e| Error::new(ErrorCode::Unavailable, format!("cannot remove {}: {e}", mark.display()));
@@ -152,10 +153,12 @@ impl CoordinatorCertificates {
                 made
             }
         };
+
         let key = Box::new(MemberKeyPair::new()?);
         let current = ReloadableCredentials::new(credentials(&authority, &key, &hosts, lives, clock())?)?;
         let signs = watch::Sender::new(Some(authority.root()?));
         let authority = Mutex::new(authority);
+
         let source = CertificateSource::Own {
             authority,
             directory: directory.into(),
@@ -240,6 +243,7 @@ impl CoordinatorCertificates {
             MemberIdentity { cluster: authority.cluster.clone(), role: member.role, name: member.name.clone() };
         let life = Duration::from_millis(member.expires_at_ms - member.issued_at_ms);
         let issued = authority.issue(&identity, public_key, &[], member.issued_at_ms, life)?;
+
         Ok(Enrolled {
             certificate: issued.certificate,
             roots: authority.trusted(),
@@ -282,10 +286,12 @@ impl CoordinatorCertificates {
         if next.revision() <= authority.revision() {
             return Ok(());
         }
+
         store_authority(directory, &next)?;
         let root = next.root()?;
         *authority = next;
         self.reissue(&authority)?;
+
         // Notify watchers only if the signing root certificate has changed. At the end of a rotation it has not,
         // because the new root signs from the start.
         self.signs.send_if_modified(|signs| signs.replace(root) != Some(root));

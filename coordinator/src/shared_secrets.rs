@@ -22,10 +22,12 @@ impl SharedSecrets {
                 TokenGrant::Join { role, tier: None, site: String::new(), takeover: role == MemberRole::Worker },
             )
         });
+
         let users = [UserRole::Admin, UserRole::Operator, UserRole::Viewer].map(|level| {
             (level.name(), TokenGrant::Call { name: format!("shared-{}", level.name()), level, jobs: Vec::new() })
         });
         let mut secrets: Vec<(AccessToken, TokenGrant)> = Vec::new();
+
         for (role, grants) in machines.into_iter().chain(users) {
             let path = directory.join(role);
             let wrong = |what: &dyn std::fmt::Display| {
@@ -41,6 +43,7 @@ impl SharedSecrets {
             }
             secrets.push((token, grants));
         }
+
         if secrets.is_empty() {
             return Err(Error::invalid(format!(
                 "--access-secrets: `{}` has none of the files `coordinator`, `worker`, `site`, `admin`, `operator` and `viewer`",

@@ -59,6 +59,7 @@ pub fn advance<'a>(upgrade: &SiteUpgrade, observe: impl Fn(&str) -> SiteObservat
     let mut done = 0;
     let mut active = 0;
     let mut candidates = Vec::new();
+
     for (name, known) in &upgrade.sites {
         let site = observe(name);
         let report = site.release.filter(|release| release.upgrade == upgrade.id);
@@ -81,6 +82,7 @@ pub fn advance<'a>(upgrade: &SiteUpgrade, observe: impl Fn(&str) -> SiteObservat
             _ => {}
         }
     }
+
     if next.state == upgrade_state::RUNNING {
         // Sites may have been deleted since the start.
         let size = upgrade.waves.get(wave as usize).map_or(0, |size| (*size as usize).min(upgrade.sites.len()));

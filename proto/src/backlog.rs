@@ -34,9 +34,11 @@ pub fn by_now(site: &Site, jobs: &[SiteJob], now_ms: u64) -> (Backlog, BacklogAc
         let Some(mut log) = job.backlog.filter(|_| site.state == "AWAY" && job.state == "RUNNING") else {
             return job.clone();
         };
+
         if log.since_ms == 0 {
             log.since_ms = site.seen_at_ms;
         }
+
         match (log.rows_per_hour, log.bytes_per_hour) {
             (0, _) | (_, 0) if log.rows == 0 => known = BacklogAccuracy::Nothing,
             (0, _) | (_, 0) => {}
@@ -53,6 +55,7 @@ pub fn by_now(site: &Site, jobs: &[SiteJob], now_ms: u64) -> (Backlog, BacklogAc
         }
         SiteJob { backlog: Some(log), ..job.clone() }
     });
+
     let grown: Vec<SiteJob> = grown.collect();
     (total(&grown), known)
 }
@@ -76,12 +79,14 @@ pub fn full_in_ms(site: &Site, jobs: &[SiteJob], now_ms: u64) -> Option<u64> {
     if site.state != "AWAY" {
         return None;
     }
+
     let rate = |log: &Backlog| match log.bytes_per_hour {
         0 if log.since_ms > 0 && log.since_ms + RATE_FROM_MS <= site.seen_at_ms => {
             log.bytes as f64 / (site.seen_at_ms - log.since_ms) as f64
         }
         bytes => bytes as f64 / HOUR_MS,
     };
+
     let logs = jobs.iter().flat_map(|job| job.backlog).filter(|log| rate(log) > 0.0);
     let limited = logs.clone().filter(|log| log.limit_bytes > 0);
     let full = limited.map(|log| log.limit_bytes.saturating_sub(log.bytes) as f64 / rate(&log));

@@ -258,11 +258,13 @@ impl Expr {
             }
             _ => None,
         };
+
         if let Some((field, what, index)) = found
             && field.ty != self.ty
         {
             return Err(format!("{what} {index} `{}` is {}, not {}", field.name, field.ty, self.ty));
         }
+
         if self.ty.depth() > crate::schema::DEPTH_MAX {
             return Err(format!("a type nests deeper than {}", crate::schema::DEPTH_MAX));
         }

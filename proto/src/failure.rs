@@ -55,6 +55,7 @@ impl FailureDetail {
         let inner = rest.strip_prefix("in ").and_then(|rest| Some(rest.split_at(rest.find("): ")? + 1)));
         let (operator, error) = inner.map_or((outer.trim_end(), rest), |(name, error)| (name, &error[": ".len()..]));
         let is_of_store = error.contains("checkpoint") || error.contains("state file");
+
         let kind = match () {
             _ if error.contains("No space left on device") => ErrorKind::DiskFull,
             _ if operator.starts_with("Source(") => ErrorKind::Input,

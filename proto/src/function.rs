@@ -145,6 +145,7 @@ impl Builtin {
         let repeats = |more: usize| more.is_multiple_of(self.repeated().max(1));
         let item = if let Some(DataType::Array(item)) = args.first() { Some(item.as_ref()) } else { None };
         let common = args.iter().find(|ty| **ty != DataType::Null);
+
         let fit = |(place, ty): (usize, &DataType)| {
             let expected = match self.kind(place) {
                 kind if kind & kinds::of(ty) == 0 => return false,
@@ -154,6 +155,7 @@ impl Builtin {
             };
             *ty == DataType::Null || expected == Some(ty)
         };
+
         let fits = args.len().checked_sub(needed).is_some_and(repeats) && args.iter().enumerate().all(fit);
         fits.then(|| (row.gives)(args)).flatten().ok_or_else(|| {
             let with = " with values of any type except INTERVAL; maps must have string keys";

@@ -132,6 +132,7 @@ impl JobConfig {
         let target_ms = options.read(DEBLOAT_TARGET, DURATION, parse_duration_ms)?;
         let is_between = |tier: &Tier| matches!(tier, Tier::Gateway | Tier::Regional);
         let shares_workers = CLUSTER || Feature::Site.is_built();
+
         Ok(JobConfig {
             scheduling: if shares_workers { SchedulingOptions::read(options)? } else { SchedulingOptions::default() },
             merge_tier: options
@@ -169,6 +170,7 @@ impl CheckpointOptions {
         let count = |text: &str| text.parse().ok().filter(|n: &usize| (1..=u32::MAX as usize).contains(n));
         let now = options.read(RETAINED, COUNT, count)?;
         let before = options.read(RETAINED_BEFORE, COUNT, count)?;
+
         if let (Some(now), Some(before)) = (now, before)
             && now != before
         {
@@ -180,9 +182,11 @@ impl CheckpointOptions {
                 accepted: "one of them".into(),
             });
         }
+
         options.read(CONCURRENT, "'1': a checkpoint starts only after the previous checkpoint has ended", |text| {
             (text.parse() == Ok(1)).then_some(())
         })?;
+
         options.read(MODE, "EXACTLY_ONCE", |text| text.eq_ignore_ascii_case("EXACTLY_ONCE").then_some(()))?;
         let location = |key| options.read(key, "a directory or a URL", |text| Some(text.to_string()));
         Ok(CheckpointOptions {

@@ -51,6 +51,7 @@ pub fn hash_bytes(bytes: &[u8]) -> u64 {
         let b = u64::from_le_bytes(c[8..].try_into().expect("8 of 16 bytes"));
         h = fold(a ^ M2 ^ h, b ^ M3);
     }
+
     let rest = chunks.remainder();
     let (a, b) = match rest.len() {
         0 => (0, 0),

@@ -43,12 +43,14 @@ pub fn notices(plan: &Plan, loads: &[&SubtaskLoad], rows_min: u64) -> Vec<LossNo
             .map(|load| load.counts[Counter::RowsIn] + load.counts[Counter::BadRows])
             .sum();
         notices.extend(mine.iter().flat_map(|load| &load.absent).filter_map(|site| rewound(site, &tables.join(", "))));
+
         let dropped = mine.iter().filter_map(|load| load.backlog).map(|backlog| backlog.dropped_rows).sum();
         let buffer_full =
             " were deleted before they were sent, because the buffer was full; 'offline.max-size' sets its size";
         let gone = " were deleted before they could be read";
         let jumped =
             " values were not carried across a gap of years, so the gap has no results; a clock may have been set";
+
         for (what, count, why) in [
             ("dropped rows", dropped, buffer_full),
             ("lost rows", sum(Counter::LostRows), gone),
@@ -75,10 +77,12 @@ pub fn notices(plan: &Plan, loads: &[&SubtaskLoad], rows_min: u64) -> Vec<LossNo
                 notices.push(LossNotice { key, message });
             }
         }
+
         // A source that reads pre-aggregated results from child sites does not know how many original rows they stand for.
         let is_global =
             matches!(&op.kind, OperatorKind::WindowAggregate(window) if window.phase == AggregationPhase::Global);
         let merges = is_global && plan.inputs_of(op.id).any(|edge| sources.iter().any(|(id, _)| *id == edge.from));
+
         let mut notice = |what: &str, count: u64, rest: String| {
             let (seen, of) = if merges { (count * SHARE, String::new()) } else { (rows, format!(" of {rows}")) };
             if count > 0 && seen >= rows_min && count.saturating_mul(SHARE) > rows {
@@ -87,6 +91,7 @@ pub fn notices(plan: &Plan, loads: &[&SubtaskLoad], rows_min: u64) -> Vec<LossNo
                 notices.push(LossNotice { key, message });
             }
         };
+
         let first_bad = mine.iter().find_map(|load| load.first_bad.as_deref());
         let first = first_bad.map_or_else(String::new, |first| format!("; the first error: {first}"));
         if let OperatorKind::Source(source) = &op.kind {
@@ -98,10 +103,12 @@ pub fn notices(plan: &Plan, loads: &[&SubtaskLoad], rows_min: u64) -> Vec<LossNo
             }
             continue;
         }
+
         let first_late = mine.iter().find_map(|load| load.first_late);
         let is_of_clock =
             first_late.is_some_and(|late| late.event_time_ms.saturating_sub(late.window_end_ms) > WRONG_CLOCK_MS);
         let first_late = first_late.map(|late| (shown(late.window_end_ms), shown(late.event_time_ms)));
+
         let is_in_order = matches!(
             op.kind,
             OperatorKind::Over(_)
@@ -110,6 +117,7 @@ pub fn notices(plan: &Plan, loads: &[&SubtaskLoad], rows_min: u64) -> Vec<LossNo
                 | OperatorKind::Track(_)
                 | OperatorKind::Crossings(_)
         );
+
         let late = match (&op.kind, first_late) {
             (kind, first) if is_in_order || matches!(kind, OperatorKind::Join(_) | OperatorKind::TemporalJoin(_)) => {
                 let first = first.map_or_else(String::new, |(time, reached)| {
@@ -131,6 +139,7 @@ pub fn notices(plan: &Plan, loads: &[&SubtaskLoad], rows_min: u64) -> Vec<LossNo
             ),
             (_, None) => format!(" are in no window ({})", op.name),
         };
+
         let late = if is_of_clock { late + "; check the clocks of the senders" } else { late };
         notice("late rows", sum(Counter::LateRows), late);
         let null_time = sum(Counter::NullTimeRows);
@@ -166,6 +175,7 @@ fn rewound(SiteAbsence { site, since_ms, rewind, .. }: &SiteAbsence, table: &str
              windows and unsent rows",
         )
     };
+
     let repeats = match arrived_ms {
         Some(ms) => format!("Its rows up to event time {} had arrived, and are dropped if they come again", shown(ms)),
         None if has_positions => {
@@ -173,6 +183,7 @@ fn rewound(SiteAbsence { site, since_ms, rewind, .. }: &SiteAbsence, table: &str
         }
         None => "Its rows have no usable event time, so those that come again count twice".into(),
     };
+
     let key = format!("table {table}: site `{site}` {what}, as noticed at {}", shown(*since_ms));
     Some(LossNotice { message: format!("{key}. {repeats}. {lost}"), key })
 }

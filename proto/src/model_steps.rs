@@ -220,6 +220,7 @@ impl ModelSteps {
         for (option, value) in PRESET_OPTIONS.iter().zip(preset.into_iter().flatten()) {
             all.entry(option.name.into()).or_insert_with(|| value.into());
         }
+
         let has_image = PRESET_OPTIONS.iter().chain([&&SIZE]).any(|option| all.contains_key(option.name));
         let options = &mut TableOptions::new(name, all);
         let share = |text: &str| text.trim().parse().ok().filter(|share| (0.0..=1.0).contains(share));
@@ -232,6 +233,7 @@ impl ModelSteps {
             ("detr", Detr),
             ("classes", Classes),
         ];
+
         Ok(ModelSteps {
             runtime: RUNTIME.choice(
                 options,
@@ -269,6 +271,7 @@ pub fn read_labels(file: &[u8]) -> Result<String, String> {
     {
         return Err(format!("it is empty, or JSON, YAML or a label map; {ACCEPTED}"));
     }
+
     let text = text.replace("\r\n", "\n").replace('\r', "\n");
     let numbered = |line: &str| {
         let (number, name) = line.trim().split_once([' ', '\t', ':', ','])?;
@@ -281,6 +284,7 @@ pub fn read_labels(file: &[u8]) -> Result<String, String> {
         let last = numbered.keys().last().copied().unwrap_or(0);
         labels = (0..=last).map(|class| numbered.get(&class).cloned().unwrap_or_else(|| class.to_string())).collect();
     }
+
     match labels.iter().position(String::is_empty) {
         Some(at) => Err(format!("line {} is empty, which would shift the labels after it; {ACCEPTED}", at + 1)),
         None => Ok(labels.join("\n") + "\n"),

@@ -69,10 +69,12 @@ pub fn labels(
             labels.extend([label(line.trim()).map_err(|error| wrong(format!("line {number}: {error}")))?]);
         }
     }
+
     // Also split at `;`, because a service's environment file has only one line per variable.
     for text in variable.unwrap_or_default().split([';', '\n']).filter(|text| affects_plan(text)) {
         labels.extend([label(text.trim()).map_err(|error| format!("{LABELS}: {error}"))?]);
     }
+
     labels.extend(flags.iter().cloned());
     Ok(labels)
 }
@@ -152,6 +154,7 @@ impl SiteSelector {
                 }
             }
         }
+
         terms.sort();
         Ok(SiteSelector(terms))
     }

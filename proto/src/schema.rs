@@ -339,6 +339,7 @@ impl DataType {
             Int64 => Some(3),
             _ => None,
         };
+
         match (self, to) {
             (Null, _) => true,
             (from, to) if from == to => true,
@@ -379,6 +380,7 @@ impl fmt::Display for DataType {
             TimestampUnit::Micro => 6,
             TimestampUnit::Nano => 9,
         };
+
         match self {
             DataType::Null => f.write_str("NULL"),
             DataType::Boolean => f.write_str("BOOLEAN"),

@@ -41,10 +41,12 @@ pub fn pieces(text: &str) -> Result<Vec<TemplatePiece<'_>>, TemplateError> {
             }
             _ => check_name(name)?,
         }
+
         pieces.extend((at > 0).then(|| TemplatePiece::Plain(&rest[..at])));
         pieces.push(TemplatePiece::Reference(reference));
         rest = after;
     }
+
     pieces.extend((!rest.is_empty()).then_some(TemplatePiece::Plain(rest)));
     Ok(pieces)
 }

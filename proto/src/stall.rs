@@ -154,6 +154,7 @@ pub fn obstacle(plan: &Plan, loads: &[&SubtaskLoad], now_ms: u64) -> Option<Stal
         SubtaskStallKind::Room => StallKind::Room,
         SubtaskStallKind::Camera => StallKind::Camera,
     };
+
     let op = plan.operator(subtask.operator)?;
     let has_table = matches!(op.kind, OperatorKind::Source(_) | OperatorKind::Sink(_) | OperatorKind::LookupJoin(_));
     let whose = if has_table { "table " } else { "" };
@@ -199,6 +200,7 @@ fn above(plan: &Plan, id: OperatorId) -> Option<BTreeSet<OperatorId>> {
         if !above.contains(&op.id) {
             continue;
         }
+
         let follows_clock = match &op.kind {
             OperatorKind::WindowAssign(assign) => assign.time == TimeDomain::Processing,
             OperatorKind::WindowAggregate(window) => window.time == TimeDomain::Processing,
@@ -207,6 +209,7 @@ fn above(plan: &Plan, id: OperatorId) -> Option<BTreeSet<OperatorId>> {
         if follows_clock {
             return None;
         }
+
         // The right input of a processing-time join has no event time.
         let shared = op.kind.shared_input();
         let counts = |edge: &&PlanEdge| Some(edge.input) != shared;
@@ -233,11 +236,13 @@ pub fn event_time(
         let least = holding().map(|(at, ..)| at).min()?;
         let site = |id| of(loads, id).find_map(|load| load.waits_for.as_ref());
         let is_offline = |id| site(id).is_some_and(|site| site.away_since_ms.is_some());
+
         // If several sources have nearly the lowest watermark, name one with an offline site as the cause of the stall,
         // because the others can still advance.
         let are_last = holding().filter(|(at, ..)| at.saturating_sub(least) <= SITES_APART_MS as i64);
         let (at, source, hand) = are_last.min_by_key(|(at, id, _)| (!is_offline(**id), *at, **id))?;
         let waits_for = site(*source);
+
         // Child sites send their rows only at checkpoints, so wait one checkpoint interval longer before reporting them
         // as silent.
         let by_checkpoints_ms = plan.operator(*source).filter(|op| is_of_sites(op)).map_or(0, |_| interval_ms);
@@ -251,12 +256,14 @@ pub fn event_time(
             let since = since(hand.since_ms);
             format!("{who} since {since}; 'scan.watermark.idle-timeout' lets event time advance")
         };
+
         // A site's rows may be relayed by one of its ancestors, which then also reports that site's stall reason.
         let reported = |site: &str| sites.iter().find(|(name, _)| is_within(site, name));
         // A site that is merely silent falls behind too, but its last watermark was recent when it arrived.
         let lead_ms = holding().map(|(other, ..)| other.abs_diff(at)).max().unwrap_or(0);
         let lag_ms = waits_for.map_or(0, |site| site.age_ms.min(site.behind_ms.max(lead_ms)));
         let mut cause = ErrorKind::Other;
+
         let why = match waits_for {
             Some(LaggingSite { site, away_since_ms: Some(offline_ms), .. }) => {
                 (now_ms.abs_diff(*offline_ms) >= LASTS_MS).then_some(())?;
@@ -282,6 +289,7 @@ pub fn event_time(
             }
             None => silent("no newer rows"),
         };
+
         let table = plan.operator(*source).map_or("?", table);
         let about = format!("{table} {} {}", waits_for.map_or("", |site| &site.site), gist(&why));
         let text = format!("waits for event time of table `{table}`: {why}");

@@ -45,12 +45,14 @@ pub fn left(mapping: &[StateMapping]) -> StateLoss {
         if holds.is_empty() || !is_lost && !changes {
             continue;
         }
+
         let same = |group: &OperatorGroup<'_>| {
             let name = one.name.as_str();
             let gone = one.gone.as_slice();
             let fresh = one.fresh.as_slice();
             (group.name, group.gone, group.fresh, group.is_lost) == (name, gone, fresh, is_lost)
         };
+
         let at = groups.iter().position(same).unwrap_or_else(|| {
             groups.push(OperatorGroup {
                 name: &one.name,
@@ -61,6 +63,7 @@ pub fn left(mapping: &[StateMapping]) -> StateLoss {
             });
             groups.len() - 1
         });
+
         let group = &mut groups[at];
         group.holds = group.holds.with(holds);
         group.refiltered |= one.refiltered;
@@ -70,6 +73,7 @@ pub fn left(mapping: &[StateMapping]) -> StateLoss {
         }
         group.away.extend(Some(one.site.as_str()).filter(|_| one.away));
     }
+
     let mut left = StateLoss::default();
     groups.iter().for_each(|group| group.describe_into(&mut left));
     left
@@ -89,6 +93,7 @@ impl OperatorGroup<'_> {
         let of = format!("{holds} of `{name}`");
         let places = self.places();
         let counted = holds.windows.saturating_add(holds.rows);
+
         // The count that selects "is" or "are" in the message. Uncounted state is called "some state", which is singular.
         let count = if counted > 0 { counted } else { holds.keys.max(1) };
         if self.is_lost {
@@ -101,6 +106,7 @@ impl OperatorGroup<'_> {
             };
             return left.lost.push(format!("{of} {is} lost{places}{why}"));
         }
+
         if !gone.is_empty() {
             let are = verb("is", "are", gone.len() as u64);
             left.lost.push(format!("{} {are} lost in {of}{places}", list(self.gone)));
@@ -120,6 +126,7 @@ impl OperatorGroup<'_> {
         if self.sites.is_empty() {
             return String::new();
         }
+
         let here = if self.is_here { " here and" } else { "" };
         let sites = if self.sites.len() == 1 { "site" } else { "sites" };
         let away = match self.away.len() {

@@ -29,11 +29,13 @@ impl ZoneRules {
         if UTC.contains(&name.to_ascii_uppercase().as_str()) {
             return Ok(ZoneRules::Fixed(0));
         }
+
         if Feature::Zones.is_built()
             && let Ok(zone) = name.parse::<Tz>()
         {
             return Ok(ZoneRules::Named(zone));
         }
+
         let unknown = || {
             if Feature::Zones.is_built() {
                 format!("time zone '{name}' is not known; expected a name such as Europe/Berlin, or GMT+01:00")
@@ -41,6 +43,7 @@ impl ZoneRules {
                 format!("time zone '{name}': {}", Feature::Zones.missing().message)
             }
         };
+
         let distance = ["GMT", "UTC", ""].iter().find_map(|prefix| name.strip_prefix(prefix)).ok_or_else(unknown)?;
         let (sign, clock) = match distance.split_at_checked(1) {
             Some(("+", clock)) => (1, clock),
@@ -118,10 +121,12 @@ impl ZoneRules {
         if matches!(instant, i64::MIN | i64::MAX) {
             return instant;
         }
+
         let next = instant.saturating_add(1);
         let here = self.offset_ms(next);
         let later = self.offset_ms(next.saturating_add(DAY));
         let mut least = next.saturating_add(here);
+
         if later < here {
             // Binary search for the zone's offset transition, which is in `(before, at]`.
             let mut before = next;

@@ -52,6 +52,7 @@ impl BarrierAlignment {
         if epoch <= self.done {
             return AlignmentStep::Stale(epoch);
         }
+
         match &mut self.state {
             State::Aligning { epoch: current, .. } if epoch < *current => return AlignmentStep::Stale(epoch),
             State::Aligning { epoch: current, blocked } if epoch == *current => blocked[channel] = true,

@@ -115,6 +115,7 @@ pub fn main() -> ExitCode {
     if let Some(ended) = crate::model::trial::main() {
         return ended;
     }
+
     let args = ef_logs::parse_with_environment::<Args>(None);
     let clock = Arc::new(ForwardOnlyClock::new());
     let logs = LogBufferLayer::new(clock.clone());
@@ -124,6 +125,7 @@ pub fn main() -> ExitCode {
         Ok(most) => tracing::info!("this process may have up to {most} files and connections open at a time"),
         Err(error) => tracing::warn!(%error, "cannot raise the limit of open files"),
     }
+
     match run(args, clock, logs) {
         Ok(0) => ExitCode::SUCCESS,
         Ok(left) => {
@@ -152,6 +154,7 @@ fn run(args: Args, clock: Arc<ForwardOnlyClock>, logs: LogBufferLayer) -> Result
         .enable_all()
         .build()
         .unavailable(|| "cannot start the runtime for async tasks (tokio)".into())?;
+
     let left = runtime.block_on(async {
         // Install the signal handlers first, so that a signal during startup is handled too.
         let is_ready = Arc::new(AtomicBool::new(false));
@@ -160,10 +163,12 @@ fn run(args: Args, clock: Arc<ForwardOnlyClock>, logs: LogBufferLayer) -> Result
             let address = crate::probes::serve(address, is_ready.clone()).await?;
             tracing::info!("probes and metrics are at http://{address}/");
         }
+
         let files = match (args.tls_cert, args.tls_key, args.tls_ca) {
             (Some(certificate), Some(key), Some(roots)) => Some(TlsFiles { certificate, key, roots }),
             _ => None,
         };
+
         let given = WorkerStartFlags {
             coordinator: args.at.into_iter().chain(args.coordinator).collect(),
             data_dir: args.data_dir,
@@ -175,10 +180,12 @@ fn run(args: Args, clock: Arc<ForwardOnlyClock>, logs: LogBufferLayer) -> Result
             data_listen: args.data_listen,
             insecure: args.insecure,
         };
+
         let ResolvedWorkerSetup { home, worker, tier, site, urls, coordinator, exchange } = tokio::select! {
             ready = given.settle(&clock) => ready?,
             _ = &mut shutdown => return Ok(0),
         };
+
         let identity = WorkerHello {
             worker: worker.clone(),
             boot: nonce(),
@@ -193,6 +200,7 @@ fn run(args: Args, clock: Arc<ForwardOnlyClock>, logs: LogBufferLayer) -> Result
             deployments: Vec::new(),
             prefetches: true,
         };
+
         let line = format!("ready worker={worker} data={}", identity.data_address);
         tracing::info!(worker = %worker, slots = identity.slots, memory_bytes, "connecting to {}", urls.join(", "));
         let bugs = args.faults.bugs();
@@ -206,6 +214,7 @@ fn run(args: Args, clock: Arc<ForwardOnlyClock>, logs: LogBufferLayer) -> Result
             }
             CoordinatorEndpoint::Here(_) => exchange.bridges(),
         };
+
         let exchange = Some(exchange);
         let resumable = true;
         let seen = None;
@@ -223,12 +232,14 @@ fn run(args: Args, clock: Arc<ForwardOnlyClock>, logs: LogBufferLayer) -> Result
             seen,
             bugs,
         };
+
         let mut ready = || {
             is_ready.store(true, Ordering::Relaxed);
             print_line(&line);
         };
         host.run(&mut ready, shutdown).await
     })?;
+
     // Do not wait long for abandoned uploads and downloads.
     runtime.shutdown_timeout(LEAVE);
     Ok(left)
@@ -245,6 +256,7 @@ fn shutdown(timeout: Duration, is_ready: Arc<AtomicBool>) -> Result<impl Future<
     let handler = |kind| signal(kind).unavailable(|| "cannot handle signals".into());
     let mut terminate = handler(SignalKind::terminate())?;
     let mut interrupt = handler(SignalKind::interrupt())?;
+
     // With a SIGXFSZ handler, exceeding the file size limit fails the write instead of killing the process.
     drop(handler(SignalKind::from_raw(libc::SIGXFSZ))?);
     Ok(async move {

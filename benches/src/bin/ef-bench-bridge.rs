@@ -82,6 +82,7 @@ fn both(args: &Args) -> Result<()> {
         );
         link
     });
+
     let address = link.as_ref().map_or(listen, LinkProxy::address);
     let file = sensor::file(own.path(), POOL)?;
     let lower = format!("'bridge', 'stream' = 's', 'site' = 'a', 'address' = '{address}', 'log.max-size' = '4 gb'");
@@ -89,6 +90,7 @@ fn both(args: &Args) -> Result<()> {
         sql::over_sensor(&file.to_string_lossy(), COLUMNS, "SELECT * FROM sensor").replace("'blackhole'", &lower);
     let upper = format!("'connector' = 'bridge', 'stream' = 's', 'listen' = '{listen}'");
     let upper = format!("CREATE TABLE up ({COLUMNS}) WITH ({upper}); SELECT * FROM up;");
+
     let start = |role: &str, sql: &str| -> Result<BridgeEndProcess> {
         let plan = own.path().join(role);
         std::fs::write(&plan, OperatorHarness::new(sql, |_| true).plan().encode())?;
@@ -102,6 +104,7 @@ fn both(args: &Args) -> Result<()> {
         let lines = BufReader::new(child.stdout.take().context("it is piped")?).lines();
         Ok(BridgeEndProcess { child, lines })
     };
+
     let mut lower = start("below", &lower)?;
     let written = lower.line()?;
     let mut upper = start("above", &upper)?;
@@ -142,6 +145,7 @@ fn below(args: &Args, plan: &Path) -> Result<()> {
     let durable = args.directory.as_ref().map(|directory| directory.join("site"));
     let place = SubtaskContext { durable, ..place() };
     let restore = SinkRestore::default();
+
     let mut sink = connector::sink(
         spec,
         stage.input(),
@@ -150,6 +154,7 @@ fn below(args: &Args, plan: &Path) -> Result<()> {
         SinkRequirements::default(),
         &PlantedWorkerBugs::default(),
     )?;
+
     let began = now();
     let before = usage();
     let mut epoch = Epoch(0);
@@ -159,6 +164,7 @@ fn below(args: &Args, plan: &Path) -> Result<()> {
         sink.prepare(epoch)?;
         Ok(sink.commit(&CommitPermit::for_recorded(epoch))?)
     };
+
     for round in 0..args.rows / POOL {
         for batch in &pool {
             sink.write(&later(batch, (round * POOL) as i64)?)?;
@@ -168,6 +174,7 @@ fn below(args: &Args, plan: &Path) -> Result<()> {
             }
         }
     }
+
     checkpoint(sink.as_mut())?;
     let bytes = sink.bytes_written();
     println!("{}", measurements(args.rows, began, before.cpu_seconds, json!({ "bytes_per_row": bytes / args.rows }))?);
@@ -177,6 +184,7 @@ fn below(args: &Args, plan: &Path) -> Result<()> {
         sink.on_clock(began.elapsed().as_millis() as i64)?;
         std::thread::sleep(Duration::from_millis(20));
     }
+
     println!("{}", json!({ "rss_mb": rss_mb(std::process::id())?, "peak_rss_mb": peak_rss_mb(std::process::id())? }));
     Ok(())
 }
@@ -202,6 +210,7 @@ fn above(args: &Args, plan: &Path) -> Result<()> {
     let mut kept = now();
     let mut rows = 0;
     let mut memory = Vec::new();
+
     // Keep the receiving process alive until it is killed, so that it can acknowledge to the sender that the last rows
     // are checkpointed.
     loop {
@@ -226,6 +235,7 @@ fn above(args: &Args, plan: &Path) -> Result<()> {
             }
             _ => {}
         }
+
         if source.wants_checkpoint() || kept.elapsed() > CHECKPOINT {
             (epoch.0, kept) = (epoch.0 + 1, now());
             source.snapshot(epoch)?;

@@ -86,6 +86,7 @@ async fn bench(args: Args) -> Result<()> {
     for number in 0..args.workers {
         streams.push(tokio::spawn(worker(url.clone(), number, args.slots)));
     }
+
     streams.extend((0..args.sites).map(|number| tokio::spawn(site(url.clone(), number))));
     let client = Client::connect(&url, false)?;
     let sql = format!(
@@ -95,16 +96,19 @@ async fn bench(args: Args) -> Result<()> {
          INSERT INTO o SELECT k, COUNT(*) FROM s GROUP BY k;",
         args.checkpoint_seconds
     );
+
     for number in 0..args.jobs {
         let name = format!("job-{number}");
         let parallelism = Some(args.parallelism);
         let request = SubmitRequest { sql: sql.clone(), name, parallelism, ..SubmitRequest::default() };
         client.submit(request).await?;
     }
+
     if let parallelism @ Some(_) = args.wide {
         let sql = format!("SET 'pipeline.max-parallelism' = '1024'; {sql}");
         client.submit(SubmitRequest { sql, name: "wide".into(), parallelism, ..SubmitRequest::default() }).await?;
     }
+
     let pids: Vec<u32> = group.members.iter().flat_map(|member| &member.process).map(TestProcess::pid).collect();
     let pid = pids[leader];
     await_running(&client, args.jobs + u32::from(args.wide.is_some())).await?;
@@ -114,6 +118,7 @@ async fn bench(args: Args) -> Result<()> {
         tokio::time::sleep(Duration::from_secs(args.seconds)).await;
         anyhow::Ok(((cpu_seconds(pid)? - before) / began.elapsed().as_secs_f64() * 1000.0).round() / 10.0)
     };
+
     let mut alone = Vec::new();
     let mut watched = Vec::new();
     for _ in 0..args.rounds {
@@ -123,6 +128,7 @@ async fn bench(args: Args) -> Result<()> {
             watched.push(core_percent(pid).await?);
         }
     }
+
     let mean =
         |all: &[f64]| (!all.is_empty()).then(|| (all.iter().sum::<f64>() * 10.0 / all.len() as f64).round() / 10.0);
     let alone = mean(&alone);
@@ -135,18 +141,21 @@ async fn bench(args: Args) -> Result<()> {
         let scenes = UiSceneRunner::find();
         scenes.play("scale", serde_json::json!({ "url": format!("http://{http}/") }), |_| {});
     }
+
     let jobs = client.list_jobs(ListJobsRequest {}).await?.jobs;
     let running = jobs.iter().filter(|job| job.state == "RUNNING").count();
     let epochs: u64 = jobs.iter().map(|job| job.last_checkpoint).sum();
     if streams.iter().any(tokio::task::JoinHandle::is_finished) {
         bail!("a worker's stream has ended");
     }
+
     let line = serde_json::json!({
         "bench": "coordinator", "workers": args.workers, "jobs": args.jobs, "jobs_running": running,
         "tasks": args.jobs * args.parallelism * 2, "checkpoints_in_all": epochs,
         "core_percent": alone, "follower_core_percent": follower,
         "core_percent_with_viewers": watched, "peak_rss_mb": peak_rss_mb(pid)?,
     });
+
     println!("{line}");
     Ok(())
 }
@@ -165,6 +174,7 @@ fn viewers(http: &str, count: usize) -> Result<Vec<Tab>> {
         std::thread::spawn(move || std::io::copy(&mut events, &mut std::io::sink()));
         Ok(Tab(socket))
     };
+
     ["overview&topic=charts", &job, "workers", "fleet&topic=overview"]
         .into_iter()
         .cycle()
@@ -236,12 +246,14 @@ async fn worker(url: String, number: u32, slots: u32) -> Result<()> {
         deployments: Vec::new(),
         prefetches: false,
     };
+
     reports.send((&WorkerMessage::Hello(hello)).into()).await?;
     let mut client = AgentsClient::new(channel).max_decoding_message_size(64 << 20);
     let mut orders = client.session(ReceiverStream::new(outgoing)).await?.into_inner();
     let mut held: BTreeMap<DeploymentId, SimulatedDeployment> = BTreeMap::new();
     let mut heartbeat = tokio::time::interval(Duration::from_secs(1));
     let mut rows = 0;
+
     loop {
         let answers = tokio::select! {
             order = orders.message() => match order? {
@@ -253,6 +265,7 @@ async fn worker(url: String, number: u32, slots: u32) -> Result<()> {
                 vec![WorkerMessage::Heartbeat(load(&held, rows))]
             }
         };
+
         for report in answers {
             reports.send((&report).into()).await?;
         }
@@ -294,6 +307,7 @@ fn obey(
                     }
                 }
             }
+
             held.insert(deployment.clone(), here);
             vec![say(DeploymentReport::Running)]
         }

@@ -70,6 +70,7 @@ fn main() -> Result<()> {
         let [own, theirs] = credentials()?;
         return send(&args, &*exchange(Some(own))?, Some(theirs));
     }
+
     send(&args, &*exchange(None)?, None)?;
     if args.tls {
         // Run the TLS measurement in new processes: a process that has already measured once is slower, with or without TLS.
@@ -130,6 +131,7 @@ fn receive(args: &Args, exchange: &NetworkExchange) -> Result<()> {
     });
     let _registration = exchange.register(&deployment(), inbound.collect())?;
     println!("{}", exchange.local_addr());
+
     let before = usage().cpu_seconds;
     let rows: Result<u64> = std::thread::scope(|scope| {
         let draining: Vec<_> = gates.into_iter().map(|gate| scope.spawn(move || drain(&gate, args.senders))).collect();
@@ -160,6 +162,7 @@ fn send(args: &Args, exchange: &NetworkExchange, receiver: Option<TlsCredentials
         "zstd" => BatchCompression::Zstd,
         other => bail!("unknown compression `{other}`: none, lz4 or zstd"),
     };
+
     let mut child = Command::new(std::env::current_exe()?)
         .args(std::env::args().skip(1))
         .arg("--receive")
@@ -167,11 +170,13 @@ fn send(args: &Args, exchange: &NetworkExchange, receiver: Option<TlsCredentials
         .stdout(Stdio::piped())
         .spawn()
         .context("cannot start the receiving process")?;
+
     // The child process reads its stdin until EOF, which it gets when the pipe is dropped at the end of this statement.
     child.stdin.take().expect("it is piped").write_all(serde_json::to_string(&receiver)?.as_bytes())?;
     let mut lines = BufReader::new(child.stdout.take().expect("it is piped")).lines();
     let mut line = || lines.next().context("the receiving process has ended")?.context("cannot read its output");
     let address = line()?;
+
     // Generate the batches before the clock starts, so that only the exchange is measured. Together they are larger
     // than any CPU cache.
     let batches: Vec<Vec<RecordBatch>> = (0..args.senders)
@@ -180,6 +185,7 @@ fn send(args: &Args, exchange: &NetworkExchange, receiver: Option<TlsCredentials
             (0..100).map(|_| readings(rng)).collect()
         })
         .collect();
+
     let before = usage().cpu_seconds;
     #[expect(clippy::disallowed_methods, reason = "a bench measures time")]
     let start = Instant::now();
@@ -204,6 +210,7 @@ fn send(args: &Args, exchange: &NetworkExchange, receiver: Option<TlsCredentials
             .collect();
         sending.into_iter().map(|thread| thread.join().expect("no panic")).sum()
     });
+
     let sent = sent?;
     let told = line()?;
     let elapsed = start.elapsed().as_secs_f64();
@@ -215,6 +222,7 @@ fn send(args: &Args, exchange: &NetworkExchange, receiver: Option<TlsCredentials
     if rows != sent {
         bail!("{sent} rows were sent, but {rows} were received");
     }
+
     let line = serde_json::json!({
         "workload": "exchange",
         "senders": args.senders,
@@ -227,6 +235,7 @@ fn send(args: &Args, exchange: &NetworkExchange, receiver: Option<TlsCredentials
         "cpu_seconds_per_million_rows_sender": (own / rows as f64 * 1e6 * 1e4).round() / 1e4,
         "elapsed_seconds": (elapsed * 1e3).round() / 1e3,
     });
+
     println!("{line}");
     Ok(())
 }
@@ -239,6 +248,7 @@ fn feed(channels: &[OutputChannel<()>], batches: &[RecordBatch], rows: u64) -> R
     };
     let mut partitioner = KeyGroupPartitioner::new(vec![0], channels.len() as u32, 128);
     let mut sent = 0;
+
     for batch in batches.iter().cycle() {
         if sent >= rows {
             break;
@@ -253,6 +263,7 @@ fn feed(channels: &[OutputChannel<()>], batches: &[RecordBatch], rows: u64) -> R
         }
         sent += batch.num_rows() as u64;
     }
+
     channels.iter().try_for_each(|channel| channel.send(StreamElement::End)).map_err(failed)?;
     Ok(sent)
 }

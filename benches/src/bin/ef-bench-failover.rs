@@ -79,6 +79,7 @@ async fn failover(net: &NamespaceNetwork, rounds: usize) -> Result<()> {
     let job = group.ctl.submit("prints", PRINTS, &[]);
     let output = work.path().join("logs/w1.out");
     group.ctl.wait_checkpoint(&job, 0);
+
     let undisturbed = longest_gap(&output, WATCH).await?;
     for fault in ["SIGTERM", "kill -9", "silent cut"] {
         let mut elections = Vec::new();
@@ -97,6 +98,7 @@ async fn failover(net: &NamespaceNetwork, rounds: usize) -> Result<()> {
             gaps.push(gap?);
             if fault == "silent cut" { net.heal_all() } else { group.restart(leader) }
         }
+
         let [median, longest] = median_and_max_ms(elections);
         let [_, gap] = median_and_max_ms(gaps);
         let line = json!({
@@ -129,6 +131,7 @@ async fn longest_gap(file: &Path, watch: Duration) -> Result<Duration> {
     let mut longest = Duration::ZERO;
     let mut grown = began;
     let mut bytes = 0;
+
     while began.elapsed() < watch {
         longest = longest.max(grown.elapsed());
         let now = std::fs::metadata(file)?.len();

@@ -56,10 +56,12 @@ fn main() -> Result<()> {
         println!("{}", latency(client, Duration::from_secs(seconds), args.rate)?);
         return Ok(());
     }
+
     let input = topic(client, "input")?;
     for from in (0..args.rows).step_by(CHUNK as usize) {
         client.produce(&input, &rows(from..args.rows.min(from + CHUNK)))?;
     }
+
     for _ in 0..args.runs {
         let output = topic(client, "edgeflow")?;
         let ours = edgeflow(client, &input, &output, args.rows)?;
@@ -174,6 +176,7 @@ fn latency(client: &TestKafkaClient, seconds: Duration, rate: u64) -> Result<Val
     let input = topic(client, "input")?;
     let output = topic(client, "edgeflow")?;
     let work = tempfile::tempdir()?;
+
     // Use 1 s windows, so that every checkpoint has output rows.
     let sql = sql()?
         .replace("'scan.bounded.mode' = 'latest-offset',", "")
@@ -193,6 +196,7 @@ fn latency(client: &TestKafkaClient, seconds: Duration, rate: u64) -> Result<Val
     let started = Instant::now();
     let mut records = 0;
     let mut seen: Vec<SystemTime> = Vec::new();
+
     while started.elapsed() < seconds {
         let now = visible.records();
         if now > records {
@@ -202,17 +206,20 @@ fn latency(client: &TestKafkaClient, seconds: Duration, rate: u64) -> Result<Val
         ensure!(engine.try_wait()?.is_none(), "the job has ended");
         std::thread::sleep(LOOK);
     }
+
     feeding.store(false, std::sync::atomic::Ordering::Relaxed);
     let completed = manifests(&work.path().join("state"));
     engine.kill()?;
     engine.wait()?;
     fed.join().map_err(|_| anyhow::anyhow!("the feeder has panicked"))??;
+
     let mut commits: Vec<u64> = Vec::new();
     // Skip the first checkpoints, which are taken during startup.
     for pair in completed.windows(2).skip(4) {
         let last = seen.iter().rfind(|at| pair[0] <= **at && **at < pair[1]);
         commits.extend(last.and_then(|at| at.duration_since(pair[0]).ok()).map(|time| time.as_millis() as u64));
     }
+
     commits.sort_unstable();
     ensure!(commits.len() >= 20, "too few checkpoints with rows: {}", commits.len());
     let quantile = |q: f64| commits[((commits.len() - 1) as f64 * q).round() as usize];
@@ -254,6 +261,7 @@ fn manifests(state: &Path) -> Vec<SystemTime> {
             }
         }
     }
+
     times.sort();
     times
 }

@@ -70,6 +70,7 @@ fn plan(args: &Args) -> Result<()> {
     let mut line = String::new();
     let mut publisher_output = std::io::BufReader::new(publisher.stdout.take().context("it is piped")?);
     std::io::BufRead::read_line(&mut publisher_output, &mut line)?;
+
     let port: u16 = line.trim().parse().context("the publisher did not print its port")?;
     let dedup = if args.dedup { ", 'mqtt.dedup.key' = 'seq'" } else { "" };
     let sql = format!(
@@ -79,6 +80,7 @@ fn plan(args: &Args) -> Result<()> {
          SELECT device, seq, ts, temperature, topic FROM t;",
         args.inflight
     );
+
     let (source, _) = OperatorHarness::source(&sql);
     let mut ingest = std::process::Command::new(&own);
     ingest.args(&numbers).args(["--inflight", &args.inflight.to_string(), "--one-core", &args.one_core.to_string()]);
@@ -86,6 +88,7 @@ fn plan(args: &Args) -> Result<()> {
     if let Some(directory) = &args.directory {
         ingest.arg("--directory").arg(directory);
     }
+
     let status = ingest.status()?;
     publisher.wait()?;
     if status.success() { Ok(()) } else { bail!("the ingest process has failed: {status}") }
@@ -95,6 +98,7 @@ fn ingest(args: &Args, source: &str) -> Result<()> {
     if args.one_core {
         pin(0);
     }
+
     let own = tempfile::tempdir()?;
     let directory = args.directory.clone().unwrap_or_else(|| own.path().join("durable"));
     let source: ef_proto::plan::Source = serde_json::from_str(source)?;
@@ -107,6 +111,7 @@ fn ingest(args: &Args, source: &str) -> Result<()> {
     let mut before = usage();
     let mut epoch = 0;
     let mut checkpointed = Instant::now();
+
     while rows < args.messages {
         match reader.poll(&[]).map_err(|e| anyhow::anyhow!("{e}"))? {
             PollResult::Batch(batch) => {
@@ -119,6 +124,7 @@ fn ingest(args: &Args, source: &str) -> Result<()> {
             PollResult::End => bail!("the source has ended"),
             _ => {}
         }
+
         if checkpointed.elapsed() > Duration::from_secs(1) {
             epoch += 1;
             checkpointed = Instant::now();
@@ -126,10 +132,12 @@ fn ingest(args: &Args, source: &str) -> Result<()> {
             reader.completed(Epoch(epoch)).map_err(|e| anyhow::anyhow!("{e}"))?;
         }
     }
+
     let seconds = started.context("there were rows")?.elapsed().as_secs_f64();
     let after = usage();
     drop(reader);
     let cpu = after.cpu_seconds - before.cpu_seconds;
+
     let line = serde_json::json!({
         "workload": "mqtt",
         "messages": rows,
@@ -143,6 +151,7 @@ fn ingest(args: &Args, source: &str) -> Result<()> {
         "elapsed_seconds": (seconds * 1e3).round() / 1e3,
         "peak_rss_mb": after.peak_rss_bytes / 1_000_000,
     });
+
     println!("{line}");
     Ok(())
 }
@@ -170,6 +179,7 @@ fn message(out: &mut Vec<u8>, number: u64, pkid: u16, bytes: usize) {
     while payload.len() + 1 < bytes {
         payload.push(' ');
     }
+
     payload.push('}');
     mqtt::publish(out, &topic, pkid, payload.as_bytes());
 }

@@ -122,6 +122,7 @@ fn main() -> Result<()> {
     let data = work.path().join("data").display().to_string();
     let declared = tables.replace("${DATA}", &data);
     readings(Path::new(&data), args.events)?;
+
     let mut made = declared.clone();
     for table in ["person", "auction", "bid"] {
         made += &format!(
@@ -130,6 +131,7 @@ fn main() -> Result<()> {
             args.events
         );
     }
+
     efctl(work.path(), &made).context("cannot generate the input")?;
     let line = |query: &str, engine: &str, measurements: JobResourceUsage| {
         let million = args.events as f64 / 1e6;
@@ -142,6 +144,7 @@ fn main() -> Result<()> {
             "peak_rss_mb": measurements.rss_mb,
         })
     };
+
     let wanted = |name: &str| args.queries.is_empty() || args.queries.iter().any(|wanted| wanted == name);
     for (name, columns, query) in QUERIES.iter().filter(|query| wanted(query.0)) {
         let sink =

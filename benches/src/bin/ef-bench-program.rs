@@ -96,6 +96,7 @@ fn main() -> Result<()> {
         if args.only.is_some_and(|only| only != way) {
             continue;
         }
+
         let mut figures = ResultColumn::new();
         for measure in &args.measure {
             let home = tempfile::tempdir()?;
@@ -111,9 +112,11 @@ fn main() -> Result<()> {
         }
         columns.push((name, figures));
     }
+
     if let Some(built) = &args.ekuiper {
         columns.push(("eKuiper", kuiper(&args, built)?));
     }
+
     print(&columns);
     Ok(())
 }
@@ -152,6 +155,7 @@ impl Bench<'_> {
         let cpu = cpu_seconds(job.pid())? - before;
         job.signal(libc::SIGTERM);
         self.summary(&mut job)?;
+
         let mut figures = memory_results("busy", &memory);
         figures.push(("busy: messages a second".into(), format!("{:.0}", count as f64 / elapsed)));
         figures.push(("busy: CPU time per message, µs".into(), format!("{:.2}", cpu * 1e6 / count as f64)));
@@ -176,6 +180,7 @@ impl Bench<'_> {
         let input = std::path::absolute(sensor::file(&data, FILE_ROWS)?)?;
         // Read the input file once to load it into the page cache.
         std::io::copy(&mut std::fs::File::open(&input)?, &mut std::io::sink())?;
+
         let program = self.prepare(&sql::pump(&sql::files(&input.to_string_lossy()), "STDDEV_POP", sink))?;
         let started = Instant::now();
         let mut memory = MemorySamples::default();
@@ -183,6 +188,7 @@ impl Bench<'_> {
         while memory.sample(job.pid()).is_ok() {
             std::thread::sleep(SAMPLE / 4);
         }
+
         let elapsed = started.elapsed();
         speed_results(what, &self.summary(&mut job)?, elapsed, &memory)
     }
@@ -192,6 +198,7 @@ impl Bench<'_> {
         let program =
             self.prepare(&sql::pump(&sql::files(&input.to_string_lossy()), "MAX", "'connector' = 'print'"))?;
         let mut times = Vec::new();
+
         for _ in 0..STARTS {
             let mut command = self.command(&program);
             let mut row = String::new();
@@ -203,6 +210,7 @@ impl Bench<'_> {
             std::io::copy(&mut out, &mut std::io::sink())?;
             ensure!(child.wait()?.success() && row.contains("dev-"), "the job has failed, or has no result: `{row}`");
         }
+
         times.sort();
         Ok(vec![("start to first row, ms".into(), format!("{:.1}", times[STARTS / 2].as_secs_f64() * 1e3))])
     }
@@ -228,11 +236,13 @@ impl Bench<'_> {
         if self.way == RunMode::Run {
             return Ok(self.efctl.to_owned());
         }
+
         let mut build = Command::new(self.efctl);
         build.arg("build").arg(file).arg("-o").arg(&program);
         if let Some(runtime) = &self.args.runtime {
             build.arg("--runtime").arg(runtime);
         }
+
         let built = build.output()?;
         ensure!(built.status.success(), "efctl build: {}", String::from_utf8_lossy(&built.stderr));
         Ok(program)
@@ -301,6 +311,7 @@ impl LiveMeasurement {
         let mut messages = SensorMessages::new(args.rate);
         let count = args.seconds * args.rate;
         idle.sample(pid)?;
+
         let started = Instant::now();
         let before = cpu_seconds(pid)?;
         let busy = sampled(pid, || {
@@ -314,6 +325,7 @@ impl LiveMeasurement {
                 }
             }
         })?;
+
         Ok(LiveMeasurement {
             messages: count,
             idle,

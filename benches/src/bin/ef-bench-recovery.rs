@@ -197,6 +197,7 @@ async fn bench(args: Args) -> Result<()> {
             .find(|(name, _)| *name == busy)
             .context("the worker is not a process of this cluster")?
             .1;
+
         kill_9(pid)?;
         let killed = now();
         job.feed((0..10).map(|id| id + u64::from(kill)))?;

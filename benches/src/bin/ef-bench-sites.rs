@@ -68,6 +68,7 @@ fn gateway(args: &Args, scratch: &Path) -> Result<()> {
     let waiting = rss_mb(gateway.pid())?;
     let here = |name: &str| scratch.join(name).display().to_string();
     std::fs::write(scratch.join("pumps.onnx"), include_bytes!("../../../client/demo/pumps.onnx"))?;
+
     let sql = include_str!("../../../client/demo/pumps.sql")
         .replace("'datagen'", "'datagen', 'tier' = 'gateway', 'site.key' = 'pump'")
         .replace("'print'", "'blackhole', 'tier' = 'gateway'")
@@ -75,10 +76,12 @@ fn gateway(args: &Args, scratch: &Path) -> Result<()> {
         .replace("${rows}", "1000000000")
         .replace("${model}", &here("pumps.onnx"))
         .replace("${verdicts}", &here("verdicts"));
+
     submit(&address, scratch, &sql)?;
     std::thread::sleep(WARM_UP);
     let before = cpu_seconds(gateway.pid())?;
     std::thread::sleep(SECOND * args.seconds as u32);
+
     let cpu = (cpu_seconds(gateway.pid())? - before) / args.seconds as f64;
     let shown = std::fs::read_dir(scratch.join("verdicts")).map_or(0, Iterator::count);
     let line = json!({
@@ -104,6 +107,7 @@ async fn sites(args: &Args, scratch: &Path) -> Result<()> {
     for number in 0..args.sites {
         streams.push(tokio::spawn(site(url.clone(), number, heard.clone())));
     }
+
     until(args.sites, &heard.welcomes).await?;
     let client = Client::connect(&url, false)?;
     // Generate input for longer than the measurement lasts. All simulated sites send the same rows, of which the query
@@ -111,11 +115,13 @@ async fn sites(args: &Args, scratch: &Path) -> Result<()> {
     let seconds = args.seconds + 3 * WARM_UP.as_secs();
     let file = sensor::file(scratch, seconds * args.rows_per_second.max(1) * 5 / 4)?;
     let sql = sql::sensor(&file.to_string_lossy(), "tumble").context("a query")?;
+
     // Use COUNT(DISTINCT), which edge sites cannot pre-aggregate, so that they send raw rows to the cloud.
     let sql = sql.replace("COUNT(*)", "COUNT(DISTINCT ts)").replace("'filesystem'", "'filesystem', 'tier' = 'gateway'");
     let sql = format!("SET 'execution.checkpointing.interval' = '1 s';\n{sql}");
     client.submit(SubmitRequest { sql, name: "fleet".into(), ..SubmitRequest::default() }).await?;
     until(args.sites, &heard.texts).await?;
+
     if args.rows_per_second > 0 {
         let sites = args.sites;
         let rate = args.rows_per_second;
@@ -128,6 +134,7 @@ async fn sites(args: &Args, scratch: &Path) -> Result<()> {
             }
         });
     }
+
     tokio::time::sleep(WARM_UP).await;
     let rows = async || anyhow::Ok(client.list_jobs(ListJobsRequest {}).await?.jobs.first().context("no job")?.rows_in);
     let before = cpu_seconds(cloud.pid())?;
@@ -138,15 +145,18 @@ async fn sites(args: &Args, scratch: &Path) -> Result<()> {
         tokio::time::sleep(SECOND * args.seconds as u32 / 10).await;
         memory.push(rss_mb(cloud.pid())?);
     }
+
     let elapsed = began.elapsed().as_secs_f64();
     let cpu = cpu_seconds(cloud.pid())? - before;
     if streams.iter().any(tokio::task::JoinHandle::is_finished) {
         bail!("a site's stream has ended");
     }
+
     let arrived = rows().await? - from;
     if arrived == 0 && args.rows_per_second > 0 {
         bail!("no rows have arrived");
     }
+
     let line = json!({
         "bench": "sites", "sites": args.sites, "rows_per_second": (arrived as f64 / elapsed) as u64,
         "core_percent": (cpu / elapsed * 1000.0).round() / 10.0, "rss_mb": memory, "peak_rss_mb": peak_rss_mb(cloud.pid())?,
@@ -183,12 +193,14 @@ async fn site(url: String, number: usize, heard: Arc<ReceivedBySites>) -> Result
         boot: number as u64 + 1,
         ..SiteHello::default()
     };
+
     reports.send(report(Report::Hello(hello))).await?;
     let mut client = SitesClient::new(Endpoint::from_shared(url)?.connect().await?);
     let mut orders = client.link(ReceiverStream::new(sent)).await?.into_inner();
     let Some(Order::Welcome(welcome)) = orders.message().await?.and_then(|order| order.body) else {
         bail!("no Welcome");
     };
+
     let mut every = tokio::time::interval(Duration::from_millis(welcome.report_interval_ms));
     let mut state = SiteState { free_bytes: 1 << 30, ..SiteState::default() };
     heard.welcomes.fetch_add(1, Ordering::Relaxed);
@@ -240,12 +252,14 @@ fn send(sites: usize, rate: u64, heard: &ReceivedBySites, address: &str, directo
         continued: BTreeMap::new(),
         columns: BTreeMap::new(),
     };
+
     let options = PlanOptions { cut: Some(cut), ..PlanOptions::default() };
     let planned = plan_part(&request.sql, &request.vars, options, &NoModels)?;
     let stage = OperatorHarness::of(planned.plan, |kind| matches!(kind, OperatorKind::Sink(_)));
     let OperatorKind::Sink(plan::Sink { connector: SinkConnector::Bridge(bridge), .. }) = stage.kind() else {
         bail!("the sites send nothing");
     };
+
     let mut sinks = Vec::new();
     for number in 0..sites {
         let bridge = BridgeSinkOptions { site: name(number), address: address.into(), ..bridge.clone() };
@@ -253,6 +267,7 @@ fn send(sites: usize, rate: u64, heard: &ReceivedBySites, address: &str, directo
         let sink = plan::Sink { connector: SinkConnector::Bridge(bridge), ..sink };
         let place = SubtaskContext { durable: Some(directory.join(number.to_string())), ..place() };
         let restore = SinkRestore::default();
+
         sinks.push(connector::sink(
             &sink,
             stage.input(),
@@ -262,6 +277,7 @@ fn send(sites: usize, rate: u64, heard: &ReceivedBySites, address: &str, directo
             &PlantedWorkerBugs::default(),
         )?);
     }
+
     let began = now();
     let mut sent = 0;
     let mut epoch = Epoch(0);
@@ -270,6 +286,7 @@ fn send(sites: usize, rate: u64, heard: &ReceivedBySites, address: &str, directo
         let starts = (0..batch.num_rows()).step_by(rate as usize);
         starts.map(move |from| batch.slice(from, (rate as usize).min(batch.num_rows() - from)))
     });
+
     for slice in slices {
         sent += slice.num_rows() as u64;
         epoch.0 += 1;

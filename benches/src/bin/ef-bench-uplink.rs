@@ -73,12 +73,14 @@ fn main() -> Result<()> {
         println!("{line}");
         return Ok(());
     }
+
     let (_cloud, address) = serve(scratch.path(), "cloud", &[])?;
     let proxy = LinkProxy::start(address.parse()?, 1);
     let parent = format!("http://{}", proxy.address());
     let (_site, _) = serve(scratch.path(), "site", &["--parent", &parent, "--site", "plant"])?;
     let readings = scratch.path().join("readings");
     std::fs::create_dir(&readings)?;
+
     let sql = SQL.replace("'readings'", &format!("'{}'", readings.display()));
     let late = "CREATE TABLE late (pump BIGINT, ts TIMESTAMP(3)) WITH ('connector' = 'blackhole');";
     submit(
@@ -86,6 +88,7 @@ fn main() -> Result<()> {
         scratch.path(),
         &if args.partial { sql.replace(", 'late.table' = 'late'", "").replace(late, "") } else { sql },
     )?;
+
     tokio::runtime::Runtime::new()?.block_on(until_the_site_runs(&address))?;
     std::thread::sleep(3 * SECOND);
     let before = proxy.passed(ProxyDirection::ToServer);
@@ -95,6 +98,7 @@ fn main() -> Result<()> {
         json_bytes += write(&readings, second, args.digits, &mut rng)?;
         std::thread::sleep(SECOND);
     }
+
     // Wait until the edge site has taken its last checkpoint and sent that checkpoint's rows to the cloud.
     std::thread::sleep(3 * SECOND);
     let sent = proxy.passed(ProxyDirection::ToServer) - before;
@@ -136,6 +140,7 @@ fn write(directory: &Path, second: u64, digits: u32, rng: &mut SmallRng) -> Resu
             r#"{{"pump":{pump},"ts":"2026-03-14 06:{minute:02}:{second:02}.{ms:03}","vibration":{vibration},"temperature":{temperature},"pressure":{pressure},"flow":{flow}}}"#
         )?;
     }
+
     let partial = directory.join(format!(".{second}"));
     std::fs::write(&partial, &text)?;
     std::fs::rename(partial, directory.join(format!("{second:06}.ndjson")))?;

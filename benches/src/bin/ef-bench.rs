@@ -55,12 +55,14 @@ fn main() -> Result<()> {
         "join" => Some(sql::join(args.rows, args.keys)),
         other => bail!("unknown workload `{other}`: sensor, nexmark, keys or join"),
     };
+
     let Some(mut text) = text else { bail!("unknown query `{}` of {}", args.query, args.workload) };
     let backend = if matches!(args.workload.as_str(), "keys" | "join") { &args.query } else { &args.backend };
     text.insert_str(0, &format!("SET 'state.backend' = '{backend}';\n"));
     if let Some(interval) = &args.checkpoint {
         text.insert_str(0, &format!("SET 'execution.checkpointing.interval' = '{interval}';\n"));
     }
+
     let memory_bytes = args
         .memory
         .as_deref()
@@ -68,6 +70,7 @@ fn main() -> Result<()> {
         .transpose()?;
     let plan = embedded::plan(&text, &BTreeMap::new(), "bench", Some(args.parallelism)).map_err(anyhow::Error::msg)?;
     let before = usage();
+
     let options = RunOptions {
         plan,
         state_dir: None,
@@ -76,12 +79,14 @@ fn main() -> Result<()> {
         secrets_dir: None,
         commit_early: false,
     };
+
     let ended = embedded::run(options, &mut |_| {}).map_err(anyhow::Error::msg)?;
     let after = usage();
     let summary = ended.summary;
     if summary.status != "finished" {
         bail!("{}: {}", summary.status, summary.error.unwrap_or_default());
     }
+
     let rows: u64 = summary.sources.iter().map(|t| t.rows).sum();
     let cpu = after.cpu_seconds - before.cpu_seconds;
     let line = serde_json::json!({
@@ -97,6 +102,7 @@ fn main() -> Result<()> {
         "peak_rss_mb": after.peak_rss_bytes / 1_000_000,
         "checkpoints": summary.checkpoints.completed,
     });
+
     println!("{line}");
     Ok(())
 }

@@ -20,6 +20,7 @@ fn main() -> ExitCode {
         // SAFETY: no other thread runs yet.
         unsafe { libc::mallopt(setting, value) };
     }
+
     program::main().unwrap_or_else(|| {
         let message = "this executable contains an EdgeFlow runtime but no job: `efctl build job.sql -o PROGRAM` builds a \
          binary with a job. A standalone binary loses its job when it is stripped or only partly copied";

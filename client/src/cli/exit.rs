@@ -78,6 +78,7 @@ impl From<Error> for Exit {
                  EFCTL_COORDINATOR",
             );
         }
+
         match error.code {
             ErrorCode::Invalid => Exit::Usage(error.message),
             ErrorCode::NotFound => Exit::NotFound(error.message),

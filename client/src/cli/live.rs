@@ -23,6 +23,7 @@ fn show(view: &View) {
         Some((epoch, age_ms)) => format!("{epoch} ({:.0} s ago)", age_ms as f64 / 1e3),
         None => "-".into(),
     };
+
     // Ignore write errors: a closed terminal must not stop the job.
     let _ = write!(
         std::io::stderr(),

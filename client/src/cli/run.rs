@@ -56,6 +56,7 @@ impl Flags {
             None if self.fresh => Resume::Fresh,
             None => Resume::Last,
         };
+
         let options = RunOptions {
             plan,
             state_dir: self.state_dir.clone(),
@@ -79,9 +80,11 @@ pub fn finish(ended: Result<Ended, String>, summary_json: Option<&std::path::Pat
         std::fs::write(path, json)
             .map_err(|error| Exit::Failed(format!("cannot write {}: {error}", path.display())))?;
     }
+
     if !quiet {
         tell(&ended.summary);
     }
+
     match (ended.summary.status.as_str(), ended.summary.error) {
         ("failed", error) => Err(Exit::Failed(error.unwrap_or_else(|| "the job failed".into()))),
         ("stopped", Some(error)) => Err(Exit::Failed(format!("stopped without a last checkpoint: {error}"))),

@@ -33,12 +33,14 @@ impl Directories {
                     .map_err(|e| format!("cannot create the state directory {shown}: {e}"))?;
                 let lock = lock(&state)?;
                 sweep_work_directories(&state);
+
                 let holder = tempfile::Builder::new()
                     .prefix(WORK_PREFIX)
                     .tempdir_in(&state)
                     .map_err(|e| format!("cannot write to the state directory {shown}: {e}"))?;
                 let work = holder.path().to_path_buf();
                 let durable = Some(state.join(".edgeflow-durable"));
+
                 Ok(Directories {
                     state: StoreLocation::Directory(state),
                     is_temporary: false,

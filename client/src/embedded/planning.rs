@@ -49,6 +49,7 @@ impl Files {
                 ));
             }
         }
+
         models.extend(self.modules.clone());
         models.extend(self.descriptors.iter().map(|(key, descriptor)| (key.clone(), descriptor.clone().into_bytes())));
         Ok(models)
@@ -126,6 +127,7 @@ pub fn cloud_operators(sql: &str, vars: &BTreeMap<String, String>, tier: Tier) -
         continued: BTreeMap::new(),
         columns: BTreeMap::new(),
     };
+
     let options = PlanOptions { cut: Some(cut), ..PlanOptions::default() };
     let planned = planner::plan_part(sql, vars, options, &RecordingInspector::default()).map_err(|e| e.to_string())?;
     Ok(planned.plan.operators.iter().map(|op| op.id).collect())

@@ -62,6 +62,7 @@ impl Screen {
             .map(|m| m.metrics.watermark_ms.load(Ordering::Relaxed))
             .filter(|w| *w != i64::MIN && *w != i64::MAX)
             .min();
+
         View {
             rows_in_per_second: rows_in.saturating_sub(in_before) * 1000 / elapsed,
             rows_out_per_second: rows_out.saturating_sub(out_before) * 1000 / elapsed,
@@ -84,6 +85,7 @@ impl Screen {
                 lines.push((format!("{table}: {}", note.what), line));
             }
         }
+
         let deployment = DeploymentId { job: JobId(String::new()), region: 0, incarnation: Incarnation(0) };
         let loads: Vec<SubtaskLoad> = metered.iter().map(|metered| metered.load(&deployment)).collect();
         let notices = losses::notices(&self.plan, &loads.iter().collect::<Vec<_>>(), rows_min);
@@ -101,6 +103,7 @@ impl Screen {
         self.tell(&metered, 0);
         let mut summary = Summary { job, ..Summary::default() };
         let mut all = CounterValues::default();
+
         for m in &metered {
             let counts = m.metrics.counts();
             all.add(&counts.only(|counter| counter.is_told() || counter.kind() == CounterKind::Time));
@@ -108,12 +111,14 @@ impl Screen {
             if summary.ahead_time.is_none() && counts[Counter::AheadRows] > 0 {
                 summary.ahead_time = Some(losses::shown(m.metrics.ahead_ms.load(Ordering::Relaxed)));
             }
+
             let late = counts[Counter::LateRows];
             match summary.late.iter_mut().find(|late| late.operator == m.name) {
                 Some(known) => known.rows += late,
                 None if late > 0 => summary.late.push(Late { operator: m.name.clone(), rows: late }),
                 None => {}
             }
+
             let (tables, table) = match &m.role {
                 OperatorRole::Source { table } => (&mut summary.sources, table),
                 OperatorRole::Sink { table } => (&mut summary.sinks, table),
@@ -126,10 +131,12 @@ impl Screen {
                 None => tables.push(Table { table: table.clone(), rows, bytes }),
             }
         }
+
         summary.count(all);
         let usage = resources::usage();
         summary.cpu_seconds = usage.cpu_seconds;
         summary.peak_rss_bytes = usage.peak_rss_bytes;
+
         let last = progress.last.as_ref();
         summary.checkpoints = Checkpoints {
             completed: progress.completed,

@@ -15,6 +15,7 @@ pub fn defaults(plan: &mut Plan, durable: bool) {
     if !plan.config.keys().any(|key| key.starts_with("restart-strategy.")) {
         plan.config.insert("restart-strategy.type".into(), "none".into());
     }
+
     // Exactly-once sinks publish their rows only when a checkpoint completes.
     let publishes = plan.operators.iter().any(|op| match &op.kind {
         OperatorKind::Sink(sink) => sink.connector.guarantee() == SinkGuarantee::ExactlyOnce,
@@ -22,6 +23,7 @@ pub fn defaults(plan: &mut Plan, durable: bool) {
         // and report the quality counts that decide on a rollout.
         other => other.uses_registry(),
     });
+
     // MQTT and HTTP sources, and sources that receive rows from other sites need checkpoints: only then do they acknowledge
     // received rows, or trim the log that buffers them.
     let acknowledges = plan.operators.iter().any(|op| match &op.kind {
@@ -30,9 +32,11 @@ pub fn defaults(plan: &mut Plan, durable: bool) {
         }
         _ => false,
     });
+
     if !(durable || publishes || acknowledges) {
         plan.config.entry("execution.checkpointing.interval".into()).or_insert_with(|| "0 ms".into());
     }
+
     // All operators run in this process, so drop their placement constraints.
     plan.operators.iter_mut().for_each(|op| op.constraint = Default::default());
 }
@@ -57,6 +61,7 @@ pub fn check_rewind(plan: &Plan, restored: Epoch, newest: Epoch) -> Result<(), S
     if restored >= newest {
         return Ok(());
     }
+
     let topic = plan.operators.iter().find_map(|op| match &op.kind {
         OperatorKind::Sink(sink) => match &sink.connector {
             SinkConnector::Kafka(kafka) if kafka.guarantee == DeliveryGuarantee::ExactlyOnce && !kafka.allow_rewind => {
@@ -66,6 +71,7 @@ pub fn check_rewind(plan: &Plan, restored: Epoch, newest: Epoch) -> Result<(), S
         },
         _ => None,
     });
+
     topic.map_or(Ok(()), |topic| {
         Err(format!(
             "the checkpoint of epoch {restored} is older than the job's newest checkpoint, {newest}: the \

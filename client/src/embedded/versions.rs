@@ -45,9 +45,11 @@ impl Version {
                 plan.config.insert(IGNORE_UNCLAIMED_STATE.into(), "true".into());
             }
         }
+
         if !state.exists(&own).await? {
             state.create(&own, bytes.into()).await?;
         }
+
         for name in others.iter().filter(|name| **name != own) {
             state.delete(name).await?;
         }

@@ -45,11 +45,13 @@ impl ClusterProcess {
         for (key, value) in args {
             command.arg(key).arg(value);
         }
+
         command.stdin(Stdio::null()).stdout(out_file).stderr(log_file).process_group(0);
         let parent = std::process::id();
         // SAFETY: between fork and exec only prctl and getppid are called, which are async-signal-safe and touch no
         // memory; making an io::Error of a number allocates nothing.
         unsafe { command.pre_exec(move || die_with(parent)) };
+
         let child = command.spawn().map_err(|e| format!("cannot start {}: {e}", program.display()))?;
         Ok(ClusterProcess { name: name.into(), child, log, out, out_before, log_before, reported: false })
     }
@@ -73,6 +75,7 @@ impl ClusterProcess {
                 tokio::time::sleep(POLL_INTERVAL).await;
             }
         });
+
         found.await.unwrap_or_else(|_| {
             Err(format!("{} was not ready after {} s{}", self.name, limit.as_secs(), self.log_tail()))
         })

@@ -28,6 +28,7 @@ pub fn tables_and_variables(job: &Job, plan: &Plan, values: &Values) -> String {
         let tier = operator.constraint.tier.map(|tier| format!(", in tier {tier}")).unwrap_or_default();
         tables.insert((table.as_str(), format!("{way}: {connector}{tier}")));
     }
+
     let free = job.variables.iter().map(|variable| match values.get(&variable.name) {
         Some(value) => (variable.name.as_str(), format!("'{value}'")),
         None => (variable.name.as_str(), "has no default".into()),

@@ -28,6 +28,7 @@ pub fn run(args: StandaloneArgs, job: Job, mut given: Values) -> Result<(), Exit
     let clock = Arc::new(ForwardOnlyClock::new());
     let logs = LogBufferLayer::new(clock.clone());
     start_log(if args.run.quiet { LevelFilter::WARN } else { LevelFilter::INFO }, Some(logs.clone()));
+
     let tier = Tier::parse(job.tier()).unwrap_or(Tier::Device);
     given.retain(|name, _| !job.text.vars.contains_key(name));
     let program = DeviceEmbeddedJob {
@@ -87,12 +88,14 @@ async fn serve(
         files: None,
         insecure: fleet.insecure,
     };
+
     let parent = given.settle(directory, service.nonce).await?;
     let mut parent =
         parent.ok_or_else(|| Error::invalid("give the parent coordinator of this device with --parent URL"))?;
     let line = format!("ready site={} job={}\n", parent.site, program.job.name);
     parent.run_program(program)?;
     service.watch_disk(Some(&parent));
+
     let config = LeaderConfig {
         tier: parent.tier,
         site: parent.site.clone(),
@@ -100,12 +103,14 @@ async fn serve(
         labels: parent.labels.clone(),
         ..LeaderConfig::new(state_place(&directory.join("state"))?)
     };
+
     // Rows bound for the parent coordinator pass from the worker to the local coordinator inside this process, without
     // a network port.
     let (relay, within) = inside();
     let bridges = BridgeRegistry::new(Some((ClientTransport::Inside(relay), vec!["http://coordinator".into()])));
     let mut device =
         DeviceCoordinator::start(directory, config.clone(), parent, service.clocks(), service.nonce, within)?;
+
     // Ignore errors when printing the `ready` line: the parent process may have closed the pipe, and the device must
     // keep running.
     let mut ready = move || drop(print(&line));

@@ -96,6 +96,7 @@ fn start(job: Job) -> Result<(), Exit> {
     if args.explain {
         return exit::print(&about::explain(&job, &bind(newest)?, &values));
     }
+
     if args.is_in_fleet() {
         if !Feature::Site.is_built() {
             return Err(Exit::Usage(Feature::Site.missing().message));
@@ -104,16 +105,19 @@ fn start(job: Job) -> Result<(), Exit> {
         bind(newest)?;
         return device::run(args, job, given);
     }
+
     if let Some(tier) = &job.tier {
         return Err(Exit::Usage(format!(
             "this binary runs the part of the job in tier {tier}; give --state-dir DIR, and at the first \
              start --parent URL and --site NAME"
         )));
     }
+
     variables::check_complete(&job, &values).map_err(Exit::Usage)?;
     let plan = Plan { earlier: earlier.iter().map(bind).collect::<Result<_, _>>()?, ..bind(newest)? };
     let version = Version { planned: newest.clone(), lets_state_go: args.allow_non_restored_state };
     drop((planned, job));
+
     let (options, labels) = args.run.options(plan)?;
     start_log(LevelFilter::WARN, None);
     service::prepare_process();

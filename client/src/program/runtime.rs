@@ -37,6 +37,7 @@ const fn line() -> [u8; LINE_BYTES_MAX] {
         place.copy_from_slice(word.as_bytes());
         rest
     }
+
     let processor = if cfg!(target_arch = "arm") { "armv7" } else { std::env::consts::ARCH };
     let mut line = [0; _];
     let mut at = 0;

@@ -30,6 +30,7 @@ impl CoordinatorAddress {
         if text.starts_with(['/', '.']) || is_path {
             return Ok(vec![CoordinatorAddress::Path(text.into())]);
         }
+
         let each = text.split(',').map(str::trim).filter(|text| !text.is_empty());
         let found: Vec<CoordinatorAddress> =
             each.map(|text| CoordinatorAddress::parse(text, insecure)).collect::<Result<_, _>>()?;
@@ -50,10 +51,12 @@ impl CoordinatorAddress {
         if uri.path_and_query().is_some_and(|path| path != "/") {
             return Err(wrong(&"nothing may follow the port"));
         }
+
         let authority = uri.authority().ok_or_else(|| wrong(&"the URL has no host"))?;
         if authority.as_str().contains('@') {
             return Err(wrong(&"the URL must not contain a user name"));
         }
+
         let host = authority.host().to_string();
         // `port_u16` also returns None for an out-of-range port such as 70000.
         let rest = authority.as_str().strip_prefix(&host).unwrap_or_default();
@@ -65,6 +68,7 @@ impl CoordinatorAddress {
         if host.is_empty() {
             return Err(wrong(&"the URL has no host"));
         }
+
         let plain = insecure || is_loopback(&host);
         let tls = match uri.scheme_str() {
             Some("any") => !plain,

@@ -67,6 +67,7 @@ impl World {
             revision: 1,
             ..Job::default()
         };
+
         self.jobs.push(JobDescription { job: Some(job), plan: format!("Job {name}"), ..JobDescription::default() });
         self.jobs.last_mut().expect("just pushed")
     }
@@ -137,6 +138,7 @@ impl World {
             epoch: 7,
             ..Savepoint::default()
         };
+
         self.savepoints.push(savepoint.clone());
         savepoint
     }
@@ -225,11 +227,13 @@ impl Fake {
             Some(_) => format!("https://localhost:{}", self.address.port()),
             None => format!("http://{}", self.address),
         };
+
         let tls = self.tls.clone().map(|current| (current, AlpnProtocol::Grpc));
         let socket = self.socket.as_ref();
         let socket = socket.map(|path| UnixListener::bind(path).expect("a socket"));
         let (stop, stopped) = oneshot::channel();
         let shared = self.shared.clone();
+
         let thread = std::thread::spawn(move || {
             let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().expect("a runtime");
             runtime.block_on(async move {
@@ -243,6 +247,7 @@ impl Fake {
                     }
                     None => Box::pin(tokio_stream::pending()),
                 };
+
                 let known = shared.clone();
                 let admit = move |request| known.lock().admit(&request).map(|()| request);
                 let server = tonic::transport::Server::builder()
@@ -305,6 +310,7 @@ impl Service {
                         .all(|job| ["FINISHED", "CANCELLED", "FAILED"].contains(&job.state.as_str()));
                     (items(&world)[sent..].to_vec(), ended)
                 };
+
                 for item in new {
                     if cut == Some(sent) {
                         let _ = sender.send(Err(Status::unavailable("cut"))).await;
@@ -315,6 +321,7 @@ impl Service {
                         return;
                     }
                 }
+
                 if !follow || ended || changes.changed().await.is_err() {
                     return;
                 }
@@ -332,12 +339,14 @@ impl Control for Service {
         if !request.from_savepoint.is_empty() {
             world.find_savepoint(&request.from_savepoint)?;
         }
+
         let mut response = SubmitResponse {
             name: request.name.clone(),
             plan: format!("Job {}\nSink(out)", request.name),
             mapping: world.mapping.clone(),
             ..SubmitResponse::default()
         };
+
         if !request.replace.is_empty() {
             let description = world.find(&request.replace)?;
             let job = description.job.get_or_insert_default();
@@ -371,6 +380,7 @@ impl Control for Service {
         let next = world.states.pop_front();
         let replaced = world.replacement_states.pop_front();
         let description = world.find(&request.get_ref().job)?;
+
         if let (Some((state, reason)), Some(job)) = (replaced, &mut description.job)
             && let Some(last) = &mut job.replacement
         {
@@ -379,9 +389,11 @@ impl Control for Service {
             // revision number.
             job.revision = last.revision - u32::from(["WAITING", "GIVEN_UP"].contains(&state));
         }
+
         if let (Some(next), Some(job)) = (next, &mut description.job) {
             job.state = next.into();
         }
+
         let answer = description.clone();
         drop(world);
         self.shared.changed.send_modify(|count| *count += 1);
@@ -410,6 +422,7 @@ impl Control for Service {
         let mut world = self.shared.called("rescale_job", &request)?;
         let operators = world.rescaled.clone();
         let description = world.find(&request.job)?;
+
         if !request.dry_run {
             let now = |operator: &Rescaled| OperatorStatus {
                 id: operator.id.clone(),
@@ -419,6 +432,7 @@ impl Control for Service {
             };
             description.operators = operators.iter().map(now).collect();
         }
+
         let job = description.job.clone().unwrap_or_default().id;
         Ok(Response::new(RescaleJobResponse { job, operators, restarting: 6, untouched: 2 }))
     }

@@ -42,9 +42,11 @@ pub(super) fn fault(status: &Status) -> CallFailure {
             }
             next = error.source();
         }
+
         let reason = chain.join(": ");
         return if unreached { CallFailure::Unreached(reason) } else { CallFailure::Lost(reason) };
     }
+
     let error = error_of(status);
     match error.code {
         ErrorCode::NotLeader => CallFailure::NotLeader(error.message),
@@ -86,10 +88,12 @@ pub(super) fn all_failed(faults: &[(&str, CallFailure)]) -> Error {
             format!("{url}: {reason}")
         }
     };
+
     let text = faults.iter().map(each).collect::<Vec<_>>().join("; ");
     if faults.iter().any(|(_, fault)| fault.is_election()) {
         return Error::new(ErrorCode::NotLeader, format!("no coordinator is the leader: {text}"));
     }
+
     let misdirected = faults.iter().all(|(_, fault)| matches!(fault, CallFailure::Misdirected(_)));
     let code = if misdirected { ErrorCode::Invalid } else { ErrorCode::Unavailable };
     let urls = faults.iter().map(|(url, _)| url.to_string()).collect();

@@ -128,6 +128,7 @@ impl<T: Item> Follow<T> {
                     self.stream.insert(stream)
                 }
             };
+
             match stream.message().await {
                 Ok(Some(item)) => {
                     if self.seen.is_new(item.identity()) {

@@ -36,6 +36,7 @@ impl Models {
                     .await;
             }
         };
+
         let request = RegisterRequest { version: Some(version), dry_run };
         let file = Arc::new(file);
         let upload = |connection| {
@@ -46,6 +47,7 @@ impl Models {
             let parts = std::iter::once(first).chain(data.map(|data| RegisterPart { request: None, data }));
             async move { service(connection).register(tokio_stream::iter(parts)).await }
         };
+
         let answer = client.call(CallKind::Once, upload).await?.message().await.map_err(|status| error_of(&status))?;
         answer.ok_or_else(|| {
             Error::corrupt("the coordinator did not return the version of the file after registering the model")
@@ -67,6 +69,7 @@ impl Models {
         while let Some(part) = parts.message().await.map_err(|status| error_of(&status))? {
             file.extend(part.data);
         }
+
         if sha256(&file) == version.sha256 {
             Ok(file)
         } else {

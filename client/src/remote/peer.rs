@@ -95,6 +95,7 @@ pub(super) fn peers(urls: &str, options: Options) -> Result<(Vec<CoordinatorPeer
         }
         _ => (ClientTransport::Plain, ServerVerification::Host { token: false }),
     };
+
     let bearer = match token {
         Some(token) => {
             let text = format!("Bearer {}", token.reveal());
@@ -105,6 +106,7 @@ pub(super) fn peers(urls: &str, options: Options) -> Result<(Vec<CoordinatorPeer
         }
         None => None,
     };
+
     let peer = |address: CoordinatorAddress| -> Result<CoordinatorPeer, Error> {
         let url = address.to_string();
         // The URL given to the gRPC channel always has the scheme `http`, because our own connection code adds TLS. For
@@ -120,6 +122,7 @@ pub(super) fn peers(urls: &str, options: Options) -> Result<(Vec<CoordinatorPeer
             .tcp_keepalive(Some(KEEP_ALIVE))
             .http2_keep_alive_interval(KEEP_ALIVE)
             .keep_alive_timeout(KEEP_ALIVE);
+
         let token = bearer.clone().filter(|_| address.is_encrypted());
         Ok(CoordinatorPeer { url, channel: way.connect_lazy(&endpoint), token, address, known: known.clone() })
     };

@@ -38,6 +38,7 @@ impl Client {
         let mut last: Option<T> = None;
         let mut answered = Instant::now();
         let mut pause = PAUSE_MIN;
+
         loop {
             // The first poll has no time limit, so that there is always a value to return.
             let found = match last {
@@ -51,11 +52,13 @@ impl Client {
                     Err(_) => return Ok(Waited::Limit(last)),
                 },
             };
+
             match found? {
                 Break(done) => return Ok(Waited::Done(done)),
                 Continue(seen) if Instant::now() >= deadline => return Ok(Waited::Limit(seen)),
                 Continue(seen) => last = Some(seen),
             }
+
             sleep(pause.min(deadline.saturating_duration_since(Instant::now()))).await;
             pause = longer(pause);
         }

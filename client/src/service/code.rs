@@ -32,6 +32,7 @@ unsafe extern "C" fn release_file(file: *mut libc::dl_phdr_info, _: usize, _: *m
     let (file, headers) = unsafe { (&*file, std::slice::from_raw_parts((*file).dlpi_phdr, (*file).dlpi_phnum.into())) };
     // SAFETY: `sysconf` only reads a constant.
     let page = unsafe { libc::sysconf(libc::_SC_PAGESIZE) } as usize;
+
     for segment in headers.iter().filter(|header| header.p_type == libc::PT_LOAD && header.p_flags & libc::PF_W == 0) {
         let first = file.dlpi_addr as usize + segment.p_vaddr as usize;
         // Round inwards to whole pages: the first and the last page may be shared with a writable ELF segment.

@@ -65,15 +65,18 @@ impl UplinkWriteRate {
         if left == 0 {
             return ("the disk has no space for rows waiting to be sent to the cloud".into(), true);
         }
+
         if self.hours < RATE_HOURS_MIN {
             let [fast, slow] = [1e6, 1e4].map(|bytes| age(lasts_ms(bytes * 3600.0)));
             let each = "each output keeps at most 'offline.max-size' of buffered rows, 1 gb unless its table sets more";
             let each = if left > BridgeSinkOptions::LOG_BYTES { format!("; {each}") } else { String::new() };
             return (format!("{room}: {fast} at 1 MB a second, {slow} at 10 kB{each}"), false);
         }
+
         if self.bytes_per_hour < 1.0 {
             return (format!("{room}; no rows for the cloud arrived recently"), false);
         }
+
         let disk_ms = lasts_ms(self.bytes_per_hour);
         let estimate = format!("{room}: {} at the recent rate", age(disk_ms));
         match self.log_lasts_ms.filter(|log_ms| *log_ms < disk_ms) {
@@ -106,10 +109,12 @@ impl Disk {
             Error::new(ErrorCode::Unavailable, what)
         };
         ef_store::create_directory(data_dir).map_err(unavailable)?;
+
         let space = ef_store::space(data_dir).unwrap_or_default();
         let limit = limit.map(|text| parse_limit(text, space.total)).transpose()?;
         let reserve = data_dir.join(RESERVE);
         let is_full = || ef_store::writable(data_dir).is_some_and(|free| free < START_BYTES);
+
         if is_full() {
             match std::fs::remove_file(&reserve) {
                 Ok(()) => tracing::warn!(
@@ -119,6 +124,7 @@ impl Disk {
                 Err(e) if e.kind() == io::ErrorKind::NotFound => {}
                 Err(e) => return Err(unavailable(e)),
             }
+
             if is_full() {
                 let what = format!(
                     "no space on the disk of `{}`: make 1 MB free (the service needs 1 MB to start, and then \
@@ -128,6 +134,7 @@ impl Disk {
                 return Err(Error::new(ErrorCode::Unavailable, what));
             }
         }
+
         let rate = std::fs::read(data_dir.join("rate.json")).ok();
         let rate = rate.and_then(|bytes| serde_json::from_slice(&bytes).ok()).unwrap_or_default();
         let total = limit.map_or(space.total, |limit| limit.min(space.total));
@@ -139,6 +146,7 @@ impl Disk {
             counted: 0,
             stored: 0,
         };
+
         disk.measure();
         Ok(disk)
     }
@@ -159,6 +167,7 @@ impl Disk {
             if !looks.is_multiple_of(MEASURE) {
                 continue;
             }
+
             let measured = tokio::task::spawn_blocking(move || {
                 self.measure();
                 if looks.is_multiple_of(NOTE) {
@@ -169,6 +178,7 @@ impl Disk {
                 }
                 self
             });
+
             match measured.await {
                 Ok(disk) => self = disk,
                 Err(error) => return tracing::error!("disk space monitoring has stopped: {error}"),
@@ -183,9 +193,11 @@ impl Disk {
         if ef_store::writable(&self.data_dir).is_none_or(|free| free >= START_BYTES) {
             return;
         }
+
         let rest = self.reserve_bytes / 4 * 3;
         let reserve = File::options().write(true).open(self.data_dir.join(RESERVE));
         let is_whole = |file: &File| file.metadata().is_ok_and(|file| file.len() > rest);
+
         // Release disk space by shrinking the ballast file, unless it is missing or already shrunk.
         if reserve.is_ok_and(|file| is_whole(&file) && file.set_len(rest).is_ok()) {
             tracing::warn!(
@@ -200,6 +212,7 @@ impl Disk {
         let taken = |path: &Path| ef_store::taken(path).unwrap_or_default();
         let all = if self.room.is_limited() { taken(&self.data_dir) } else { 0 };
         self.room.measured(all, taken(&self.data_dir.join("state")));
+
         let reserve = self.data_dir.join(RESERVE);
         let there = reserve.metadata().map_or(0, |file| file.len());
         if there < self.reserve_bytes && self.room.left(DiskUse::Uplink, u64::MAX) > self.reserve_bytes {

@@ -121,6 +121,7 @@ impl Launcher {
             // The previous release is needed until the confirmation of the next is stored.
             self.delete_unused(&[&self.state, &before]);
         }
+
         if self.state != before
             && let Err(error) = self.files.write(UpgradeFiles::STATE, &self.state)
         {
@@ -131,9 +132,11 @@ impl Launcher {
             // A trial whose starts are not counted could repeat for ever.
             self.state.roll_back(format!("its trial cannot be recorded: {error}"));
         }
+
         if self.state.trial.is_none() {
             self.delete_unused(&[&self.state]);
         }
+
         match self.state.outcome.as_ref().filter(|_| self.state.outcome != before.outcome) {
             Some(outcome) if let Some(cause) = &outcome.failure => {
                 tracing::error!("release `{}` is rolled back: {cause}", outcome.version)
@@ -167,6 +170,7 @@ impl Launcher {
         if self.state.release().is_some() {
             command.stderr(Stdio::piped());
         }
+
         let launcher = std::process::id();
         // SAFETY: `die_with` only makes system calls.
         let mut child = unsafe { command.pre_exec(move || die_with(launcher)) }.spawn()?;
@@ -186,11 +190,13 @@ impl Launcher {
             if let Some(status) = child.try_wait()? {
                 return Ok(Some((status, is_stopped)));
             }
+
             if let Some(trial) = self.state.trial.clone().filter(|_| !is_stopped) {
                 let progress =
                     self.files.read::<TrialProgress>(UpgradeFiles::TRIAL).filter(|it| it.upgrade == trial.upgrade);
                 let deadline = *self.deadline.get_or_insert(Instant::now() + self.trial_limit);
                 let lacks_only_link = progress.as_ref().is_some_and(|progress| progress.lacks_only_link);
+
                 match progress.map_or(Some("it has not started".into()), |progress| progress.lacks) {
                     None if Instant::now() >= soaked => self.change(LauncherState::confirm),
                     Some(lacks) if Instant::now() >= deadline => {
@@ -201,10 +207,12 @@ impl Launcher {
                     }
                     _ => {}
                 }
+
                 if self.state.release() != Some(&trial.release) {
                     return stop(child).await.map(|()| None);
                 }
             }
+
             let [terminate, interrupt, ended] = &mut self.signals;
             let received = tokio::select! {
                 _ = terminate.recv() => libc::SIGTERM,
@@ -220,6 +228,7 @@ impl Launcher {
                     continue;
                 }
             };
+
             send(child, received);
             is_stopped = true;
         }

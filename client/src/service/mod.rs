@@ -162,6 +162,7 @@ impl Service {
             deployments: Vec::new(),
             prefetches: false,
         };
+
         let time = clock.clone();
         let worker = WorkerHost {
             home,
@@ -181,6 +182,7 @@ impl Service {
                 ..PlantedWorkerBugs::default()
             },
         };
+
         let mut failure = None;
         let ended = worker.run(ready, async {
             tokio::select! {
@@ -190,6 +192,7 @@ impl Service {
             }
             Duration::ZERO
         });
+
         let left = ended.await?;
         if left > 0 {
             tracing::warn!("the tasks of {left} deployments have not stopped; they end with the process");

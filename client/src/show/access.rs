@@ -30,6 +30,7 @@ pub fn tokens(tokens: &[Token], now_ms: u64, wide: bool) -> Table {
             0 if token.state != "USED" => "any".into(),
             left => (token.used + left).to_string(),
         };
+
         vec![
             fixed("ID", &token.id),
             fixed("ROLE", &token.role),
@@ -88,11 +89,13 @@ pub fn audit(lines: &[(u64, String)], wide: bool) -> Table {
             Value::String(text) => or_nothing(text),
             other => other.to_string(),
         };
+
         // An audit log entry's `call` field is either an API call or `call/action`. In the second case, show the action
         // in the `what` column.
         let call = cell("call");
         let (call, what) =
             call.split_once('/').map_or((call.clone(), cell("what")), |(call, what)| (call.into(), what.into()));
+
         vec![
             fixed("LINE", number),
             fixed("AT", timestamp(line["at_ms"].as_u64().unwrap_or_default())),
@@ -115,6 +118,7 @@ pub fn authority(authority: &Authority, now_ms: u64) -> String {
         ("Replaces", or_nothing(old_root)),
         ("Certificate expires in", left(now_ms, authority.certificate_expires_at_ms)),
     ]);
+
     if !old_root.is_empty() {
         let waiting: Vec<String> = waiting_for.iter().map(|member| human::line(member)).collect();
         if waiting.is_empty() {

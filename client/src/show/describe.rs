@@ -85,6 +85,7 @@ pub fn job(description: &JobDescription, now_ms: u64) -> String {
         slowest,
         guarantees,
     } = description;
+
     let job = &job.clone().unwrap_or_default();
     let Job { id, name, state, reason, cause, .. } = job;
     let mut page = DescriptionBuilder::default();
@@ -93,6 +94,7 @@ pub fn job(description: &JobDescription, now_ms: u64) -> String {
         0 => "no last checkpoint".into(),
         epoch => format!("last {epoch} at {}", moment(now_ms, job.last_checkpoint_at_ms)),
     };
+
     page.fields([
         ("Id", id.clone()),
         ("Name", name.clone()),
@@ -121,6 +123,7 @@ pub fn job(description: &JobDescription, now_ms: u64) -> String {
         ),
         ("Slowest task", slowest.as_ref().map_or_else(|| or_nothing(""), slowest_task)),
     ]);
+
     if !guarantees.is_empty() {
         page.section("Guarantees", ef_proto::guarantees::format_paths(guarantees));
     }
@@ -131,6 +134,7 @@ pub fn job(description: &JobDescription, now_ms: u64) -> String {
     if let Some(backlog) = backlog {
         page.section("Backlog for the parent", sites::waiting(backlog, now_ms));
     }
+
     page.table("Operators", &views::operators(operators, now_ms));
     // List the counters that have no column of their own in the operator table.
     let others = |counter: Counter| !matches!(counter.kind(), CounterKind::Time) && !COLUMNS.contains(&counter);
@@ -141,11 +145,13 @@ pub fn job(description: &JobDescription, now_ms: u64) -> String {
     if !counted.is_empty() {
         page.section("Also counted", counted.join("\n"));
     }
+
     let with_model = operators.iter().filter(|operator| !operator.runtimes.is_empty());
     let runtimes: Vec<String> = with_model.map(|it| format!("{}: {}", it.name, it.runtimes.join(", "))).collect();
     if !runtimes.is_empty() {
         page.section("Model runtimes", runtimes.join("\n"));
     }
+
     page.section("Plan", plan);
     let from = events.len().saturating_sub(EVENTS_SHOWN);
     let lines: Vec<String> = events[from..].iter().map(event).collect();
@@ -197,6 +203,7 @@ pub fn worker(description: &WorkerDescription, now_ms: u64) -> String {
         ("Address", or_nothing(&worker.data_address)),
         ("Version", or_nothing(&worker.version)),
     ]);
+
     page.table("Tasks", &views::tasks(&description.tasks));
     page.0
 }
@@ -212,6 +219,7 @@ pub fn state(state: &StateDescription, now_ms: u64) -> String {
         ("Max parallelism", state.max_parallelism.to_string()),
         ("Size", format!("{} in {} files", size(state.bytes), state.files)),
     ]);
+
     let table = Table::of(&state.operators, |operator| {
         vec![
             fixed("OPERATOR", &operator.id),
@@ -223,6 +231,7 @@ pub fn state(state: &StateDescription, now_ms: u64) -> String {
             fixed("KEY-GROUPS", or_nothing(&operator.key_groups.join(" "))),
         ]
     });
+
     page.table("Operators", &table);
     page.0
 }

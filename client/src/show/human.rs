@@ -17,6 +17,7 @@ pub fn age(ms: u64) -> String {
         0 => format!("{big}{unit}"),
         small => format!("{big}{unit}{small}{small_unit}"),
     };
+
     match seconds {
         0..120 => format!("{seconds}s"),
         120..600 => two(minutes, 'm', seconds % 60, 's'),

@@ -74,6 +74,7 @@ fn stored(model: &ModelDescription, waits: &str, now_ms: u64) -> DescriptionBuil
         (_, false) if held_back.is_empty() => "publishes its versions",
         (_, false) => &verdict,
     };
+
     let text = |text: &str| or_nothing(&human::line(text));
     page.fields([
         ("Name", text(&model.name)),
@@ -83,6 +84,7 @@ fn stored(model: &ModelDescription, waits: &str, now_ms: u64) -> DescriptionBuil
         ("Waits for", text(waits)),
         ("Learner", text(learner)),
     ]);
+
     let versions = Table::of(&model.versions, |version| {
         let names = aliases.iter().filter(|(_, number)| **number == version.number).map(|(alias, _)| alias.as_str());
         vec![
@@ -95,6 +97,7 @@ fn stored(model: &ModelDescription, waits: &str, now_ms: u64) -> DescriptionBuil
             fixed("SOURCE", or_nothing(&version.source)),
         ]
     });
+
     page.table("Versions", &versions);
     if let Some(version) = model.versions.iter().rfind(|version| !version.compared.is_empty()) {
         let compared = Table::of(&version.compared, |algorithm| {
@@ -132,6 +135,7 @@ pub fn describe(model: &ModelDescription, now_ms: u64) -> String {
             fixed("REASON", or_nothing(&used.reason)),
         ]
     });
+
     page.table("Uses", &uses);
     let is_shown = |number: u32| model.versions.iter().any(|version| version.number == number);
     let guards = Table::of(model.tallies.iter().filter(|tally| is_shown(tally.version)), |tally| {
@@ -143,6 +147,7 @@ pub fn describe(model: &ModelDescription, now_ms: u64) -> String {
             fixed("SHARE", format_args!("{:.2}%", 100.0 * tally.bad as f64 / tally.rows.max(1) as f64)),
         ]
     });
+
     page.table("Guards", &guards);
     page.into()
 }

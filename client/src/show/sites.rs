@@ -22,10 +22,12 @@ pub fn sites(sites: &[Site], now_ms: u64, wide: bool) -> Table {
             moving("SEEN", since(now_ms, site.seen_at_ms)),
             fixed("JOBS", format!("{}/{}", running.count(), wanted.clone().count())),
         ];
+
         cells.extend(backlog(site, &site.jobs, now_ms));
         if has_releases {
             cells.extend(release(site).map(|(name, value)| fixed(name, value)));
         }
+
         if wide {
             let reasons: Vec<String> = wanted.filter_map(reason).collect();
             cells.extend([
@@ -88,6 +90,7 @@ pub fn lost(site: &Site, now_ms: u64) -> String {
         let are = if open.windows == 1 { "is" } else { "are" };
         format!("; {open} {are} lost, too")
     });
+
     let rows: String = match rows {
         // A restarted coordinator has no report from the site yet.
         _ if site.jobs.iter().all(|job| job.state.is_empty()) => {
@@ -147,10 +150,12 @@ pub fn site(site: &Site, now_ms: u64) -> String {
         ("Seen", moment(now_ms, site.seen_at_ms)),
         ("Free disk", if site.free_bytes == 0 { or_nothing("") } else { size(site.free_bytes) }),
     ]);
+
     if site.release.is_some() {
         let [(_, version), (_, upgrade)] = release(site);
         page.fields([("Release", version), ("Upgrade", upgrade)]);
     }
+
     let revision = |number: u32| if number == 0 { or_nothing("") } else { number.to_string() };
     let jobs = Table::of(&site.jobs, |job| {
         let mut cells = vec![
@@ -160,6 +165,7 @@ pub fn site(site: &Site, now_ms: u64) -> String {
             fixed("WANTED", revision(job.wanted)),
             fixed("REVISION", revision(job.revision)),
         ];
+
         cells.extend(backlog(site, std::slice::from_ref(job), now_ms));
         let losses = job.losses.clone().unwrap_or_default();
         cells.extend([
@@ -169,6 +175,7 @@ pub fn site(site: &Site, now_ms: u64) -> String {
         ]);
         cells
     });
+
     page.table("Jobs", &jobs);
     let copies: Vec<_> =
         site.jobs.iter().flat_map(|job| job.copies.iter().map(|copy| (job.name.clone(), copy.clone()))).collect();
@@ -186,6 +193,7 @@ fn table_copy(site: &Site, job: &str, copy: &TableCopy, now_ms: u64) -> Vec<Cell
         0 => since(now_ms, site.seen_at_ms),
         until_ms => since(now_ms, until_ms),
     };
+
     vec![
         fixed("TABLE", &copy.table),
         fixed("JOB", job),

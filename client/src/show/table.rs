@@ -153,6 +153,7 @@ impl Watched {
             }
             self.shown.insert(row.key.clone(), row.cells.clone());
         }
+
         let state = table.columns.iter().position(|column| column.name == "STATE");
         for mut cells in gone.into_values() {
             if let Some(cell) = state.and_then(|i| cells.get_mut(i)) {

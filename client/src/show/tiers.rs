@@ -36,6 +36,7 @@ pub fn tiers(workers: &[WorkerDescription]) -> Vec<Tier> {
         if !worker.site.is_empty() {
             tier.sites.insert(worker.site.clone());
         }
+
         tier.workers += 1;
         tier.workers_ready += u32::from(is_ready(worker));
         tier.slots += worker.slots;
@@ -44,6 +45,7 @@ pub fn tiers(workers: &[WorkerDescription]) -> Vec<Tier> {
         }
         tier.jobs.extend(description.tasks.iter().map(|task| task.job.clone()));
     }
+
     let rank = |tier: &Tier| match placement::Tier::parse(&tier.tier) {
         Some(known) => known as usize,
         None => usize::MAX,

@@ -33,6 +33,7 @@ pub fn jobs(jobs: &[Job], now_ms: u64) -> String {
             fixed("MEMORY", size(counts[Counter::MemoryBytes])),
         ]
     });
+
     let stalled = jobs.iter().filter(|job| !job.waits.is_empty());
     let stalled = stalled.map(|job| format!("{} is stalled: {}\n", job.name, why(job)));
     let counted = jobs.iter().map(|job| (&job.name, others(job))).filter(|(_, counted)| !counted.is_empty());

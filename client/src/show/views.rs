@@ -34,13 +34,16 @@ pub fn jobs(jobs: &[Job], now_ms: u64, wide: bool) -> Table {
             fixed("CHECKPOINT", epoch(job.last_checkpoint)),
             moving("AGE", since(now_ms, job.submitted_at_ms)),
         ];
+
         if divided {
             cells.push(fixed("SITES", sites_running(job)));
         }
+
         let reason = fixed("REASON", or_nothing(why(job)));
         if shows_reason {
             cells.push(reason.clone());
         }
+
         if wide {
             cells.extend([
                 moving("IN/S", count(job.rows_in_per_second)),
@@ -112,6 +115,7 @@ pub fn workers(workers: &[Worker], now_ms: u64, wide: bool) -> Table {
             moving("MEMORY", size(worker.resident_bytes)),
             moving("SEEN", since(now_ms, worker.seen_at_ms)),
         ];
+
         if wide {
             cells.extend([
                 moving("ROWS/S", count(worker.rows_in_per_second)),
@@ -155,6 +159,7 @@ pub fn checkpoints(checkpoints: &[Checkpoint], now_ms: u64, wide: bool) -> Table
             fixed("RETAINED", if checkpoint.retained { "yes" } else { "no" }),
             moving("AGE", since(now_ms, checkpoint.triggered_at_ms)),
         ];
+
         if wide {
             cells
                 .extend([fixed("PATH", or_nothing(&checkpoint.path)), fixed("REASON", or_nothing(&checkpoint.reason))]);
@@ -175,6 +180,7 @@ pub fn savepoints(savepoints: &[Savepoint], now_ms: u64, wide: bool) -> Table {
             moving("AGE", since(now_ms, savepoint.created_at_ms)),
             fixed("PATH", or_nothing(&savepoint.path)),
         ];
+
         if wide {
             cells.push(fixed("REASON", or_nothing(&savepoint.reason)));
         }
@@ -190,10 +196,12 @@ pub fn operators(operators: &[OperatorStatus], now_ms: u64) -> Table {
             Some(i64::MAX) => "end".into(),
             Some(watermark) => age((now_ms as i64).saturating_sub(watermark).max(0) as u64),
         };
+
         let mut workers = operator.workers.clone();
         workers.dedup();
         let time =
             |part: fn(TaskTime) -> u32| operator.time.map_or_else(|| or_nothing(""), |time| part(time).to_string());
+
         vec![
             fixed("OPERATOR", &operator.id),
             fixed("NAME", &operator.name),

@@ -29,6 +29,7 @@ fn mapping(map: &Map<String, Value>, indent: usize, out: &mut String) {
         if i > 0 {
             spaces(indent, out);
         }
+
         out.push_str(&string(key));
         out.push(':');
         match value {
@@ -112,6 +113,7 @@ fn quoted(text: &str) -> String {
             c => out.push(c),
         }
     }
+
     out.push('"');
     out
 }

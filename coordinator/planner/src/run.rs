@@ -43,6 +43,7 @@ pub fn plan_part(
     let sql = sql.strip_prefix('\u{feff}').unwrap_or(sql);
     // In a file whose lines end with CR alone, a comment would reach to the end.
     let sql = &if sql.trim_end().contains('\n') { sql.to_owned() } else { end_lines_with_lf(sql) };
+
     limits::on_deep_stack(|| {
         edition::begin(options.edition);
         let bound = bind(sql, vars, models)?;

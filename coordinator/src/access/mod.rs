@@ -119,9 +119,11 @@ impl ApiCaller {
             (CallerRole::Nobody | CallerRole::Member(_), _)
             | (CallerRole::Person(_), RequiredPermission::Member(_) | RequiredPermission::Machine) => false,
         };
+
         if allowed {
             return Ok(());
         }
+
         let needed = match needs {
             RequiredPermission::Nothing => return Ok(()),
             RequiredPermission::Level(level) => format!("the role {}", level.name()),
@@ -129,6 +131,7 @@ impl ApiCaller {
             RequiredPermission::Member(role) => format!("the certificate of a {}", role.name()),
             RequiredPermission::Machine => "the certificate of a worker or a site".into(),
         };
+
         let who = match self.right {
             CallerRole::Nobody => UNKNOWN.to_string(),
             CallerRole::Person(level) if self.jobs.is_empty() => format!("`{}` is {}", self.name, level.name()),

@@ -55,6 +55,7 @@ impl AccessService {
         let at_ms = security.now_ms();
         let members = ask!(handle, Ask::ListMembers { at_ms }, Answer::Members(members) => members)?;
         let waits = |member: &wire::Member| !old.is_empty() && member.root == old && member.state == "VALID";
+
         Ok(Authority {
             cluster: security.cluster(),
             root: security.root().map(|root| root.to_string()).unwrap_or_default(),
@@ -99,6 +100,7 @@ impl access_server::Access for AccessService {
         let role = role(&request.role)?;
         check_member(role, &request.name)?;
         check_public_key(&request.public_key)?;
+
         let (token, hash) = match request.token.as_str() {
             "" => (String::new(), String::new()),
             text => {
@@ -106,10 +108,12 @@ impl access_server::Access for AccessService {
                 (id, secret.hash().to_string())
             }
         };
+
         let caller = handle.caller();
         let proven = caller.right == CallerRole::Member(role) && caller.name == request.name;
         let now = security.now_ms();
         let key = fingerprint(&request.public_key).to_string();
+
         let member = Box::new(MemberRecord {
             role,
             name: request.name,
@@ -123,6 +127,7 @@ impl access_server::Access for AccessService {
             token,
             revoked: false,
         });
+
         let enrol = Ask::Enrol { member, hash, proven };
         // Record the enrolment before issuing the certificate, so that a join token with one use left cannot yield two
         // certificates.
@@ -141,6 +146,7 @@ impl access_server::Access for AccessService {
         let CreateTokenRequest { role: named, tier, site, uses, lifetime_ms, name, jobs, takeover } = request;
         limits::name("name", &name)?;
         limits::name("site", &site)?;
+
         let grants = match (UserRole::parse(&named), MemberRole::parse(&named)) {
             (Some(level), _) => {
                 if name.is_empty() {
@@ -149,17 +155,20 @@ impl access_server::Access for AccessService {
                     )
                     .into());
                 }
+
                 if uses != 0 {
                     return Err(
                         Error::invalid("a person's token has no use limit; `uses` is for tokens of machines").into()
                     );
                 }
+
                 if level == UserRole::Admin && !jobs.is_empty() {
                     return Err(Error::invalid(
                         "an admin can grant access to others, so an admin token cannot be limited by job patterns",
                     )
                     .into());
                 }
+
                 for pattern in &jobs {
                     limits::named("pattern of jobs", pattern)?;
                 }
@@ -182,6 +191,7 @@ impl access_server::Access for AccessService {
                 return Err(Error::invalid(message).into());
             }
         };
+
         let secret = TokenSecret::new()?;
         let hash = secret.hash().to_string();
         let at_ms = security.now_ms();
@@ -241,12 +251,14 @@ impl access_server::Access for AccessService {
             );
             return Err(Error::new(ErrorCode::Conflict, message).into());
         }
+
         if let Some(oldest) = self.security()?.oldest_root()?.filter(|_| !ends && !force) {
             let at_ms = self.security()?.now_ms();
             let members = ask!(handle, Ask::ListMembers { at_ms }, Answer::Members(members) => members)?;
             let offline =
                 members.iter().filter(|member| member.root == oldest.to_string() && member.state != "REVOKED");
             let offline: Vec<&str> = offline.map(|member| member.name.as_str()).collect();
+
             if !offline.is_empty() {
                 let message = format!(
                     "the root certificate was replaced several times while these members were offline, and \
@@ -256,6 +268,7 @@ impl access_server::Access for AccessService {
                 return Err(Error::new(ErrorCode::Conflict, message).into());
             }
         }
+
         let next = self.security()?.next_authority(ends)?;
         let key = self
             .cluster_key
@@ -264,6 +277,7 @@ impl access_server::Access for AccessService {
         let id = next.root()?.to_string();
         let authority = seal_authority(key, &next)?;
         ask!(handle, Ask::NoteRoot { id, authority }, Answer::Done => ())?;
+
         // Install what the log has recorded, which may be another request's root.
         if let Some(recorded) = ask!(handle, Ask::Metadata, Answer::Metadata(meta) => meta.access.authority)? {
             self.security()?.install_sealed(key, &recorded)?;
@@ -279,6 +293,7 @@ impl access_server::Access for AccessService {
         let path = self.audit.clone().ok_or_else(none)?;
         let head = ask!(handle, Ask::AuditHead, Answer::AuditHead(head) => head)?;
         let (lines, reader) = mpsc::channel(AHEAD);
+
         tokio::task::spawn_blocking(move || {
             let read = audit::read(&path, after, &head, |text, fault| {
                 lines.blocking_send(Ok(AuditLine { text, fault })).is_ok()

@@ -58,6 +58,7 @@ fn validate(request: &ApplyRequest) -> Result<(), Error> {
             return Err(Error::invalid(format!("two specifications are named `{name}`")));
         }
     }
+
     for spec in &request.jobs {
         limits::name("uid", &spec.uid)?;
         limits::path("savepoint", &spec.from_savepoint)?;

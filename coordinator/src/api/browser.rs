@@ -16,6 +16,7 @@ pub fn check(method: &Method, uri: &Uri, headers: &HeaderMap, hosts: Option<&[St
     let text = |name: &str| headers.get(name).map(|value: &HeaderValue| value.to_str().unwrap_or("?"));
     // In HTTP/2 the host is part of the URI. Browsers always send a host; some health probes do not.
     let host = uri.authority().map(|host| host.as_str()).or(text("host")).unwrap_or_default();
+
     if let Some(hosts) = hosts
         && !host.is_empty()
     {
@@ -28,6 +29,7 @@ pub fn check(method: &Method, uri: &Uri, headers: &HeaderMap, hosts: Option<&[St
             ));
         }
     }
+
     if let Some(origin) = text("origin") {
         // A web page without a host, such as a local file, has the origin `null`.
         let own = origin.split_once("://").is_some_and(|(_, at)| !at.is_empty() && at.eq_ignore_ascii_case(host));
@@ -35,6 +37,7 @@ pub fn check(method: &Method, uri: &Uri, headers: &HeaderMap, hosts: Option<&[St
             return denied(format!("cross-origin request refused: a page of `{origin}` may not use this coordinator"));
         }
     }
+
     // Allow links from other websites, but not subresource loads (such as images): these reveal to the other website
     // whether a job exists, even if the browser hides the response.
     if matches!(text("sec-fetch-site"), Some("cross-site" | "same-site")) && text("sec-fetch-dest") != Some("document")
@@ -43,6 +46,7 @@ pub fn check(method: &Method, uri: &Uri, headers: &HeaderMap, hosts: Option<&[St
             "a page of another website may link to this coordinator, but may not load anything from it".into(),
         );
     }
+
     if *method != Method::GET && *method != Method::HEAD && !headers.contains_key(OWN_HEADER) {
         return denied("a request that changes something needs the header `X-EdgeFlow: 1`".into());
     }

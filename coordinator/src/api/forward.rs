@@ -149,6 +149,7 @@ impl LeaderForwarder {
             let way = security.map_or(ClientTransport::Plain, |security| security.current.way(MemberRole::Coordinator));
             let endpoint =
                 Endpoint::from_shared(format!("http://{address}")).map_err(|_| no_leader())?.connect_timeout(CONNECT);
+
             tokio::select! {
                 connected = way.connect(&endpoint) => match connected {
                     Ok(channel) => return Ok(Some((route, channel))),
@@ -179,12 +180,14 @@ impl LeaderForwarder {
             },
             _ => CallerTransport::Tls { member: None, key: None },
         };
+
         let caller = CallerConnection { address: peer.and_then(|peer| peer.address), transport, host };
         let caller = serde_json::to_string(&caller).expect("plain data always serializes");
         let caller = HeaderValue::from_str(&caller)
             .map_err(|_| Error::invalid("the caller's certificate has an unusable name"))?;
         request.headers_mut().insert(FORWARDED, caller);
         *request.version_mut() = Version::HTTP_2;
+
         let deposed = async {
             self.changed(route.clone(), false).await;
             sleep(LAST_ANSWER).await;
@@ -215,6 +218,7 @@ impl LeaderForwarder {
             }
             _ => false,
         };
+
         let caller = serde_json::from_slice(header.as_bytes()).ok().filter(|_| is_coordinator);
         let CallerConnection { address, transport, host } = caller.ok_or_else(denied)?;
         let (how, key) = match transport {
@@ -225,6 +229,7 @@ impl LeaderForwarder {
                 key.as_deref().and_then(Fingerprint::parse),
             ),
         };
+
         let peer = PeerInfo { address, how, key, heard: follower.heard.clone() };
         request.extensions_mut().insert(ConnectInfo(HttpPeer(peer.clone())));
         request.extensions_mut().insert(peer);
@@ -312,10 +317,12 @@ pub async fn page(
     if OWN_PAGES.contains(&path.as_str()) || path.starts_with("/ui/") {
         return Ok(next.run(request).await);
     }
+
     let Some(leader) = forwarder.connect(HTTP_PATIENCE).await? else {
         let page = async { Ok::<_, ApiError>(next.run(request).await.map(Body::new)) };
         return Ok(forwarder.serve(&path, Protocol::Http, page).await?.into_response());
     };
+
     let hosts = forwarder.hosts.as_ref().map(|own| [&own[..], &forwarder.group.borrow().hosts].concat());
     browser::check(request.method(), request.uri(), request.headers(), hosts.as_deref())?;
     let mut request = request.map(Body::new);
@@ -325,6 +332,7 @@ pub async fn page(
     for name in [header::CONNECTION, header::TE, header::TRANSFER_ENCODING, header::UPGRADE, header::EXPECT] {
         request.headers_mut().remove(name); // these headers are about one connection
     }
+
     let peer = request.extensions_mut().remove::<ConnectInfo<HttpPeer>>().map(|peer| peer.0.0);
     let mut response = forwarder.send(leader, request, peer.as_ref(), Protocol::Http).await?;
     *response.version_mut() = Version::HTTP_11;

@@ -77,6 +77,7 @@ impl AuthGuard {
                 Err(AuthRejection { error, is_stranger })
             }
         };
+
         match admitted {
             Ok(caller) => Ok(ApiCaller { call: self.calls.next_id(), ..caller }),
             Err(refused) => {
@@ -104,6 +105,7 @@ impl AuthGuard {
             Some(PeerTransport::ForwardedPlain) => return Ok(ApiCaller::local("a local user")),
             _ => {}
         }
+
         if let Some(token) = headers.get(header::AUTHORIZATION) {
             let token = token.to_str().ok().and_then(|text| text.split_once(' '));
             let token = token.filter(|(scheme, _)| scheme.eq_ignore_ascii_case("bearer")).map(|(_, token)| token);
@@ -113,10 +115,12 @@ impl AuthGuard {
             let request = LeaderRequest::Authenticate { token: id, hash: secret.hash().to_string(), at_ms };
             return super::ask::ask!(self.handle, request, LeaderResponse::Caller(caller) => caller);
         }
+
         let address = peer.and_then(|peer| peer.address).map(|address| address.ip().to_string());
         let unknown =
             ApiCaller { name: address.unwrap_or_default(), right: CallerRole::Nobody, ..ApiCaller::local("") };
         let Some(PeerInfo { how: PeerTransport::Tls(Some(member)), key, .. }) = peer else { return Ok(unknown) };
+
         match self.recognise(member, *key).await {
             Ok(proof) => {
                 Ok(ApiCaller { right: CallerRole::Member(member.role), proof, ..ApiCaller::local(&member.name) })
@@ -136,10 +140,12 @@ impl AuthGuard {
             let message = format!("`{}` is a member of another cluster, `{}`", member.name, member.cluster);
             return Err(Error::new(ErrorCode::Denied, message));
         }
+
         // Elections must not wait for a leader. The receiver checks each call between coordinators against its own members.
         if member.role == MemberRole::Coordinator {
             return Ok(proof);
         }
+
         let key = security.root().is_some().then(|| proof.clone());
         let request = LeaderRequest::Recognise { id: member_id(member.role, &member.name), key };
         super::ask::ask!(self.handle, request, LeaderResponse::Done => proof)
@@ -182,6 +188,7 @@ where
         let next = self.inner.clone();
         let mut inner = std::mem::replace(&mut self.inner, next);
         let gate = self.gate.clone();
+
         Box::pin(async move {
             let (mut parts, body) = request.into_parts();
             let admitted = async {
@@ -196,6 +203,7 @@ where
                 let needs = needs(path).ok_or_else(|| Status::unimplemented(format!("there is no method `{path}`")))?;
                 gate.admit(parts.extensions.get::<PeerInfo>(), &parts.headers, needs).await.map_err(Status::from)
             };
+
             match admitted.await {
                 Ok(caller) => {
                     let id = http::HeaderValue::from_str(&caller.call);
@@ -204,11 +212,13 @@ where
                     let joins =
                         parts.extensions.get::<PeerInfo>().filter(|_| parts.uri.path().ends_with("/Enrol")).cloned();
                     parts.extensions.insert(Arc::new(with_idempotency_key(caller, parts.uri.path(), &parts.headers)));
+
                     let mut answer = inner.call(http::Request::from_parts(parts, body)).await?;
                     let status = joins.as_ref().and_then(|_| Status::from_header_map(answer.headers()));
                     if let Some(status) = status.filter(|status| status.code() == tonic::Code::PermissionDenied) {
                         gate.calls.refuse(joins.as_ref(), status.message());
                     }
+
                     answer.headers_mut().extend(id.map(|id| (http::HeaderName::from_static(ID_HEADER), id)));
                     Ok(answer)
                 }

@@ -61,6 +61,7 @@ async fn admit(State(guard): State<Guard>, mut request: axum::extract::Request, 
     let own = guard.hosts.as_deref().filter(|_| request.extensions().get::<ForwardedRequest>().is_none());
     let hosts = own.map(|own| [own, &guard.group.borrow().hosts].concat());
     browser::check(request.method(), request.uri(), headers, hosts.as_deref())?;
+
     let peer = request.extensions().get::<ConnectInfo<HttpPeer>>().map(|from| &from.0.0);
     let caller = match guard.gate.admit(peer, headers, guard.needs).await {
         Ok(caller) => Arc::new(with_idempotency_key(caller, request.uri().path(), headers)),
@@ -69,6 +70,7 @@ async fn admit(State(guard): State<Guard>, mut request: axum::extract::Request, 
         }
         Err(refused) => return Err(refused.error.into()),
     };
+
     let changes = (request.method() != Method::GET).then(|| request.uri().path().to_string());
     request.extensions_mut().insert(caller.clone());
     let mut page = next.run(request).await;
@@ -81,9 +83,11 @@ async fn admit(State(guard): State<Guard>, mut request: axum::extract::Request, 
             "an HTTP request has failed"
         );
     }
+
     if let Ok(id) = HeaderValue::from_str(&caller.call) {
         page.headers_mut().insert(ID_HEADER, id);
     }
+
     page.headers_mut().insert(header::X_CONTENT_TYPE_OPTIONS, HeaderValue::from_static("nosniff"));
     Ok(page)
 }
@@ -108,6 +112,7 @@ pub fn router(gate: AuthGuard, api_config: &ApiConfig) -> Router {
         });
         router.layer(Extension(context.clone())).with_state(gate.handle.clone())
     };
+
     let missing = || async { ApiError(Error::new(ErrorCode::NotFound, "there is no such page")) };
     let streams = Arc::new(stream::EventStreams::new(gate.clone(), guarded(routes::shared()).fallback(missing)));
     let api = guarded(routes::all()).layer(Extension(streams));
@@ -118,6 +123,7 @@ pub fn router(gate: AuthGuard, api_config: &ApiConfig) -> Router {
         ("/leader", RequiredPermission::Nothing, get(leader)),
         ("/metrics", VIEWER, get(metrics_route::page)),
     ];
+
     let router = guarded(own).merge(guarded(web_ui::routes())).nest("/api/v1", api);
     router.nest("/v1", flink.clone().fallback(flink::unsupported)).merge(flink).fallback(missing)
 }

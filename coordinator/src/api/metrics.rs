@@ -100,6 +100,7 @@ fn coordinator(page: &mut MetricsWriter, metric_values: &ClusterMetrics) {
     if cluster.term > 0 {
         page.one("edgeflow_leader_term", "gauge", "Raft term of the leading coordinator.", cluster.term);
     }
+
     let help = "When the coordinator started, in seconds since 1970.";
     page.one("edgeflow_coordinator_start_time_seconds", "gauge", help, seconds(cluster.started_at_ms));
     let metric_values = [
@@ -129,6 +130,7 @@ fn coordinator(page: &mut MetricsWriter, metric_values: &ClusterMetrics) {
             process.open_files.map(|value| value.to_string()),
         ),
     ];
+
     let help = "Whether connections from other machines have TLS.";
     page.one("edgeflow_coordinator_tls", "gauge", help, u64::from(certificate.is_some()));
     if let Some(CertificateMetrics { expires_at_ms, failures }) = certificate {
@@ -140,6 +142,7 @@ fn coordinator(page: &mut MetricsWriter, metric_values: &ClusterMetrics) {
         let help = "Certificate reloads that failed; the old certificate stayed in use.";
         page.one("edgeflow_coordinator_certificate_failures_total", "counter", help, *failures);
     }
+
     for (name, kind, help, value) in metric_values {
         if let Some(value) = value {
             page.one(&format!("edgeflow_coordinator_{name}"), kind, help, value);
@@ -152,10 +155,12 @@ fn jobs(page: &mut MetricsWriter, jobs: &[JobMetrics], now_ms: u64) {
     for job in jobs {
         *by_state.entry(&job.job.state).or_default() += 1;
     }
+
     page.family("edgeflow_jobs", "gauge", "Jobs by state.");
     for (state, count) in by_state {
         page.sample("edgeflow_jobs", &[("state", state)], count);
     }
+
     let mut family = |name: &str, kind: &str, help: &str, value: &dyn Fn(&JobMetrics) -> Option<String>| {
         let name = format!("edgeflow_job_{name}");
         page.family(&name, kind, help);
@@ -165,44 +170,54 @@ fn jobs(page: &mut MetricsWriter, jobs: &[JobMetrics], now_ms: u64) {
             }
         }
     };
+
     family("rows_in_total", "counter", "Rows that the sources read.", &|j| Some(j.job.rows_in.to_string()));
     family("rows_out_total", "counter", "Rows that the sinks wrote.", &|j| Some(j.job.rows_out.to_string()));
     family("restarts_total", "counter", "Restarts after a failure.", &|j| Some(j.job.restarts.to_string()));
     family("parallelism", "gauge", "The highest parallelism among the job's operators.", &|j| {
         Some(j.job.parallelism.to_string())
     });
+
     family("checkpoints_completed_total", "counter", "Checkpoints that completed.", &|j| {
         Some(j.counts.as_ref()?.completed.to_string())
     });
+
     family("checkpoints_failed_total", "counter", "Checkpoints that failed.", &|j| {
         Some(j.counts.as_ref()?.failed.to_string())
     });
+
     family("checkpoints_in_flight", "gauge", "Checkpoints in flight.", &|j| {
         Some(j.counts.as_ref()?.in_flight.to_string())
     });
+
     let last = |j: &JobMetrics| (j.job.last_checkpoint > 0).then_some(j.job.last_checkpoint);
     family("last_checkpoint_epoch", "gauge", "Epoch of the last completed checkpoint.", &|j| {
         Some(last(j)?.to_string())
     });
+
     let age = |j: &JobMetrics| {
         let last = last(j).filter(|_| j.job.ended_at_ms == 0);
         last.map(|_| seconds(now_ms.saturating_sub(j.job.last_checkpoint_at_ms)))
     };
     let help = "Time since the last completed checkpoint; only for jobs that have not ended.";
     family("last_checkpoint_age_seconds", "gauge", help, &|j| Some(age(j)?.to_string()));
+
     let help = "Duration of the last completed checkpoint, from its trigger until it was recorded.";
     family("last_checkpoint_duration_seconds", "gauge", help, &|j| {
         Some(seconds(j.last.as_ref()?.duration_ms).to_string())
     });
+
     let help = "Size of the last completed checkpoint, including reused files.";
     family("last_checkpoint_size_bytes", "gauge", help, &|j| Some(j.last.as_ref()?.bytes.to_string()));
     let help = "Bytes that the last completed checkpoint uploaded.";
     family("last_checkpoint_new_bytes", "gauge", help, &|j| Some(j.last.as_ref()?.new_bytes.to_string()));
+
     let help = "How far event time lags the wall clock; absent while all sources are idle.";
     family("event_time_lag_seconds", "gauge", help, &|j| {
         let lag_ms = (now_ms as i64).saturating_sub(j.job.event_time_ms?);
         Some(seconds(lag_ms.max(0) as u64).to_string())
     });
+
     checkpoint_parts(page, jobs);
     stalls(page, jobs);
     losses(page, jobs);
@@ -245,6 +260,7 @@ fn operators(page: &mut MetricsWriter, jobs: &[JobMetrics], now_ms: u64) {
             }
         }
     };
+
     for counter in
         Counter::of(CounterKind::Flow).chain(Counter::of(CounterKind::Level)).chain(Counter::of(CounterKind::Time))
     {
@@ -255,12 +271,14 @@ fn operators(page: &mut MetricsWriter, jobs: &[JobMetrics], now_ms: u64) {
             has(operator).then(|| value(counter, &CounterValues::from(&operator.counters)))
         });
     }
+
     let help = "Size of the operator's state in the last completed checkpoint.";
     family("edgeflow_operator_state_bytes", "gauge", help, &|operator| Some(operator.state_bytes.to_string()));
     let help = "The share of time that the busiest subtask was busy between its last two heartbeats.";
     family("edgeflow_operator_busiest_subtask_ratio", "gauge", help, &|operator| {
         Some(seconds(operator.time?.busy_ms.into()).to_string())
     });
+
     let help = "How far the operator's event time lags the wall clock.";
     family("edgeflow_operator_event_time_lag_seconds", "gauge", help, &|operator| {
         // Skip the sentinel values for "no watermark yet" and "end of input".
@@ -311,18 +329,22 @@ fn workers(page: &mut MetricsWriter, workers: &[Worker]) {
             *free += u64::from(worker.slots_free);
         }
     }
+
     page.family("edgeflow_workers", "gauge", "Workers by tier and state.");
     for ((tier, state), count) in by_state {
         page.sample("edgeflow_workers", &[("tier", tier), ("state", state)], count);
     }
+
     page.family("edgeflow_slots", "gauge", "Slots of the workers that are ready, by tier.");
     for (tier, (all, _)) in &slots {
         page.sample("edgeflow_slots", &[("tier", tier)], all);
     }
+
     page.family("edgeflow_slots_free", "gauge", "Unused slots of the workers that are ready, by tier.");
     for (tier, (_, free)) in &slots {
         page.sample("edgeflow_slots_free", &[("tier", tier)], free);
     }
+
     let mut family = |name: &str, help: &str, value: &dyn Fn(&Worker) -> String| {
         let name = format!("edgeflow_worker_{name}");
         page.family(&name, "gauge", help);
@@ -334,9 +356,11 @@ fn workers(page: &mut MetricsWriter, workers: &[Worker]) {
             );
         }
     };
+
     family("up", "1 for a worker that is ready, 0 for one that is lost.", &|w| {
         u64::from(w.state == "READY").to_string()
     });
+
     family("cordoned", "1 for a worker that accepts no new tasks.", &|w| u64::from(w.cordoned).to_string());
     family("slots", "Slots of the worker.", &|w| w.slots.to_string());
     family("slots_free", "Unused slots of the worker.", &|w| w.slots_free.to_string());
@@ -356,10 +380,12 @@ fn sites(page: &mut MetricsWriter, sites: &[Site], now_ms: u64) {
             page.sample(&name, &[("site", &site.name), ("tier", &site.tier)], value(site));
         }
     };
+
     let backlogs = |site: &Site| -> Vec<Backlog> { site.jobs.iter().filter_map(|job| job.backlog).collect() };
     family("up", "1 for a site that is connected, 0 for one that is offline.", &|s| {
         u64::from(s.state == "CONNECTED").to_string()
     });
+
     let help = "Rows buffered at the site that wait to be sent to this cluster, as last reported.";
     family("backlog_rows", help, &|s| backlogs(s).iter().map(|backlog| backlog.rows).sum::<u64>().to_string());
     let help = "Bytes of the rows that wait at the site.";
@@ -368,10 +394,12 @@ fn sites(page: &mut MetricsWriter, sites: &[Site], now_ms: u64) {
         let oldest = backlogs(s).iter().map(|backlog| backlog.since_ms).filter(|since_ms| *since_ms > 0).min();
         oldest.map_or(0.0, |since_ms| seconds(now_ms.saturating_sub(since_ms))).to_string()
     });
+
     for counter in Counter::ALL.into_iter().filter(|counter| counter.is_told()) {
         let help = format!("{} Counted at the site.", counter.help());
         family(counter.name(), &help, &|s| s.jobs.iter().map(|job| job.lost()[counter]).sum::<u64>().to_string());
     }
+
     family("free_bytes", "Free disk space at the site, as last reported.", &|s| s.free_bytes.to_string());
     let name = "edgeflow_site_waiting";
     page.family(name, "gauge", "1 while a job of a connected site makes no progress for this reason, else 0.");

@@ -201,6 +201,7 @@ pub async fn bind(grpc: SocketAddr, http: Option<SocketAddr>) -> Result<ApiListe
             Error::new(ErrorCode::Unavailable, format!("cannot listen for {whom} at {address}: {e}; {hint}"))
         })
     };
+
     let (grpc_at, grpc) = bind(grpc, "workers and efctl", "--listen")?;
     let (http_at, http) = match bind(http.unwrap_or(HTTP_USUAL), "HTTP", "--http") {
         Err(taken) if http.is_none() => {
@@ -224,6 +225,7 @@ pub async fn serve(
     let (close, closing) = watch::channel(false);
     let ApiListeners { grpc: listen, http, socket, .. } = listeners;
     let calls = Arc::new(calls::CallTracker::default());
+
     // Use TLS unless the listener is on a loopback address.
     let guarded = |listener: &TcpListener, protocol| {
         let address = listener.local_addr().map_err(|e| gone("TCP", &e))?;
@@ -232,6 +234,7 @@ pub async fn serve(
             AuthGuard::new(handle.clone(), api_config.security.clone(), calls.clone()).open_if(security.is_none());
         Ok::<_, Error>((address, gate, security.map(|security| (security.current.clone(), protocol))))
     };
+
     let (address, http_gate, http_tls) = guarded(&http, AlpnProtocol::Http)?;
     let pages = router(http_gate, &api_config).layer(axum::Extension(http::ApiShutdownSignal(closing.clone())));
     let forwarder = LeaderForwarder::new(&api_config, pages.clone());
@@ -247,6 +250,7 @@ pub async fn serve(
         let server = services.serve_with_incoming_shutdown(incoming, closed(closing.clone()));
         servers.spawn(async move { server.await.map_err(|e| gone("local", &e)) });
     }
+
     tracing::info!("the web UI is at http{}://{address}/", if http_tls.is_some() { "s" } else { "" });
     // These background tasks are aborted when the set is dropped.
     let mut beside = JoinSet::new();
@@ -256,15 +260,18 @@ pub async fn serve(
         api_config.data_dir.clone(),
         api_config.is_on_flash,
     ));
+
     #[cfg(feature = "otlp")]
     if let Some(collector) = otlp::OtlpExporter::from_environment()? {
         beside.spawn(collector.export(handle.clone()));
     }
+
     let door = http::HttpListener { accepted: accept(TcpIncoming::from(http), http_tls), address };
     let pages = pages.layer(axum::middleware::from_fn_with_state(forwarder, forward::page));
     let pages = pages.into_make_service_with_connect_info::<http::HttpPeer>();
     let http = axum::serve(door, pages).with_graceful_shutdown(closed(closing)).into_future();
     servers.spawn(async move { http.await.map_err(|e| gone("HTTP", &e)) });
+
     let result = tokio::select! {
         () = shutdown => Ok(()),
         Some(ended) = servers.join_next() => match ended {
@@ -273,6 +280,7 @@ pub async fn serve(
             Err(e) => Err(gone("gRPC or HTTP", &e)),
         },
     };
+
     close.send_replace(true);
     let rest = async { while servers.join_next().await.is_some() {} };
     if tokio::time::timeout(CLOSE_GRACE_PERIOD, rest).await.is_err() {
@@ -296,6 +304,7 @@ fn grpc(
         audit: api_config.audit.clone(),
         cluster_key: api_config.cluster_key.clone(),
     };
+
     let coordinators = coordinators::CoordinatorsService { handle: handle.clone(), group: api_config.group() };
     let signs = api_config.security.as_ref().map_or_else(|| watch::channel(None).1, |security| security.signs());
     let sites = sites::SitesService { handle: handle.clone(), closing: closing.clone(), signs: signs.clone() };
@@ -315,6 +324,7 @@ fn grpc(
         }
         None => routes,
     };
+
     let specs = JobSpecsServer::new(apply::JobSpecsService { handle: handle.clone(), calls: Arc::default() });
     let agents = AgentsService::new(handle, closing, signs, keepalive.worker);
     Server::builder()

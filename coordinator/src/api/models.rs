@@ -160,10 +160,12 @@ async fn upload(
         };
         timeout(SILENCE, parts.message()).await.map_err(silent)?
     };
+
     let RegisterPart { request, mut data } = next().await?.unwrap_or_default();
     let RegisterRequest { version, dry_run } = request.unwrap_or_default();
     let version = ModelVersion { by, at_ms: models.now_ms(), checkpoint: String::new(), ..version.unwrap_or_default() };
     check_name("model", &version.model).map_err(Error::invalid)?;
+
     if version.bytes > FILE_BYTES_MAX || version.encoded_len() > VERSION_BYTES_MAX {
         let message = format!(
             "a model file may have at most {} MB, and its profile at most {} kB",
@@ -172,10 +174,12 @@ async fn upload(
         );
         return Err(Error::invalid(message).into());
     }
+
     let _turn = UPLOADS.acquire().await.expect("the semaphore is never closed");
     while let Some(part) = next().await?.filter(|_| data.len() as u64 <= version.bytes) {
         data.extend(part.data);
     }
+
     let stored = models.registry()?.register(version, data.into(), dry_run).await?;
     models.nudge();
     Ok(stored)
@@ -254,6 +258,7 @@ async fn follow(
             }
             Ok(()) = offers.changed() => {}
         }
+
         for (model, references) in &wanted {
             let Some(offer) = offers.borrow().get(model).cloned() else { continue };
             let now = (offer.clone(), references.clone());

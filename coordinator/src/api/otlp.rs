@@ -38,6 +38,7 @@ impl OtlpExporter {
         let Some(url) = url.filter(|_| variable("OTEL_TRACES_EXPORTER").as_deref() != Some("none")) else {
             return Ok(None);
         };
+
         // Only warn: these variables are often set machine-wide, in a form meant for other processes.
         let Some(url) = reqwest::Url::parse(&url).ok().filter(|url| matches!(url.scheme(), "http" | "https")) else {
             tracing::warn!(
@@ -45,6 +46,7 @@ impl OtlpExporter {
             );
             return Ok(None);
         };
+
         let mut headers = HeaderMap::from_iter([(CONTENT_TYPE, HeaderValue::from_static("application/json"))]);
         let own = "OTEL_EXPORTER_OTLP_TRACES_HEADERS";
         let source = if variable(own).is_some() { own } else { "OTEL_EXPORTER_OTLP_HEADERS" };
@@ -56,6 +58,7 @@ impl OtlpExporter {
                 }
             }
         }
+
         let client = reqwest::Client::builder().default_headers(headers).timeout(PATIENCE).build();
         let client = client
             .map_err(|error| Error::invalid(format!("cannot create the HTTP client for traces: {}", causes(&error))))?;
@@ -106,6 +109,7 @@ impl OtlpExporter {
                 }
                 Err(error) => (causes(&error.without_url()), Some(backoff(attempt))),
             };
+
             if last_problem.as_ref() != Some(&problem) {
                 let dropped = if delay.is_some() { "older ones" } else { "they" };
                 tracing::warn!(
@@ -113,6 +117,7 @@ impl OtlpExporter {
                 );
                 *last_problem = Some(problem);
             }
+
             let Some(delay) = delay else { return };
             tokio::time::sleep(delay).await;
         }
@@ -164,6 +169,7 @@ fn spans(trace: &Trace) -> Vec<Value> {
             "startTimeUnixNano": format!("{start_ms}000000"), "endTimeUnixNano": format!("{end_ms}000000"),
         })
     };
+
     let mut about = vec![text("edgeflow.job.id", &trace.job), text("edgeflow.job.name", &trace.job_name)];
     about.extend((trace.epoch > 0).then(|| number("edgeflow.epoch", trace.epoch)));
     about.extend((!trace.request.is_empty()).then(|| text("edgeflow.request", &trace.request)));
@@ -172,6 +178,7 @@ fn spans(trace: &Trace) -> Vec<Value> {
     if !trace.error.is_empty() {
         root["status"] = json!({ "code": 2, "message": trace.error });
     }
+
     let step = |(index, step): (usize, &Span)| {
         let task = [text("edgeflow.operator", &step.operator_name), number("edgeflow.subtask", step.subtask.into())];
         let attributes = if step.operator.is_empty() { Vec::new() } else { task.into() };

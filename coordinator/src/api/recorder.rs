@@ -35,6 +35,7 @@ pub async fn record(
         let read = spawn_blocking(move || read(&path)).await;
         *lock(&history) = read.unwrap_or_default();
     }
+
     let mut ticks = interval(Duration::from_millis(STEP_MS));
     ticks.set_missed_tick_behavior(MissedTickBehavior::Skip);
     let mut lines = String::new();
@@ -93,12 +94,14 @@ impl ChartFile {
                 self.replace(&all)
             }
         };
+
         match &written {
             Err(error) if !self.has_failed => {
                 tracing::warn!(%error, "cannot store the metric history for charts in {}", self.path.display())
             }
             _ => {}
         }
+
         self.has_failed = written.is_err();
         if self.has_failed {
             self.append_budget = 0;

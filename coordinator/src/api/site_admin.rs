@@ -52,6 +52,7 @@ fn configure(mut settings: SiteSettings, request: ConfigureSiteRequest) -> Resul
             return Err(Error::invalid(format!("{text:?} is not accepted in a label, which is KEY=VALUE")));
         }
     }
+
     settings.removed_labels.retain(|key| !request.set_labels.contains_key(key) && !request.remove_labels.contains(key));
     settings.labels.extend(request.set_labels);
     settings.labels.retain(|key, _| !request.remove_labels.contains(key));
@@ -61,6 +62,7 @@ fn configure(mut settings: SiteSettings, request: ConfigureSiteRequest) -> Resul
             "at most {LABELS_MAX} labels of a site can be set or removed from its parent"
         )));
     }
+
     settings.log_level = request.log_level.unwrap_or(settings.log_level);
     settings.disk = request.disk.unwrap_or(settings.disk);
     limits::name("disk budget", &settings.disk)?;
@@ -146,6 +148,7 @@ impl site_admin_server::SiteAdmin for SiteAdminService {
             )
             .into());
         }
+
         let upgrade = SiteUpgrade {
             id: hex::encode(&ef_tls::TokenSecret::new()?.hash().0[..4]),
             version,
@@ -156,6 +159,7 @@ impl site_admin_server::SiteAdmin for SiteAdminService {
             sites: sites.into_iter().map(|site| (site.name, stage::PENDING.into())).collect(),
             ..SiteUpgrade::default()
         };
+
         self.change(&handle, FleetChange::UpgradeSites(upgrade.clone()), dry_run).await?;
         Ok(Response::new(upgrade))
     }
@@ -183,6 +187,7 @@ impl site_admin_server::SiteAdmin for SiteAdminService {
             }
             Some(_) => {}
         }
+
         let settings = configure(self.hub.state().await?.settings.remove(&name).unwrap_or_default(), request)?;
         self.change(&handle, FleetChange::ConfigureSite { name, settings: settings.clone() }, dry_run).await?;
         Ok(Response::new(settings))

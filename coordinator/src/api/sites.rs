@@ -69,6 +69,7 @@ impl sites_server::Sites for SitesService {
         let address = request.extensions().get::<PeerInfo>().and_then(|peer| peer.address);
         let from = address.map_or_else(|| "an unknown address".into(), |address| address.to_string());
         let closing = closed(self.closing.clone());
+
         // Serve the site's stream in a separate task, so that the leader is notified of its end even if the gRPC call's
         // future is dropped.
         tokio::spawn(async move {
@@ -85,6 +86,7 @@ impl sites_server::Sites for SitesService {
             // Best effort: a site that does not read the error in time just sees the stream end.
             let _ = timeout(CLOSE_GRACE_PERIOD, session.out.send(Err(end.into()))).await;
         });
+
         let mut response = Response::new(ReceiverStream::new(orders));
         if let Some(root) = root.and_then(|root| root.to_string().parse().ok()) {
             response.metadata_mut().insert(ROOT_KEY, root);
@@ -132,15 +134,18 @@ impl Session {
             Err(end) => return end,
         };
         site.clone_from(&hello.site);
+
         let (link, wanted_updates) = SiteChannel::new();
         if let Err(refused) = self.handle.call(Ask::SiteHello { hello, link: link.clone() }).await {
             return refused;
         }
+
         tracing::info!(site, "a site has connected");
         let end = tokio::select! {
             end = self.serve(reports, site, &link, wanted_updates) => end.err(),
             end = &mut stop => Some(end),
         };
+
         // Ignore the error: notifying the leader fails only if the leader has stopped.
         let _ = self.handle.call(Ask::SiteLost { site: site.clone(), link }).await;
         end.unwrap_or_else(|| Error::new(ErrorCode::Unavailable, "the site ended the stream"))
@@ -151,6 +156,7 @@ impl Session {
         let Some(Report::Hello(mut hello)) = next(reports).await? else {
             return Err(Error::invalid("the first report must be a Hello message when a site connects"));
         };
+
         let caller = self.handle.caller();
         if caller.right == CallerRole::Member(MemberRole::Site) {
             if !hello.site.is_empty() && hello.site != caller.name {
@@ -178,6 +184,7 @@ impl Session {
             heartbeat_interval_ms: SITE_HEARTBEAT_MS,
             clock_ms: read_system_ms(),
         };
+
         self.send(Order::Welcome(welcome)).await?;
         let publish_state = |mut state: SiteState| {
             state.clock_offset_ms = state.clock_ms.map_or(0, |site_ms| measure_offset_ms(site_ms, read_system_ms()));
@@ -186,6 +193,7 @@ impl Session {
         let Some(Report::State(first)) = next(&mut reports).await? else {
             return Err(Error::invalid("a site must answer the Welcome message with a report of its state"));
         };
+
         let has = first.jobs.iter().map(|job| (job.job.clone(), job.revision)).collect();
         publish_state(first).await?;
         let inbound = async {
@@ -197,6 +205,7 @@ impl Session {
             }
             Ok(())
         };
+
         tokio::select! {
             end = inbound => end,
             end = self.outbound(wanted_updates, has) => end,

@@ -217,6 +217,7 @@ impl<'a> JobStart<'a> {
             if self.ignores(job) || resumed.is_some_and(|resumed| resumed.id == job.id) {
                 break;
             }
+
             let is_pruned = job.ownership.is_some() && self.context.pruned.contains(&job.name);
             let is_left = if job.state.has_ended() {
                 job.has_state() && (is_pruned || job.ownership.is_none())

@@ -95,6 +95,7 @@ impl Autoscaler {
             self.samples.clear();
             return None;
         };
+
         if let Some((at_ms, from)) = self.requested {
             match sample.parallelism != from {
                 true => (self.cost_ms, self.advice) = (now - at_ms, None),
@@ -103,16 +104,20 @@ impl Autoscaler {
             }
             self.requested = None;
         }
+
         if now < *self.running_ms.get_or_insert(now) + WARM_UP_MS {
             return None;
         }
+
         self.samples.push_back((now, sample.clone()));
         while self.samples.get(1).is_some_and(|(at_ms, _)| at_ms + options.window_ms <= now) {
             self.samples.pop_front();
         }
+
         if self.samples[0].0 + options.window_ms > now {
             return None;
         }
+
         self.advice = self.advise(options, &sample, now);
         self.act(options, &sample, now)
     }
@@ -145,6 +150,7 @@ impl Autoscaler {
         if !(least..=most).contains(&current) {
             return advice(current.clamp(least, most), format!("its parallelism must be from {least} to {most}"));
         }
+
         if let Some((from, capacity)) = self.before.take()
             && load.busy >= SATURATED
             && load.capacity / capacity - 1.0 < EFFECTIVE * (f64::from(current) / f64::from(from) - 1.0)
@@ -153,6 +159,7 @@ impl Autoscaler {
             let rates = format!("{:.0} rows/s, after {capacity:.0} with {from}", load.capacity);
             return advice(from, format!("{current} subtasks have not helped: they process {rates}"));
         }
+
         let target_seconds = options.target_lag_ms as f64 / 1000.0;
         let excess_rows = (load.backlog_rows - load.input * target_seconds / 2.0).max(0.0);
         let catch_up = if load.lag_seconds > target_seconds { excess_rows / CATCH_UP_SECONDS } else { 0.0 };
@@ -163,6 +170,7 @@ impl Autoscaler {
             load.input, load.capacity, load.lag_seconds
         );
         let is_behind = load.lag_seconds > target_seconds && self.is_obstructed();
+
         if load.input + catch_up <= SATURATED * load.capacity && !is_behind || load.input + catch_up == 0.0 {
             let needed = subtasks(load.input / options.target_utilization).max(least);
             let has_surplus = needed < current && load.lag_seconds <= target_seconds / 2.0;
@@ -171,10 +179,12 @@ impl Autoscaler {
             let due = self.surplus.filter(|(since_ms, _)| now >= since_ms + options.scale_down_delay_ms);
             return due.and_then(|(_, needed)| advice(needed, facts));
         }
+
         self.surplus = None;
         if self.is_rising() {
             return None;
         }
+
         let ceiling = self.ceiling.filter(|(_, until_ms)| now < *until_ms).map_or(u32::MAX, |(limit, _)| limit);
         let obstacle = match &sample.obstacle {
             Some(obstacle) if self.is_obstructed() => obstacle.clone(),
@@ -209,6 +219,7 @@ impl Autoscaler {
         if decision.parallelism == sample.parallelism {
             return None;
         }
+
         let load = self.window();
         // The capacity of a job that is not saturated is only an estimate, and cannot be compared.
         let is_measured = decision.parallelism > sample.parallelism && load.busy >= SATURATED;

@@ -90,6 +90,7 @@ impl Agent {
                 }
                 std::future::pending().await
             };
+
             tokio::select! {
                 () = session => {}
                 changed = up.changed() => if changed.is_err() { return },
@@ -121,6 +122,7 @@ impl Agent {
                 changed.take(STATUSES_MAX).map(|(name, status)| (name.clone(), status.clone())).collect()
             };
             let lines = lock(&self.hub.spool).as_ref().map(LogSpool::batch).unwrap_or_default();
+
             if !statuses.is_empty() || !lines.is_empty() {
                 let report =
                     ManagementReport { site: self.site.clone(), statuses: statuses.clone(), lines: lines.clone() };
@@ -160,6 +162,7 @@ impl Agent {
         let may_quote_rows = tapped.is_empty() || self.may_quote_rows().await;
         let (mut spool, now) = (lock(&self.hub.spool), (self.wall)());
         let Some(spool) = spool.as_mut() else { return };
+
         for line in tapped {
             let is_harmless = ["ef_coordinator::fleet", "ef_coordinator::uplink::link", "ef_tls"]
                 .iter()
@@ -171,6 +174,7 @@ impl Agent {
             };
             spool.add(SiteLogLine { site: self.site.clone(), at_ms: now, level: line.level.to_string(), message });
         }
+
         spool.omit(dropped);
         spool.tick(&self.site, now);
     }
@@ -194,16 +198,19 @@ impl Agent {
                 tracing::error!("the disk budget from the parent is not used: {error}");
                 wanted.disk.clone_from(&current.disk);
             }
+
             if let Err(error) = settings::save(&self.hub.data_dir, &wanted) {
                 tracing::error!(%error, "cannot store the settings from the parent yet");
                 sleep(RETRY).await;
                 sources.mark_changed();
                 continue;
             }
+
             if wanted.log_level != current.log_level {
                 set_log_level(&wanted);
                 lock(&self.hub.spool).iter_mut().for_each(LogSpool::renew_budget);
             }
+
             current.log_level.clone_from(&wanted.log_level);
             match process {
                 _ if current == wanted => {}

@@ -57,27 +57,32 @@ impl ReleaseCache {
         if offset != self.received(release) || offset == release.bytes {
             return Ok(self.received(release));
         }
+
         let partial = self.partial(release);
         let write = || {
             ef_store::create_directory(&self.directory)?;
             if offset == 0 {
                 self.evict()?;
             }
+
             let mut file = File::options().create(true).write(true).truncate(offset == 0).open(&partial)?;
             file.seek(SeekFrom::Start(offset)).and_then(|_| file.write_all(data))?;
             if end < release.bytes {
                 return Ok(true);
             }
+
             let is_whole = ef_tls::fingerprint_of(File::open(&partial)?)?.to_string() == release.sha256;
             if is_whole {
                 ef_store::sync(&file).and_then(|()| fs::rename(&partial, self.path(release)))?;
             }
             Ok(is_whole)
         };
+
         let written = write().map_err(|error: io::Error| self.failed(&error));
         if written != Ok(true) {
             self.remove(release);
         }
+
         if written? {
             Ok(end)
         } else {

@@ -30,12 +30,14 @@ impl DirectiveSources {
             let SiteDirectives { upgrade, releases, .. } = &self.from_parent;
             return SiteDirectives { settings, upgrade: upgrade.clone(), releases: releases.clone(), admitted };
         }
+
         let mut directives = SiteDirectives { settings, ..SiteDirectives::default() };
         let Some(upgrade) = self.own.running_upgrade() else { return directives };
         directives.admitted = within(&upgrade.sites, site)
             .filter(|(_, it)| *it == stage::ADMITTED)
             .map(|(name, _)| name.clone())
             .collect();
+
         if !directives.admitted.is_empty() {
             directives.upgrade.clone_from(&upgrade.id);
             directives.releases =

@@ -76,6 +76,7 @@ impl FleetHub {
             } else {
                 Ok(FleetState::default())
             };
+
             match own {
                 Ok(own) => {
                     self.sources.send_if_modified(|sources| std::mem::replace(&mut sources.own, own) != sources.own);
@@ -110,17 +111,21 @@ impl FleetHub {
                 "a site may report only on its own subtree, and at most {REPORT_LINES_MAX} lines"
             )));
         }
+
         for SiteRelease { version, upgrade, target, stage, reason } in statuses.values_mut() {
             [version, upgrade, target, stage, reason].into_iter().for_each(|field| *field = printable(field));
         }
+
         lines
             .iter_mut()
             .for_each(|line| (line.level, line.message) = (level_of(&line.level).into(), printable(&line.message)));
+
         lines.extend(self.note_statuses(&mut statuses, now));
         self.leader.call(ManagementRequest::SiteReleases(statuses).into()).await?;
         let hub = self.clone();
         let failed =
             |error| Error::new(ErrorCode::Unavailable, format!("cannot store the log lines of sites: {error}"));
+
         for line in blocking(move || lock(&hub.log).append(lines).map_err(failed)).await? {
             match line.level.as_str() {
                 "ERROR" => tracing::error!(target: SITE_LOG_TARGET, site = line.site, "{}", line.message),
@@ -199,12 +204,14 @@ impl FleetHub {
         if let Some(part) = self.read(&release, request.offset, PART_BYTES).await? {
             return Ok(part);
         }
+
         if !is_own {
             self.missing.send_if_modified(|missing| missing.is_none() && missing.replace(release.clone()).is_none());
         } else if let Ok(_loading) = self.loading.try_lock() {
             self.cache.remove(&release);
             self.append(&release, 0, self.store()?.read(&release.sha256).await?.into()).await?;
         }
+
         let part = self.read(&release, request.offset, PART_BYTES).await?;
         part.ok_or_else(|| Error::new(ErrorCode::Unavailable, "the parent is still fetching the release"))
     }

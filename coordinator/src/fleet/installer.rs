@@ -90,6 +90,7 @@ pub(super) async fn run(hub: &Arc<FleetHub>, site: &str, up: Uplink, process: Op
         else {
             return;
         };
+
         let is_withdrawn = |now: &SiteDirectives| now.upgrade != order.upgrade || !is_admitted(now);
         let target = order.releases.first().map(|release| release.version.clone()).unwrap_or_default();
         let attempt = SiteRelease { upgrade: order.upgrade.clone(), target, reason: String::new(), ..settled.clone() };
@@ -120,6 +121,7 @@ impl Installer<'_> {
         if attempt.version == attempt.target {
             return status(stage::DONE, String::new());
         }
+
         let mut pause = RETRY_MIN;
         loop {
             match self.install(order, || self.publish(status(stage::DOWNLOADING, String::new()))).await {
@@ -145,12 +147,14 @@ impl Installer<'_> {
         if !package::is_signed(release, &launched.keys) {
             return Err(Setback::Failed("the release is not signed by a key in the site's --upgrade-key".into()));
         }
+
         // The jobs need the rest, for their last checkpoint and for the rows that they buffer.
         let needed = 2 * (release.bytes + release.unpacked_bytes);
         let free = (launched.free_bytes)();
         if free + self.hub.cache.received(release) < needed {
             return Err(Setback::Deferred(format!("the disk needs {} MB of free space", needed.div_ceil(1_000_000))));
         }
+
         downloads();
         download(self.hub, &self.up, release).await?;
         let unpacked = UnpackedRelease {
@@ -164,21 +168,25 @@ impl Installer<'_> {
         let failed = |error| Error::new(ErrorCode::Unavailable, format!("cannot unpack the release: {error}"));
         let checked =
             blocking(move || unpack(&described, &package, &path).map(|()| starts(&path)).map_err(failed)).await;
+
         // A site without children needs the file no more.
         if lock(&self.hub.statuses).len() == 1 {
             self.hub.cache.remove(release);
         }
+
         if let Err(reason) = checked? {
             // The launcher also deletes unused binaries.
             let _ = std::fs::remove_file(binary);
             return Err(Setback::Failed(format!("its binary does not start: {reason}")));
         }
+
         let can_checkpoint = |job: &Job| {
             let is_stuck = [StallKind::Disk, StallKind::Server, StallKind::Room, StallKind::Checkpoint]
                 .iter()
                 .any(|it| it.name() == job.waits);
             job.state == JobState::Running.name() && job.workers > 0 && !is_stuck
         };
+
         let jobs = self.jobs().await?.into_iter().filter(can_checkpoint).map(|job| job.id).collect();
         let earlier = launched.state.outcome.as_ref().filter(|outcome| outcome.upgrade == order.upgrade);
         let repeats = earlier.and_then(|outcome| outcome.next_repeat).unwrap_or(0);
@@ -212,6 +220,7 @@ impl Installer<'_> {
             if written.as_ref() != Some(&progress) && self.files.write(UpgradeFiles::TRIAL, &progress).is_ok() {
                 written = Some(progress);
             }
+
             match self.files.read::<LauncherState>(UpgradeFiles::STATE) {
                 Some(state) if state.trial.is_none() => return state,
                 _ => sleep(POLL).await,
@@ -282,6 +291,7 @@ fn starts(binary: &Path) -> Result<(), String> {
         .stderr(Stdio::piped())
         .spawn()
         .map_err(|e| e.to_string())?;
+
     for _ in 0..VERSION_POLLS {
         match child.try_wait().map_err(|e| e.to_string())? {
             Some(status) if status.success() => return Ok(()),
@@ -294,6 +304,7 @@ fn starts(binary: &Path) -> Result<(), String> {
             None => std::thread::sleep(POLL / 10),
         }
     }
+
     child.kill().and_then(|()| child.wait()).map_err(|e| e.to_string())?;
     Err("`--version` does not end".into())
 }

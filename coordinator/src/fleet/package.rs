@@ -58,6 +58,7 @@ pub fn pack(binary: &[u8], version: &str, architecture: &str, key: &ReleaseSigni
         unpacked_bytes: binary.len() as u64,
         signature: String::new(),
     };
+
     check(&release)?;
     release.signature = key.sign(&signed_text(&release));
     let description = serde_json::to_string(&release).expect("plain data always serializes");

@@ -78,6 +78,7 @@ impl LogSpool {
             self.spend(SiteLogLine { message: format!("{} (repeated {count} times)", last.message), ..last.clone() });
             self.folds.insert(key, (now, last, 0));
         }
+
         // The key of this notice cannot be that of a message, because it has a digit.
         if self.omitted > 0 && self.lines.is_empty() && !self.folds.contains_key("0") {
             let omitted = std::mem::take(&mut self.omitted);

@@ -38,6 +38,7 @@ pub async fn run(member: Arc<GroupMember>) {
                 }
                 true => member.fetch_audit(node).await,
             };
+
             if let Err(error) = fetched {
                 tracing::debug!(%error, "cannot fetch from coordinator `{}`", group.members[&node].name);
             }
@@ -63,6 +64,7 @@ impl GroupMember {
         let request =
             AuthorityRequest { envelope: self.envelope(node), secret: self.parts.identity.file.secret.clone() };
         let Ok(answer) = timeout(CALL, peers::client(channel).fetch_authority(request)).await else { return Ok(()) };
+
         match answer.map_err(|status| Error::from_status(&status)) {
             Ok(answer) => {
                 security.install(unseal(&self.parts.identity.key, SEALED_AUTHORITY, &answer.get_ref().authority)?)

@@ -42,6 +42,7 @@ pub async fn run(member: Arc<GroupMember>) {
     let mut writer = CopyWriter { member: member.clone(), audit_parts: Vec::new() };
     let mut copied = None;
     let mut retry = PAUSE;
+
     loop {
         let is_due = replica.wait_for(|replica| replica.leading.is_some() && Some(replica.changes) != copied);
         let outcome = match timeout(CHECK, async { is_due.await.map(|replica| replica.changes) }).await {
@@ -50,6 +51,7 @@ pub async fn run(member: Arc<GroupMember>) {
             Err(_) if member.replica().leading.is_some() => writer.list().await.map(|_| 0),
             Err(_) => Ok(0),
         };
+
         let failure = outcome.as_ref().err().filter(|error| error.code != ErrorCode::NotLeader);
         let before = std::mem::replace(&mut *lock(&member.copy_failure), failure.map(|error| error.message.clone()));
         member.publish();
@@ -60,6 +62,7 @@ pub async fn run(member: Arc<GroupMember>) {
             }
             _ => {}
         }
+
         retry = if outcome.is_ok() { PAUSE } else { (retry * 2).min(RETRY_MAX) };
         sleep(retry + PAUSE_PER_MB * (outcome.unwrap_or(0) >> 20) as u32).await;
     }
@@ -90,6 +93,7 @@ impl CopyWriter {
         let member = self.member.clone();
         let parts = &member.parts;
         let key = &member.parts.identity.key;
+
         // The store's endpoint and credentials may be only in the jobs' SQL.
         if parts.settings.state.contains("://") {
             let jobs = self.metadata().await?.jobs.into_values().filter(|job| job.state_root == parts.settings.state);
@@ -99,6 +103,7 @@ impl CopyWriter {
             *lock(&member.store_options) =
                 plan.and_then(|plan| StoreOptions::parse(&plan.config).ok()).unwrap_or_default();
         }
+
         let (store, listed) = self.list().await?;
         let metadata = self.metadata().await?;
         store.set_replicated(metadata.group.members.len() > 1).await?;
@@ -109,6 +114,7 @@ impl CopyWriter {
             }
             self.audit_parts.push(store.write_audit(key, part).await?);
         };
+
         let copy = MetadataCopy {
             format: FORMAT,
             written_at_ms: (parts.clocks.wall)(),

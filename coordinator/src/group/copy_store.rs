@@ -145,11 +145,13 @@ impl MetadataStore {
                 .expect("reading from memory cannot fail");
             Ok::<_, Error>((key.seal(COPY, packed)?, json.len()))
         };
+
         let encoded = tokio::task::spawn_blocking(encode).await;
         let (sealed, bytes) = encoded.map_err(|e| Error::new(ErrorCode::Internal, e.to_string()))??;
         if self.0.create(&name.path(), sealed.into()).await? == CreateOutcome::Theirs {
             return Err(Error::new(ErrorCode::Conflict, "another coordinator has written a copy at the same time"));
         }
+
         for old in listed.iter().rev().skip(KEPT - 1) {
             self.0.delete(&old.path()).await?;
         }

@@ -72,6 +72,7 @@ impl GroupSettings {
             ("--heartbeat-timeout", format!("{}ms", self.heartbeat_timeout_ms)),
             ("TLS (--listen, --tls, --insecure)", tls.into()),
         ];
+
         let all = always.into_iter().chain(self.tier.map(|tier| ("--tier", tier.name().into())));
         all.map(|(flag, value)| (flag.into(), value)).collect()
     }
@@ -170,6 +171,7 @@ impl GroupIdentity {
                  was interrupted, or empty the directory"
             )));
         }
+
         let renamed = name.filter(|name| *name != file.name);
         if let Some(name) = renamed {
             check_name(name)?;
@@ -181,6 +183,7 @@ impl GroupIdentity {
             }
             file.name = name.into();
         }
+
         let key = match load_key(data_dir)? {
             Some(key) => key,
             None if is_alone => ClusterKey::new().and_then(|key| save_key(data_dir, &key).map(|()| key))?,
@@ -188,6 +191,7 @@ impl GroupIdentity {
                 return Err(Error::corrupt(format!("`{shown}/{KEY}` is missing; copy it from another coordinator")));
             }
         };
+
         if is_new || renamed.is_some() {
             file.save(data_dir)?;
         }

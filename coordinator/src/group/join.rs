@@ -68,6 +68,7 @@ pub async fn join(
             )));
         }
     };
+
     let (urls, token, way) = connection(data_dir, &flags)?;
     let CoordinatorProcess { address, version, feature_level, hosts } = process;
     let request = JoinRequest {
@@ -80,16 +81,19 @@ pub async fn join(
         settings: settings.by_flag(),
         dry_run: false,
     };
+
     let refused = |error: Error| error.with_message(format!("coordinator `{}` cannot join: {error}", request.name));
     let checked = ask(&urls, &way, JoinRequest { dry_run: true, ..request.clone() }).await.map_err(refused)?;
     check_store(&settings.state, &checked.cluster).await.map_err(refused)?;
     file.save(data_dir)?;
+
     let joined = ask(&urls, &way, request.clone()).await.map_err(refused)?;
     let key = ClusterKey::parse(&joined.cluster_key)?;
     save_key(data_dir, &key)?;
     if !joined.authority.is_empty() {
         store_authority(data_dir, &unseal(&key, SEALED_AUTHORITY, &joined.authority)?)?;
     }
+
     parent::write_files(data_dir, &parent::unseal_files(&key, &joined.parent)?)?;
     file.generation = joined.generation;
     file.save(data_dir)?;
@@ -110,12 +114,14 @@ fn connection(data_dir: &Path, flags: &JoinFlags<'_>) -> Result<(Vec<String>, St
         files: flags.certificates.is_some() || known.is_some(),
         insecure: flags.insecure,
     };
+
     let (urls, token) = reach.check(&StoredIdentity::default())?;
     let verified = match (&token, known) {
         (Some(token), _) => token.transport()?,
         (None, Some(known)) => Some(PinnedTransport::new(known.root()?)?.way),
         (None, None) => None,
     };
+
     let way = match (&flags.certificates, verified) {
         (Some(files), _) => {
             let credentials = files.read()?;
@@ -145,6 +151,7 @@ async fn ask(urls: &[String], way: &ClientTransport, request: JoinRequest) -> Re
             Ok(Err(status)) => Error::from_status(&status),
             Err(_) => Error::new(ErrorCode::Unavailable, format!("no answer within {} s", ANSWER.as_secs())),
         };
+
         // rustls passes on only the message of the verifier's error.
         if error.message.contains(OTHER_ROOT) {
             return Err(Error::new(ErrorCode::Denied, format!("{url}: {OTHER_ROOT}")));
@@ -152,6 +159,7 @@ async fn ask(urls: &[String], way: &ClientTransport, request: JoinRequest) -> Re
         if !passes(&error) {
             return Err(error);
         }
+
         let host = endpoint.uri().host().unwrap_or_default();
         let port = endpoint.uri().port_u16().unwrap_or_default();
         match (ef_tls::speaks_tls(host, port).await, matches!(way, ClientTransport::Plain)) {
@@ -162,6 +170,7 @@ async fn ask(urls: &[String], way: &ClientTransport, request: JoinRequest) -> Re
             (Some(false), false) => return Err(Error::invalid(format!("{address} uses no TLS; join without a token"))),
             _ => {}
         }
+
         if Instant::now() >= deadline {
             return Err(error.with_message(format!("{url}: {error}. {RESTORE_HINT}")));
         }

@@ -40,6 +40,7 @@ impl GroupFacts<'_> {
                 true if behind > BEHIND_MAX || (applied == 0 && voters.len() != 1) => (CATCHING_UP, behind),
                 true => (READY, behind),
             };
+
             let role = if self.raft.leader == Some(node) {
                 LEADER
             } else if voters.contains(&node) {
@@ -47,6 +48,7 @@ impl GroupFacts<'_> {
             } else {
                 LEARNER
             };
+
             let CoordinatorProcess { address, version, feature_level, .. } = process.clone();
             Coordinator {
                 name: name.into(),
@@ -61,6 +63,7 @@ impl GroupFacts<'_> {
                 feature_level,
             }
         };
+
         let mut coordinators: Vec<Coordinator> =
             peers.chain([(self.node, self.name, self.process)]).map(listed).collect();
         coordinators.sort_by(|a, b| a.name.cmp(&b.name));

@@ -109,12 +109,14 @@ impl GroupMember {
             store_options: Default::default(),
             store_failures: Default::default(),
         });
+
         member.publish();
         let mut tasks = JoinSet::new();
         tasks.spawn(transport::run(member.clone(), packets));
         tasks.spawn(monitor::run(member.clone()));
         tasks.spawn(monitor::await_welcome(member.clone()));
         tasks.spawn(catch_up::run(member.clone()));
+
         // A store inside the data directory is lost together with it, so nothing is ever restored from there.
         let data_dir = member.parts.data_dir.canonicalize().unwrap_or_else(|_| member.parts.data_dir.clone());
         if !Path::new(&member.parts.settings.state).starts_with(data_dir) {

@@ -39,6 +39,7 @@ pub async fn run(member: Arc<GroupMember>) {
     let mut changes = JoinSet::new();
     let mut ticks = interval(GREETING);
     ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
+
     let mut stage = member.parts.identity.file.stage;
     let mut logged = None;
     loop {
@@ -54,15 +55,18 @@ pub async fn run(member: Arc<GroupMember>) {
             }
             else => return,
         }
+
         let replica = member.replica();
         let failure = member.follow(&replica, &mut stage).err();
         if let Some(error) = failure.as_ref().filter(|_| failure != logged) {
             tracing::error!(%error, "cannot apply a change of the cluster's coordinators or certificates");
         }
+
         logged = failure;
         member.publish();
         // A change that fails is proposed again if it is still due.
         while changes.try_join_next().is_some() {}
+
         let may_promote = !member.is_site() || !replica.group.parent.is_empty();
         let change = replica
             .leading
@@ -119,6 +123,7 @@ impl GroupMember {
         let mut peers = lock(&self.peers);
         let peer = peers.entry(node).or_default();
         let was_reachable = std::mem::replace(&mut peer.is_reachable, answer.is_ok());
+
         match answer {
             Ok(status) => {
                 if !was_reachable {
@@ -151,6 +156,7 @@ impl GroupMember {
             MemberFile { stage: MemberStage::Member, ..parts.identity.file.clone() }.save(&parts.data_dir)?;
             *stage = MemberStage::Member;
         }
+
         let Some(security) = &parts.security else { return Ok(()) };
         group.members.values().try_for_each(|member| security.add_hosts(&member.process.hosts))?;
         replica.authority.iter().try_for_each(|recorded| security.install_sealed(&parts.identity.key, recorded))
@@ -177,6 +183,7 @@ impl GroupMember {
         let raft = self.read_raft_status();
         let health = (group.members.len() > 1).then(|| self.measure_health());
         let GroupParts { identity, process, .. } = &self.parts;
+
         read(&GroupFacts {
             node: self.node(),
             name: &identity.name,
@@ -198,6 +205,7 @@ impl GroupMember {
             None => LeaderRoute::Unknown,
         };
         let staying = || replica.group.staying().map(|(_, member)| &member.process);
+
         let now = GroupSummary {
             route,
             uses_tls: self.parts.settings.uses_tls,
@@ -206,6 +214,7 @@ impl GroupMember {
             listing: self.facts(|facts| facts.listing((self.parts.clocks.wall)())),
             copy_failure: lock(&self.copy_failure).clone(),
         };
+
         // Thousands of streams watch the route, so they are not woken for the rest.
         self.summary.send_if_modified(|known| {
             let before = std::mem::replace(known, now);

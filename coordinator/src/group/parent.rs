@@ -82,25 +82,30 @@ pub async fn run(member: Arc<GroupMember>, SiteUplink { flags, config, up, outag
                 }
             }
         };
+
         let (replicate, mut requests) = mpsc::channel(1);
         config.replicate = Some(replicate);
         let mut tasks =
             uplink::start(config, &member.parts.leader, member.parts.clocks.clone(), up.clone(), outage.clone());
+
         loop {
             let now = member.replica();
             led = led.or(now.leading);
             if led != now.leading {
                 break;
             }
+
             tokio::select! {
                 changed = replica.changed() => if changed.is_err() { return },
                 // The uplink may have stopped waiting.
                 Some(done) = requests.recv() => drop(done.send(member.replicate_parent_files().await)),
                 () = sleep(LOOK), if !now.group.members.is_empty() => {}
             }
+
             // A failure is retried in the next round.
             let _ = member.replicate_parent_files().await;
         }
+
         tasks.shutdown().await;
         up.send_replace(None);
         outage.send_replace(None);

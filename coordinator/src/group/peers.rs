@@ -100,6 +100,7 @@ impl GroupMember {
         if *generation > identity.file.generation || *to != identity.node {
             return Err(Error::new(ErrorCode::NotFound, "the coordinator at this address has another data directory"));
         }
+
         self.note_address(*from, address);
         Ok(*from)
     }
@@ -147,6 +148,7 @@ impl GroupMember {
                 lock(&self.peers).entry(node).or_default().channel.insert(channel).clone()
             }
         };
+
         let error = match timeout(limit, call(client(channel))).await {
             Ok(Ok(response)) => return Ok(response.into_inner()),
             Ok(Err(status)) => Error::from_status(&status),

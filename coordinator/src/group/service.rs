@@ -93,10 +93,12 @@ impl GroupMember {
         let identity = &self.parts.identity;
         let leader = self.parts.leader.by(caller);
         leader.call(LeaderRequest::ChangeGroup { change: change.clone(), dry_run: true }).await?;
+
         let cluster = identity.key.cluster_id();
         if dry_run {
             return Ok(Joined { cluster, ..Joined::default() });
         }
+
         if self.replica().group.members.is_empty() {
             let name = identity.name.clone();
             let secret_hash = identity.file.secret_hash();
@@ -105,6 +107,7 @@ impl GroupMember {
             let state = self.parts.settings.state.trim_end_matches('/').into();
             self.change(GroupChange::FoundGroup { node: identity.node, record, state }).await?;
         }
+
         leader.call(LeaderRequest::ChangeGroup { change, dry_run: false }).await?;
         self.note_address(node, &address);
         Ok(Joined {
@@ -136,6 +139,7 @@ impl GroupMember {
                 "the peer is `efctl serve`, which is a whole cluster in one process; use `ef-coordinator`".into(),
             );
         }
+
         let JoinRequest { name, address, .. } = request;
         check_name(name)?;
         peers::endpoint(address)?;
@@ -144,12 +148,14 @@ impl GroupMember {
                 return conflict(format!("{flag} is `{given}` here, but `{own}` in the cluster"));
             }
         }
+
         let own = self.parts.security.as_ref().map(|security| security.current.get().identity.clone());
         if own.is_some_and(|own| own.is_none_or(|own| own.role != MemberRole::Coordinator)) {
             return conflict(
                 "the peer's certificate lacks the subject alternative name edgeflow://CLUSTER/coordinator/NAME".into(),
             );
         }
+
         if let Some(security) = &self.parts.security {
             security
                 .current
@@ -158,6 +164,7 @@ impl GroupMember {
                 .check_client_usage()
                 .map_err(|error| error.with_message(format!("at the peer, {error}")))?;
         }
+
         let group = self.replica().group;
         let mut is_taken = *name == self.parts.identity.name;
         for (node, member) in group.staying().filter(|(node, _)| ![request.node, self.node()].contains(node)) {
@@ -170,6 +177,7 @@ impl GroupMember {
                 ));
             }
         }
+
         if is_taken {
             conflict(format!("coordinator `{name}` is running; choose another --id, or stop it to replace it"))
         } else {

@@ -26,6 +26,7 @@ pub fn next_change(facts: &GroupFacts<'_>, may_promote: bool) -> Option<GroupCha
             if node == facts.node { Some(facts.process.clone()) } else { heard.map(|(_, it)| process_of(address, it)) };
         let has_caught_up = heard
             .is_some_and(|(peer, status)| status.applied > 0 && peer.behind <= BEHIND_MAX && !status.lacks_audit_lines);
+
         match record.role {
             CoordinatorRole::Leaving if !members.voters.contains(&node) && !members.learners.contains(&node) => {
                 Some(GroupChange::Retire { node })

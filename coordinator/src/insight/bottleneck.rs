@@ -44,6 +44,7 @@ impl<'a> TaskLoad<'a> {
         let mut subtasks = paces.of(task.root);
         let (index, pace) = subtasks.next()?;
         let mut load = TaskLoad { task, index, pace, hottest: (index, pace.rows_in), rows: pace.rows_in, measured: 1 };
+
         for (index, pace) in subtasks {
             if weight(&pace) > weight(&load.pace) {
                 (load.index, load.pace) = (index, pace);
@@ -80,6 +81,7 @@ impl<'a> TaskLoad<'a> {
         };
         let mut shares: Vec<(OperatorId, f64)> = task.operators.iter().map(own).collect();
         shares.sort_by(|a, b| b.1.total_cmp(&a.1));
+
         // Backpressured time is not work. Subtract it from the time of the operators that send to other tasks, and any
         // remainder from the time of the task's source.
         let mut blocked = pace.blocked;
@@ -90,6 +92,7 @@ impl<'a> TaskLoad<'a> {
                 (*share, blocked) = (*share - part, blocked - part);
             }
         }
+
         shares.sort_by(|a, b| b.1.total_cmp(&a.1));
         shares
     }
@@ -141,6 +144,7 @@ impl<'a> JobLoad<'a> {
         if let Some(load) = self.loads.iter().find(is_last) {
             return slow(load.task.operators.iter().filter_map(|id| self.plan.operator(*id)).find(is_sink)?);
         }
+
         let load = self.busiest_task()?;
         let (id, share) = *load.shares(self.plan, self.paces).first()?;
         let op = self.plan.operator(id)?;
@@ -150,6 +154,7 @@ impl<'a> JobLoad<'a> {
         if load.is_skewed() {
             return Some(format!("the rows of `{}` are skewed: {}", op.name, hot_subtask(load)));
         }
+
         (load.task.parallelism < parallelism)
             .then(|| format!("`{}` has a fixed parallelism of {}", op.name, load.task.parallelism))
     }
@@ -159,6 +164,7 @@ impl<'a> JobLoad<'a> {
         if let Some(load) = self.loads.iter().rfind(|load| load.pace.busy >= BUSY) {
             return self.busy(job, load);
         }
+
         if let Some(blocked) = self.loads.iter().rfind(|load| load.pace.blocked >= BLOCKED) {
             let downstream = self.downstream(blocked.task);
             let below = self.loads.iter().filter(|load| downstream.contains(&load.task.root));
@@ -167,6 +173,7 @@ impl<'a> JobLoad<'a> {
                 below => self.blocked(job, blocked, below.is_some()),
             };
         }
+
         let load = self.loads.iter().rfind(|load| load.is_skewed() && self.key(load.task).is_some())?;
         let op = self.plan.operator(load.task.root)?;
         let text = format!("`{}` keeps up, but its keys are skewed: {}.", op.name, hot_subtask(load));
@@ -190,6 +197,7 @@ impl<'a> JobLoad<'a> {
             1 => ", and a task upstream waits for it.".into(),
             count => format!(", and {count} tasks upstream wait for it."),
         };
+
         let mut finding = if load.is_skewed() && load.hottest.0 == load.index {
             let text = format!("{text} Its rows are skewed: {}.", hot_subtask(load));
             let mut remedy = self.skew_remedy(load.task);
@@ -207,6 +215,7 @@ impl<'a> JobLoad<'a> {
             let rescale = (wider > op.parallelism).then(|| format!("efctl rescale {} -p {wider}", job.id));
             job.finds(FindingSeverity::Warning, "bottleneck", text, remedy(op), rescale.as_slice())
         };
+
         if !finding.commands.is_empty() {
             finding.mend += " A rescale waits for a checkpoint, which can take minutes behind a bottleneck.";
         }
@@ -219,6 +228,7 @@ impl<'a> JobLoad<'a> {
         let sink = operators().find(|op| matches!(op.kind, OperatorKind::Sink(_))).filter(|_| !sends);
         let op = sink.or(operators().next_back())?;
         let share = percent(load.pace.blocked);
+
         let (text, remedy) = match sink {
             Some(_) => (
                 format!(
@@ -236,6 +246,7 @@ impl<'a> JobLoad<'a> {
                 "Check the network between the workers, and whether checkpoint alignment takes long.",
             ),
         };
+
         Some(Finding {
             operator: op.id.to_string(),
             ..job.finds(FindingSeverity::Warning, "bottleneck", text, remedy, &[])

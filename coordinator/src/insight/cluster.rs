@@ -72,10 +72,12 @@ pub fn certificate(holder: FindingSubject<'_>, issued_at_ms: u64, expires_at_ms:
     if expires_at_ms == 0 || left_ms as f64 >= expires_at_ms.saturating_sub(issued_at_ms) as f64 * LIFE_MIN {
         return None;
     }
+
     let (severity, when) = match left_ms {
         0 => (FindingSeverity::Critical, format!("expired {} ago", span(now_ms - expires_at_ms))),
         _ => (FindingSeverity::Warning, format!("expires in {}, and was not renewed", span(left_ms))),
     };
+
     if holder.about == FindingSubject::COORDINATOR.about {
         let text = match holder.name {
             "" => format!("The coordinator's certificate {when}."),
@@ -85,6 +87,7 @@ pub fn certificate(holder: FindingSubject<'_>, issued_at_ms: u64, expires_at_ms:
             "Put a new certificate into the file that --tls-cert names; the coordinator reads it without a restart.";
         return Some(holder.finds(severity, "certificate", text, remedy, &[]));
     }
+
     let text = format!("The certificate of {} `{}` {when}.", holder.about, holder.name);
     if now_ms >= expires_at_ms + GRACE_MS {
         let mut remedy = format!("It is renewed automatically only within {} days. ", GRACE_MS / 86_400_000);
@@ -98,6 +101,7 @@ pub fn certificate(holder: FindingSubject<'_>, issued_at_ms: u64, expires_at_ms:
         }
         return Some(holder.finds(severity, "certificate", text, &remedy, &[command]));
     }
+
     let remedy = "The certificate is renewed when that machine connects: start the machine, restore its network link, and \
      check its clock. If it is gone for good, revoke it.";
     let commands = ["efctl get members".into(), format!("efctl revoke {} {}", holder.about, quoted(holder.name))];

@@ -13,6 +13,7 @@ pub fn findings(group: &GroupSummary, sees_all: bool, now_ms: u64) -> Vec<Findin
     let voters = listed.iter().filter(|it| it.role != LEARNER).count();
     let is_fragile = voters > 1 && group.listing.tolerated_failures == 0;
     let mut findings = Vec::new();
+
     for lost in listed.iter().filter(|it| it.state == UNREACHABLE) {
         let risk = if is_fragile && lost.role != LEARNER { " One more failure loses the majority." } else { "" };
         let cause = if lost.reason.is_empty() { String::new() } else { format!(": {}", lost.reason) };
@@ -28,10 +29,12 @@ pub fn findings(group: &GroupSummary, sees_all: bool, now_ms: u64) -> Vec<Findin
             &commands,
         ));
     }
+
     // The coordinator that answers reports on itself with more detail.
     for peer in listed.iter().filter(|it| it.name != group.listing.answered_by && it.state != UNREACHABLE) {
         findings.extend(diagnose_peer(peer, now_ms));
     }
+
     let mut add = |kind, text: String, remedy, commands: &[String]| {
         findings.push(FindingSubject::COORDINATOR.finds(Warning, kind, text, remedy, commands));
     };
@@ -39,6 +42,7 @@ pub fn findings(group: &GroupSummary, sees_all: bool, now_ms: u64) -> Vec<Findin
         let text = "The cluster has two coordinators, so the failure of either stops it.".into();
         add("two_coordinators", text, "Add a third coordinator.", &["efctl token create --role coordinator".into()]);
     }
+
     if let Some(other) = listed.iter().find(|it| it.version != listed[0].version) {
         let first = (&listed[0].name, &listed[0].version);
         let other = (&other.name, &other.version);
@@ -48,6 +52,7 @@ pub fn findings(group: &GroupSummary, sees_all: bool, now_ms: u64) -> Vec<Findin
         );
         add("versions", text, "Install the same version on all coordinators, and restart one at a time.", &[list]);
     }
+
     if let Some(reason) = group.copy_failure.as_ref().filter(|_| sees_all) {
         let text = format!("The copy of the cluster's metadata in the state store is out of date: {reason}.");
         let remedy = "Jobs are not affected, but --restore would miss recent changes. Check the store, and the credentials in the \

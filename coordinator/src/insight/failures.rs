@@ -18,6 +18,7 @@ pub fn failures<'a>(events: impl IntoIterator<Item = &'a JobEventRecord>) -> Vec
             }
             None => continue,
         };
+
         let FailureDetail { worker, operator, error, .. } = detail;
         let at_ms = event.at_ms;
         let causes = parts(&error).into_iter().map(String::from).collect();
@@ -32,11 +33,13 @@ pub fn failures<'a>(events: impl IntoIterator<Item = &'a JobEventRecord>) -> Vec
             restored_epoch: None,
             is_final,
         };
+
         if let Some(same) = failures.pop_if(|last| last.message == failure.message) {
             (failure.first_at_ms, failure.times) = (same.first_at_ms, same.times + 1);
         }
         failures.push(failure);
     }
+
     failures.reverse();
     failures
 }
@@ -48,6 +51,7 @@ fn parts(text: &str) -> Vec<&str> {
     let mut start = 0;
     let mut depth = 0u32;
     let mut quote = None;
+
     for (at, c) in text.char_indices() {
         match (quote, c) {
             (Some(open), _) => quote = (c != open).then_some(open),
@@ -61,6 +65,7 @@ fn parts(text: &str) -> Vec<&str> {
             (None, _) => {}
         }
     }
+
     parts.push(&text[start..]);
     parts
 }

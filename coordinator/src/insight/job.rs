@@ -49,6 +49,7 @@ pub fn findings(mut facts: JobDiagnosisInput<'_>) -> Vec<Finding> {
     let is_explained = facts.waits == Some(StallKind::Site) && !facts.sites.is_empty();
     let mut found = std::mem::take(&mut facts.sites);
     found.extend(failed(&facts));
+
     // A task that waits for a server counts as busy, so look for a bottleneck only if rows are flowing.
     let is_moving = facts.state == JobState::Running && facts.waits.is_none_or(|kind| kind >= StallKind::Checkpoint);
     found.extend(facts.loads.filter(|_| is_moving).and_then(|loads| loads.finding(facts.job)));
@@ -60,6 +61,7 @@ pub fn findings(mut facts: JobDiagnosisInput<'_>) -> Vec<Finding> {
     found.extend(facts.restored_sites.iter().map(|site| describe_restored_site(facts.job, site)));
     found.extend(facts.autoscale.take());
     found.extend(facts.plan.into_iter().flat_map(|plan| super::outdated_plan::list_findings(facts.job, plan)));
+
     if facts.is_changing && found.iter().any(|found| matches!(found.kind.as_str(), "bottleneck" | "skew")) {
         let text = "A change of the job waits for a checkpoint, whose barrier is queued behind the rows at the \
              bottleneck operator."
@@ -73,9 +75,11 @@ pub fn findings(mut facts: JobDiagnosisInput<'_>) -> Vec<Finding> {
             &commands,
         ));
     }
+
     if found.is_empty() {
         found.push(well(&facts));
     }
+
     finding::sort(&mut found);
     found
 }
@@ -137,6 +141,7 @@ fn waits(facts: &JobDiagnosisInput<'_>, kind: StallKind) -> Finding {
     // If a checkpoint is slow because of backpressure, advise on the tasks' load rather than on the checkpoint store.
     let is_slow = kind == StallKind::Checkpoint && cause == ErrorKind::Backpressure;
     let with_job = |command: &str| command.replace("JOB", job.id);
+
     let (lead, mend, commands): (&str, &str, &[&str]) = match kind {
         StallKind::Disk => (
             "waits for free space on a disk",
@@ -213,6 +218,7 @@ fn waits(facts: &JobDiagnosisInput<'_>, kind: StallKind) -> Finding {
             &["efctl camera look URL", "efctl logs JOB"],
         ),
     };
+
     let severity =
         if is_slow || kind >= StallKind::EventTime { FindingSeverity::Warning } else { FindingSeverity::Critical };
     let commands: Vec<String> = commands.iter().map(|command| with_job(command)).collect();

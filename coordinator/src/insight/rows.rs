@@ -34,6 +34,7 @@ impl SampledRows {
             self.bytes += row.len();
             self.rows.push_back(row);
         }
+
         let bytes_max = TABLE_BYTES_MAX.min(BYTES_MAX / jobs.max(1));
         while self.rows.len() > ROWS_MAX || self.bytes > bytes_max {
             self.bytes -= self.rows.pop_front().map_or(0, |row| row.len());

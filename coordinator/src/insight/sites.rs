@@ -20,6 +20,7 @@ pub fn row(site: &Site, jobs: &[SiteJob], now_ms: u64) -> SiteRow {
     let wanted = || jobs.iter().filter(|job| job.wanted > 0);
     let reason = |job: &SiteJob| (!job.reason.is_empty()).then(|| format!("{}: {}", job.name, job.reason));
     let is_offline = site.state == "AWAY";
+
     SiteRow {
         name: site.name.clone(),
         tier: site.tier.clone(),
@@ -54,6 +55,7 @@ pub fn finding(site: &Site, jobs: &[SiteJob], now_ms: u64) -> Option<Finding> {
     let is_offline = site.state == "AWAY";
     let describe = || format!("efctl describe site {}", quoted(name));
     let offline_for = || format!("Site `{name}` has been offline for {}", span(now_ms.saturating_sub(site.seen_at_ms)));
+
     match site.state.as_str() {
         // The finding about its parent explains this.
         "UNKNOWN" => return None,
@@ -65,12 +67,14 @@ pub fn finding(site: &Site, jobs: &[SiteJob], now_ms: u64) -> Option<Finding> {
         }
         _ => {}
     }
+
     let disk_remedy = "Free up space on the site's disk, or give the table a greater 'offline.max-size'.";
     let full = jobs.iter().find(|job| [StallKind::Disk, StallKind::Room].iter().any(|kind| job.waits == kind.name()));
     if let Some(job) = full.filter(|_| !is_offline) {
         let text = format!("Site `{name}` is out of space: {}", job.reason);
         return Some(subject.finds(FindingSeverity::Critical, "site_disk", text, disk_remedy, &[describe()]));
     }
+
     if let Some(left_ms) = full_in_ms(site, jobs, now_ms).filter(|ms| *ms < SOON_MS) {
         let when = if left_ms == 0 { "by now".into() } else { format!("in {}", span(left_ms)) };
         let waiting = size(by_now(site, jobs, now_ms).0.bytes);
@@ -86,6 +90,7 @@ pub fn finding(site: &Site, jobs: &[SiteJob], now_ms: u64) -> Option<Finding> {
             &[describe()],
         ));
     }
+
     if is_offline {
         let remedy = "Check the site's network link and power; its rows wait there. Delete the site only if it will not \
          come back.";
@@ -94,6 +99,7 @@ pub fn finding(site: &Site, jobs: &[SiteJob], now_ms: u64) -> Option<Finding> {
         let commands: Vec<String> = [describe()].into_iter().chain(delete).collect();
         return Some(subject.finds(FindingSeverity::Warning, "site_away", offline_for() + ".", remedy, &commands));
     }
+
     let fails = |job: &&SiteJob| job.wanted > 0 && (job.state == "FAILED" || job.waits == StallKind::Failure.name());
     if let Some(job) = jobs.iter().find(fails) {
         let text = format!("Job `{}` fails at site `{name}`: {}", job.name, job.reason);
@@ -101,6 +107,7 @@ pub fn finding(site: &Site, jobs: &[SiteJob], now_ms: u64) -> Option<Finding> {
                       'error.expressions', rows whose expressions fail go to the error table instead.";
         return Some(subject.finds(FindingSeverity::Critical, "site_job", text, remedy, &[describe()]));
     }
+
     if site.clock_offset_ms != 0 {
         let direction = if site.clock_offset_ms > 0 { "ahead of" } else { "behind" };
         let text = format!(
@@ -111,6 +118,7 @@ pub fn finding(site: &Site, jobs: &[SiteJob], now_ms: u64) -> Option<Finding> {
             "Set the clock of the site, or of its parent if that is the wrong one. Jobs follow it within seconds.";
         return Some(subject.finds(FindingSeverity::Warning, "site_clock", text, remedy, &[describe()]));
     }
+
     let logs = jobs.iter().filter_map(|job| job.backlog).filter(|log| log.limit_bytes > 0);
     let filled = logs.map(|log| log.bytes as f64 / log.limit_bytes as f64).fold(0.0, f64::max);
     if filled >= FILLED {
@@ -120,6 +128,7 @@ pub fn finding(site: &Site, jobs: &[SiteJob], now_ms: u64) -> Option<Finding> {
             format!("The site's link is too slow, or the job in this cluster does not accept the rows. {disk_remedy}");
         return Some(subject.finds(FindingSeverity::Warning, "site_disk", text, &remedy, &[describe()]));
     }
+
     if (1..FREE_BYTES_MIN).contains(&site.free_bytes) {
         let text = format!("The disk of site `{name}` is filling up: {} are free.", size(site.free_bytes));
         return Some(subject.finds(
@@ -130,6 +139,7 @@ pub fn finding(site: &Site, jobs: &[SiteJob], now_ms: u64) -> Option<Finding> {
             &[describe()],
         ));
     }
+
     (site.state == "CLONED").then(|| {
         let text = format!("Two machines connect as site `{name}`.");
         let remedy = "Give one of the two machines a different --site name and an empty data directory.";

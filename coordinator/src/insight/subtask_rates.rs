@@ -62,6 +62,7 @@ impl RateTracker {
             );
             return;
         };
+
         let elapsed_ms = now_ms.saturating_sub(track.at_ms) as f64;
         let kept = (-elapsed_ms / MEMORY_MS).exp();
         for (sum, (now, before)) in track.sums.iter_mut().zip(counted.iter().zip(track.counted)) {

@@ -101,6 +101,7 @@ impl RecordedTrace {
             spans.push(Span { name: step.name().into(), start_ms, end_ms: *end_ms, ..Span::default() });
             start_ms = *end_ms;
         }
+
         for op in &plan.operators {
             let Some((subtask, parts)) = self.tasks.iter().find(|(task, _)| task.operator == op.id) else { continue };
             let mut start_ms = self.start_ms;
@@ -113,6 +114,7 @@ impl RecordedTrace {
                 start_ms = end_ms;
             }
         }
+
         let RecordedTrace { kind, epoch, start_ms, end_ms, .. } = *self;
         let half = |salt: u8| hash_bytes(format!("{salt} {job} {kind} {epoch} {start_ms}").as_bytes());
         Trace {
@@ -192,6 +194,7 @@ impl JobTraces {
             TraceStep::FirstRow => TraceStep::Start,
             _ => TraceStep::Decide,
         };
+
         if steps.last() == Some(before) {
             steps.pass(step, now_ms);
         }

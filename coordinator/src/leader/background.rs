@@ -74,6 +74,7 @@ impl PlanInput {
             let has = |op: &PlanOperator| !matters(op) || planned.plan.operator(op.id).is_some();
             [0, bridges::fingerprint(&planned.bridges)].contains(&streams) && plan.operators.iter().all(has)
         };
+
         // Look for the version of the planning rules that reproduces the job's plan. Ignore errors: they recur when
         // the caller plans the SQL.
         let _ = text.date(&PlanOptions { cut, ..PlanOptions::default() }, fits).await;
@@ -176,12 +177,14 @@ pub async fn submit(
         }
         _ => {}
     }
+
     let waiting = match (&mut division, &old) {
         (Some(TierSplitContext { cut, .. }), Some(old)) if cut.is_top() => {
             tier_split::inherit_state(old, &text, cut).await?
         }
         _ => PlannedBridges::new(),
     };
+
     options.cut = division.as_ref().map(|division| division.cut.clone());
     let mut made = text.plan(options.clone()).await?;
     if CLUSTER && let Some(old) = &old {
@@ -190,16 +193,19 @@ pub async fn submit(
     if CLUSTER && job.is_preview() {
         preview::harmless(&mut made)?;
     }
+
     if !caller.sees(&made.plan.name) {
         let who = &caller.name;
         let jobs = caller.jobs.join(", ");
         let message = format!("`{who}` may submit jobs named {jobs}, but this job is named `{}`", made.plan.name);
         return Err(Error::new(ErrorCode::Denied, message));
     }
+
     let config = JobConfig::parse(&made.plan.config).map_err(|error| Error::invalid(error.to_string()))?;
     let state = config.checkpoints.dir.unwrap_or(state);
     let place = CheckpointLocation::of(&state, &made.plan.encode())?;
     stores.check(&place).await?;
+
     let restored = match &from {
         None => None,
         Some(path) => Some(savepoint::load(path, place.options()).await?),
@@ -208,10 +214,12 @@ pub async fn submit(
         text.date_by_savepoint(&options, manifest).await?;
         made = text.plan(options.clone()).await?;
     }
+
     let part = tier_split::part(&text, division.as_ref(), request.part.as_ref(), &mut made).await?;
     if CLUSTER && job.is_preview() && part.is_some() {
         return Err(preview::at_sites());
     }
+
     let saved = match saved.filter(|_| old.is_none() && restored.is_some()) {
         Some(saved) => PlanInput::dated(&saved, options.cut.clone(), planner).await.ok(),
         None => None,
@@ -219,6 +227,7 @@ pub async fn submit(
     if let (Some(old), Some(_)) = (old.as_ref().or(saved.as_ref()), &restored) {
         made.plan.heirs = state_transfer::heirs(old, None, &options, &made).await;
     }
+
     let PlannedJob { plan: planned, mut notices, bridges, .. } = made;
     let encoded = planned.encode();
     check_length("plan", encoded.len(), PLAN_BYTES_MAX)?;
@@ -226,16 +235,19 @@ pub async fn submit(
     if let Some((_, manifest)) = &restored {
         lost.mapping = savepoint::mapping(manifest, &planned);
     }
+
     if let (Some(old), Some(division @ TierSplitContext { before: Some(JobRecord { part: Some(part), .. }), .. })) =
         (&old, &division)
     {
         lost.look_at_sites(old, &text, part, division).await?;
     }
+
     if let Some((_, manifest)) = &restored {
         savepoint::check(manifest, &planned, allow_non_restored_state)
             .map_err(|error| lost.with_loss_details(error))?;
         notices.extend(savepoint::list_notices(manifest, &planned));
     }
+
     if let (Some(_), Some(TierSplitContext { before: Some(before), .. })) = (&old, &division) {
         if before.part.is_some() && !allow_non_restored_state {
             lost.check(&waiting, &bridges)?;
@@ -249,10 +261,12 @@ pub async fn submit(
                 .into(),
         );
     }
+
     let StateLossReport { mapping, at_sites, .. } = lost;
     let shown = if dry_run { String::new() } else { job.0.clone() };
     // For a dry run, also show the plans of the parts of the job that run at edge sites.
     let shown_part = part.as_ref().filter(|_| dry_run);
+
     let response = LeaderResponse::Submit(SubmitResponse {
         job: shown,
         name: planned.name.clone(),
@@ -262,6 +276,7 @@ pub async fn submit(
         notices,
         ..SubmitResponse::default()
     });
+
     let mut restore = None;
     if let Some((root, saved)) = &restored {
         let mut manifest = Manifest { terminal: false, ..saved.clone() };
@@ -273,6 +288,7 @@ pub async fn submit(
         }
         restore = Some((from.unwrap_or_default(), CheckpointRecord::restored(&manifest, now)));
     }
+
     let name = planned.name;
     let PlanInput { sql, vars, models, .. } = text;
     let plan = encoded;
@@ -344,11 +360,13 @@ pub async fn replan(
     if request.parallelism.is_some() {
         overrides.clear(); // the new parallelism applies to every operator that the request does not name
     }
+
     for (operator, parallelism) in &request.operators {
         let operator = u64::from_str_radix(operator, 16)
             .map_err(|_| Error::invalid(format!("`{operator}` is not an operator's id")))?;
         overrides.insert(OperatorId(operator), *parallelism);
     }
+
     let parallelism = request.parallelism.or(job.parallelism);
     let old = Plan::decode(&job.plan)?;
     let text = PlanInput::dated(&job, cut.clone(), PlannerBackend::default()).await?;
@@ -359,6 +377,7 @@ pub async fn replan(
         cut,
         ..PlanOptions::default()
     };
+
     let mut planned = text.plan(options).await?.plan;
     planned.heirs = old.heirs;
     if planned.max_parallelism != old.max_parallelism {
@@ -367,6 +386,7 @@ pub async fn replan(
             "replanning has changed the job's number of key groups, which must stay the same",
         ));
     }
+
     let plan = planned.encode();
     let change = Box::new(PlanChange { plan, parallelism, overrides, text: None });
     Ok(LeaderEvent::Replanned { id, job: job.id, basis, dry_run: request.dry_run, change, response: None })
@@ -391,6 +411,7 @@ pub async fn replace(
     let before =
         PlanInput::dated(&job, division.as_ref().map(|division| division.cut.clone()), planner.clone()).await?;
     let text = PlanInput { sql, vars, models, edition: before.edition, planner };
+
     let waiting = match &mut division {
         Some(TierSplitContext { cut, .. }) if cut.is_top() && job.part.is_some() => {
             tier_split::inherit_state(&before, &text, cut).await?
@@ -400,16 +421,19 @@ pub async fn replace(
         }
         _ => PlannedBridges::new(),
     };
+
     let cut = division.as_ref().map(|division| division.cut.clone());
     let mut options = PlanOptions { name: job.name.clone(), parallelism, cut, ..PlanOptions::default() };
     let mut made = text.plan(options.clone()).await?;
     if CLUSTER {
         text.check_revision(&before, &options).await?;
     }
+
     let part = tier_split::part(&text, division.as_ref(), request.part.as_ref(), &mut made).await?;
     let old = Plan::decode(&job.plan)?;
     let heirs = state_transfer::heirs(&before, Some(&old), &options, &made).await;
     let PlannedJob { mut plan, mut notices, bridges, .. } = made;
+
     if request.parallelism.is_none() {
         // Keep the per-operator parallelism of operators that still exist.
         options.overrides =
@@ -418,6 +442,7 @@ pub async fn replace(
             plan = text.plan(options.clone()).await?.plan;
         }
     }
+
     plan.name.clone_from(&job.name);
     plan.heirs = heirs;
     notices.extend(replacement::check_plans(&old, &plan)?);
@@ -429,6 +454,7 @@ pub async fn replace(
              revision of the job cannot change that directory"
         )));
     }
+
     let manifest = match (manifest, job.newest()) {
         (None, Some(newest)) => Some(Arc::new(stores.manifest_or_later(&job.id, place, newest.epoch).await?)),
         (manifest, _) => manifest,
@@ -437,17 +463,20 @@ pub async fn replace(
     if let Some(manifest) = &manifest {
         lost.mapping = savepoint::mapping(manifest, &plan);
     }
+
     if let (Some(part), Some(division)) = (&job.part, &division) {
         lost.look_at_sites(&before, &text, part, division).await?;
         if !lets_state_go {
             lost.check(&waiting, &bridges)?;
         }
     }
+
     tier_split::check_columns(&waiting, &bridges)?;
     if let Some(manifest) = &manifest {
         replacement::check_state(manifest, &plan, lets_state_go).map_err(|error| lost.with_loss_details(error))?;
         notices.extend(savepoint::list_notices(manifest, &plan));
     }
+
     let encoded = plan.encode();
     check_length("plan", encoded.len(), PLAN_BYTES_MAX)?;
     let shown_part = part.as_ref().filter(|_| dry_run);
@@ -496,6 +525,7 @@ pub async fn describe(
             (manifests.get(epoch).await?, path)
         }
     };
+
     let mut described = crate::manifests::describe(&manifest);
     described.path = path;
     described.job_name = names.get(&manifest.job).cloned().unwrap_or_default();

@@ -170,6 +170,7 @@ impl LeaderLoop {
                 Some(message) = self.mailbox.recv(), if !self.confirmations.is_full() => Some(self.message(message)),
                 () = &mut tick => Some(LeaderEvent::Tick),
             };
+
             let has_ticked = matches!(event, Some(LeaderEvent::Tick));
             match event {
                 Some(request @ LeaderEvent::Request { .. }) if CLUSTER => self.admit(request, (self.options.clock)()),
@@ -185,15 +186,18 @@ impl LeaderLoop {
                 Some(event) => self.step(event),
                 None => {}
             }
+
             let due = Instant::now() + self.tick_interval();
             if has_ticked || due < tick.deadline() {
                 tick.as_mut().reset(due);
             }
         }
+
         if self.core.supports(1) {
             // After a downgrade, the older version may not know the commands in the log.
             self.compact(self.applied);
         }
+
         if let Some((job, _)) = &self.watched
             && tokio::time::timeout(LAST_SWEEP, self.sweep_last(job)).await.is_err()
         {
@@ -235,9 +239,11 @@ impl LeaderLoop {
         if let Some(call) = request.and_then(|id| self.replies.get_mut(&id)) {
             call.may_have_effect |= effects.iter().any(has_effect);
         }
+
         for effect in effects {
             self.execute(effect, caller.as_deref().map(|caller| (caller, now)));
         }
+
         if let Some((job, progress)) = &self.watched {
             let now = self.core.progress(job);
             progress.send_if_modified(|known| std::mem::replace(known, now.clone()) != now);
@@ -282,6 +288,7 @@ impl LeaderLoop {
                 }
             }
         }
+
         if CLUSTER {
             self.publish_view();
         }
@@ -293,6 +300,7 @@ impl LeaderLoop {
         if CLUSTER && needed > self.options.config.feature_level {
             return Err(unknown_entry(index, &format_args!("it needs feature level {needed}")));
         }
+
         self.applied = index;
         if let Some(author) = entry.author.as_ref().filter(|_| Feature::Site.is_built()) {
             let line = self.core.record(index, author, &entry.command);
@@ -305,9 +313,11 @@ impl LeaderLoop {
                 tracing::warn!(%error, "cannot write the audit log yet");
             }
         }
+
         if let Some(answer) = entry.answer.filter(|_| CLUSTER) {
             self.core.remember(answer, &entry.command);
         }
+
         let id = if entry.by == self.options.nonce { entry.id } else { 0 };
         self.step(LeaderEvent::Applied { id: ProposalId(id), command: entry.command });
         if self.applied - self.compacted >= COMPACT_ENTRIES && self.log.has_outgrown_snapshot() {
@@ -513,6 +523,7 @@ impl LeaderLoop {
         if self.core.meta().group.members.len() > 1 {
             return;
         }
+
         let state = &self.options.config.state;
         let elsewhere = self.core.meta().jobs.values().filter(|job| job.state_root != *state);
         for job in elsewhere {
@@ -538,6 +549,7 @@ impl LeaderLoop {
             MetaCommand::Fleet(change) => !matches!(**change, FleetChange::AdvanceUpgrade(_)),
             _ => true,
         };
+
         let author = cause.filter(|_| is_audited).map(|(caller, at_ms)| {
             author_of(&AuditAuthor { name: caller.name.clone(), call: caller.call.clone(), at_ms }, &command)
         });
@@ -585,6 +597,7 @@ impl LeaderLoop {
             });
             return;
         }
+
         let Some(waiting) = self.replies.get_mut(&id) else { return };
         let caller = std::mem::replace(&mut waiting.reply, reply);
         waiting.is_planned = true;

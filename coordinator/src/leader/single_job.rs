@@ -63,9 +63,11 @@ pub fn lead(
     let epoch = start.as_ref().map(|start| start.epoch);
     let mut meta = ClusterMetadata::default();
     meta.apply(MetaCommand::Submit(Box::new(submitted)));
+
     let known = meta.jobs.get_mut(&id).expect("just submitted");
     known.incarnation = Incarnation(incarnation.0 - 1);
     known.reserved = last_epoch;
+
     // Ignore checkpoints newer than the restored one: restoring an older checkpoint abandons them.
     let before = completed.into_iter().filter(|completed| epoch.is_some_and(|epoch| *completed < epoch));
     known.checkpoints = before.chain(epoch).map(restored).collect();
@@ -77,6 +79,7 @@ pub fn lead(
         // A send error means that the leader has stopped and the process is exiting.
         let _ = record.run(state, proposed, outputs).await;
     });
+
     let options = LeaderOptions { config, seed: nonce, clock, nonce };
     let (mut leader, handle) = LeaderLoop::over(Box::new(SingleJobLog { proposals, outputs: log }), options);
     let progress = leader.watch(id, CheckpointStores::of_own(manifests, SingleJobStart { start, earlier: last_epoch }));
@@ -88,6 +91,7 @@ fn restored(epoch: Epoch) -> CheckpointRecord {
     let completed_at_ms = 0;
     let bytes = 0;
     let new_bytes = 0;
+
     CheckpointRecord {
         epoch,
         cause: "restored".into(),

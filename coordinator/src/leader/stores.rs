@@ -240,12 +240,14 @@ impl CheckpointStores {
         if !kept.is_empty() {
             place.check_holds(job)?;
         }
+
         let manifests = self.job(job, place.clone()).await?;
         let mut retained: Vec<Manifest> = Vec::new();
         for epoch in kept {
             // An unreadable manifest aborts the garbage collection, which might otherwise delete that checkpoint's files.
             retained.push(self.manifest(job, place.clone(), *epoch).await?);
         }
+
         self.check_fence(&manifests).await?;
         let gone = manifests.sweep(&retained, last_completed).await?;
         Ok(gone.manifests.len() + gone.files.len())

@@ -34,6 +34,7 @@ pub fn check_plans(old: &Plan, new: &Plan) -> Result<Vec<String>> {
              'pipeline.max-parallelism' = '{was}'"
         )));
     }
+
     let mut notices = Vec::new();
     for operator in &new.operators {
         // A table with a hint may have had another id.

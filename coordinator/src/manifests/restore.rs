@@ -24,6 +24,7 @@ impl ManifestStore {
         {
             return Err(missing(location));
         }
+
         let root = StoreRoot::open(&given, options, RetryBudget::Full)?;
         let shown = format!("{given}/{}", path::manifest(epoch));
         let bytes = root.read(&path::manifest(epoch)).await.map_err(|e| match e.code {

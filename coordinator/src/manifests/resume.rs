@@ -46,12 +46,14 @@ fn resume(meta: &mut ClusterMetadata, id: &JobId, stored: StoredCheckpoints, now
         "RESTORE",
         "the cluster has been restored; the job continues from its newest checkpoint in the state store",
     );
+
     let Some(manifest) = newer else { return };
     job.checkpoints.retain(|record| stored.epochs.contains(&record.epoch));
     let fits =
         |plan: &[u8]| Plan::decode(plan).and_then(|plan| replacement::check_state(&manifest, &plan, false)).is_ok();
     let pending = job.pending.as_ref().and_then(|pending| pending.rescale.as_ref());
     let mut mismatch = None;
+
     if is_redeployed && !fits(&job.plan) {
         if pending.is_some_and(|change| fits(&change.plan)) {
             job.proceed(now_ms, manifest.epoch)
@@ -64,15 +66,18 @@ fn resume(meta: &mut ClusterMetadata, id: &JobId, stored: StoredCheckpoints, now
             ))
         }
     }
+
     if manifest.models != job.scoring.current {
         job.scoring.generation = job.scoring.generation.max(manifest.models.generation);
         (job.scoring.current, job.scoring.since) = (manifest.models.clone(), manifest.epoch);
     }
+
     meta.apply(MetaCommand::Complete {
         job: id.clone(),
         at_ms: now_ms,
         checkpoint: CheckpointRecord::restored(&manifest, now_ms),
     });
+
     if let Some(reason) = mismatch {
         meta.apply(MetaCommand::failure(id, now_ms, JobState::Failed, JobFailure::new(ErrorKind::StateLoss, reason)));
     }

@@ -59,6 +59,7 @@ pub async fn load(location: &str, options: &StoreOptions) -> Result<(StoreRoot, 
             format!("{what} does not exist; a savepoint's directory, or `…/chk/<epoch>` of a job, is expected"),
         )
     };
+
     let root = open(place, options)?.ok_or_else(|| missing(&format!("`{place}`")))?;
     let epoch: Epoch = match epoch {
         Some(epoch) => epoch,
@@ -67,6 +68,7 @@ pub async fn load(location: &str, options: &StoreOptions) -> Result<(StoreRoot, 
             epochs.max().ok_or_else(|| missing(&format!("a checkpoint below `{place}`")))?
         }
     };
+
     let name = path::manifest(epoch);
     let shown = format!("{}/{name}", place.trim_end_matches('/'));
     let bytes = root.read(&name).await.map_err(|e| match e.code {
@@ -93,12 +95,14 @@ pub async fn dispose(root: &StoreRoot) -> Result<()> {
     let names = root.names("").await?;
     let manifests: Vec<&String> = names.iter().filter(|name| path::manifest_epoch(name).is_some()).collect();
     let files = names.iter().filter(|name| path::state_file_origin(name).is_some());
+
     // Also delete partial files left by savepoint copies that were killed.
     let mut half_written = root.half_written("").await?;
     half_written.retain(|name| {
         let name = name.rsplit_once('#').map_or("", |(name, _)| name);
         name == MARK || path::manifest_epoch(name).is_some() || path::state_file_origin(name).is_some()
     });
+
     if !names.iter().any(|name| name == MARK) {
         if manifests.is_empty() {
             return Ok(());
@@ -106,9 +110,11 @@ pub async fn dispose(root: &StoreRoot) -> Result<()> {
         let place = root.show("");
         return Err(Error::invalid(format!("`{place}` is not a savepoint: it has checkpoints, but no `{MARK}`")));
     }
+
     for name in manifests.into_iter().chain(files).chain(&half_written) {
         root.delete(name).await?;
     }
+
     // Delete the file that marks the directory as a savepoint last, so that an interrupted deletion can be repeated.
     root.delete(MARK).await?;
     if let Some(local) = &root.local {

@@ -55,6 +55,7 @@ impl ManifestStore {
         for epoch in &garbage.manifests {
             self.delete_manifest(&path::manifest(*epoch)).await?;
         }
+
         let past = |epoch: Epoch| last_completed.is_none_or(|last| epoch <= last);
         self.delete_half_written_manifests(past).await?;
         self.delete_empty_directories(past).await?;

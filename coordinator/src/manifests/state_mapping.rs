@@ -39,6 +39,7 @@ pub fn mapping(manifest: &Manifest, plan: &Plan) -> Vec<StateMapping> {
             ..StateMapping::default()
         });
     }
+
     mapping.extend(lost(manifest, plan).map(|old| StateMapping {
         operator: old.id.to_string(),
         name: old.name.clone(),
@@ -62,9 +63,11 @@ pub fn check(manifest: &Manifest, plan: &Plan, allow_non_restored: bool) -> Resu
              'pipeline.max-parallelism' = '{was}'"
         )));
     }
+
     if allow_non_restored || has_consent(plan) {
         return Ok(());
     }
+
     check_consistency(manifest, plan, FRESH_START_HINT)?;
     let Some(lost) = lost_names(manifest, plan) else { return Ok(()) };
     Err(Error::invalid(format!(

@@ -167,10 +167,12 @@ impl MemberRecord {
             );
             Err(Error::new(ErrorCode::Denied, message))
         };
+
         match self.tier {
             Some(granted) if granted != tier => return wrong("tier", &tier, &granted),
             _ => {}
         }
+
         if !self.site.is_empty() && !fits(&self.site, site) {
             return wrong("site", &site, &self.site);
         }
@@ -192,6 +194,7 @@ impl TokenRecord {
         if self.hash != hash {
             return Err(unknown_token());
         }
+
         if self.revoked {
             let holder = match &self.grants {
                 TokenGrant::Call { name, .. } => format!("; it belonged to `{name}`"),
@@ -199,6 +202,7 @@ impl TokenRecord {
             };
             return Err(denied(format!("token `{}` has been revoked{holder}", self.id)));
         }
+
         if self.expires_at_ms != 0 && self.expires_at_ms <= now_ms {
             return Err(denied(format!("token `{}` has expired; `efctl token create` makes another one", self.id)));
         }
@@ -245,15 +249,18 @@ impl AccessState {
                 Some(_) => Ok(()),
             };
         }
+
         if known.is_some_and(|known| known.key == member.key && !known.revoked) {
             return Ok(());
         }
+
         let token = self.tokens.get(&member.token);
         // A token replaces only members of the tier and sites that it is for.
         let replaces = |known: &MemberRecord| {
             token.is_some_and(|token| matches!(token.grants, TokenGrant::Join { takeover: true, .. }))
                 && (known.tier, &known.site) == (member.tier, &member.site)
         };
+
         if let Some(known) = known
             && !known.revoked
             && !replaces(known)
@@ -266,10 +273,12 @@ impl AccessState {
             );
             return Err(Error::new(ErrorCode::Conflict, message));
         }
+
         let token = token.ok_or_else(unknown_token)?;
         if token.is_used_up() {
             return Err(denied(format!("token `{}` has been used up", token.id)));
         }
+
         let now = member.issued_at_ms;
         if self.members.values().filter(|known| !known.is_over(now)).count() >= KEPT_MAX {
             return Err(Error::new(
@@ -319,6 +328,7 @@ impl AccessState {
         if self.check_enrol(&member).is_err() {
             return;
         }
+
         let now = member.issued_at_ms;
         self.members.retain(|_, old| !old.is_over(now));
         let known = self.members.get(&member.id()).filter(|known| !known.revoked);

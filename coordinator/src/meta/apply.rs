@@ -100,6 +100,7 @@ impl ClusterMetadata {
                 for region in &regions {
                     job.regions.remove(region);
                 }
+
                 job.restarts += 1;
                 let then = if back { String::new() } else { format!("; restarts in {delay_ms} ms") };
                 job.event(at_ms, "FAILURE", format!("{cause}{then}"));
@@ -107,6 +108,7 @@ impl ClusterMetadata {
                 if job.cause.is_empty() {
                     (job.cause, job.cause_kind) = (cause.clone(), Some(failure.detail.kind));
                 }
+
                 job.detail_event(EventDetail::Failed { failure, is_final: false });
                 if job.state != JobState::Stopping {
                     // Set the state without an event: the FAILURE event already reports it.
@@ -115,6 +117,7 @@ impl ClusterMetadata {
                     }
                     (job.state, job.reason) = (JobState::Restarting, cause.clone());
                 }
+
                 if back {
                     job.go_back(at_ms, &cause);
                 }
@@ -131,12 +134,14 @@ impl ClusterMetadata {
                 if checkpoint.cause != "periodic" {
                     job.event(at_ms, "CHECKPOINT", message);
                 }
+
                 job.completed += 1;
                 job.switch(at_ms, checkpoint.epoch, checkpoint.generation);
                 job.confirm(at_ms, checkpoint.epoch);
                 if job.completed == 1 {
                     job.end_inheritance();
                 }
+
                 job.checkpoints.push(checkpoint);
                 if job.parts == SitePartsMode::Claimed && !job.awaits_sites() {
                     job.event(at_ms, "SITE", "the job has taken over the parts that an earlier job left at the sites");
@@ -157,6 +162,7 @@ impl ClusterMetadata {
                 if let (Some(id), Some(path)) = (&stopping.savepoint, path) {
                     self.create_savepoint(id.clone(), job.clone(), path, at_ms);
                 }
+
                 let Some(job) = self.running(&job) else { return };
                 if let Some(first) = &mut job.stopping {
                     first.waits &= stopping.waits;
@@ -165,6 +171,7 @@ impl ClusterMetadata {
                     // savepoint is copied from the same checkpoint.
                     return job.event(at_ms, "STATE", "the job is already stopping");
                 }
+
                 job.stopping = Some(stopping);
                 job.give_up(at_ms, "the job is being stopped");
                 set(job, at_ms, JobState::Stopping, "takes its last checkpoint".into());
@@ -222,6 +229,7 @@ impl ClusterMetadata {
         if CLUSTER && owned.as_ref().is_some_and(|owned| self.is_overtaken(&name, owned)) {
             return;
         }
+
         let inherited = part.as_ref().filter(|part| part.is_inherited(&id));
         let (incarnation, reserved, revision) = match (self.jobs.get(&id), inherited) {
             (Some(job), _) if !job.state.has_ended() => return,
@@ -236,6 +244,7 @@ impl ClusterMetadata {
             },
             (None, None) => (Incarnation(0), Epoch(0), 1),
         };
+
         let parts = if inherited.is_some() { SitePartsMode::Claimed } else { SitePartsMode::Follow };
         let (restored_from, checkpoints) = match (restore, self.jobs.get(&id)) {
             (Some((from, record)), _) => (from, vec![record]),
@@ -244,6 +253,7 @@ impl ClusterMetadata {
             (None, Some(job)) if job.state == JobState::Finished => (String::new(), job.checkpoints.clone()),
             (None, _) => (String::new(), Vec::new()),
         };
+
         let mut job = JobRecord {
             id: id.clone(),
             name,
@@ -282,6 +292,7 @@ impl ClusterMetadata {
             events: VecDeque::new(),
             sequence: 0,
         };
+
         let from = if job.restored_from.is_empty() { String::new() } else { format!(" from {}", job.restored_from) };
         job.event(at_ms, "STATE", format!("submitted{from}"));
         // A job normally takes over an earlier job's operators at edge sites at its first checkpoint. A job that runs
@@ -293,6 +304,7 @@ impl ClusterMetadata {
         if let Some(owned) = owned.filter(|_| CLUSTER) {
             self.set_ownership(&id, Some(Box::new(owned.ownership)));
         }
+
         line.iter().for_each(|line| self.release(line));
         self.forget_old_jobs();
     }
@@ -330,19 +342,23 @@ impl ClusterMetadata {
         if job.state == JobState::Stopping && state != JobState::Stopping && !state.has_ended() {
             return;
         }
+
         // In these states the job has recovered, so clear the cause of its earlier failure.
         if matches!(state, JobState::Running | JobState::Finished | JobState::Cancelled) {
             job.cause.clear();
         }
+
         // Entering `Restarting` here does not report a new failure, only the reason why the job cannot restart yet.
         if state == JobState::Restarting {
             job.cause.clone_from(&reason);
         }
+
         if state.has_ended() {
             job.regions.clear();
             job.end_changes(at_ms, &format!("the job is {}", state.name()));
             job.abandoned = state == JobState::Cancelled && !is_saved;
             let is_continued = state == JobState::Finished && job.stopping.is_some() && !job.awaits_sites();
+
             // A failed job's state at sites is retained, so that another job can take it over by starting from the last
             // checkpoint.
             let has_failed = state == JobState::Failed && job.parts == SitePartsMode::Follow && job.newest().is_some();
@@ -354,6 +370,7 @@ impl ClusterMetadata {
                 job.event(at_ms, "SITE", kept);
             }
         }
+
         set(job, at_ms, state, reason.clone());
         if matches!(state, JobState::Failed | JobState::Restarting) {
             let failure = Box::new(JobFailure::from_log(reason, detail));

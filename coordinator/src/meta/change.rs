@@ -95,6 +95,7 @@ impl JobRecord {
         if let Some(text) = more.text() {
             self.replacement = Some(ReplacementStatus { revision: text.revision, stage: ReplacementStage::Waiting });
         }
+
         self.event(at_ms, more.kind(), format!("{}; takes effect after the next checkpoint", more.message));
         if let Some(pending) = &mut self.pending {
             pending.regions.extend(more.regions);
@@ -105,6 +106,7 @@ impl JobRecord {
         } else {
             self.pending = Some(more);
         }
+
         if self.stopping.is_some() {
             self.give_up(at_ms, "the job is being stopped");
         }
@@ -127,6 +129,7 @@ impl JobRecord {
         let Some(change) = pending.rescale else { return };
         let revision = change.text.as_ref().map(|text| text.revision);
         let before = self.change(change);
+
         if let Some(revision) = revision {
             self.regions.clear();
             self.cause.clear(); // the failure cause belonged to the previous revision
@@ -173,10 +176,12 @@ impl JobRecord {
         let failed = self.revision;
         self.change(*before);
         self.regions.clear();
+
         let now = format!("the job goes back to revision {}", self.revision);
         if self.pending.as_ref().is_some_and(|pending| pending.text().is_none()) {
             self.give_up(at_ms, &now); // the pending change was planned for the failed revision
         }
+
         let from = from(self.newest().map_or(Epoch(0), |record| record.epoch));
         self.event(
             at_ms,
@@ -211,6 +216,7 @@ impl JobRecord {
             lets_state_go: true,
             part: replace(&mut self.part, text.part),
         };
+
         PlanChange {
             plan: replace(&mut self.plan, to.plan),
             parallelism: replace(&mut self.parallelism, to.parallelism),

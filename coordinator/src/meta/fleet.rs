@@ -75,6 +75,7 @@ impl FleetState {
                 ))
             }
         };
+
         match (change, self.running_upgrade()) {
             (FleetChange::AddRelease { file, .. }, _) => {
                 let is_same = |old: &&Release| (&old.version, &old.architecture) == (&file.version, &file.architecture);
@@ -108,6 +109,7 @@ impl FleetState {
         if self.check(&change).is_err() {
             return;
         }
+
         match change {
             FleetChange::AddRelease { file, .. } if self.releases.contains(&file) => {}
             FleetChange::AddRelease { file, .. } => self.releases.push(file),

@@ -143,11 +143,13 @@ impl CoordinatorGroup {
                         "this data directory has belonged to the cluster before; empty it and join again".into(),
                     );
                 }
+
                 let others: BTreeSet<&String> =
                     self.staying().map(|(_, it)| &it.name).filter(|it| *it != name).collect();
                 if others.len() >= COORDINATORS_MAX {
                     return conflict(format!("the cluster already has the maximum of {COORDINATORS_MAX} coordinators"));
                 }
+
                 match access.tokens.get(token) {
                     Some(used) if used.is_used_up() => {
                         Err(Error::new(ErrorCode::Denied, format!("token `{token}` has been used up")))
@@ -178,6 +180,7 @@ impl CoordinatorGroup {
         if self.check(&change, access).is_err() {
             return;
         }
+
         match change {
             GroupChange::FoundGroup { node, record, state } if self.members.is_empty() => {
                 (self.members, self.state) = ([(node, record)].into(), state);

@@ -194,6 +194,7 @@ impl JobEventRecord {
             Some(EventDetail::Failed { failure: Box::new(JobFailure::from_log(message.into(), None)), is_final })
         };
         let message = self.message.as_str();
+
         self.detail.clone().or_else(|| match self.kind.as_str() {
             "FAILURE" => failed(message.rsplit_once("; restarts in ").map_or(message, |(cause, _)| cause), false),
             "STATE" => failed(message.strip_prefix("FAILED: ")?, true),

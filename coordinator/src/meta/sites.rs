@@ -225,6 +225,7 @@ impl ClusterMetadata {
         if let Some(member) = self.access.members.get_mut(&member_id(MemberRole::Site, &name)) {
             member.revoked = true;
         }
+
         for job in self.jobs.values_mut() {
             let Some((_, part)) = job.offered().filter(|(_, part)| part.concerns(&name, &site)) else { continue };
             let site_report = site.jobs.iter().find(|site_report| site_report.job == part.job.0);

@@ -43,6 +43,7 @@ pub(super) async fn run(models: ModelCoordinator, mut up: watch::Receiver<Option
     if upward.wait_for(|upward| !upward.report.references.is_empty()).await.is_err() {
         return;
     }
+
     let mut last_error = String::new();
     loop {
         let channel = up.borrow_and_update().as_ref().map(|above| above.channel.clone());
@@ -57,6 +58,7 @@ pub(super) async fn run(models: ModelCoordinator, mut up: watch::Receiver<Option
                 );
             }
         };
+
         tokio::select! {
             () = follow => {}
             changed = up.changed() => if changed.is_err() { return },
@@ -77,6 +79,7 @@ async fn report(models: &ModelCoordinator, reports: mpsc::Sender<ModelReport>) {
         if reports.send(ModelReport { site: site.clone(), ..sent.clone() }).await.is_err() {
             return;
         }
+
         let is_urgent = |ParentReport { report, is_rolled_out, .. }: &ParentReport| {
             if is_rolled_out {
                 *report != sent
@@ -84,6 +87,7 @@ async fn report(models: &ModelCoordinator, reports: mpsc::Sender<ModelReport>) {
                 (&report.references, &report.uses) != (&sent.references, &sent.uses)
             }
         };
+
         // The watch channel cannot close here: its sender lives as long as `models`.
         let _ = timeout(COUNTS, async { upward.wait_for(is_urgent).await.is_ok() }).await;
         let _ = upward.wait_for(|upward| upward.report != sent).await.is_ok();
@@ -101,6 +105,7 @@ impl Mirror {
                 self.store(changes.message().await.map_err(failed)?.ok_or_else(ended)?, &mut parent).await?;
             }
         };
+
         // The future that sends reports never completes; a closed stream is detected by the receiving side, `take`.
         let report = async {
             report(&models, reports).await;
@@ -128,6 +133,7 @@ impl Mirror {
             }
             registry.mirror_version(version).await?;
         }
+
         let entry = |mut next: ModelChangeBuilder| {
             let state = ModelState { withdrawn: next.state.withdrawn.max(state.withdrawn), ..state.clone() };
             let is_new = std::mem::replace(&mut next.state, state) != next.state || next.number == 1;
@@ -136,6 +142,7 @@ impl Mirror {
         registry.append(&model, &change.by, self.models.now_ms(), entry).await?;
         self.models.nudge();
         self.needed.insert(model, needed);
+
         let in_use = self.models.0.upward.borrow().in_use.clone();
         let is_needed = |model: &str, number: u32| {
             // Keep all mirrored versions of an ML model that the parent has not described since startup, because it is

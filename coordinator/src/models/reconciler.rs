@@ -68,6 +68,7 @@ pub(super) async fn run(models: ModelCoordinator, leader: LeaderHandle) {
     let watch = |at_once| Box::pin(leader.call(LeaderRequest::WatchModels { at_once }));
     let mut jobs = Vec::new();
     let mut watching = watch(true);
+
     loop {
         let is_local = || models.registry().is_ok_and(ModelRegistry::is_local);
         let pause = (!reconciler.known.is_empty()).then(|| if is_local() { LOCAL } else { REMOTE });
@@ -80,10 +81,12 @@ pub(super) async fn run(models: ModelCoordinator, leader: LeaderHandle) {
             () = models.0.nudge.notified() => {}
             () = sleep(pause.unwrap_or_default()), if pause.is_some() => {}
         }
+
         for (job, desired) in reconciler.look(&mut jobs).await {
             // An error means that the leader has stopped.
             let _ = leader.call(LeaderRequest::DesireModels { job, desired }).await;
         }
+
         let sites = lock(&models.0.below).len();
         if sites > 0 {
             sleep(PAUSE_FOR_SITE * sites as u32).await;
@@ -135,11 +138,13 @@ impl ModelReconciler {
                 changed.push((job.id.clone(), desired));
             }
         }
+
         let users = self.users(jobs, &mut read).await;
         self.known.retain(|key, _| read.contains(key));
         let mut view = ModelUsageSnapshot::default();
         let mut offers = BTreeMap::new();
         let mut upward = ParentReport::default();
+
         for (key, mut users) in users {
             users.tallies = guard::sum(users.by_site.iter().flatten());
             let evidence = RolloutEvidence { tallies: &users.tallies, by_site: &users.by_site, uses: &users.uses };
@@ -152,6 +157,7 @@ impl ModelReconciler {
             view.uses.extend(users.uses);
             view.tallies.extend(users.tallies);
         }
+
         view.tallies = guard::sum(view.tallies.iter().filter(|tally| tally.rows != 0));
         for scoring in jobs.iter().filter(|job| job.is_from_above).map(|job| &job.scoring) {
             for served in scoring.next.iter().chain([&scoring.current]).flat_map(|assignment| &assignment.models) {
@@ -162,6 +168,7 @@ impl ModelReconciler {
                     .extend(served.champion.iter().chain(&served.candidate).map(|it| (model.clone(), it.number)));
             }
         }
+
         let shared = &self.models.0;
         *lock(&shared.view) = Arc::new(view);
         shared.offers.send_if_modified(|known| std::mem::replace(known, offers) != *known);
@@ -174,6 +181,7 @@ impl ModelReconciler {
         if !read.insert(key.clone()) {
             return;
         }
+
         let known = self.known.entry(key.clone()).or_default();
         let before = known.change.number;
         let read_error = async { self.models.open(key.0)?.refresh(&key.1, &mut known.change).await }.await.err();
@@ -181,6 +189,7 @@ impl ModelReconciler {
             tracing::warn!(%error, "the version history of model `{}` cannot be read from the model registry; jobs keep the model \
              versions that they use now", key.1);
         }
+
         known.read_error = read_error.map(|error| error.message);
         if known.change.number != before {
             known.versions.clear();
@@ -211,6 +220,7 @@ impl ModelReconciler {
             (0, None) if is_mirror && self.is_connected() => return None,
             _ => {}
         }
+
         let here = self.models.0.settings.parent.as_ref().filter(|_| is_mirror).map(|(place, _)| place.clone());
         let serving = ServingVersions::of(reference, &state(&known.change), Some(&here.unwrap_or_default()));
         let mut pinned = [None, None];
@@ -226,6 +236,7 @@ impl ModelReconciler {
                 Err(error) => return Some(Err(error.message)),
             }
         }
+
         let [champion, candidate] = pinned;
         if champion.is_none() && !reference.optional {
             let alias = &reference.alias;
@@ -238,6 +249,7 @@ impl ModelReconciler {
                 missing.await.err().map(|error| Err(error.message))
             };
         }
+
         let ServingVersions { share, rollout, .. } = serving;
         Some(Ok(ServedModel { reference: reference.to_string(), champion, candidate, share, rollout }))
     }
@@ -256,6 +268,7 @@ impl ModelReconciler {
                 all.entry((origin(job), model)).and_modify(|users| users.by_site.push(tallies));
             }
         }
+
         let mut below: BTreeMap<String, ModelConsumers> = BTreeMap::new();
         let now_ms = self.models.now_ms();
         lock(&self.models.0.below).retain(|_, site| {
@@ -272,6 +285,7 @@ impl ModelReconciler {
             }
             offline_ms.is_none_or(|offline_ms| offline_ms < OFFLINE_MS_MAX && !report.references.is_empty())
         });
+
         for (model, of_sites) in below {
             let mut key = (RegistryKind::Own, model);
             self.read(&key, read).await;
@@ -304,12 +318,14 @@ impl ModelReconciler {
             Some(RolloutStep::Wait(waits)) => return Ok(Some(waits)),
             Some(RolloutStep::Append(_)) => {}
         }
+
         // A deposed leader must not decide: it no longer hears from jobs and sites.
         self.leader.call(LeaderRequest::Cluster).await?;
         let entry = |next| Ok(if let Some(RolloutStep::Append(entry)) = step(next) { Some(*entry) } else { None });
         if let Some(entry) = self.models.open(*origin)?.append(model, GUARDS, at_ms, entry).await? {
             tracing::info!("model `{model}`: {}", entry.message);
         }
+
         self.models.nudge();
         Ok(None)
     }
@@ -341,6 +357,7 @@ impl ModelReconciler {
                     (withdrawn, "the site has stopped the rollout, based on its own counts of bad rows".into());
             }
         }
+
         let references: BTreeSet<String> =
             users.references.union(&users.below).map(ModelReference::to_string).collect();
         upward.report.references.extend(references);

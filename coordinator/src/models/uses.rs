@@ -14,6 +14,7 @@ pub fn of_job(job: &ModelJob, reference: &ModelReference, scores: bool) -> Model
         (_, Some(refusal)) => (if refusal.is_final { "REFUSED" } else { "WAITING" }, refusal.reason.as_str()),
         _ => ("SWITCHING", ""),
     };
+
     let number = |pinned: &Option<PinnedVersion>| pinned.as_ref().map_or(0, |pinned| pinned.number);
     let of_candidate = refusal.filter(|refusal| state == "REFUSED" && refusal.served.candidate.is_some());
     ModelUse {

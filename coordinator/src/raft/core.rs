@@ -127,10 +127,12 @@ impl<S: RaftLogStorage> RaftCore<S> {
             pre_vote: true,
             ..raft::Config::default()
         };
+
         let mut outputs = Vec::new();
         if delivered > 0 {
             outputs.push(LogOutput::Restored { index: delivered, data: log.snapshot_data()?.into() });
         }
+
         let raft = RawNode::new(&config, log, &logger::to_tracing())
             .map_err(|e| Error::invalid(format!("cannot start raft node {id}: {e}")))?;
         let mut random = SmallRng::seed_from_u64(seed);
@@ -212,6 +214,7 @@ impl<S: RaftLogStorage> RaftCore<S> {
                 self.raft.mut_store().compact(index, &state)?;
             }
         }
+
         self.watch_leadership();
         Ok(())
     }
@@ -232,6 +235,7 @@ impl<S: RaftLogStorage> RaftCore<S> {
         else {
             return Ok(());
         };
+
         // A heartbeat commits only entries that this node has acknowledged. raft-rs panics if they are missing.
         let term = self.raft.raft.term;
         let last = self.raft.raft.raft_log.last_index();
@@ -243,6 +247,7 @@ impl<S: RaftLogStorage> RaftCore<S> {
             );
             return Err(Error::new(ErrorCode::Conflict, message).or_kind(ErrorKind::Expelled));
         }
+
         if let Err(error) = self.raft.step(message) {
             tracing::debug!(%error, "ignoring a raft message");
         }
@@ -274,6 +279,7 @@ impl<S: RaftLogStorage> RaftCore<S> {
             }
             return;
         }
+
         // A leader never removes itself: it lets a successor do that, adding the successor first if need be.
         let mut staying = wanted.clone();
         let change = match staying.voters.insert(raft.id) {
@@ -283,6 +289,7 @@ impl<S: RaftLogStorage> RaftCore<S> {
             true => membership::next_change(&current, &staying),
             false => Some(change),
         };
+
         if let Some(Err(error)) = change.map(|change| self.raft.propose_conf_change(Vec::new(), change)) {
             tracing::debug!(%error, "a change of the raft members is postponed");
         }
@@ -297,6 +304,7 @@ impl<S: RaftLogStorage> RaftCore<S> {
                 send(RaftPacket { to: message.to, bytes: message.encode_to_vec().into(), is_snapshot });
             }
         };
+
         if self.raft.has_ready() {
             let mut ready = self.raft.ready();
             send(ready.take_messages());
@@ -322,6 +330,7 @@ impl<S: RaftLogStorage> RaftCore<S> {
             self.raft.advance_apply_to(self.delivered);
             self.release_reads(reads);
         }
+
         self.watch_leadership();
         Ok(std::mem::take(&mut self.outputs))
     }

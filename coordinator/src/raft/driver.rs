@@ -73,10 +73,12 @@ impl RaftDriver {
         while self.core.has_work() {
             self.advance().await?;
         }
+
         self.core.campaign_if_alone()?;
         let mut ticks = tokio::time::interval(tick);
         // Do not catch up on missed ticks: Raft's timeouts should count only the time in which this node could hear from others.
         ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
+
         loop {
             let busy = self.core.has_work();
             tokio::select! {
@@ -94,14 +96,17 @@ impl RaftDriver {
         if self.inbox.has_ended() {
             return Err(LoopExit::Stopped);
         }
+
         // These events may reduce the capacity for proposals, so they come first.
         for event in self.inbox.take_events() {
             self.core.step(event)?;
         }
+
         let work = self.inbox.take(self.core.proposal_capacity().min(BATCH_BYTES));
         for data in work.proposals {
             self.core.step(RaftEvent::Propose { term: work.term, data })?;
         }
+
         if let Some((index, state)) = work.compaction {
             self.await_disk_space(state.len()).await?;
             self.core.step(RaftEvent::Compact { index, state })?;
@@ -114,12 +119,14 @@ impl RaftDriver {
             self.counters.ready();
             self.await_disk_space(bytes).await?;
         }
+
         let outputs = self.core.advance(&mut self.send)?;
         let now = self.core.status();
         self.status.send_if_modified(|known| {
             let before = std::mem::replace(known, now);
             (before.term, before.leader, &before.members) != (known.term, known.leader, &known.members)
         });
+
         for output in outputs {
             match output {
                 LogOutput::Leader { term } => self.inbox.lead(term),
@@ -148,6 +155,7 @@ impl RaftDriver {
                 () = tokio::time::sleep(LOOK) => {}
             }
         }
+
         if waits {
             tracing::info!("the disk of the replicated log has free space again");
             self.put_out(LogOutput::Full(false)).await?;

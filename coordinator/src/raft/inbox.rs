@@ -64,6 +64,7 @@ impl RaftInbox {
                 "a raft proposal must have 1 to {PROPOSAL_BYTES_MAX} bytes, not {bytes}"
             )));
         }
+
         let mut state = self.lock();
         if state.ended {
             return Err(Error::new(ErrorCode::Unavailable, "the replicated log has stopped"));
@@ -71,6 +72,7 @@ impl RaftInbox {
         if state.leading != Some(term) {
             return Err(Error::new(ErrorCode::NotLeader, "this node does not lead the replicated log"));
         }
+
         let bytes = state.proposal_bytes + cost(&data);
         if bytes > QUEUE_BYTES_MAX {
             let waiting = state.proposals.len();
@@ -81,6 +83,7 @@ impl RaftInbox {
                 ),
             ));
         }
+
         state.proposal_bytes = bytes;
         state.proposals.push_back(data);
         drop(state);
@@ -158,6 +161,7 @@ impl RaftInbox {
             taken += cost(next);
             work.proposals.extend(state.proposals.pop_front());
         }
+
         state.proposal_bytes -= taken;
         let remain = !state.proposals.is_empty();
         drop(state);

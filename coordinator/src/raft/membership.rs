@@ -11,19 +11,23 @@ pub fn next_change(current: &ConfState, wanted: &LogMembers) -> Option<ConfChang
         // change of leader.
         return Some(ConfChangeV2::default());
     }
+
     if wanted.voters.is_empty() {
         return None;
     }
+
     let set = |nodes: &[u64]| nodes.iter().copied().collect::<BTreeSet<u64>>();
     let voters = set(&current.voters);
     let learners = set(&current.learners);
     let known = &voters | &learners;
     let kept = &wanted.voters | &wanted.learners;
+
     // Every node starts as a learner, so that it receives a snapshot before a majority depends on it.
     let steps = match &kept - &known {
         new if !new.is_empty() => vec![(ConfChangeType::AddLearnerNode, new)],
         _ => vec![(ConfChangeType::AddNode, &wanted.voters - &voters), (ConfChangeType::RemoveNode, &known - &kept)],
     };
+
     // Only a replacement needs a joint configuration. In that of a growing group, the old voters alone would still be
     // needed, although all nodes are listed as voters.
     let count = if voters.is_subset(&kept) { 1 } else { usize::MAX };
@@ -34,6 +38,7 @@ pub fn next_change(current: &ConfState, wanted: &LogMembers) -> Option<ConfChang
         })
         .take(count)
         .collect();
+
     let transition = if changes.len() > 1 { ConfChangeTransition::Explicit } else { ConfChangeTransition::Auto };
     (!changes.is_empty()).then(|| ConfChangeV2 { transition: transition as i32, changes, context: Vec::new() })
 }

@@ -99,6 +99,7 @@ impl RaftNode {
                 config.id, config.tick
             )));
         }
+
         let counters = Arc::new(RaftWriteCounters::default());
         let log = RaftStorage::open(directory, config.id, counters.clone())?;
         let inbox = Arc::new(RaftInbox::default());
@@ -110,6 +111,7 @@ impl RaftNode {
         let status = watch::Sender::new(core.status());
         let failure = watch::Sender::new(None);
         let port = RaftPeerPort { inbox: inbox.clone(), status: status.subscribe(), failure: failure.subscribe() };
+
         let driver = RaftDriver {
             core,
             inbox: inbox.clone(),
@@ -122,6 +124,7 @@ impl RaftNode {
             // If the free space is unknown, assume that there is enough; a full disk then shows as a write error.
             free: Box::new(move || ef_store::writable(&directory).unwrap_or(u64::MAX)),
         };
+
         let failed = |e| Error::new(ErrorCode::Unavailable, format!("cannot start the raft thread: {e}"));
         let runtime = tokio::runtime::Builder::new_current_thread().enable_time().build().map_err(failed)?;
         let run = move || {
@@ -136,6 +139,7 @@ impl RaftNode {
             });
             inbox.end();
         };
+
         let thread = std::thread::Builder::new().name("raft".into()).spawn(run).map_err(failed)?;
         Ok((RaftNode { id: config.id, port, packets: Some(packets), counters, thread: Some(thread) }, outputs))
     }

@@ -71,10 +71,12 @@ impl SlotMatching {
         let count = |group: &Group| {
             group.fits.iter().zip(&self.workers).filter(|(fits, worker)| **fits && worker.available > 0).count()
         };
+
         // Place the slot sharing groups with the fewest matching workers first.
         let mut order: Vec<(usize, usize)> = self.groups.iter().map(count).zip(0..).collect();
         order.compact_sort();
         let mut left = Vec::new();
+
         for (_, group) in order {
             for slot in 0..self.groups[group].at.len() {
                 if self.groups[group].at[slot].is_some() {
@@ -86,6 +88,7 @@ impl SlotMatching {
                 }
             }
         }
+
         for movable in [Movable::New, Movable::All] {
             let mut still = Vec::new();
             for (group, slot) in left {
@@ -143,6 +146,7 @@ impl SlotMatching {
         let mut from: Vec<Option<(usize, usize)>> = vec![None; self.groups.len()];
         let mut seen = BTreeSet::from([group]);
         let mut queue = VecDeque::from([group]);
+
         while let Some(here) = queue.pop_front() {
             if let Some(free) = self.least_loaded(here) {
                 return Ok(self.shift(here, free, &from, movable));

@@ -107,6 +107,7 @@ pub fn place(
         groups.iter().map(|group| (group.slots, fits(group))).collect(),
         workers.iter().map(|worker| (worker.slots, worker.available())).collect(),
     );
+
     for (g, group) in groups.iter().enumerate() {
         for slot in 0..group.slots {
             let home = group.home(slot, previous);
@@ -115,6 +116,7 @@ pub fn place(
             }
         }
     }
+
     assignment.complete().map_err(|short| unplaceable(&groups, &short, &workers))?;
     let mut placed = SchedulerPlacement::default();
     for (g, slot, at) in assignment.placed() {
@@ -144,6 +146,7 @@ fn unplaceable(groups: &[Group], short: &[usize], workers: &[&WorkerView]) -> Pl
     let matching: Vec<&&WorkerView> =
         workers.iter().filter(|worker| short().any(|group| worker.matches(group.constraint))).collect();
     let needs = format!("needs {}", needs.join(" and "));
+
     if matching.is_empty() {
         let there = match workers.len() {
             0 => "there are no workers".to_string(),
@@ -152,10 +155,12 @@ fn unplaceable(groups: &[Group], short: &[usize], workers: &[&WorkerView]) -> Pl
         };
         return PlacementError(format!("{needs}; {there}"));
     }
+
     let free: u32 = matching.iter().map(|worker| worker.available()).sum();
     let with_free_slots = matching.iter().filter(|worker| worker.available() > 0).count();
     let rest = matching.len() - with_free_slots;
     let are = if free == 1 { "is" } else { "are" };
+
     let workers = match (with_free_slots, rest) {
         (0, 1) => "the only matching worker, which is cordoned or full".to_string(),
         (0, rest) => format!("{rest} matching workers, which are cordoned or full"),

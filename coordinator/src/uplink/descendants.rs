@@ -15,6 +15,7 @@ pub(super) fn report(ListSitesResponse { mut sites, deleted }: ListSitesResponse
         |site: &Site| SiteBelow { name: site.name.clone(), tier: site.tier.clone(), labels: site.labels.clone() };
     let below = sites.iter().map(named).collect();
     let entries = |site: &Site| 1 + site.jobs.len();
+
     if sites.iter().map(entries).sum::<usize>() > ENTRIES_MAX {
         let is_healthy = |site: &Site| site.state == "CONNECTED" && site.jobs.iter().all(|job| job.reason.is_empty());
         let (healthy, unhealthy): (Vec<Site>, Vec<Site>) = sites.into_iter().partition(is_healthy);
@@ -25,6 +26,7 @@ pub(super) fn report(ListSitesResponse { mut sites, deleted }: ListSitesResponse
         };
         sites = unhealthy.into_iter().chain(healthy).take_while(fits).collect();
     }
+
     let statuses = sites.into_iter().map(status).collect();
     SiteReportDetails { tiers: tiers.into_iter().collect(), deleted, below, statuses, ..SiteReportDetails::default() }
 }
@@ -35,6 +37,7 @@ fn status(site: Site) -> Site {
         job.losses.iter_mut().for_each(|losses| losses.said.clear());
         SiteJob { counted: None, kept: None, holdings: None, ..job }
     };
+
     Site {
         // A connected site is always seen now, which would make every report differ from the last.
         seen_at_ms: if site.is_connected() { 0 } else { site.seen_at_ms },

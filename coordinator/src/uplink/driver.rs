@@ -51,11 +51,13 @@ pub fn start(
     let steady = clocks.steady.clone();
     let mut tasks = JoinSet::new();
     tasks.spawn(ParentLink { parent, coordinators, clocks, events, reports: reported, up, outage }.run());
+
     tasks.spawn(async move {
         let mut reconciler = reconciler;
         let mut heard = heard;
         let mut tick = interval(TICK);
         tick.set_missed_tick_behavior(MissedTickBehavior::Delay);
+
         let mut asked = None;
         let mut clock_offset_ms = read_system_ms() as i64 - steady() as i64;
         loop {
@@ -111,6 +113,7 @@ fn load(path: &Path) -> DesiredJobs {
         Err(e) if e.kind() == ErrorKind::NotFound => Ok(DesiredJobs::default()),
         Err(e) => Err(e.to_string()),
     };
+
     read.unwrap_or_else(|error| {
         tracing::error!(
             error,

@@ -81,6 +81,7 @@ impl ParentLink {
              restarted");
             }
         };
+
         let mut random = SmallRng::seed_from_u64(self.parent.boot);
         let mut pause = PAUSE_MIN;
         let mut logged_reasons = BTreeMap::new();
@@ -94,6 +95,7 @@ impl ParentLink {
                     ended.message =
                         "connections to this port are encrypted; use a URL that begins with https://".into();
                 }
+
                 if welcomed {
                     self.up.send_replace(None);
                     if self.events.send(SiteReconcilerEvent::Lost).await.is_err() {
@@ -101,6 +103,7 @@ impl ParentLink {
                     }
                     (pause, logged_reasons) = (PAUSE_MIN, BTreeMap::new());
                 }
+
                 // Log each reason for a failed connection only once, until the parent has been reached again.
                 let reason = ended.message;
                 self.note_outage(&reason);
@@ -112,6 +115,7 @@ impl ParentLink {
                     logged_reasons.insert(url, reason);
                 }
             }
+
             // Add jitter, so that the many sites that lose their parent at once do not all reconnect at once.
             sleep(pause.mul_f64(random.random_range(0.5..=1.0))).await;
             pause = (pause * 2).min(PAUSE_MAX);
@@ -130,6 +134,7 @@ impl ParentLink {
             }
             std::future::pending().await
         };
+
         tokio::select! {
             ended = self.talk(url, member, welcomed) => ended.err().unwrap_or_else(|| unavailable("the parent has ended the connection")),
             () = replaced => unavailable("reconnecting because this site has a new certificate"),
@@ -147,6 +152,7 @@ impl ParentLink {
         let report = |body| SiteReport { body: Some(body) };
         let gone = |_| unavailable("cannot send a report: the connection to the parent coordinator is closed");
         reports.send(report(Body::Hello(self.parent.hello()))).await.map_err(gone)?;
+
         let mut client = SitesClient::new(channel.clone()).max_decoding_message_size(ORDER_BYTES_MAX);
         let opened = timeout(WELCOME, client.link(ReceiverStream::new(sent))).await.map_err(|_| silent(WELCOME))?;
         if let Some(member) = member {
@@ -158,6 +164,7 @@ impl ParentLink {
                 Err(_) => {}
             }
         }
+
         let opened = opened.map_err(|status| Error::from_status(&status))?;
         self.coordinators.learn(opened.metadata());
         let mut orders = opened.into_inner();
@@ -165,6 +172,7 @@ impl ParentLink {
         let Some(Order::Welcome(welcome)) = first.and_then(|order| order.body) else {
             return Err(unavailable("the parent's first message is not a Welcome"));
         };
+
         tracing::info!("connected with the parent at {url} as the site `{}`", self.parent.site);
         *welcomed = true;
         self.outage.send_replace(None);
@@ -176,12 +184,14 @@ impl ParentLink {
             clock_ms: welcome.clock_ms,
             stream_permits,
         }));
+
         // Discard any report that was meant for an earlier connection.
         self.reports.mark_unchanged();
         let events = &self.events;
         let send_event =
             |event| async { events.send(event).await.map_err(|_| unavailable("this site is shutting down")) };
         send_event(SiteReconcilerEvent::Connected { report_interval_ms: welcome.report_interval_ms }).await?;
+
         let down = async {
             while let Some(order) = next(&mut orders).await? {
                 match order.body {
@@ -193,11 +203,13 @@ impl ParentLink {
             }
             Ok(())
         };
+
         let states = &mut self.reports;
         // Only a regional site sends heartbeats: the links of lower tiers may be metered.
         let beats = welcome.heartbeat_interval_ms > 0 && self.parent.tier == Tier::Regional;
         let interval = if beats { Duration::from_millis(welcome.heartbeat_interval_ms) } else { Duration::MAX };
         let heartbeat = || report(Body::State(SiteState { is_heartbeat: true, ..SiteState::default() }));
+
         let up = async {
             let mut below = None;
             let mut has_reported = false;
@@ -213,6 +225,7 @@ impl ParentLink {
                         continue;
                     }
                 }
+
                 let state = states.borrow_and_update().clone();
                 if let Some(mut state) = state {
                     // Omit the list of child sites from the status report if it is unchanged: it may be long, and rarely changes.
@@ -231,6 +244,7 @@ impl ParentLink {
             }
             Err(unavailable("this site is shutting down"))
         };
+
         tokio::select! {
             ended = down => ended,
             ended = up => ended,

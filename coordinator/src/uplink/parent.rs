@@ -92,12 +92,14 @@ impl ParentFlags {
                 None => Ok(None),
             };
         }
+
         let known = StoredSiteIdentity::load(&directory)?;
         let Some(site) = self.site.clone().or(Some(known.site.clone()).filter(|site| !site.is_empty())) else {
             return Err(Error::invalid(
                 "--parent needs --site NAME, which is unique among the parent's sites, like plant-a/line-3",
             ));
         };
+
         check_site(&site).map_err(|error| Error::invalid(format!("--site: {error}")))?;
         if !known.site.is_empty() && known.site != site && has_jobs(&directory) {
             return Err(Error::invalid(format!(
@@ -107,6 +109,7 @@ impl ParentFlags {
                 known.site
             )));
         }
+
         let urls = if self.parent.is_empty() { &kept.coordinator } else { &self.parent };
         let plain = urls.iter().any(|url| url.starts_with("http:"));
         let files = self.files.clone().filter(|_| !plain && self.join.is_none() && !kept.is_member());
@@ -120,6 +123,7 @@ impl ParentFlags {
             // already accepted it.
             insecure: self.insecure || self.parent.is_empty(),
         };
+
         let (urls, token) = reach.check(&kept)?;
         std::fs::create_dir_all(&directory)
             .map_err(|e| Error::new(ErrorCode::Unavailable, format!("cannot create {}: {e}", directory.display())))?;
@@ -133,6 +137,7 @@ impl ParentFlags {
             }
             None => join(&directory, &mut kept, &urls, &site, token).await?,
         };
+
         let tier = kept.tier(MemberRole::Site, self.tier)?.or(known.tier).unwrap_or(Tier::Gateway);
         let labels = if self.labels.is_empty() { known.labels } else { self.labels };
         StoredSiteIdentity { site: site.clone(), tier: Some(tier), labels: labels.clone(), boot }.save(&directory)?;
@@ -141,6 +146,7 @@ impl ParentFlags {
             kept.coordinator.clone_from(&urls);
             kept.save(&directory)?;
         }
+
         Ok(Some(UplinkConfig {
             site,
             tier,
@@ -177,6 +183,7 @@ async fn join(
             Err(error) => return Err(error),
         }
     }
+
     check_name(&kept.identity(MemberRole::Site)?.name, site)?;
     Ok(SiteCredentials::Kept(Box::new(kept.clone())))
 }
@@ -231,6 +238,7 @@ impl UplinkConfig {
             }
             SiteCredentials::Kept(kept) => kept,
         };
+
         let member = MemberHandle::new(ReloadableCredentials::new(kept.credentials.clone())?);
         let role = MemberRole::Site;
         let clocks = clocks.clone();

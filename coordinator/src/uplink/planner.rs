@@ -35,17 +35,20 @@ async fn in_known_edition<F: Future<Output = Result<PlannedJob, Error>>>(
             Ok(planned) => return Ok(planned),
             Err(error) => error,
         };
+
         // Untyped JSON keeps the code that parses all options out of the small runtimes.
         let mut options: Value = serde_json::from_str(&request.options).expect("the leader has serialized them");
         let edition: PlannerEdition = serde_json::from_value(options["edition"].take()).expect("they have an edition");
         let Some(earlier) = PlannerEdition::EARLIER.into_iter().find(|earlier| *earlier < edition) else {
             return Err(error);
         };
+
         // A parent rejects an unknown edition with the same code as invalid SQL. Only the former affects valid SQL too.
         let probe = serde_json::to_string(&PlanOptions { edition, ..PlanOptions::default() }).expect("plain data");
         if ask(PlanRequest { sql: "SELECT 1".into(), options: probe, ..PlanRequest::default() }).await.is_ok() {
             return Err(error);
         }
+
         options["edition"] = json!(earlier);
         request.options = options.to_string();
     }
@@ -58,6 +61,7 @@ async fn ask(mut up: watch::Receiver<Option<ParentConnection>>, request: PlanReq
             let Some(channel) = channel else { return std::future::pending().await };
             SitesClient::new(channel).max_decoding_message_size(ANSWER_BYTES_MAX).plan(request.clone()).await
         };
+
         let status = tokio::select! {
             answer = call => match answer {
                 Ok(planned) => return PlannedJob::from_wire(planned.into_inner()),
@@ -69,6 +73,7 @@ async fn ask(mut up: watch::Receiver<Option<ParentConnection>>, request: PlanReq
                 Err(_) => std::future::pending().await,
             },
         };
+
         let error = Error::from_status(&status);
         match error.code {
             // These status codes mean that the parent runs an older version that cannot plan SQL for devices.

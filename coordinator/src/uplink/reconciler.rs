@@ -201,6 +201,7 @@ impl SiteReconciler {
         if next.site != site {
             next.jobs.values_mut().for_each(|text| text.here.clear());
         }
+
         SiteReconciler {
             site: site.into(),
             kept,
@@ -241,6 +242,7 @@ impl SiteReconciler {
             SiteReconcilerEvent::Tick => self.look = true,
             SiteReconcilerEvent::Done(answer) => self.done(answer, now_ms),
         }
+
         let mut actions = Vec::new();
         if self.asked.is_none()
             && let Some((action, asked)) = self.decide(now_ms)
@@ -248,6 +250,7 @@ impl SiteReconciler {
             self.asked = Some(asked);
             actions.push(action);
         }
+
         actions.extend(self.report(now_ms).map(SiteReconcilerAction::Report));
         actions
     }
@@ -270,6 +273,7 @@ impl SiteReconciler {
                 self.next.jobs.insert(job, DesiredRevision { before, drain, stop, hold, ..text });
             }
         }
+
         self.next.ended.extend(ended);
         for job in &self.next.ended {
             // Keep the SQL of a job that is removed from the list, because the parent may request the job again before
@@ -282,6 +286,7 @@ impl SiteReconciler {
                 });
             }
         }
+
         let next = &self.next.jobs;
         self.submit_failures.retain(|job, failure| next.get(job).is_some_and(|text| text.revision == failure.revision));
     }
@@ -351,6 +356,7 @@ impl SiteReconciler {
         if !is_kept || self.kept.site.is_empty() {
             return None;
         }
+
         let jobs = self.jobs.as_mut()?;
         let wanted = &self.kept.jobs;
         let ended = &self.kept.ended;
@@ -359,12 +365,14 @@ impl SiteReconciler {
             Some(text) => !text.here.is_empty() && text.here != job.id,
             None => ended.contains(above(job)),
         };
+
         // Cancel a job even if it is already stopping: it may be waiting for a parent that no longer accepts its rows.
         let runs = |job: &Job| !has_ended(job) && job.state != "CANCELLING";
         if let Some(job) = jobs.iter_mut().find(|job| runs(job) && unwanted(job)) {
             job.state = "CANCELLING".into();
             return Some((SiteReconcilerAction::Cancel(job.id.clone()), PendingAction::Change));
         }
+
         let submitted = wanted.iter().find(|(job, text)| {
             let waits =
                 self.submit_failures.get(*job).is_some_and(|failure| failure.again_at_ms.is_none_or(|at| now_ms < at));
@@ -374,10 +382,12 @@ impl SiteReconciler {
                 && !waits
                 && !jobs.iter().any(|here| above(here) == *job && leaves(here))
         });
+
         if let Some((job, text)) = submitted {
             let asked = PendingAction::Submit { job: job.clone(), revision: text.revision };
             return Some((SiteReconcilerAction::Submit(text.request.clone()), asked));
         }
+
         for here in jobs.iter_mut().filter(|here| !has_ended(here) && !leaves(here)) {
             let Some(text) = wanted.get(above(here)) else { continue };
             let is_refused = self.submit_failures.get(above(here)).is_some_and(|failure| failure.again_at_ms.is_none());
@@ -393,6 +403,7 @@ impl SiteReconciler {
                 "RUNNING" if text.ends() => ("STOPPING", SiteReconcilerAction::Stop { job, drain: text.drain }),
                 _ => continue,
             };
+
             // Assume that the job is in the requested state until the leader's next job list arrives.
             here.state = next.into();
             return Some((action, PendingAction::Change));
@@ -408,12 +419,14 @@ impl SiteReconciler {
         if matches!(self.asked, Some(PendingAction::Keep(_) | PendingAction::ListJobs)) {
             return None;
         }
+
         let link = self.link.as_ref()?;
         let jobs = self.jobs.as_ref()?;
         let due = link.last_sent.as_ref().map_or(0, |(at_ms, _)| at_ms + REPORT_MS_MIN);
         if now_ms < due {
             return None;
         }
+
         let state = self.state(jobs);
         let fresh = link.last_sent.as_ref().is_none_or(|(at_ms, last_sent)| {
             let is_same = without_drift(last_sent) == without_drift(&state);
@@ -422,9 +435,11 @@ impl SiteReconciler {
                 || known(last_sent) < known(&state)
                 || without_numbers(last_sent) != without_numbers(&state)
         });
+
         if !fresh {
             return None;
         }
+
         self.link.as_mut()?.last_sent = Some((now_ms, state.clone()));
         Some(state)
     }
@@ -440,6 +455,7 @@ impl SiteReconciler {
         let free_bytes = self.standing.backlogs.values().map(|backlog| backlog.free_bytes).min().unwrap_or_default();
         let SiteReportDetails { tiers, deleted, below, statuses, .. } = self.standing.clone();
         let below = (!below.is_empty()).then_some(SitesBelow { sites: below });
+
         SiteState {
             jobs: wanted.chain(leaving).collect(),
             free_bytes,
@@ -463,6 +479,7 @@ impl SiteReconciler {
             // A job that the site's leader no longer lists ended long ago, so report it as finished.
             _ => "FINISHED",
         };
+
         let reason = match (failure, here) {
             (Some(failure), _) if text.here.is_empty() => failure.reason.clone(),
             (_, Some(here)) if text.replaced.is_some() && !text.here.is_empty() && here.reason.is_empty() => {
@@ -471,6 +488,7 @@ impl SiteReconciler {
             (_, Some(here)) if !text.here.is_empty() || !has_ended(here) => here.reason.clone(),
             _ => String::new(),
         };
+
         let runs_before = text.here.is_empty() && here.is_some_and(|here| !has_ended(here));
         let backlog = here.and_then(|here| self.standing.backlogs.get(&JobId(here.id.clone())));
         let heard = here.filter(|here| here.kept_losses.is_some());

@@ -96,12 +96,14 @@ impl BridgeRelay {
         let Some((stream, _)) = stream_and_site(&first) else {
             return Err(Status::invalid_argument("the first message must be a Hello"));
         };
+
         let stream = stream.to_owned();
         check(&first, &stream, caller.as_deref())?;
         let mut next = self.source(&stream).await?;
         let mut client = BridgeClient::new(next.channel.clone()).max_decoding_message_size(BRIDGE_MESSAGE_BYTES_MAX);
         let (forward, forwarded) = mpsc::channel(AHEAD);
         forward.send(first).await.expect("the channel has capacity for one message");
+
         let up = async {
             while let Some(message) = ups.message().await? {
                 check(&message, &stream, caller.as_deref())?;
@@ -113,6 +115,7 @@ impl BridgeRelay {
             }
             Ok(())
         };
+
         let down = async {
             let mut answers = client.link(ReceiverStream::new(forwarded)).await?.into_inner();
             while let Some(answer) = answers.message().await? {
@@ -122,6 +125,7 @@ impl BridgeRelay {
             }
             Ok(())
         };
+
         tokio::select! {
             ended = up => ended,
             ended = down => ended,
@@ -214,6 +218,7 @@ fn check(message: &Up, stream: &str, caller: Option<&ApiCaller>) -> Result<(), S
             "a call may carry only one row stream; open another call for this stream",
         ));
     }
+
     let Some(ApiCaller { right: CallerRole::Member(MemberRole::Site), name, .. }) = caller else { return Ok(()) };
     let action = if matches!(message.body, Some(Body::Subscribe(_))) { "receive" } else { "send" };
     if is_within(site, name) {

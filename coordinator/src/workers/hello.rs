@@ -34,6 +34,7 @@ pub fn check(hello: &WorkerHello) -> Result<(), Error> {
     if hello.term > TERM_MAX {
         return refused(format!("the worker reports the leader term {}; at most {TERM_MAX} is accepted", hello.term));
     }
+
     let address = hello.data_address.rsplit_once(':');
     if !address.is_some_and(|(host, port)| !host.is_empty() && port.parse::<u16>().is_ok_and(|port| port > 0)) {
         return refused(format!("data address {:?} is not `host:port`", hello.data_address));
@@ -41,6 +42,7 @@ pub fn check(hello: &WorkerHello) -> Result<(), Error> {
     if hello.labels.len() > LABELS_MAX {
         return refused(format!("the worker has {} labels; at most {LABELS_MAX} are accepted", hello.labels.len()));
     }
+
     let labels = hello.labels.iter().flat_map(|(key, value)| [key, value]);
     if let Some(long) = labels.chain([&hello.site, &hello.version]).find(|text| text.chars().count() > NAME_CHARS_MAX) {
         let shown: String = long.chars().take(NAME_CHARS_MAX).collect();

@@ -66,10 +66,12 @@ impl agents_server::Agents for AgentsService {
         let silence = self.silence;
         let address = peer.and_then(|peer| peer.address);
         let from = address.map_or_else(|| "an unknown address".into(), |address| address.to_string());
+
         // A worker with a certificate may only use the name in that certificate.
         let member =
             |caller: &Arc<ApiCaller>| matches!(caller.right, CallerRole::Member(_)).then(|| caller.name.clone());
         let name = request.extensions().get().and_then(member);
+
         // Capacity 1 is enough: commands are buffered in the worker session's queue, and HTTP/2 has its own buffers.
         let (out, orders) = mpsc::channel(1);
         let handle = self.handle.clone();
@@ -77,6 +79,7 @@ impl agents_server::Agents for AgentsService {
         let mut signs = self.signs.clone();
         let root = *signs.borrow_and_update();
         let session = session::WorkerStreamSession { id, from, name, handle, closing, signs, heard, silence, out };
+
         // Serve the worker's stream in a separate task, so that the leader is notified of its end even if the gRPC
         // call's future is dropped.
         tokio::spawn(session.run(request.into_inner()));

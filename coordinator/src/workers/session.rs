@@ -83,10 +83,12 @@ impl WorkerStreamSession {
         if let Err(error) = hello::check(&hello).and_then(|()| if own { Ok(()) } else { Err(mismatch()) }) {
             return self.farewell(SessionEnd::Refused(error), &format!("{:?}", worker.0), hello.term).await;
         }
+
         let (orders, queue) = mpsc::channel(ORDERS);
         if self.handle.send(LeaderMessage::Connected { session: self.id, hello, orders }).await.is_err() {
             return self.farewell(SessionEnd::Closing, &worker.0, term.into_inner()).await;
         }
+
         tracing::info!(%worker, session = self.id.0, from = self.from, "worker connected");
         let forward =
             |report| self.handle.send(LeaderMessage::Report { worker: worker.clone(), session: self.id, report });
@@ -100,6 +102,7 @@ impl WorkerStreamSession {
                 SessionEnd::Gone(format!("the worker has sent nothing for {} s", self.silence.as_secs()))
             }
         };
+
         // Notify the leader that the worker has disconnected; no other code does. Sending only fails if the leader has stopped.
         let _ = self.handle.send(LeaderMessage::Disconnected { worker: worker.clone(), session: self.id }).await;
         self.farewell(end, &worker.0, term.into_inner()).await;
@@ -126,6 +129,7 @@ impl WorkerStreamSession {
                 Ok(wire::Order::from(&CoordinatorMessage { term, body: CoordinatorMessageBody::Refused(error) }))
             }
         };
+
         // Sending the final error is best effort: a worker that does not read it in time just sees the stream end.
         let _ = timeout(CLOSE_TIMEOUT, self.out.send(last)).await;
     }

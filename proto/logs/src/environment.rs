@@ -35,6 +35,7 @@ fn from_environment(
     };
     let (Some(command), Some(given)) = (command, given) else { return Ok(Vec::new()) };
     let mut added = Vec::new();
+
     for (argument, flag) in command.get_arguments().filter_map(|argument| Some((argument, argument.get_long()?))) {
         let name = format!("EDGEFLOW_{}", flag.to_ascii_uppercase().replace('-', "_"));
         let is_given = given.value_source(argument.get_id().as_str()) == Some(ValueSource::CommandLine);
@@ -56,6 +57,7 @@ fn from_environment(
             }
             _ => vec![value],
         };
+
         added.extend(
             values.into_iter().map(|value| (name.clone(), [format!("--{flag}=").into(), value].into_iter().collect())),
         );

@@ -49,11 +49,13 @@ impl LogFlags {
             Some(level) => format!("{},ef_={level}", level.min(Level::INFO)).into(),
         };
         let (filter, handle) = reload::Layer::new(filter_for(None));
+
         // A process has one log. Reloading fails only after that has been dropped.
         let _ = SET_LEVEL.set(Box::new(move |level| drop(handle.reload(filter_for(level)))));
         // Drop a log line that cannot be written. By default `tracing` reports that failure on standard error, and
         // panics if it cannot write there either.
         let layer = fmt::layer().with_writer(std::io::stderr).log_internal_errors(false);
+
         match self.log_format {
             LogFormat::Text => layer.and_then(tap::TapLayer).with_filter(filter).boxed(),
             LogFormat::Json => layer

@@ -51,6 +51,7 @@ impl<S: Subscriber> Layer<S> for TapLayer {
         if lock().level.is_none_or(|tapped| level > tapped) {
             return;
         }
+
         let mut fields = Fields::default();
         event.record(&mut fields);
         let mut tap = lock();

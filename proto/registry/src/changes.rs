@@ -57,10 +57,12 @@ impl ModelChangeBuilder {
             "rollback" => self.roll_back(),
             other => Err(Error::invalid(format!("the action is `{other}`; accepted: promote, rollout, rollback"))),
         }?;
+
         if !request.reason.is_empty() {
             entry.message.push_str(": ");
             entry.message.extend(request.reason.chars().take(REASON_CHARS_MAX));
         }
+
         let state = entry.state.get_or_insert_default();
         state.learner_paused |= pauses;
         if has_learner && state.learner_paused != was_paused {
@@ -85,6 +87,7 @@ impl ModelChangeBuilder {
                 self.model
             )));
         }
+
         let mut message = format!("version {version} is {alias}");
         message.extend(before.map(|before| format!(" instead of version {before}")));
         if alias == CHAMPION {
@@ -132,6 +135,7 @@ impl ModelChangeBuilder {
             }
             _ => {}
         }
+
         let id = self.number;
         let since_ms = self.at_ms;
         let plan = Some(plan);
@@ -175,6 +179,7 @@ impl ModelChangeBuilder {
         if version <= self.state.learned {
             return Ok(None);
         }
+
         self.state.learned = version;
         self.state.held_back.clear();
         let entry = match (champion(&self.state), &self.state.rollout, publish.action) {

@@ -54,6 +54,7 @@ pub fn is_worse(candidate: BadRowRate, champion: BadRowRate, harm: f64, tests: u
     if candidate.rows.min(champion.rows) < ROWS_MIN || candidate.share() <= champion.share() {
         return false;
     }
+
     let rows = [candidate.rows as f64, champion.rows as f64];
     let pooled = (candidate.bad as f64 + champion.bad as f64) / (rows[0] + rows[1]);
     // Use the larger variance: if bad rows are rare, the normal distribution underestimates how likely a few of them are.

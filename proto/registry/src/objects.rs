@@ -103,6 +103,7 @@ impl ModelRegistry {
         while self.root.exists(&numbered(model, series, last + 1)?).await? {
             last += 1;
         }
+
         if last > 0 {
             seen().insert(directory, last);
         }
@@ -241,6 +242,7 @@ impl ModelRegistry {
         let end_ms = version.window_end_ms;
         let expected = Some(version.number).filter(|number| (1..last).contains(number));
         let mut unrelated = 0;
+
         for number in expected.into_iter().chain((1..=last).rev()) {
             let known = self.version(&version.model, number).await?;
             let is_same_origin =
@@ -362,6 +364,7 @@ impl ModelRegistry {
         if let Some(state) = &change.state {
             numbers.extend(state.aliases.values().chain(state.rollout.iter().map(|rollout| &rollout.candidate)));
         }
+
         let mut versions = Vec::new();
         for number in numbers {
             match self.version(model, number).await {
@@ -402,6 +405,7 @@ impl ModelRegistry {
                 }
             }
         }
+
         for unused in self.root.names("blobs").await?.into_iter().filter(|path| !files.contains(path)) {
             self.root.delete(&unused).await?;
         }

@@ -85,6 +85,7 @@ pub fn harm(rollout: &Rollout, champion: u32, evidence: RolloutEvidence<'_>) -> 
         let at = if refused.site.is_empty() { String::new() } else { format!(" at site `{}`", refused.site) };
         return Some(format!("job `{}`{at}: {}", refused.job, refused.reason));
     }
+
     let plan = rollout.plan.as_ref()?;
     let guards = guards(rollout, evidence);
     let never_splits = plan.stages.iter().all(|stage| [0, BUCKETS].contains(&stage.share));
@@ -101,10 +102,12 @@ pub fn harm(rollout: &Rollout, champion: u32, evidence: RolloutEvidence<'_>) -> 
             let is_far = found.unmatched.share() > ever.share() + BEYOND_DRIFT;
             [Some((found.candidate, found.champion)), is_far.then_some((found.unmatched, ever))]
         };
+
         let (new, old) =
             pairs.into_iter().flatten().find(|(new, old)| is_worse(*new, *old, plan.harm, guards.len()))?;
         Some(format!("guard `{guard}` counts {new} for the candidate, and {old} for the champion, version {champion}"))
     };
+
     // A rollout that stays in the shadow can do no harm, and a user wants to watch it.
     let stays = plan.stages.iter().all(|stage| stage.share == 0);
     guards.iter().find_map(of_guard).or_else(|| {
@@ -125,6 +128,7 @@ pub fn step(mut next: ModelChangeBuilder, evidence: RolloutEvidence<'_>) -> Opti
     if let Some(why) = harm(&rollout, champion, evidence) {
         return append(next.roll_back().ok()?, &why);
     }
+
     if let Some((buckets, sites)) = widened(&rollout, evidence) {
         rollout.site_buckets = buckets;
         let message = shown(&rollout);
@@ -134,17 +138,20 @@ pub fn step(mut next: ModelChangeBuilder, evidence: RolloutEvidence<'_>) -> Opti
             &format!("{sites} of the connected sites take part in the rollout"),
         );
     }
+
     let is_last = rollout.stage as usize + 1 >= stages.len();
     if is_last && holds {
         let note = shadow::difference(&rollout, champion, evidence).map(|difference| format!("; {difference}"));
         return Some(RolloutStep::Wait(format!("a user to promote or roll back{}", note.unwrap_or_default())));
     }
+
     let rows = |guard: &String| {
         let all = rates(&rollout, rollout.candidate, guard, evidence).0.rows;
         (guard.clone(), comparison::of(&rollout, champion, guard, evidence).map_or(all, |found| found.judged))
     };
     let judged: BTreeMap<String, u64> = guards(&rollout, evidence).iter().map(rows).collect();
     let is_shadow = stage(&rollout)?.share == 0;
+
     // In shadow mode the new model version's predictions are not emitted, so only the built-in quality checks (guards)
     // see them, and user-defined ones do not.
     let deciding = || judged.iter().filter(|(guard, _)| !is_shadow || Score::counts(guard));
@@ -156,16 +163,19 @@ pub fn step(mut next: ModelChangeBuilder, evidence: RolloutEvidence<'_>) -> Opti
             )));
         }
     }
+
     let left_ms = rollout.since_ms.saturating_add(every_ms).saturating_sub(next.at_ms);
     if left_ms > 0 {
         let (unit_ms, unit) = if left_ms > 120_000 { (60_000, "min") } else { (1_000, "s") };
         return Some(RolloutStep::Wait(format!("the end of this stage in {} {unit}", left_ms.div_ceil(unit_ms))));
     }
+
     let counts: Vec<String> = deciding().map(|(guard, rows)| format!("{rows} rows of `{guard}`")).collect();
     let why = format!("the guards found no harm in {}", counts.join(", "));
     if is_last {
         return append(next.promote(CHAMPION, rollout.candidate).ok()?, &why);
     }
+
     (rollout.stage, rollout.since_ms, rollout.judged) = (rollout.stage + 1, next.at_ms, judged);
     rollout.site_buckets = widened(&rollout, evidence).map_or(rollout.site_buckets, |(buckets, _)| buckets);
     let message = shown(&rollout);

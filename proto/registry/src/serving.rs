@@ -33,6 +33,7 @@ impl ServingVersions {
         let Some(active) = state.rollout.as_ref().filter(|_| reference.alias == CHAMPION) else {
             return ServingVersions { champion, ..ServingVersions::default() };
         };
+
         let takes_part = state.withdrawn != active.id
             && place.is_none_or(|place| rollout::includes(active, &place.site, &place.labels));
         ServingVersions {

@@ -39,6 +39,7 @@ impl Display for StateSummary {
         };
         let held: Vec<String> =
             [counted(self.windows, "open window"), counted(self.rows, "row")].into_iter().flatten().collect();
+
         let what = match (held.join(" and "), counted(self.keys, "key")) {
             (held, Some(keys)) if held.is_empty() => keys,
             (held, Some(keys)) => format!("{held} of {keys}"),

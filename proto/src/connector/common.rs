@@ -192,6 +192,7 @@ impl DataResidency {
                 format!("option '{rows}' applies to the columns of '{columns}', which is missing; set both options");
             return Err(RESIDENCY_ROWS.error(options, what));
         }
+
         let forms =
             [("stay", ImageResidency::Stay), ("blurred", ImageResidency::Blurred), ("any", ImageResidency::Any)];
         Ok(DataResidency {

@@ -150,6 +150,7 @@ pub(super) fn csv(options: &mut TableOptions, schema: &Schema, usage: TableUsage
     let delimiter = given.unwrap_or(b',');
     let has_quote = own(QUOTE).peek(options).is_some();
     let mut quote = own(QUOTE).read(options, byte)?;
+
     if own(DISABLE_QUOTE).flag(options)? {
         if has_quote {
             let what = "option 'csv.quote-character' is set and 'csv.disable-quote-character' is 'true'; remove one of \
@@ -158,6 +159,7 @@ pub(super) fn csv(options: &mut TableOptions, schema: &Schema, usage: TableUsage
         }
         quote = None;
     }
+
     let escape = own(ESCAPE).read(options, byte)?;
     for (option, other) in [(own(QUOTE), quote), (own(ESCAPE), escape)] {
         if other == Some(delimiter) {
@@ -168,6 +170,7 @@ pub(super) fn csv(options: &mut TableOptions, schema: &Schema, usage: TableUsage
             return Err(option.error(options, what));
         }
     }
+
     let null_literal = own(NULL_LITERAL).take(options);
     let comments = own(COMMENTS).flag(options)?;
     let header = own(HEADER).read(options, units::parse_boolean)?;
@@ -182,6 +185,7 @@ pub(super) fn csv(options: &mut TableOptions, schema: &Schema, usage: TableUsage
             _ => None,
         })?,
     };
+
     let reading = match usage {
         TableUsage::Read => found,
         TableUsage::Written => {
@@ -202,6 +206,7 @@ pub(super) fn csv(options: &mut TableOptions, schema: &Schema, usage: TableUsage
             CsvReadOptions::default()
         }
     };
+
     let spelling = spelling(options, "csv")?;
     let items = own(ITEMS).given(options, byte)?;
     for field in &schema.fields {
@@ -211,6 +216,7 @@ pub(super) fn csv(options: &mut TableOptions, schema: &Schema, usage: TableUsage
             return Err(FORMAT.error(options, what));
         }
     }
+
     let header = header.unwrap_or(false);
     let escapes_formulas = own(ESCAPE_FORMULAS).flag(options)?;
     Ok(CsvOptions {

@@ -111,6 +111,7 @@ impl DeferredOptions {
                 tried.insert(key.clone(), SampleSearch::default());
             }
         }
+
         loop {
             let sampled = self.texts(&|key, _| Ok(tried.get(key).map_or_else(String::new, SampleSearch::sample)))?;
             let mut options = TableOptions::new(&self.table, sampled.clone());
@@ -120,6 +121,7 @@ impl DeferredOptions {
                 self.revealed.push(key);
                 continue;
             }
+
             let mut error = match parsed {
                 Ok(parsed) => {
                     options.restore(&self.options);
@@ -127,6 +129,7 @@ impl DeferredOptions {
                 }
                 Err(error) => error,
             };
+
             let Some(sample) = tried.get_mut(&error.key) else { return Err(error) };
             let key = error.key.clone();
             error.message = error.message.replace(&found(&sampled[&key]), &found(&self.options[&key]));
@@ -204,6 +207,7 @@ impl DeferredOptions {
             }
             Ok(value)
         })?;
+
         let mut options = TableOptions::new(&self.table, texts.clone());
         let parsed = parse(self, &mut options);
         // Reject a substituted value that itself looks like `${secret:…}`: a connector that resolves secrets would
@@ -215,6 +219,7 @@ impl DeferredOptions {
                  allowed here",
             ));
         }
+
         parsed.map_err(|mut error| {
             let key = &error.key;
             if let (Some(written), Some(text)) = (self.options.get(key), texts.get(key))

@@ -101,6 +101,7 @@ pub fn parse_sink_format(
         }
         other => return Err(WRITTEN.unaccepted(options, other)),
     };
+
     let json = match &format {
         TableFormat::Json(json) | TableFormat::ChangelogJson(json) => Some(json),
         TableFormat::DebeziumJson(debezium) => Some(&debezium.json),
@@ -110,11 +111,13 @@ pub fn parse_sink_format(
         }
         _ => None,
     };
+
     if let Some(key) = json.and_then(JsonOptions::only_read) {
         let key = format!("{name}.{key}");
         let what = format!("option '{key}' is for tables that are read; a sink writes one UTF-8 object per row");
         return Err(options.error(&key, what));
     }
+
     if changelog && !format.writes_changelog() {
         let what = format!(
             "option 'format': '{name}' takes only inserted rows and this query updates rows; use \

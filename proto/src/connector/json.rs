@@ -119,6 +119,7 @@ pub(super) fn json(options: &mut TableOptions, format: &str) -> Result<JsonOptio
         .of_format(format)
         .choice(options, [("SQL", TimestampFormat::Sql), ("ISO-8601", TimestampFormat::Iso8601)])?;
     let needs_all = FAIL_ON_MISSING.of_format(format).flag(options)?;
+
     let json = JsonOptions {
         on_error,
         timestamps,
@@ -127,6 +128,7 @@ pub(super) fn json(options: &mut TableOptions, format: &str) -> Result<JsonOptio
         needs_all,
         ..JsonOptions::default()
     };
+
     // Only plain `json` has options for the structure of a message. The changelog formats have a fixed structure.
     if format == "json" {
         PLAIN_DECIMALS.of_format(format).flag(options)?;
@@ -172,6 +174,7 @@ fn form(options: &mut TableOptions, json: JsonOptions) -> Result<JsonOptions, Op
          already an array of records";
         return Err(own(SENML).error(options, what));
     }
+
     let name = |name: &str| name.trim().trim_matches('`').to_owned();
     let items: Vec<String> =
         own(ITEMS).read(options, |text| Some(text.split(',').map(name).collect()))?.unwrap_or_default();
@@ -180,6 +183,7 @@ fn form(options: &mut TableOptions, json: JsonOptions) -> Result<JsonOptions, Op
          object, not an array";
         return Err(own(SENML).error(options, what));
     }
+
     let words = [("fail", None), ("null", Some(NonFinitePolicy::Null)), ("keep", Some(NonFinitePolicy::Keep))];
     Ok(JsonOptions { records, items, senml, non_finite: own(NAN).choice(options, words)?, ..json })
 }
@@ -194,6 +198,7 @@ fn path(text: &str) -> Option<Vec<String>> {
             rest = behind;
             continue;
         }
+
         let (key, behind) = match rest.strip_prefix("['") {
             Some(quoted) => quoted.split_once("']")?,
             None => {
@@ -201,10 +206,12 @@ fn path(text: &str) -> Option<Vec<String>> {
                 named.split_at(named.find(['.', '[']).unwrap_or(named.len()))
             }
         };
+
         let is_wildcard = key == ANY_MEMBER && rest.starts_with('.');
         if !is_wildcard && (key.is_empty() || key.contains(['*', '?', '\''])) {
             return None;
         }
+
         keys.push(key.to_owned());
         rest = behind;
     }

@@ -225,6 +225,7 @@ impl LookupOptions {
                 format!("option '{key}' is set and '{cache}' is not; enable the cache with '{cache}' = 'PARTIAL'");
             return Err(option.error(options, what));
         }
+
         let rows_max = CACHE_ROWS.read(options, units::parse_count)?;
         let bytes_max = CACHE_BYTES.memory_bytes(options)?;
         let expire_after_write_ms = EXPIRE_AFTER_WRITE.read(options, units::parse_duration_ms)?.filter(|ms| *ms > 0);
@@ -239,6 +240,7 @@ impl LookupOptions {
         let own_timeout = TIMEOUT.read(options, units::parse_duration_ms)?.filter(|ms| *ms > 0);
         let missing_retries = MISSING_RETRIES.number(options)?;
         let missing_delay_ms = MISSING_DELAY.duration_ms(options)?;
+
         Ok(LookupOptions {
             cache: partial.then_some(cache).or(older),
             max_retries,
@@ -270,6 +272,7 @@ impl LookupConnector {
             LookupConnector::Redis(_) => Vec::new(),
             LookupConnector::Described(lookup) => lookup.keys.clone(),
         };
+
         // If the lookup join compares the table's columns only with constants, those columns form the lookup key.
         let joined = if joined.is_empty() { compared } else { joined };
         let wanted = [&named[..], primary_key, joined].into_iter().find(|names| !names.is_empty());
@@ -295,6 +298,7 @@ impl LookupConnector {
         if format.is_some() {
             return Ok(());
         }
+
         if redis.mode == RedisLookupMode::String && values.len() > 1 {
             let names: Vec<&str> = values.fields.iter().map(|field| field.name.as_str()).collect();
             return Err(format!(
@@ -302,6 +306,7 @@ impl LookupConnector {
                 names.join(", ")
             ));
         }
+
         match values.fields.iter().find(|field| !field.ty.has_text()) {
             Some(field) => Err(format!("column `{}` of type {} cannot be read from text", field.name, field.ty)),
             None => Ok(()),
@@ -351,6 +356,7 @@ pub fn url_pieces(url: &str) -> Result<Vec<UrlPiece>, String> {
         let Some(end) = rest[at..].find('}').map(|end| at + end) else {
             return Err(format!("the URL '{url}' has a '{{' without a closing '}}'"));
         };
+
         if rest[..at].ends_with('$') {
             text.push_str(&rest[..=end]);
         } else {
@@ -362,6 +368,7 @@ pub fn url_pieces(url: &str) -> Result<Vec<UrlPiece>, String> {
         }
         rest = &rest[end + 1..];
     }
+
     text.push_str(rest);
     if !text.is_empty() {
         pieces.push(UrlPiece::Text(text));

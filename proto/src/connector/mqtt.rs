@@ -134,6 +134,7 @@ impl MqttSinkOptions {
             pieces.push(TopicPiece::Column(column));
             rest = after;
         }
+
         if !rest.is_empty() {
             pieces.push(TopicPiece::Text(rest));
         }

@@ -157,6 +157,7 @@ fn compile_message(pool: &DescriptorIndex, name: &str, schema: &Schema) -> Resul
     let by_name: HashMap<&str, &FieldDescriptor> = message.field.iter().map(|field| (field.name(), field)).collect();
     let mut fields = Vec::with_capacity(schema.len());
     let mut oneofs = Vec::new();
+
     for column in &schema.fields {
         let field = *by_name.get(column.name.as_str()).ok_or_else(|| {
             let names: Vec<&str> = message.field.iter().map(FieldDescriptor::name).collect();
@@ -169,9 +170,11 @@ fn compile_message(pool: &DescriptorIndex, name: &str, schema: &Schema) -> Resul
         };
         let oneof = field.oneof_index.filter(|_| !field.proto3_optional()).map(|index| index as u32);
         oneofs.extend(oneof);
+
         let shape = shape(pool, field, syntax, &column.ty).map_err(within)?;
         fields.push(MessageField { name: column.name.clone(), number: field.number() as u32, shape, oneof });
     }
+
     let rivals = message.field.iter().filter_map(|field| {
         let oneof = field.oneof_index.filter(|_| !field.proto3_optional())? as u32;
         let has_column = fields.iter().any(|found| found.number == field.number() as u32);
@@ -191,6 +194,7 @@ fn shape(
     if !(1..=(1 << 29) - 1).contains(&number) {
         return Err(format!("{number} is not a valid field number").into());
     }
+
     if field.label() == DescriptorLabel::Repeated {
         if let Some((key, value)) = pool.map_entry(field) {
             let DataType::Map(key_ty, value_ty) = ty else { return Err(mismatch("a map", ty, "MAP")) };
@@ -201,6 +205,7 @@ fn shape(
         let packed = kind.is_numeric() && field.packed().unwrap_or(syntax.packs());
         return Ok(ProtobufFieldShape::Repeated { kind, packed });
     }
+
     let kind = kind(pool, field, ty)?;
     let presence =
         syntax.tracks_presence() || kind.is_message() || field.oneof_index.is_some() || field.proto3_optional();
@@ -227,6 +232,7 @@ fn kind(pool: &DescriptorIndex, field: &FieldDescriptor, ty: &DataType) -> Resul
     let integer = matches!(ty, T::Int8 | T::Int16 | T::Int32 | T::Int64 | T::Decimal { scale: 0, .. });
     let float = matches!(ty, T::Float32 | T::Float64);
     let name = field.type_name().trim_start_matches('.');
+
     let (kind, fits, what, expected) = match field.ty()? {
         DescriptorFieldType::Double => (ProtobufType::Double, *ty == T::Float64, "a double", "DOUBLE"),
         DescriptorFieldType::Float => (ProtobufType::Float, float, "a float", "FLOAT or DOUBLE"),

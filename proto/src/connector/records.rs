@@ -209,6 +209,7 @@ pub(super) fn raw(options: &mut TableOptions, prefix: &str, schema: &Schema) -> 
     let has_order = endianness.peek(options).is_some();
     let big_endian = endianness.choice(options, [("big-endian", true), ("little-endian", false)])?;
     let text = encoding.given(options, word([("text", true), ("binary", false)]))?;
+
     if text == Some(true) && has_order {
         let what = format!(
             "option '{}' is the order of bytes in binary numbers, but '{}' is 'text'; remove one of the two \
@@ -217,11 +218,13 @@ pub(super) fn raw(options: &mut TableOptions, prefix: &str, schema: &Schema) -> 
         );
         return Err(endianness.error(options, what));
     }
+
     let found: Vec<String> = schema.fields.iter().map(|field| format!("`{}` {}", field.name, field.ty)).collect();
     let [field] = &schema.fields[..] else {
         let what = format!("option 'format': 'raw' needs a table of exactly one column, found {}", found.join(", "));
         return Err(FORMAT.error(options, what));
     };
+
     if !raw_holds(&field.ty) {
         let what = format!(
             "option 'format': 'raw' cannot hold column `{}` of type {}, expected STRING, BYTES, BOOLEAN or a number",
@@ -229,6 +232,7 @@ pub(super) fn raw(options: &mut TableOptions, prefix: &str, schema: &Schema) -> 
         );
         return Err(FORMAT.error(options, what));
     }
+
     let text = text.or(has_order.then_some(false));
     Ok(RawOptions { on_error: OnError::Fail, big_endian, text, charset })
 }

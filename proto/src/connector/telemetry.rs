@@ -219,6 +219,7 @@ pub(super) fn parse(
         pattern: String::new(),
         sparkplug: SparkplugOptions::default(),
     };
+
     let offered = match format {
         TelemetryFormat::Image => return Ok(parsed),
         TelemetryFormat::Influx => {
@@ -243,6 +244,7 @@ pub(super) fn parse(
             log_format_columns(&parsed.pattern)
         }
     };
+
     if let Some(field) = physical.fields.iter().find(|field| position_of(&field.name, &offered).is_none()) {
         let what =
             format!("option 'format': '{name}' has no column `{}`; accepted: {}", field.name, offered.join(", "));

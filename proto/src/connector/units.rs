@@ -96,6 +96,7 @@ pub fn parse_instant_ms(text: &str) -> Option<i64> {
     if parts.next().is_some() || clock.next().is_some() || fraction.len() > 3 {
         return None;
     }
+
     let millis = digits(fraction, fraction.len())? * [1000, 100, 10, 1][fraction.len()];
     let date = NaiveDate::from_ymd_opt(year as i32, month, day)?;
     Some(date.and_hms_milli_opt(hour, minute, second, millis)?.and_utc().timestamp_millis())

@@ -82,6 +82,7 @@ pub fn native(declarations: &[&str]) -> Vec<u8> {
         out.extend([length as u8 | 0x80, (length >> 7) as u8 | 0x80, (length >> 14) as u8 & 0x7f]);
         out.extend_from_slice(bytes);
     };
+
     let mut out = b"\0asm\x01\0\0\0".to_vec();
     for (name, text) in [(SECTION, declarations.join("\n")), (NATIVE, String::new())] {
         let mut content = vec![name.len() as u8];
@@ -106,6 +107,7 @@ pub fn read(module: &[u8]) -> Result<Vec<UdfDeclaration>, String> {
             module.len()
         ));
     }
+
     let Some(mut rest) = module.strip_prefix(b"\0asm\x01\0\0\0") else {
         return Err(if module.starts_with(b"\0asm") {
             "the file is a WebAssembly component or a later version; expected: a module of version 1".into()
@@ -113,6 +115,7 @@ pub fn read(module: &[u8]) -> Result<Vec<UdfDeclaration>, String> {
             "not a WebAssembly module".into()
         });
     };
+
     let mut text = String::new();
     let mut exports = Vec::new();
     while let Some((id, after)) = rest.split_first() {
@@ -134,6 +137,7 @@ pub fn read(module: &[u8]) -> Result<Vec<UdfDeclaration>, String> {
             _ => {}
         }
     }
+
     let mut declared = Vec::new();
     for line in text.split(['\n', '\0']).map(str::trim).filter(|line| !line.is_empty()) {
         let mut function =
@@ -146,12 +150,14 @@ pub fn read(module: &[u8]) -> Result<Vec<UdfDeclaration>, String> {
                 function.name
             ));
         }
+
         function.retracts = function.form == UdfKind::Aggregate && has(REMOVE);
         if declared.iter().any(|other: &UdfDeclaration| other.name.eq_ignore_ascii_case(&function.name)) {
             return Err(format!("the function `{}` is declared twice", function.name));
         }
         declared.push(function);
     }
+
     if declared.is_empty() {
         return Err(format!("the module lacks the section `{SECTION}`, which declares its functions"));
     }
@@ -169,6 +175,7 @@ fn declaration(line: &str) -> Option<UdfDeclaration> {
         "aggregate" => UdfKind::Aggregate,
         _ => return None,
     };
+
     let (head, result) = rest.split_once(" RETURNS ")?;
     let (name, arguments) = head.split_once('(')?;
     let name = name.trim();

@@ -122,6 +122,7 @@ impl RegexTranslator<'_> {
             self.outside.push(self.flags);
             return self.put("(");
         }
+
         self.rest.next();
         match self.rest.peek() {
             // Inline flags: `(?i:…)` applies them to its own group, and `(?i)` to the rest of the enclosing group.
@@ -168,6 +169,7 @@ impl RegexTranslator<'_> {
         let Some(c) = self.rest.next() else {
             return self.wrong("a backslash at the end of the pattern has no character to escape");
         };
+
         let class = |items: &str| if in_class { items.to_string() } else { format!("[{items}]") };
         let text = match c {
             'd' => class("0-9"),
@@ -254,10 +256,12 @@ impl RegexTranslator<'_> {
         if level > LEVELS_MAX {
             return self.wrong(&format!("more than {LEVELS_MAX} levels of nested character classes"));
         }
+
         self.out.push('[');
         if self.rest.next_if_eq(&'^').is_some() {
             self.out.push('^');
         }
+
         let mut last: Option<char> = None;
         while let Some(c) = self.rest.next() {
             let here = match c {

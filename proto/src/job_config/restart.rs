@@ -106,6 +106,7 @@ impl RestartStrategy {
                 });
             }
         }
+
         match kind {
             StrategyKind::Exponential => RestartStrategy::read_exponential(options),
             StrategyKind::Fixed => Ok(RestartStrategy::FixedDelay {
@@ -125,6 +126,7 @@ impl RestartStrategy {
                 options.read(key, "a duration greater than 0, like '1 s'", positive)?.unwrap_or(default),
             )
         };
+
         let initial_ms = duration(INITIAL, INITIAL_MS)?;
         let max_ms = duration(MAX, MAX_MS)?;
         if initial_ms > max_ms {
@@ -139,6 +141,7 @@ impl RestartStrategy {
                 ),
             });
         }
+
         let number = |text: &str| text.parse::<f64>().ok().filter(|n| n.is_finite());
         Ok(RestartStrategy::ExponentialDelay {
             initial_ms,
@@ -200,6 +203,7 @@ impl RestartTracker {
                         self.attempts = 0;
                     }
                 }
+
                 // Cap the backoff's exponent. A larger one would only overflow to infinity, which gives the maximum
                 // delay as well.
                 let backoff = initial_ms as f64 * multiplier.powi(self.attempts.min(1 << 20) as i32);

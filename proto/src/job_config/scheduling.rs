@@ -74,6 +74,7 @@ impl AutoscaleOptions {
             let accepted = format!("at least '{MIN}', which is {min_parallelism}");
             return Err(ConfigError { key: MAX.into(), found: format!("'{max_parallelism}'"), accepted });
         }
+
         let utilization = |text: &str| text.parse().ok().filter(|share| (0.1..=0.85).contains(share));
         let window = |text: &str| parse_duration_ms(text).filter(|ms| (3_000..=600_000).contains(ms));
         let autoscale = AutoscaleOptions {

@@ -296,6 +296,7 @@ impl CheckpointMachine {
         if !self.paused {
             self.interval_from_ms.get_or_insert(now);
         }
+
         let mut actions = Vec::new();
         match (&mut self.phase, event) {
             (Phase::Finished | Phase::Failed, stale) => return vec![Action::Ignore(stale)],
@@ -378,6 +379,7 @@ impl CheckpointMachine {
                 | Event::SubtaskEnded { .. }),
             ) => actions.push(Action::Ignore(stale)),
         }
+
         if let Some(cause) = self.due(now) {
             self.trigger(cause, now, &mut actions);
         }
@@ -390,6 +392,7 @@ impl CheckpointMachine {
         if !matches!(self.phase, Phase::Idle) || self.paused || self.subtasks.is_empty() {
             return None;
         }
+
         let since = |then: Option<u64>| then.map_or(u64::MAX, |then| now.saturating_sub(then));
         let paused = since(self.ended_at_ms) >= self.config.min_pause_ms;
         if self.ended.len() == self.subtasks.len() && (self.failures_in_a_row == 0 || paused) {
@@ -460,6 +463,7 @@ impl CheckpointMachine {
         self.ended_at_ms = Some(now);
         self.failures_in_a_row += 1;
         actions.push(Action::Abort { epoch, reason: reason.clone() });
+
         if self.failures_in_a_row > self.config.tolerable_failures {
             self.phase = Phase::Failed;
             let failures = self.failures_in_a_row;

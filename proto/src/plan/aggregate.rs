@@ -53,12 +53,14 @@ impl AggregateCall {
                 }
             }
         }
+
         if let Some(filter) = self.filter {
             let ty = column(input, filter, "FILTER")?;
             if *ty != DataType::Boolean {
                 return Err(format!("FILTER column {filter} is {ty}, not BOOLEAN"));
             }
         }
+
         let arg = &self.arg_ty;
         let ty = &self.ty;
         let fits = match (function, function.result(arg)) {
@@ -67,6 +69,7 @@ impl AggregateCall {
             (AggregateFunction::Sum | AggregateFunction::Avg, Ok(_)) => ty.is_numeric(),
             (_, result) => result.as_ref() == Ok(ty),
         };
+
         if !fits {
             return Err(format!("the aggregate {function:?} of {arg} does not return {ty}, the type in the plan"));
         }

@@ -136,6 +136,7 @@ impl fmt::Display for CalendarWindows {
         if self.name() != "TUMBLE" {
             write!(f, "{}, ", length(self.step_months, self.step_ms))?;
         }
+
         f.write_str(&length(self.size_months, 0))?;
         if (self.offset_months, self.offset_ms) != (0, 0) {
             write!(f, ", offset {}", length(self.offset_months, self.offset_ms))?;

@@ -13,15 +13,18 @@ pub fn text(plan: &Plan) -> String {
     for (key, value) in &plan.config {
         let _ = writeln!(out, "  SET '{key}' = '{value}'");
     }
+
     let mut shared = BTreeMap::new();
     for op in &plan.operators {
         if plan.outputs_of(op.id).count() > 1 {
             shared.insert(op.id, (shared.len() + 1, false));
         }
     }
+
     if plan.operators.is_empty() {
         out.push_str("\nOther places run all operators of the job.\n");
     }
+
     let mut tree = Tree { plan, shared, out };
     for sink in plan.operators.iter().filter(|op| matches!(op.kind, OperatorKind::Sink(_))) {
         tree.out.push('\n');
@@ -44,6 +47,7 @@ impl Tree<'_> {
         if let Some(edge) = above {
             let _ = write!(self.out, "[{}] ", edge_text(self.plan, edge));
         }
+
         let number = self.shared.get_mut(&op.id).map(|(number, printed)| (*number, std::mem::replace(printed, true)));
         match number {
             Some((number, true)) => {
@@ -55,6 +59,7 @@ impl Tree<'_> {
             }
             None => {}
         }
+
         let _ = writeln!(self.out, "{} p={}{}", describe(self.plan, op), op.parallelism, place(op, " on "));
         let mut inputs: Vec<&PlanEdge> = self.plan.inputs_of(op.id).collect();
         inputs.compact_sort_by_key(|edge| edge.input);
@@ -103,6 +108,7 @@ pub fn edge_text(plan: &Plan, edge: &PlanEdge) -> String {
         ExchangeStrategy::Gather => "gather".to_string(),
         ExchangeStrategy::Broadcast => "broadcast".to_string(),
     };
+
     match edge.output {
         EdgeOutput::Main => {}
         EdgeOutput::Late => text.push_str(", late rows"),
@@ -113,6 +119,7 @@ pub fn edge_text(plan: &Plan, edge: &PlanEdge) -> String {
         }
         EdgeOutput::Errors => text.push_str(", undecodable rows"),
     }
+
     if edge.changelog {
         text.push_str(", changelog +I -U +U -D");
     }

@@ -125,9 +125,11 @@ pub(super) fn joined(
             return Err(format!("a join key is {l} on the left and {r} on the right; the types must match"));
         }
     }
+
     if let Some(filter) = filter {
         expression(filter, &both(left, right), "filter")?;
     }
+
     let side = |input: usize, schema: &Schema, is_whole: bool| {
         let origin = if is_whole { ColumnOrigin::Input } else { ColumnOrigin::Outer };
         let fields = schema.fields.iter().enumerate();
@@ -158,6 +160,7 @@ impl DescribeOperator for Join {
         if self.keys.is_empty() {
             return Err("the join has no key".into());
         }
+
         let left = plain(&inputs[0], self.left_retracting);
         let right = plain(&inputs[1], self.right_retracting);
         if let Some(interval) = &self.interval {
@@ -168,6 +171,7 @@ impl DescribeOperator for Join {
                     "an interval join accepts neither changelog input nor NULL keys that match each other".into()
                 );
             }
+
             if interval.least_ms > interval.most_ms {
                 return Err(format!(
                     "the bounds of the interval join are invalid: from {} to {} ms",
@@ -175,6 +179,7 @@ impl DescribeOperator for Join {
                 ));
             }
         }
+
         let mut made = joined(self.kind, &self.keys, self.filter.as_ref(), &left, &right)?;
         made.extend(self.updates().then(|| OutputColumn::new(DataType::Int8)));
         Ok(made)
@@ -206,6 +211,7 @@ impl DescribeOperator for Join {
             ([left, right], _) if left == right => format!(", state ttl {}", shown(left)),
             ([left, right], _) => format!(", state ttl {} and {}", shown(left), shown(right)),
         };
+
         let filter = filtered(&self.filter, &both);
         format!("Join({:?}, on=[{}]{filter}{kept})", self.kind, pairs(&self.keys, inputs))
     }

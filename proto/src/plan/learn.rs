@@ -156,6 +156,7 @@ impl DescribeOperator for Learn {
                 Err("the input does not have the columns of a site's summary".into())
             };
         }
+
         OutputColumn::picked(input, &self.keys, "key")?;
         self.label.map(|label| column(input, label, "label")).transpose()?;
         self.time.map(|time| column(input, time, "time")).transpose()?;
@@ -171,6 +172,7 @@ impl DescribeOperator for Learn {
         if ![0, self.model.inputs.len()].contains(&self.learner.encodings.len()) {
             return Err("the encodings do not match the model's inputs".into());
         }
+
         let outputs = self.model.columns(input, &self.args)?;
         if self.federation.is_some() {
             let learned: Vec<usize> = self.args.iter().copied().chain(self.label).collect();
@@ -191,11 +193,13 @@ impl DescribeOperator for Learn {
         if *algorithm == LearningAlgorithm::PatchMemory {
             return format!("learn {} patches of {} {args:?}", self.model.name, self.model.digest);
         }
+
         let mut text =
             format!("learn {} {} {scales} {classes:?} {args:?} {label:?} {keys:?}", self.model.name, algorithm.name());
         for InputEncoding { categories, length } in &self.learner.encodings {
             text += &format!(" input {categories:?} {length}");
         }
+
         if let Some(PolicySettings { actions, lowest, counts, .. }) = &self.learner.policy {
             text += &format!(" table {actions} {lowest:?} {counts:?}");
         }

@@ -106,6 +106,7 @@ impl DescribeOperator for LookupJoin {
         if self.keys.is_empty() {
             return Err("the lookup join has no key".into());
         }
+
         let mut from = Vec::new();
         for (i, LookupKey { field, value }) in self.keys.iter().enumerate() {
             if self.keys[..i].iter().any(|other| other.field.name == field.name) {
@@ -114,6 +115,7 @@ impl DescribeOperator for LookupJoin {
             if !field.ty.has_text() {
                 return Err(format!("the lookup key `{}` is {}, which has no text form", field.name, field.ty));
             }
+
             match value {
                 LookupKeyValue::Column(index) => {
                     let ty = column(left, *index, "key")?;
@@ -133,6 +135,7 @@ impl DescribeOperator for LookupJoin {
                     }
                 }
             }
+
             let used = self.right.fields.iter().find(|right| right.name == field.name);
             if let Some(used) = used.filter(|used| used.ty != field.ty) {
                 return Err(format!(
@@ -141,10 +144,12 @@ impl DescribeOperator for LookupJoin {
                 ));
             }
         }
+
         self.connector.fits(self.format.as_ref(), &self.values())?;
         if let Some(filter) = &self.filter {
             condition(filter, &both(left, &self.right), "filter")?;
         }
+
         let found = |field: &Field| {
             OutputColumn::made(field.ty.clone(), from.clone(), format!("{}.{} of {{}}", self.table, field.name))
         };
@@ -180,6 +185,7 @@ impl DescribeOperator for LookupJoin {
         if let Some(format) = &self.format {
             let _ = write!(text, ", {}", format.name());
         }
+
         let _ = write!(text, ", on=[{}], select=[{}]", on.join(", "), field_names(&self.right));
         text.push_str(&filtered(&self.filter, &both(&self.left_schema(&inputs[0]), &self.right)));
         text.push_str(&lasting(self.ttl_ms));

@@ -141,6 +141,7 @@ impl DescribeOperator for Match {
         self.time.check(input)?;
         self.ties.iter().try_for_each(|order| column(input, order.column, "order").map(drop))?;
         let mut items = Vec::with_capacity(self.items.len());
+
         for item in &self.items {
             if item.variable.is_some_and(|variable| variable >= self.variables.len()) {
                 return Err("a condition or measure refers to a variable that is not in the pattern".into());
@@ -148,6 +149,7 @@ impl DescribeOperator for Match {
             if let PatternItemKind::Aggregate(aggregate) = &item.kind {
                 aggregate.check(input)?;
             }
+
             let ty = item.ty(input).ok_or_else(|| {
                 format!(
                     "a condition or measure refers to a column that is not among the input's {} columns",
@@ -156,6 +158,7 @@ impl DescribeOperator for Match {
             })?;
             items.push(Field::new("item", ty, true));
         }
+
         let items = Schema::new(items);
         for variable in &self.variables {
             if variable.most.is_some_and(|most| most < variable.least || most == 0) {
@@ -168,13 +171,16 @@ impl DescribeOperator for Match {
                 condition(fits, &items, "condition")?;
             }
         }
+
         if self.variables.iter().all(|variable| variable.least == 0) {
             return Err("the pattern can match an empty sequence of rows, which is not allowed".into());
         }
+
         let skips = matches!(self.skip, MatchSkipStrategy::ToFirst | MatchSkipStrategy::ToLast);
         if skips != self.skip_variable.is_some_and(|variable| variable < self.variables.len()) {
             return Err("the next match begins at a variable that is not in the pattern".into());
         }
+
         let mut made = OutputColumn::picked(input, &self.keys, "key")?;
         // For column lineage, assume that each measure depends on every column that the pattern reads.
         let read: Vec<usize> = self.columns().collect();

@@ -54,17 +54,20 @@ impl ModelSpec {
                 self.inputs.len()
             ));
         }
+
         for (arg, field) in args.iter().zip(&self.inputs.fields) {
             let ty = column(input, *arg, "argument")?;
             if *ty != field.ty {
                 return Err(format!("the model's input `{}` is {}, but column {arg} is {ty}", field.name, field.ty));
             }
         }
+
         if self.bindings.iter().collect::<HashSet<_>>().len() > self.outputs.len() {
             return Err("the prediction refers to more distinct outputs than the model has: each output column needs \
                  a model output"
                 .into());
         }
+
         let scored =
             |field: &Field| OutputColumn::made(field.ty.clone(), args.to_vec(), format!("{}({{}})", self.name));
         Ok(self.outputs.fields.iter().map(scored).collect())

@@ -49,11 +49,13 @@ impl DescribeOperator for Resample {
         if self.step_ms <= 0 || self.delay_ms() < 0 {
             return Err("a duration of RESAMPLE is not positive".into());
         }
+
         for at in &self.linear {
             if *column(input, *at, "value")? != DataType::Float64 {
                 return Err(format!("the value column {at} is not DOUBLE"));
             }
         }
+
         let age = OutputColumn::made(DataType::Float64, vec![self.time], "the age of {}");
         Ok(OutputColumn::passed(0, input, input.len()).chain([age]).collect())
     }

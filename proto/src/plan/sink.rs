@@ -57,6 +57,7 @@ impl DescribeOperator for Sink {
                 format!("bridge '{}' of '{}' to {}", bridge.stream, bridge.site, bridge.address)
             }
         };
+
         // A sink that the planner inserted to send rows to the parent site has no table, so show its input's column names.
         let is_between = matches!(&self.connector, SinkConnector::Bridge(bridge) if bridge.address.is_empty());
         let schema = if is_between { &inputs[0] } else { output };

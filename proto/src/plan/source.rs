@@ -111,6 +111,7 @@ impl DescribeOperator for Source {
                  the end"
                 .into());
         }
+
         self.project.iter().try_for_each(|expr| expression(expr, &self.physical, "column"))?;
         if changelog {
             if !carries_op(&self.physical) {
@@ -123,6 +124,7 @@ impl DescribeOperator for Source {
                 return Err(format!("the projection drops the column `{OP_COLUMN}` of a changelog"));
             }
         }
+
         if let Some(watermark) = &self.watermark {
             expression(&watermark.expr, &self.physical, "watermark")?;
             if !watermark.expr.ty.is_timestamp() {
@@ -163,6 +165,7 @@ impl DescribeOperator for Source {
             SourceConnector::Bridge(bridge) => format!("bridge '{}' on {}", bridge.stream, bridge.listen),
             SourceConnector::Described(source) => source.connector.text.clone(),
         };
+
         let connector = given.unwrap_or(connector);
         let format = self.format.as_ref().map(|format| format!(", {}", format.name())).unwrap_or_default();
         let mut text = format!("Source({}, {connector}{format}", self.table);

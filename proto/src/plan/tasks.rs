@@ -70,6 +70,7 @@ impl Plan {
         // operator's head is already known.
         let mut roots: BTreeMap<OperatorId, OperatorId> = BTreeMap::new();
         let mut tasks: Vec<PlanTask> = Vec::new();
+
         for op in &self.operators {
             let fused = self.inputs_of(op.id).find(|edge| self.is_fused(edge));
             let root = fused.and_then(|edge| roots.get(&edge.from).copied()).unwrap_or(op.id);
@@ -85,6 +86,7 @@ impl Plan {
                 }),
             }
         }
+
         let regions = self.number_regions(&roots, &mut tasks);
         TaskGraph { tasks, regions }
     }
@@ -101,12 +103,14 @@ impl Plan {
             }
             at
         };
+
         for edge in &self.edges {
             let (Some(from), Some(to)) = (roots.get(&edge.from), roots.get(&edge.to)) else { continue };
             let a = find(&first, position[from]);
             let b = find(&first, position[to]);
             first[a.max(b)] = a.min(b);
         }
+
         let mut numbers: BTreeMap<usize, u32> = BTreeMap::new();
         for (at, task) in tasks.iter_mut().enumerate() {
             let next = numbers.len() as u32;

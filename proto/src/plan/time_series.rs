@@ -130,6 +130,7 @@ impl DescribeOperator for Figures {
         OutputColumn::picked(input, &self.keys, "key")?;
         check_zone(self.zone.as_deref(), TimeDomain::Event { column: self.time }.check(input)? == Some(true))?;
         self.window.iter().try_for_each(|window| window.check(input))?;
+
         let mut out: Vec<OutputColumn> = OutputColumn::passed(0, input, input.len()).collect();
         out.push(OutputColumn::new(DataType::Boolean));
         for TimeSeriesCall { measure, value, .. } in &self.figures {

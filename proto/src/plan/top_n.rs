@@ -97,18 +97,21 @@ impl DescribeOperator for TopN {
             None if self.order.is_empty() => return Err("Top-N has no sort order".into()),
             None => {}
         }
+
         if let Some(time) = self.time {
             time.check(input)?;
             if self.limit != 1 || self.order.len() != 1 {
                 return Err("deduplication by time needs a limit of 1 and exactly one sort column".into());
             }
         }
+
         if (self.normalizes || self.materializes) && !self.retracting {
             return Err("normalizing and materializing need a changelog as input".into());
         }
         if self.inserts && self.retracting && self.time.is_some() {
             return Err("deduplication of a changelog cannot have insert-only output".into());
         }
+
         made.extend(self.numbered.then(|| OutputColumn::new(DataType::Int64)));
         for call in &self.calls {
             if !matches!(call, OverCall::Framed(call) if call.frame.preceding.is_none()) || self.numbered {
@@ -118,6 +121,7 @@ impl DescribeOperator for TopN {
             }
             made.push(call.output(input)?);
         }
+
         match self.window_end {
             Some(_) if self.retracting => return Err("window Top-N does not accept a changelog as input".into()),
             Some(end) if !self.keys.contains(&end) => {
@@ -158,11 +162,13 @@ impl DescribeOperator for TopN {
         if self.normalizes || self.materializes {
             return format!("{}(by=[{keys}]{ttl})", self.label(output));
         }
+
         if !self.calls.is_empty() {
             let columns = input.len() - usize::from(self.retracting);
             let made = Schema::new(output.fields[columns..].iter().take(self.calls.len()).cloned().collect());
             return format!("Over(by=[{keys}], order=[{order}], select=[{}]{ttl})", field_names(&made));
         }
+
         let window = if self.window_end.is_some() { ", when the window is over" } else { "" };
         let kept = match (self.time, self.inserts) {
             (Some(TimeDomain::Event { .. }), true) => ", final when event time has reached it",

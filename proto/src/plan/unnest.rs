@@ -52,6 +52,7 @@ impl DescribeOperator for Unnest {
                 self.column
             ));
         }
+
         let items = Unnest::items(ty).ok_or_else(|| format!("{ty} has no items for UNNEST to expand"))?;
         let added = items.into_iter().map(|field| field.ty).chain(self.numbered.then_some(DataType::Int32));
         let mut out: Vec<OutputColumn> = OutputColumn::passed(0, input, self.column).collect();

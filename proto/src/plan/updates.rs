@@ -14,11 +14,13 @@ impl Plan {
         let is_updated = |edge: &&PlanEdge| edge.changelog && !inserting.contains(&edge.from);
         let mut pairs = Vec::new();
         let mut behind = BTreeMap::<OperatorId, BTreeSet<OperatorId>>::new();
+
         for op in &self.operators {
             let has_retractions = self.inputs_of(op.id).any(|edge| is_updated(&edge));
             let edges = self.inputs_of(op.id).filter(|edge| !has_retractions || is_updated(edge));
             let from: BTreeSet<OperatorId> =
                 edges.filter_map(|edge| behind.get(&edge.from)).flatten().copied().compact_collect();
+
             let counts = match &op.kind {
                 // A temporal join uses only the latest row of a key, so it need not have seen the row that an update replaces.
                 OperatorKind::TemporalJoin(_) => false,
@@ -27,9 +29,11 @@ impl Plan {
                 OperatorKind::TopN(top) => top.time != Some(TimeDomain::Processing),
                 kind => kind.has_state(),
             };
+
             if has_retractions && counts {
                 pairs.extend(from.iter().map(|from| (*from, op.id)));
             }
+
             let keeps = op.kind.has_state() || matches!(op.kind, OperatorKind::Source(_));
             behind.insert(op.id, if keeps { BTreeSet::from([op.id]) } else { from });
         }

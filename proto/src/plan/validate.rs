@@ -29,11 +29,13 @@ impl Plan {
         if self.max_parallelism == 0 || self.max_parallelism > 1 << 15 {
             return Err(format!("max parallelism {} is not in 1..=32768", self.max_parallelism));
         }
+
         for (what, count) in [("operators", self.operators.len()), ("edges", self.edges.len())] {
             if count > SIZE_MAX {
                 return Err(format!("the plan has {count} {what}; at most {SIZE_MAX} are possible"));
             }
         }
+
         let mut positions = BTreeMap::new();
         for (position, op) in self.operators.iter().enumerate() {
             if positions.insert(op.id, position).is_some() {
@@ -46,10 +48,12 @@ impl Plan {
                 ));
             }
         }
+
         let inserting = self.inserting();
         for edge in &self.edges {
             self.check_edge(edge, &positions, &inserting)?;
         }
+
         for op in &self.operators {
             self.check_operator(op, &inserting).map_err(|error| format!("{}: {error}", op.name))?;
         }
@@ -104,6 +108,7 @@ impl Plan {
         if from_position >= to_position {
             return Err(format!("{here}: goes backwards: operators are not in topological order"));
         }
+
         let schema = self.output_schema(from, edge.output).map_err(|error| format!("{here}: {error}"))?;
         let inputs = to.kind.about().facts().inputs.len();
         if edge.input >= inputs {
@@ -112,6 +117,7 @@ impl Plan {
         if edge.changelog && !carries_op(&schema) {
             return Err(format!("{here}: is a changelog without `{OP_COLUMN}` as its last column"));
         }
+
         let made = match &from.kind {
             OperatorKind::Calc(calc) if self.passes_updates(from.id, calc, inserting)? => Some(true),
             // A filter and projection (Calc) may have either kind of output, because it can turn insert-only rows into
@@ -119,6 +125,7 @@ impl Plan {
             OperatorKind::Calc(_) => None,
             kind => Some(edge.output == EdgeOutput::Main && kind.about().facts().changes != OutputChangelogMode::None),
         };
+
         if made.is_some_and(|made| made != edge.changelog) {
             let is = if edge.changelog {
                 "a changelog, but its upstream operator emits no updates"
@@ -127,6 +134,7 @@ impl Plan {
             };
             return Err(format!("{here}: is marked {is}"));
         }
+
         match &edge.exchange {
             ExchangeStrategy::Forward if from.parallelism != to.parallelism => Err(format!(
                 "{here}: a forward exchange needs equal parallelism, but goes from {} to {} subtasks",
@@ -191,6 +199,7 @@ impl Plan {
         let needs = about.facts().inputs;
         let inputs: Vec<(Schema, bool)> =
             (0..needs.len()).map(|input| self.input_schema(op.id, input)).collect::<Result<_, _>>()?;
+
         for (input, (_, changelog)) in needs.iter().zip(&inputs) {
             match input.changelog {
                 Some(false) if *changelog => {
@@ -202,13 +211,16 @@ impl Plan {
                 _ => {}
             }
         }
+
         let inputs: Vec<Schema> = inputs.into_iter().map(|(schema, _)| schema).collect();
         if !matches!(op.kind, OperatorKind::Sink(_)) && self.outputs_of(op.id).next().is_none() {
             return Err("nothing reads the operator's output".into());
         }
+
         for (input, InputRequirement { rows, .. }) in needs.iter().enumerate() {
             self.check_rows(op, input, rows)?;
         }
+
         let expected: Vec<DataType> = about.output(&inputs)?.into_iter().map(|column| column.ty).collect();
         if let OperatorKind::Calc(calc) = &op.kind
             && self.passes_updates(op.id, calc, inserting)?
@@ -216,6 +228,7 @@ impl Plan {
         {
             return Err(format!("the projection drops the column `{OP_COLUMN}` of a changelog"));
         }
+
         if types(&op.schema) != expected {
             return Err(format!(
                 "the operator declares that its columns are {}, but it produces ({})",
@@ -241,6 +254,7 @@ impl Plan {
             }
             InputDistribution::ByKey(keys) => ExchangeStrategy::Hash(keys.clone()),
         };
+
         let edges = self.inputs_of(op.id).filter(|edge| edge.input == input);
         match (edges.map(|edge| &edge.exchange).find(|exchange| **exchange != wanted), rows) {
             (None, _) => Ok(()),

@@ -102,6 +102,7 @@ impl WindowKind {
         if let Some(calendar) = self.calendar() {
             return calendar.check();
         }
+
         let (name, lengths, _) = self.to_sql();
         let part = lengths[0];
         let whole = lengths[lengths.len() - 1];

@@ -95,10 +95,12 @@ impl DescribeOperator for WindowAggregate {
                 return Err("a two-phase window aggregate cannot have an output for late rows".into());
             }
         }
+
         check_zone(self.zone.as_deref(), self.ltz)?;
         let mut out = OutputColumn::picked(input, &self.keys, "key")?;
         let states = self.aggregates.iter().flat_map(AggregateCall::state_types);
         let partial = states.chain([DataType::Int64, DataType::Int64]);
+
         if self.phase.merges() {
             let expected: Vec<DataType> = out.iter().map(|key| key.ty.clone()).chain(partial.clone()).collect();
             if self.keys.iter().copied().ne(0..self.keys.len()) || types(input) != expected {
@@ -117,10 +119,12 @@ impl DescribeOperator for WindowAggregate {
             }
             self.aggregates.iter().try_for_each(|call| call.check(input))?;
         }
+
         if self.phase.is_partial() {
             out.extend(partial.map(OutputColumn::new));
             return Ok(out);
         }
+
         out.extend(self.aggregates.iter().map(|call| OutputColumn::new(call.ty.clone())));
         let time = match (&self.window, self.phase) {
             (_, AggregationPhase::Global) => None,

@@ -53,28 +53,33 @@ impl JobStallTracker {
         if found.is_none() && now_ms < self.unsure_until_ms {
             return None;
         }
+
         self.unsure_until_ms = 0;
         let Some(found) = found else {
             let lasted_ms = now_ms.saturating_sub(self.stands_ms);
             self.now = None;
             return self.told.take().map(|_| format!("{RESUMED}{}", lasted(lasted_ms)));
         };
+
         if self.now.is_none() && self.told.is_none() {
             self.stands_ms = now_ms;
         }
         if self.now.as_ref().is_none_or(|now| now.matter != found.matter) {
             self.since_ms = Some(now_ms);
         }
+
         let matter = found.matter.clone();
         let text = found.text.clone();
         self.now = Some(found);
         self.matters.retain(|_, at_ms| now_ms.saturating_sub(*at_ms) < AGAIN_MS);
+
         // If the same cause of a stall was reported recently, defer the report instead of dropping it, because the
         // stall may last for
         // hours this time.
         if self.matters.contains_key(&matter) {
             return None;
         }
+
         self.since_ms.take_if(|since_ms| now_ms.saturating_sub(*since_ms) >= REPORT_AFTER_MS)?;
         self.matters.insert(matter, now_ms);
         self.told = Some(text.clone());

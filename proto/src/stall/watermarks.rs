@@ -43,6 +43,7 @@ impl SourceProgress {
         if stands {
             return SourceProgress { at, since_ms: before.since_ms.min(now_ms), rows, ..*before };
         }
+
         let usual_ms = match before.at {
             None | Some(i64::MIN) => before.usual_ms,
             Some(_) => stood_ms.clamp(before.usual_ms * 3 / 4, 2 * before.usual_ms + SILENT_MS),

@@ -65,6 +65,7 @@ impl From<&SinkConnector> for wire::SinkConnector {
             SinkConnector::Bridge(bridge) => Kind::Bridge(bridge.into()),
             SinkConnector::Described(described) => Kind::Described(described.into()),
         };
+
         let kind = Some(kind);
         let newer = newer_options::beside(connector, SinkConnector::try_from(kind.clone()));
         wire::SinkConnector { kind, newer }

@@ -71,6 +71,7 @@ impl TryFrom<wire::Expr> for Expr {
             let tree = grow(node, &mut made).map_err(|fault| fault.within(format_args!("nodes[{i}]")))?;
             made.push(tree);
         }
+
         match made.pop() {
             Some(root) if made.is_empty() => Ok(root.expr),
             Some(_) => Err(WireError::new(
@@ -103,11 +104,13 @@ fn grow(node: wire::Node, made: &mut Vec<Tree>) -> Result<Tree, WireError> {
             format!("the expression node takes {takes} operands, and only {} are left before it", made.len()),
         ));
     };
+
     let operands = made.split_off(first as usize);
     let depth = 1 + operands.iter().map(|tree| tree.depth).max().unwrap_or(0);
     if depth > DEPTH_MAX {
         return Err(WireError::new("", format!("the expression nests deeper than {DEPTH_MAX}")));
     }
+
     let mut operands = operands.into_iter().map(|tree| tree.expr);
     let mut next = || operands.next().expect("as many as the node takes");
     let kind = match kind {

@@ -36,6 +36,7 @@ impl MessageFraming {
         let Some([of, body @ ..]) = content.strip_prefix(magic.as_bytes()) else {
             return Err(format!("not a {what}: it does not start with `{magic}`"));
         };
+
         if written != found {
             return Err(format!("the {what}'s crc32 is {found:08x}, but the stored checksum is {written:08x}"));
         }

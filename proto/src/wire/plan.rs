@@ -33,6 +33,7 @@ impl Plan {
         if bytes.len() > BYTES_MAX {
             return Err(Error::invalid(format!("the plan has {} bytes; at most {BYTES_MAX} are read", bytes.len())));
         }
+
         let message: wire::Plan = FRAME.open(bytes).map_err(Error::invalid)?;
         let plan = Plan::try_from(message).map_err(|fault| Error::invalid(format!("plan.{fault}")))?;
         if plan.encode() != bytes {
@@ -41,6 +42,7 @@ impl Plan {
                  written it",
             ));
         }
+
         plan.validate().map_err(|e| Error::invalid(format!("the plan is not valid: {e}")))?;
         Ok(plan)
     }

@@ -24,6 +24,7 @@ impl From<&AvroConfluentOptions> for wire::AvroConfluent {
             SchemaRegistryAuth::Basic(user) => (Some(user.as_str().to_owned()), None),
             SchemaRegistryAuth::Bearer(token) => (None, Some(token.as_str().to_owned())),
         };
+
         wire::AvroConfluent {
             avro: Some(avro.into()),
             url: url.clone(),
@@ -50,6 +51,7 @@ impl TryFrom<wire::AvroConfluent> for AvroConfluentOptions {
                 ));
             }
         };
+
         let avro = required(confluent.avro, "avro")?;
         Ok(AvroConfluentOptions {
             avro,

@@ -161,10 +161,12 @@ impl From<&SubtaskLoad> for wire::SubtaskLoad {
             clock_lead_ms: load.clock_lead_ms,
             ..wire::SubtaskLoad::default()
         };
+
         let mut others = load.counts;
         for (counter, field) in fields(&mut message) {
             *field = std::mem::take(&mut others[counter]);
         }
+
         message.counters = others.into();
         message
     }
@@ -178,6 +180,7 @@ impl TryFrom<wire::SubtaskLoad> for SubtaskLoad {
         for (counter, field) in fields(&mut message) {
             counts[counter] = *field;
         }
+
         let losses = message.losses.unwrap_or_default();
         Ok(SubtaskLoad {
             deployment: required(message.deployment, "deployment")?,

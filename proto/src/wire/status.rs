@@ -69,6 +69,7 @@ impl Error {
                  --listen",
             );
         }
+
         let code = named.copied().unwrap_or_else(|| foreign(status));
         let mut message = status.message().to_string();
         // The innermost cause explains a broken connection, and the outer errors do not always include it.
@@ -80,6 +81,7 @@ impl Error {
             }
             source = cause.source();
         }
+
         let kind = KINDS.iter().find(|(_, name)| status.metadata().get(KIND_KEY).is_some_and(|found| found == name));
         Error { kind: kind.map(|(kind, _)| *kind), ..Error::new(code, message) }
     }

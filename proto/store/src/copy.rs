@@ -31,6 +31,7 @@ pub async fn copy<'a>(from: &StoreRoot, to: &StoreRoot, files: impl IntoIterator
         let file = file.clone();
         copies.spawn(async move { copy_one(&from, &to, &file).await });
     }
+
     while !copies.is_empty() {
         let copied = finished(copies.join_next().await);
         failed = failed.or(copied.err());

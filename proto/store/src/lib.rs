@@ -161,6 +161,7 @@ impl StoreRoot {
                 let last_error = LastStoreError::default();
                 let root =
                     StoreRoot::new(remote::client(remote, options, patience, &last_error)?, remote.prefix.clone());
+
                 // An Azure account with a hierarchical namespace has real directories. Assume this for every Azure
                 // account, which is harmless for the others: their listings just show no empty directories.
                 let is_hdfs = remote.cloud == location::CloudProvider::Hdfs;
@@ -199,6 +200,7 @@ impl StoreRoot {
         let second = self.store.put_opts(&object, PutPayload::from("second"), create_only()).await;
         let found = self.read(&name).await;
         self.delete(&name).await?;
+
         match second {
             Err(object_store::Error::AlreadyExists { .. }) if found? == "first" => self.probe_missing(&name).await,
             Err(e @ object_store::Error::NotImplemented { .. }) => Err(unavailable("cannot create objects", &e)),
@@ -264,10 +266,12 @@ impl StoreRoot {
             let failed = |e| write_failed(self.show(path), &e);
             return created.map_err(failed);
         }
+
         if bytes.len() <= 2 * PART_BYTES {
             let _permit = flight::permit(bytes.len()).await;
             return self.put_whole(path, bytes).await;
         }
+
         let crc32 = crc32fast::hash(&bytes);
         let file = StateFile { path: path.into(), name: String::new(), bytes: bytes.len() as u64, crc32 };
         transfer::put_in_parts(ContentOrigin::Held(bytes), self, &file).await
@@ -279,6 +283,7 @@ impl StoreRoot {
         let failed = |e| unavailable(&format!("cannot write `{object}`"), &e);
         let mut attempt = 1;
         let mut pauses = pauses(self.retry_timeout);
+
         loop {
             let error = match self.store.put_opts(&object, PutPayload::from(bytes.clone()), create_only()).await {
                 Ok(_) => return Ok(CreateOutcome::Ours),
@@ -287,6 +292,7 @@ impl StoreRoot {
             };
             let is_conflict = matches!(error, object_store::Error::AlreadyExists { .. });
             let found = async { self.store.get(&object).await?.bytes().await };
+
             match found.await {
                 Ok(found) if found == bytes => return Ok(CreateOutcome::Ours),
                 Ok(_) => return Ok(CreateOutcome::Theirs),
@@ -334,6 +340,7 @@ impl StoreRoot {
                 _ => Ok(()),
             };
         }
+
         match self.store.delete(&object).await {
             Ok(()) | Err(object_store::Error::NotFound { .. }) => Ok(()),
             Err(e) => Err(unavailable(&format!("cannot delete `{object}`"), &e)),
@@ -364,6 +371,7 @@ impl StoreRoot {
         if self.is_hdfs() {
             return Ok(self.list(directory).await?.iter().filter_map(|name| unfinished::from_hdfs(name)).collect());
         }
+
         let Some(local) = self.local.clone() else { return Ok(Vec::new()) };
         let folder = local.join(directory);
         let walked = tokio::task::spawn_blocking(move || {
@@ -377,6 +385,7 @@ impl StoreRoot {
             })
             .map(|()| found)
         });
+
         let walked = walked
             .await
             .map_err(|e| Error::new(ErrorCode::Internal, format!("the task that lists the directory failed: {e}")))?;
@@ -416,6 +425,7 @@ fn walk(folder: &Path, found: &mut impl FnMut(&Path)) -> io::Result<()> {
         Err(e) if e.kind() == io::ErrorKind::NotFound => return Ok(()),
         entries => entries?,
     };
+
     for entry in entries {
         let entry = entry?;
         match entry.file_type() {

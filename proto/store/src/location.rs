@@ -45,6 +45,7 @@ impl StoreLocation {
             }
             return Ok(StoreLocation::Directory(text.into()));
         };
+
         let cloud = match scheme {
             "memory" => return Ok(StoreLocation::Memory),
             "file" if rest.starts_with('/') => return Ok(StoreLocation::Directory(rest.into())),
@@ -57,6 +58,7 @@ impl StoreLocation {
             "hdfs" => CloudProvider::Hdfs,
             _ => return Err(Error::invalid(format!("the state store `{scheme}://` is not known; {ACCEPTED}"))),
         };
+
         let (bucket, prefix) = rest.split_once('/').unwrap_or((rest, ""));
         // The URL's query or user name may contain a key or signature, so the error message does not repeat it.
         let user = bucket.split_once('@').map(|(user, _)| user);
@@ -66,10 +68,12 @@ impl StoreLocation {
                  credentials come from the environment or from SET 'state.store.secret-key'"
             )));
         }
+
         if bucket.is_empty() {
             let what = if cloud == CloudProvider::Hdfs { "name node" } else { "bucket" };
             return Err(Error::invalid(format!("`{text}` names no {what}; {ACCEPTED}")));
         }
+
         let prefix = ObjectPath::parse(prefix.trim_matches('/'))
             .map_err(|e| Error::invalid(format!("`{text}` is not usable as a prefix of objects: {e}")))?;
         Ok(StoreLocation::Remote(RemoteLocation { cloud, bucket: format!("{scheme}://{bucket}"), prefix }))

@@ -62,6 +62,7 @@ impl StoreOptions {
                 Error::invalid(format!("SET '{key}' = '{text}': a duration such as '10 s' is accepted"))
             }),
         };
+
         let reference = |key: &str| text(key).map(|text| CredentialSource::parse(key, &text)).transpose();
         let allow_http = text(ALLOW_HTTP).unwrap_or_else(|| "false".into());
         Ok(StoreOptions {

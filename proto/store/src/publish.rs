@@ -98,6 +98,7 @@ pub fn create(disk: &impl DurabilityOps, target: &Path, top: &Path, content: &[u
         }
         Err(e) => return Err(e),
     }
+
     drop(part);
     sync_directories(disk, target, top)?;
     Ok(CreateOutcome::Ours)

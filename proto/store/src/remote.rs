@@ -37,6 +37,7 @@ pub fn client(
         Error::invalid(format!("cannot set up the state store `{bucket}`: {}", describe(&e)))
     };
     let patient = IdleTimeoutConnector { silence: request_timeout(options, patience), last_error: last_error.clone() };
+
     match remote.cloud {
         CloudProvider::S3 => {
             let mut builder = AmazonS3Builder::from_env().with_url(&remote.bucket).with_retry(retry(options, patience));
@@ -50,6 +51,7 @@ pub fn client(
                 let credential = AwsCredential { key_id, secret_key, token: None };
                 builder = builder.with_credentials(Arc::new(StaticCredentialProvider::new(credential)));
             }
+
             let endpoint = builder.get_config_value(&AmazonS3ConfigKey::Endpoint);
             let client = client_options(endpoint.as_deref(), options)?;
             let http = patient.connect(&client).map_err(failed)?;
@@ -81,6 +83,7 @@ pub fn client(
             if let Some(key) = &options.secret_key {
                 builder = builder.with_access_key(key.read()?);
             }
+
             let endpoint = builder.get_config_value(&AzureConfigKey::Endpoint);
             let client = client_options(endpoint.as_deref(), options)?;
             Ok(Arc::new(builder.with_client_options(client).with_http_connector(patient).build().map_err(failed)?))
@@ -141,12 +144,14 @@ fn plain_http(endpoint: Option<&str>, options: &StoreOptions) -> Result<bool, Er
     if !url.username().is_empty() || url.password().is_some() || url.query().is_some() {
         return Err(Error::invalid(format!("{key} contains a user name or a query string; {expected}")));
     }
+
     let loopback = match url.host() {
         Some(Host::Domain(name)) => name == "localhost",
         Some(Host::Ipv4(address)) => address.is_loopback(),
         Some(Host::Ipv6(address)) => address.is_loopback(),
         None => false,
     };
+
     match url.scheme() {
         "https" => Ok(false),
         "http" if loopback || options.allow_http => Ok(true),

@@ -59,6 +59,7 @@ impl StateFileReader {
             }
             return Ok(None);
         }
+
         let piece = self.read(self.read..end).await?;
         self.crc.update(&piece);
         self.read = end;
@@ -108,6 +109,7 @@ impl StateFileReader {
                 _ => return Err(self.unreadable(root, &error)),
             },
         };
+
         if size != self.file.bytes || piece.len() as u64 != expected {
             return Err(self.damaged(&format!("has {size} bytes instead of {}", self.file.bytes)));
         }

@@ -33,6 +33,7 @@ pub async fn find(root: &StoreRoot, file: &StateFile) -> Result<Option<CreateOut
     if !root.exists(&file.path).await? {
         return Ok(None);
     }
+
     let mut there = StateFileReader::new(ContentOrigin::Object(root.clone()), file);
     loop {
         let _permit = flight::permit(there.next_bytes()).await;
@@ -69,6 +70,7 @@ async fn put_in_directory(
     let path = target.clone();
     let part = blocking(move || PartialFile::create(&path)).await.map_err(failed)?;
     let part = write(source, part, failed).await?;
+
     match blocking(move || part.publish(&SyncedDisk, &target, &top)).await {
         Ok(()) => Ok(CreateOutcome::Ours),
         // A concurrent copy of the same file finished first.
@@ -108,6 +110,7 @@ pub async fn put_in_parts(origin: ContentOrigin, to: &StoreRoot, file: &StateFil
     if let Some(found) = find(to, file).await? {
         return Ok(found);
     }
+
     let mut attempt = 1;
     loop {
         let error = match upload(StateFileReader::new(origin.clone(), file), to, file).await {
@@ -115,6 +118,7 @@ pub async fn put_in_parts(origin: ContentOrigin, to: &StoreRoot, file: &StateFil
             Err(Failed::Source(error)) => return Err(error),
             Err(Failed::Put(error)) => error,
         };
+
         // The store forgets a multipart upload once it is complete, so a retried completion request fails with "not
         // found" although the object exists.
         let may_be_there = matches!(error, object_store::Error::Generic { .. } | object_store::Error::NotFound { .. });
@@ -148,11 +152,13 @@ async fn upload(mut source: StateFileReader, to: &StoreRoot, file: &StateFile) -
                 arrived(part)?;
             }
         }
+
         while let Some(part) = parts.join_next().await {
             arrived(part)?;
         }
         upload.complete().await.map(drop).map_err(Failed::Put)
     };
+
     let uploaded = uploaded.await;
     if uploaded.is_err() {
         parts.shutdown().await;

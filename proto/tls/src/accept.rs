@@ -42,6 +42,7 @@ async fn run(
             Some(_) = handshakes.join_next() => continue,
             taken = incoming.next(), if handshakes.len() < HANDSHAKES_MAX => taken,
         };
+
         let tcp = match taken {
             Some(Ok(tcp)) => tcp,
             // Forward the error: the server decides whether it is transient.
@@ -51,6 +52,7 @@ async fn run(
             }
             None => return,
         };
+
         match &tls {
             None => drop(ready.send(Ok(AcceptedStream::from(tcp))).await),
             Some((current, protocol)) => {

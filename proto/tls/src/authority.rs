@@ -124,6 +124,7 @@ impl CertificateAuthority {
         };
         let mut names = hosts.to_vec();
         names.push(identity.role.host().into());
+
         let mut params = CertificateParams::new(names).map_err(failed)?;
         params.subject_alt_names.push(SanType::URI(identity.uri().try_into().map_err(failed)?));
         params.distinguished_name = rcgen::DistinguishedName::new();
@@ -132,12 +133,14 @@ impl CertificateAuthority {
         params.extended_key_usages = vec![ExtendedKeyUsagePurpose::ServerAuth, ExtendedKeyUsagePurpose::ClientAuth];
         params.use_authority_key_identifier_extension = true;
         params.serial_number = Some(serial()?);
+
         let expires_at_ms = self.time_ms(now_ms) + life.as_millis() as u64;
         // Make the certificate valid from the creation of the root certificate, so that a device whose clock is far
         // behind accepts it. Use the current time if that is earlier, because the clock may have been ahead when the
         // root was created.
         let begins_at_ms = self.signing().made_at_ms.min(now_ms);
         (params.not_before, params.not_after) = (earlier(begins_at_ms), time(expires_at_ms));
+
         let leaf =
             params.signed_by(&MemberPublicKey(public_key), &self.signing().issuer(&self.cluster)?).map_err(failed)?;
         // Put the current root certificate last in the chain, where clients that pin a root (`pin.rs`) look for it.

@@ -148,6 +148,7 @@ pub fn write_private(path: &Path, text: &str) -> Result<(), Error> {
         |e: std::io::Error| Error::new(ErrorCode::Unavailable, format!("cannot write {}: {e}", path.display()));
     let mut name = path.as_os_str().to_owned();
     name.push(".new");
+
     let new = Path::new(&name);
     let write = || {
         let mut file = std::fs::OpenOptions::new().write(true).create(true).truncate(true).mode(0o600).open(new)?;

@@ -76,9 +76,11 @@ impl ActiveTlsConfig {
         for root in credentials.trusted()? {
             roots.add(root).map_err(|e| Error::invalid(format!("a root certificate cannot be used: {e}")))?;
         }
+
         let roots = Arc::new(roots);
         let failed = |e: rustls::Error| Error::invalid(format!("the certificate cannot be used with its key: {e}"));
         let clock = || -> Arc<dyn TimeProvider> { Arc::new(ClampedClock(credentials.issued_at_ms / 1000)) };
+
         // Client certificates are optional: the cluster's machines present one, but users do not. The server decides
         // what a connection without one may do.
         let members =
@@ -91,6 +93,7 @@ impl ActiveTlsConfig {
             .with_client_cert_verifier(members)
             .with_single_cert(chain.clone(), key.clone_key())
             .map_err(failed)?;
+
         let mut http = grpc.clone();
         grpc.alpn_protocols = vec![b"h2".to_vec()];
         http.alpn_protocols = vec![b"http/1.1".to_vec()];
@@ -103,6 +106,7 @@ impl ActiveTlsConfig {
             .with_webpki_verifier(servers.clone())
             .with_client_auth_cert(chain, key)
             .map_err(failed)?;
+
         client.alpn_protocols = vec![b"h2".to_vec()];
         let by_host = credentials.by_host;
         let clients = MemberRole::ALL.map(|role| {

@@ -19,6 +19,7 @@ impl ClientTransport {
             }
             None => drop(trusted.add_parsable_certificates(rustls_native_certs::load_native_certs().certs)),
         }
+
         let mut config = ClientConfig::builder_with_details(provider(), Arc::new(ClampedClock(0)))
             .with_safe_default_protocol_versions()
             .map_err(internal)?

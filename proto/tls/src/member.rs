@@ -91,6 +91,7 @@ impl StoredIdentity {
             expires_at_ms: enrolled.expires_at_ms,
             by_host: false,
         };
+
         let mut next = StoredIdentity { credentials, ..self.clone() };
         let found = next.identity(role)?.name;
         if found != name {

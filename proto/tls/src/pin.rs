@@ -125,9 +125,11 @@ impl ServerCertVerifier for Verifier {
                 return self.check(root, certificate, between, now);
             }
         };
+
         let pinned = between.iter().find(|sent| fingerprint(sent) == pin.root);
         let pinned = pinned.ok_or_else(|| rustls::Error::General(OTHER_ROOT.into()))?;
         let verified = self.check(pinned, certificate, between, now)?;
+
         // Learn of a root rotation: the coordinator sends its newest root certificate last in the chain. That root can
         // be trusted if the server's certificate, already verified against the pinned root, also chains directly to it.
         if let Some(newest) = between.last()

@@ -153,19 +153,23 @@ impl AccessToken {
         if text.starts_with(SHARED_PREFIX) {
             return AccessToken::of_shared_secret(text);
         }
+
         let wrong = |what: &str| {
             Error::invalid(format!(
                 "this is not a token: {what}; `efctl token create` prints a token of the form \
                  {VERSION}.….….…, which must be given in full"
             ))
         };
+
         let parts: Vec<&str> = text.split('.').collect();
         let [version, root, id, secret] = parts[..] else {
             return Err(wrong(&format!("the value has {} parts instead of 4", parts.len())));
         };
+
         if version != VERSION {
             return Err(wrong(&format!("the value does not begin with `{VERSION}.`")));
         }
+
         let root = match root {
             "-" => None,
             root => Some(
@@ -173,6 +177,7 @@ impl AccessToken {
                     .ok_or_else(|| wrong("the token's second part is damaged (the root certificate's fingerprint)"))?,
             ),
         };
+
         let secret =
             TokenSecret::parse(secret).ok_or_else(|| wrong("the token's last part is damaged (the secret)"))?;
         Ok(AccessToken { root, id: id.to_string(), secret })

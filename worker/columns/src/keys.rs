@@ -85,6 +85,7 @@ impl KeyTable {
                 }
             }
         };
+
         Ok(KeyTable {
             types: types.to_vec(),
             index: KeyHashIndex::default(),
@@ -127,6 +128,7 @@ impl KeyTable {
         self.fresh.clear();
         let KeyTable { index, keys, free, bound, fresh, .. } = self;
         let vacant = *bound == 0 || !free.is_empty();
+
         let mut allot = |row: usize| {
             let group = free.pop().unwrap_or_else(|| {
                 *bound += 1;
@@ -135,6 +137,7 @@ impl KeyTable {
             fresh.push((group, row as u32));
             group
         };
+
         match keys {
             KeyStorage::None => {
                 // Without key columns, all rows share one key with index 0, which the first row creates.
@@ -149,6 +152,7 @@ impl KeyTable {
                 let nulls = column.nulls().filter(|nulls| nulls.null_count() > 0);
                 let big = index.big();
                 let n = rows.len();
+
                 rows.each(|i, row| {
                     if big && i + AHEAD < n {
                         index.prefetch(hashes[rows.at(i + AHEAD)]);
@@ -156,6 +160,7 @@ impl KeyTable {
                             prefetch(values.as_ptr().wrapping_add(group as usize));
                         }
                     }
+
                     if nulls.is_some_and(|nulls| nulls.is_null(row)) {
                         if *null == NO_GROUP {
                             *null = allot(row);
@@ -166,6 +171,7 @@ impl KeyTable {
                         groups.push(*null);
                         return Ok(());
                     }
+
                     let value = input[row];
                     let not_null = *null;
                     let group =
@@ -182,6 +188,7 @@ impl KeyTable {
                                 group
                             }
                         };
+
                     groups.push(group);
                     Ok(())
                 })?;
@@ -192,16 +199,19 @@ impl KeyTable {
                 let nulls = column.nulls().filter(|nulls| nulls.null_count() > 0);
                 let big = index.big();
                 let n = rows.len();
+
                 rows.each(|i, row| {
                     // Reading a batch evicts even a small table from the cache.
                     if i + AHEAD < n {
                         index.prefetch(hashes[rows.at(i + AHEAD)]);
                     }
+
                     if big && i + AHEAD < n {
                         let likely = |ahead: usize| index.find(hashes[rows.at(i + ahead)], |_| true);
                         likely(AHEAD / 2).into_iter().for_each(|group| arena.prefetch_span(group));
                         likely(AHEAD / 4).into_iter().for_each(|group| arena.prefetch_bytes(group));
                     }
+
                     if nulls.is_some_and(|nulls| nulls.is_null(row)) {
                         if *null == NO_GROUP {
                             *null = allot(row);
@@ -210,6 +220,7 @@ impl KeyTable {
                         groups.push(*null);
                         return Ok(());
                     }
+
                     let value = &data[offsets[row] as usize..offsets[row + 1] as usize];
                     let group = match index.find(hashes[row], |group| same_bytes(arena.get(group), value)) {
                         Some(group) => group,
@@ -220,6 +231,7 @@ impl KeyTable {
                             group
                         }
                     };
+
                     groups.push(group);
                     Ok(())
                 })?;
@@ -230,12 +242,14 @@ impl KeyTable {
                 converter
                     .append(encoded, &columns)
                     .invalid(|| "these columns cannot be a key for grouping or joining".into())?;
+
                 let big = index.big();
                 let n = rows.len();
                 rows.each(|i, row| {
                     if big && i + AHEAD < n {
                         index.prefetch(hashes[rows.at(i + AHEAD)]);
                     }
+
                     let value = encoded.row(row);
                     let value: &[u8] = value.as_ref();
                     let group = match index.find(hashes[row], |group| same_bytes(arena.get(group), value)) {
@@ -251,6 +265,7 @@ impl KeyTable {
                             group
                         }
                     };
+
                     groups.push(group);
                     Ok(())
                 })?;
@@ -295,6 +310,7 @@ impl KeyTable {
         self.free.clear();
         self.fresh.clear();
         self.bound = 0;
+
         match &mut self.keys {
             KeyStorage::None => {}
             KeyStorage::Int { values, null, .. } => {

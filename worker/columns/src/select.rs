@@ -44,6 +44,7 @@ pub fn take(values: &dyn Array, rows: &UInt32Array) -> Result<ArrayRef, ArrowErr
     if rows.null_count() == rows.len() || *ty == DataType::Null {
         return Ok(new_null_array(ty, rows.len()));
     }
+
     // A NULL position may hold any number.
     let known: Option<Vec<u32>> = gaps.map(|_| rows.iter().map(Option::unwrap_or_default).collect());
     let at = known.as_deref().unwrap_or(rows.values());
@@ -54,6 +55,7 @@ pub fn take(values: &dyn Array, rows: &UInt32Array) -> Result<ArrayRef, ArrowErr
         let data = ArrayData::builder(ty.clone()).len(at.len()).nulls(nulls.clone());
         data.add_buffer(gather(&values.to_data(), at)).build().map(make_array)
     };
+
     match (ty, ty.primitive_width()) {
         (_, Some(1)) => fixed(take_numbers::<u8>),
         (_, Some(2)) => fixed(take_numbers::<u16>),
@@ -112,12 +114,14 @@ fn take_bytes<T: ByteArrayType<Offset = i32>>(
         }
         *end = total as i32;
     }
+
     i32::try_from(total).map_err(|_| ArrowError::OffsetOverflowError(total))?;
     let mut taken = vec![0; total + COPY_SLACK];
     for (row, ends) in at.iter().zip(offsets.windows(2)) {
         let from = &bytes[starts[*row as usize] as usize..];
         copy_prefix(&mut taken[ends[0] as usize..], from, (ends[1] - ends[0]) as usize);
     }
+
     taken.truncate(total);
     // SAFETY: the offsets rise from 0 to the length of `taken`, each value is a whole value of a valid array of the same
     // type, and there are as many validity bits as positions.

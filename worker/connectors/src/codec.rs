@@ -67,6 +67,7 @@ impl IpcBatchEncoder {
                 BatchCompression::None | BatchCompression::Lz4 => Ok(options),
             })
             .internal(|| "cannot set up the batch encoder for an exchange between workers".into())?;
+
         Ok(IpcBatchEncoder {
             checked: schema.clone(),
             schema,
@@ -187,6 +188,7 @@ pub fn decode(schema: &SchemaRef, payload: EncodedBatch) -> std::result::Result<
     if message.version() != version {
         return Err(format!("the Arrow message has version {:?}, expected V5", message.version()));
     }
+
     let batch = message.header_as_record_batch().ok_or("the Arrow message is not a record batch")?;
     IpcMessageValidator::check(schema.fields(), &batch, &payload.body)?;
     let body = Buffer::from(payload.body);
@@ -216,6 +218,7 @@ impl IpcMessageValidator<'_> {
         if batch.variadicBufferCounts().is_some_and(|counts| !counts.is_empty()) {
             return Err("the batch has Arrow view columns, which are not supported".into());
         }
+
         let nodes: Vec<_> =
             batch.nodes().into_iter().flatten().map(|node| (node.length(), node.null_count())).collect();
         let buffers: Vec<_> = batch.buffers().into_iter().flatten().map(|b| (b.offset(), b.length())).collect();
@@ -235,14 +238,17 @@ impl IpcMessageValidator<'_> {
         if !(0..=i64::from(i32::MAX)).contains(&length) || !(0..=length).contains(&nulls) {
             return Err(format!("a column has an invalid length or null count: {length} values with {nulls} nulls"));
         }
+
         let rest = buffers(ty).ok_or_else(|| format!("columns of type {ty} are not supported"))?;
         if matches!(rest, Buffers::None) {
             return Ok(());
         }
+
         let validity = self.buffer()?;
         if nulls > 0 && validity < (length as u64).div_ceil(8) {
             return Err(format!("a validity bitmap of {validity} bytes is too short for {length} values"));
         }
+
         match rest {
             Buffers::None => Ok(()),
             Buffers::Values => self.buffer().map(|_| ()),
@@ -277,12 +283,14 @@ impl IpcMessageValidator<'_> {
                 self.body.len()
             )
         };
+
         let start = usize::try_from(offset).map_err(|_| outside())?;
         let end = usize::try_from(length).ok().and_then(|length| start.checked_add(length)).ok_or_else(outside)?;
         let bytes = self.body.get(start..end).ok_or_else(outside)?;
         if !self.compressed || bytes.is_empty() {
             return Ok(bytes.len() as u64);
         }
+
         let (prefix, rest) = bytes.split_first_chunk::<8>().ok_or("a compressed buffer lacks its size prefix")?;
         let size = match i64::from_le_bytes(*prefix) {
             // In Arrow IPC, a size prefix of -1 marks a buffer that is not compressed.
@@ -291,6 +299,7 @@ impl IpcMessageValidator<'_> {
                 u64::try_from(size).map_err(|_| format!("a compressed buffer has an invalid size: {size} bytes"))?
             }
         };
+
         self.decoded_bytes = self.decoded_bytes.saturating_add(size);
         if self.decoded_bytes > DECODED_BYTES_MAX {
             return Err(format!("the batch has more than {DECODED_BYTES_MAX} bytes when decompressed"));

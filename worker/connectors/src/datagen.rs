@@ -44,6 +44,7 @@ pub fn source(
         );
         return Err(Error::new(ErrorCode::Internal, what));
     }
+
     let seed = hash_bytes(&spec.seed.to_le_bytes());
     let columns = physical.fields.iter().zip(&spec.fields);
     let columns = columns.map(|(field, made)| DatagenColumn {
@@ -52,6 +53,7 @@ pub fn source(
         seed: seed ^ hash_bytes(field.name.as_bytes()),
         made: made.clone(),
     });
+
     let rows = DatagenTable { columns: columns.collect(), arrow: physical.to_arrow() };
     Ok(Box::new(GeneratorSource::new(rows, spec.number_of_rows, spec.rows_per_second, place, blobs, clock)?))
 }
@@ -231,6 +233,7 @@ fn times(ty: &DataType, micros: impl Iterator<Item = i128>, nulls: Option<NullBu
         let array = PrimitiveArray::<T>::new(values.into(), nulls);
         Arc::new(if zone { array.with_timezone("UTC") } else { array })
     }
+
     let millis = |us: i128| us.div_euclid(1_000) as i64;
     Some(match ty {
         DataType::Date => {
@@ -311,6 +314,7 @@ fn any(
     let offsets = || OffsetBuffer::from_lengths(std::iter::repeat_n(length as usize, numbers.len()));
     let drawn = || numbers.iter().map(|number| random(seed, *number));
     let bits = || -> Vec<u64> { drawn().collect() };
+
     Ok(match ty {
         DataType::Null => Arc::new(NullArray::new(numbers.len())),
         DataType::Boolean => {
@@ -355,9 +359,11 @@ fn any(
             let Arrow::Map(field, sorted) = ty.to_arrow() else {
                 unreachable!("an SQL MAP always maps to an Arrow map")
             };
+
             let Arrow::Struct(kv) = field.data_type() else {
                 unreachable!("the entries of an Arrow map are always a struct")
             };
+
             let elements = elements();
             let keys = any(key, seed ^ 4, &elements, length, now_ms, None)?;
             let values = any(value, seed ^ 5, &elements, length, now_ms, None)?;

@@ -65,10 +65,12 @@ impl AssignedRows {
                 return Some(taken);
             }
         }
+
         let start = self.next;
         if start >= total {
             return None;
         }
+
         // With parallelism 1 all blocks of row numbers belong to this subtask, so a range may span blocks.
         let block_end = if self.parallelism == 1 { u64::MAX } else { (start / BLOCK + 1) * BLOCK };
         let end = block_end.min(total).min(start.saturating_add(limit));
@@ -85,6 +87,7 @@ impl AssignedRows {
         let mut old: Vec<AssignedRows> =
             blobs.iter().filter(|blob| !blob.is_empty()).map(decode).collect::<Result<_>>()?;
         old.compact_sort_by_key(|share| share.index);
+
         let Some(first) = old.first() else { return Ok(AssignedRows::fresh(place)) };
         let complete = old.len() == first.parallelism as usize
             && old.iter().enumerate().all(|(i, share)| share.index as usize == i && share.origin == first.origin);
@@ -97,14 +100,17 @@ impl AssignedRows {
             );
             return Err(Error::corrupt(what));
         }
+
         let started_ms = old.iter().map(|share| share.started_ms).min().expect("not empty");
         if old.len() == place.parallelism as usize {
             return Ok(AssignedRows { started_ms, ..old.swap_remove(place.index as usize) });
         }
+
         // Find the first block of row numbers that no old subtask has begun. Blocks from there on are reassigned
         // round-robin; earlier remaining rows are listed explicitly.
         let origin = old.iter().map(|share| share.next.div_ceil(BLOCK)).max().expect("not empty");
         let mut left: Vec<Range<u64>> = Vec::new();
+
         for share in &old {
             left.extend(share.left.iter().cloned());
             let mut next = share.next;
@@ -114,6 +120,7 @@ impl AssignedRows {
                 next = end + (share.parallelism as u64 - 1) * BLOCK;
             }
         }
+
         left.compact_sort_by_key(|range| range.start);
         let mine = left.into_iter().skip(place.index as usize).step_by(place.parallelism.max(1) as usize).collect();
         Ok(AssignedRows::dealt(place.index, place.parallelism.max(1), origin, mine, started_ms))
@@ -189,6 +196,7 @@ impl<R: RowGenerator> Source for GeneratorSource<R> {
             }
             Phase::Ended => return Ok(PollResult::End),
         }
+
         let now_ms = (self.clock)();
         let limit = match self.due(now_ms) {
             Ok(limit) => limit,
@@ -198,6 +206,7 @@ impl<R: RowGenerator> Source for GeneratorSource<R> {
             self.phase = Phase::Closed;
             return Ok(PollResult::Closed(0));
         };
+
         self.paced += range.end - range.start;
         let batch = self.rows.make(range, self.share.started_ms, now_ms)?;
         Ok(PollResult::Batch(SourceBatch {

@@ -39,11 +39,13 @@ pub fn adopt(own: &Path, id: u64) -> Result<LogTakeover> {
         Some(_) => return Ok(LogTakeover::Missing),
         None => {}
     }
+
     let Some(Found { directory, job, operator }) = find(own, id)? else { return Ok(LogTakeover::Missing) };
     let failed = || format!("log `{}`", directory.display());
     let Some(lock) = FileLock::take(&directory.join("lock")).unavailable(failed)? else {
         return Ok(LogTakeover::InUse(job));
     };
+
     let parent =
         own.parent().ok_or_else(|| Error::new(ErrorCode::Internal, "the log's directory has no parent directory"))?;
     ef_store::create_directory(parent).unavailable(failed)?;
@@ -51,10 +53,12 @@ pub fn adopt(own: &Path, id: u64) -> Result<LogTakeover> {
         // Without a log the directory has only a lock file, or a log that was never synced.
         std::fs::remove_dir_all(own).unavailable(failed)?;
     }
+
     std::fs::rename(&directory, own).unavailable(failed)?;
     for changed in [Some(parent), directory.parent()].into_iter().flatten() {
         sync_directory(changed).unavailable(failed)?;
     }
+
     drop(lock);
     tracing::info!("the log `{}` was taken over from job {job}", own.display());
     Ok(LogTakeover::Moved { job, operator })

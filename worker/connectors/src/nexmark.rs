@@ -121,6 +121,7 @@ impl RowGenerator for Events {
         self.events.extend(rows.map(|row| event_of(self.table, row)));
         let events = &self.events;
         let mut columns: Vec<ArrayRef> = Vec::with_capacity(self.fields.len());
+
         for field in &self.fields {
             columns.push(match (self.table, field.name.as_str(), &field.ty) {
                 (Some(table), ..) => self.model.column(table, field, events, None)?,
@@ -145,6 +146,7 @@ impl RowGenerator for Events {
                 (None, ..) => return Err(unknown(field)),
             });
         }
+
         let options = arrow_array::RecordBatchOptions::new().with_row_count(Some(events.len()));
         RecordBatch::try_new_with_options(self.arrow.clone(), columns, &options).internal(|| "nexmark batch".to_owned())
     }
@@ -178,6 +180,7 @@ impl NexmarkModel {
         let seed = hash_bytes(&spec.seed.to_le_bytes());
         let words = (0..WORDS as u64).map(|i| letters[below(random(seed ^ 1, i), 27) as usize]).collect();
         let prices = (0..=PRICES).map(|i| 10f64.powf(6.0 * i as f64 / PRICES as f64) * 100.0).collect();
+
         NexmarkModel {
             seed,
             rate: spec.event_rate.max(1),
@@ -200,6 +203,7 @@ impl NexmarkModel {
         if (kind, field.name.as_str()) == (Bid, "url") && self.urls.is_empty() {
             self.urls = (0..CHANNELS + HOT_CHANNELS.len() as u64).map(url).collect();
         }
+
         let model = &*self;
         let draw = |what: u64, event: u64| random(model.seed ^ (what << 8), event);
         Ok(match (kind, field.name.as_str()) {

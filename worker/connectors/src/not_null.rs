@@ -48,6 +48,7 @@ impl Sink for NotNullSink {
         let mut missing = self.columns.iter().filter_map(|(at, name)| Some((name, nulls(*at)?))).peekable();
         let Some((name, _)) = missing.peek() else { return self.sink.write(batch) };
         let error_table = self.sink.rejected().filter(|rejected| rejected.has_table());
+
         if self.nulls == NotNullAction::Fail && error_table.is_none() {
             let message = format!(
                 "column `{name}` of table `{}` is NOT NULL, and a row has NULL for it; with SET \
@@ -56,10 +57,12 @@ impl Sink for NotNullSink {
             );
             return Err(Error::new(ErrorCode::Invalid, message));
         }
+
         let whole = missing.fold(None, |all, (_, nulls)| NullBuffer::union(all.as_ref(), Some(&nulls)));
         let whole = whole
             .map(NullBuffer::into_inner)
             .ok_or_else(|| Error::new(ErrorCode::Internal, "the NOT NULL check found no null mask"))?;
+
         match error_table {
             Some(rejected) => (0..batch.num_rows()).filter(|row| !whole.value(*row)).try_for_each(|row| {
                 let null = self.columns.iter().find(|(at, _)| nulls(*at).is_some_and(|nulls| nulls.is_null(row)));
@@ -69,6 +72,7 @@ impl Sink for NotNullSink {
             })?,
             None => self.dropped += (batch.num_rows() - whole.count_set_bits()) as u64,
         }
+
         let kept = arrow_select::filter::filter_record_batch(batch, &BooleanArray::new(whole, None));
         let kept =
             kept.map_err(|e| Error::new(ErrorCode::Internal, format!("cannot filter out the rows with NULL: {e}")))?;

@@ -96,6 +96,7 @@ pub(super) fn write_value(view: &TypedColumnView<'_>, row: usize, out: &mut Vec<
     if view.is_null(row) {
         return out.extend_from_slice(b"null");
     }
+
     match &view.values {
         TypedValuesView::Null => out.extend_from_slice(b"null"),
         TypedValuesView::Boolean(v) => out.extend_from_slice(if v.value(row) { b"true" } else { b"false" }),

@@ -68,12 +68,14 @@ impl RejectedRows {
             let remedy = "with an 'error.table' the job continues without such rows";
             return Err(Error::invalid(format!("{why}; the row is {}; {remedy}", shown())));
         }
+
         let mut state = lock(&self.state);
         state.count += 1;
         let count = state.count;
         if self.has_table {
             state.waiting.push_back((shortened(raw, RAW_BYTES_MAX), why.to_owned()));
         }
+
         drop(state);
         if count <= LOGGED_ROWS || count.is_power_of_two() {
             let fate = if self.has_table { "goes to the error table" } else { "is dropped" };
@@ -102,6 +104,7 @@ impl RejectedRows {
         if rows == 0 {
             return Ok(None);
         }
+
         let (raw, reasons): (Vec<String>, Vec<String>) = state.waiting.drain(..rows).unzip();
         drop(state);
         let columns: Vec<ArrayRef> = vec![

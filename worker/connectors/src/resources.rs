@@ -19,6 +19,7 @@ pub fn usage() -> Usage {
     if result != 0 {
         return Usage::default();
     }
+
     let seconds = |t: libc::timeval| t.tv_sec as f64 + t.tv_usec as f64 / 1e6;
     // Linux counts ru_maxrss in KiB.
     Usage {
@@ -96,6 +97,7 @@ fn group_memory_bytes(mounted: &Path, membership: &str) -> Option<u64> {
             }
             _ => continue,
         };
+
         // In a container the cgroup path may be the host's, which does not exist here; the mounted root is then the
         // process's cgroup.
         let group = root.join(path.trim_start_matches('/'));

@@ -62,6 +62,7 @@ impl SecretResolver {
                 Err(error) => return Err(failed(error.to_string())),
             }
         }
+
         match std::env::var(&variable) {
             Ok(value) => Ok(value),
             Err(_) => {

@@ -122,6 +122,7 @@ impl Table {
             out.extend_from_slice(format!(" {OP_COLUMN} |").as_bytes());
             rule.extend_from_slice("-----+".as_bytes());
         }
+
         for (i, (field, width)) in self.schema.fields.iter().zip(&self.widths).enumerate() {
             if i > 0 {
                 out.push(b'|');
@@ -130,6 +131,7 @@ impl Table {
             pad(out, field.name.as_bytes(), *width, false);
             rule.extend(std::iter::repeat_n(b'-', width + 2));
         }
+
         out.push(b'\n');
         out.append(&mut rule);
         out.push(b'\n');
@@ -141,6 +143,7 @@ impl RowEncoder for Table {
         if !self.headed {
             self.head(out);
         }
+
         let views = TypedColumnView::all(batch.columns(), &self.schema.fields)?;
         let kinds = if self.changelog { Some(row_kinds(batch)?) } else { None };
         for row in 0..batch.num_rows() {

@@ -70,6 +70,7 @@ pub fn extend<T>(
             count += 1;
         }
     }
+
     // SAFETY: the loop has initialized `count` values after the old ones, within the capacity.
     unsafe { values.set_len(values.len() + count) };
     count
@@ -88,6 +89,7 @@ pub fn number(input: &[u8], (start, end): ValueSpan) -> Option<ShortJsonNumber> 
         let (parsed, parsed_end) = parse_short_number(input, start as usize)?;
         return (parsed_end == end as usize).then_some(parsed);
     };
+
     // The last character goes to the highest byte, so that the unused bytes are leading zeros.
     let digits = (u64::from_le_bytes(*word) ^ (ONES * u64::from(b'0'))) << (64 - 8 * length);
     // The lowest bit of each byte that is no digit. Only a point may be such.
@@ -145,6 +147,7 @@ mod avx2 {
         let all = _mm256_set1_epi8(-1);
         let is = |byte: u8| _mm256_cmpeq_epi8(text, _mm256_set1_epi8(byte as i8));
         let lowest_byte = |bytes| _mm256_andnot_si256(_mm256_slli_epi64::<8>(bytes), bytes);
+
         // A shift by 64 or more gives 0, so an empty or a long value has no bytes.
         let bytes = _mm256_sllv_epi64(all, _mm256_sub_epi64(_mm256_set1_epi64x(64), _mm256_slli_epi64::<3>(lengths)));
         let minus = _mm256_and_si256(is(b'-'), lowest_byte(bytes));
@@ -153,6 +156,7 @@ mod avx2 {
         let point = _mm256_and_si256(is(b'.'), bytes);
         let digits = _mm256_and_si256(_mm256_xor_si256(text, _mm256_set1_epi8(b'0' as i8)), bytes);
         let digits = _mm256_andnot_si256(point, digits);
+
         let faults = [
             _mm256_cmpeq_epi64(bytes, zero),
             _mm256_subs_epu8(digits, _mm256_set1_epi8(9)),
@@ -162,6 +166,7 @@ mod avx2 {
             // A digit after a leading zero.
             _mm256_andnot_si256(point, _mm256_slli_epi64::<8>(_mm256_and_si256(is(b'0'), first))),
         ];
+
         let faults = faults.into_iter().fold(zero, |any, fault| _mm256_or_si256(any, fault));
         let is_positive = _mm256_cmpeq_epi64(minus, zero);
         (_mm256_testz_si256(faults, faults) == 1).then_some(FourNumbers { digits, point, is_positive })

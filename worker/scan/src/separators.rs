@@ -30,6 +30,7 @@ fn scan(input: &[u8], delimiter: u8, wanted: usize, starts: &mut [u32], equal: i
     // The padding is neither a delimiter, nor a quote, nor a line end.
     let mut last = [if delimiter == 0 { 1 } else { 0 }; 64];
     last[..tail.len()].copy_from_slice(tail);
+
     // `in_quotes` has all bits set if the previous block ended inside quotes.
     let mut found = 0;
     let mut in_quotes = 0u64;
@@ -40,6 +41,7 @@ fn scan(input: &[u8], delimiter: u8, wanted: usize, starts: &mut [u32], equal: i
         let mut bits = equal(block, delimiter) & !quoted | equal(block, b'\n');
         let base = 64 * number as u32 + 1;
         let count = bits.count_ones() as usize;
+
         // Writing eight positions, whether there are so many or not, avoids a mispredicted branch for each block.
         for eight in starts[found + 1..found + 65].as_chunks_mut::<8>().0 {
             for start in eight {
@@ -50,6 +52,7 @@ fn scan(input: &[u8], delimiter: u8, wanted: usize, starts: &mut [u32], equal: i
                 break;
             }
         }
+
         found += count;
         if found >= wanted {
             break;

@@ -68,6 +68,7 @@ pub fn parse_short_number(input: &[u8], at: usize) -> Option<(ShortJsonNumber, u
     if count == 0 || count > 18 || (count > 1 && input[start] == b'0') {
         return None;
     }
+
     let mut end = start + count;
     let mut decimals = 0;
     let mut next = input.get(end).copied();
@@ -81,6 +82,7 @@ pub fn parse_short_number(input: &[u8], at: usize) -> Option<(ShortJsonNumber, u
         end += 1 + decimals;
         next = input.get(end).copied();
     }
+
     if matches!(next, Some(b'e' | b'E')) {
         return None;
     }
@@ -121,6 +123,7 @@ fn digits(input: &[u8], mut at: usize) -> (u64, usize) {
         value = value.wrapping_mul(POW10[8]).wrapping_add(eight_digits(digits));
         at += 8;
     }
+
     while let Some(byte @ b'0'..=b'9') = input.get(at) {
         value = value.wrapping_mul(10).wrapping_add((byte - b'0') as u64);
         at += 1;

@@ -35,6 +35,7 @@ impl WorkerDataDir {
         let failed = || format!("cannot use the data directory `{shown}`");
         create_directory(directory).unavailable(failed)?;
         let path = directory.join("lock");
+
         let lock = FileLock::take_at_start(&path).unavailable(failed)?.ok_or_else(|| {
             let message = format!(
                 "another worker uses the data directory `{shown}`: `{}` is locked; give each worker its own \
@@ -43,15 +44,18 @@ impl WorkerDataDir {
             );
             Error::new(ErrorCode::Conflict, message)
         })?;
+
         let work = directory.join("work");
         match std::fs::remove_dir_all(&work) {
             Err(e) if e.kind() != ErrorKind::NotFound => return Err(e).unavailable(failed),
             _ => {}
         }
+
         create_directory(&work).unavailable(failed)?;
         let durable = Some(directory.join("durable"));
         let room = DiskBudget::on(directory, None);
         let state_copies = Some(directory.join("state-copies"));
+
         Ok(WorkerDataDir {
             directory: Some(directory.to_path_buf()),
             work,

@@ -92,6 +92,7 @@ pub(super) async fn deploy(
     if let (None, Some(what)) = (&command.restore, full_disk_notice::startup_notice(&plan)) {
         tracing::info!("{what}");
     }
+
     // Register the input channels before downloading state, because other workers may connect to them long before the
     // download ends.
     let (wiring, registration) = TaskWiring::new(&with, &plan, command.placement.clone()).map_err(nowhere)?;
@@ -99,6 +100,7 @@ pub(super) async fn deploy(
     let modules = tokio::task::spawn_blocking(move || LoadedModules::load(&modules)).await;
     let modules = modules.map_err(|e| nowhere(Error::new(ErrorCode::Internal, format!("deployment: {e}"))))?;
     let scratch = scratch(&with.config.work_dir, &with.id);
+
     let models = match plan.operators.iter().find(|op| op.kind.uses_registry()) {
         Some(op) if !Feature::Learning.is_built() => return Err((op.id, Feature::Learning.missing())),
         Some(op) => Some(
@@ -108,16 +110,19 @@ pub(super) async fn deploy(
         ),
         None => None,
     };
+
     let held = DeploymentResources {
         scratch,
         _registration: registration,
         _modules: modules.map_err(nowhere)?,
         models: models.clone(),
     };
+
     let held = Arc::new(held);
     let transfer = assign_states(command.restore.as_mut(), &plan);
     let mut restored: HashMap<SubtaskId, Vec<DownloadedState>> = HashMap::new();
     let copies = local_copies.clone().zip(command.restore.as_ref().map(|manifest| manifest.epoch));
+
     for (subtask, old) in to_download(&command, &plan, &wiring) {
         let name = format!("restore-{}-{}-{}", subtask.operator, subtask.index, old.index);
         let part = download_boxed(root.clone(), old, held.scratch.path().join(name), copies.clone()).await;
@@ -126,6 +131,7 @@ pub(super) async fn deploy(
             .or_default()
             .push(part.map_err(|e| (subtask.operator, e.or_kind(ErrorKind::StateStore)))?);
     }
+
     local_copies.iter().for_each(|copies| copies.pin(&[]));
     // Opening stores and reading model files blocks, so keep it off the async runtime's threads.
     let build = move || Builder::new(&with, &command, &plan, wiring, held, restored, transfer)?.start_threads();
@@ -238,6 +244,7 @@ impl<'a> Builder<'a> {
         let (metered, stall_reasons, outlets) = Default::default();
         let options = JobConfig::parse(&plan.config).map_err(|e| (OperatorId(0), Error::invalid(e.to_string())))?;
         let retained = options.checkpoints.config(None).retained;
+
         Ok(Builder {
             with,
             command,
@@ -292,6 +299,7 @@ impl<'a> Builder<'a> {
             let hidden = self.values.hidden();
             let name = self.plan.operator(root.operator).map_or("", |op| op.name.as_str());
             let thread = std::thread::Builder::new().name(format!("{name}/{}", root.index));
+
             // The `job` field of this tracing span routes the task's log lines to the job's log.
             let span = tracing::info_span!("task", job = %self.with.id.job, operator = name, subtask = root.index);
             let metrics = self.metered.iter().find(|of| of.subtask == root).map(|of| of.metrics.clone());
@@ -299,6 +307,7 @@ impl<'a> Builder<'a> {
             let first = metrics.clone();
             let priority = self.priority;
             let private_operators = self.list_private_operators();
+
             let run = move || {
                 crate::resources::prioritize_thread(priority);
                 let _inside = span.entered();
@@ -306,6 +315,7 @@ impl<'a> Builder<'a> {
                 let exit = std::panic::catch_unwind(std::panic::AssertUnwindSafe(|| run_on_thread(task, &clock)))
                     .unwrap_or_else(|payload| TaskExit::Failed(root.operator, panicked(payload.as_ref())));
                 drop(held);
+
                 // A send error is ignored: it means that the receiver of task events has already stopped.
                 if let TaskExit::Failed(operator, mut error) = exit {
                     error.message = hidden.hide(&error.message);
@@ -318,6 +328,7 @@ impl<'a> Builder<'a> {
                     let _ = events.blocking_send(TaskToAgentEvent::Failed { operator, error });
                 }
             };
+
             // On error, dropping `started` cancels the tasks that are already running.
             thread.spawn(run).map_err(|e| {
                 (root.operator, Error::new(ErrorCode::Unavailable, format!("cannot start a thread for {name}: {e}")))
@@ -342,6 +353,7 @@ impl<'a> Builder<'a> {
             }
             Task::Gated(Box::new(InputGateTask::new(node, gate, layout, self.with.events.clone())))
         };
+
         let handle = self.wiring.handle(root, std::mem::take(&mut self.outlets));
         Ok((handle, task, subtasks))
     }
@@ -406,6 +418,7 @@ impl<'a> Builder<'a> {
         if Feature::Site.is_built() && self.plan.has_withheld_errors(op.id) {
             metrics.withheld.get_or_init(|| WithheldMessages::new(&op.name));
         }
+
         if CLUSTER && let Some((_, changelog)) = op.kind.sampled() {
             let is_query = matches!(&op.kind, OperatorKind::Sink(sink) if sink.connector == SinkConnector::Stdout);
             let is_previewed = self.with.id.job.is_preview() && matches!(role, OperatorRole::Sink { .. });
@@ -419,6 +432,7 @@ impl<'a> Builder<'a> {
                     .has_images(image_sources.all(|op| op.constraint.tier.is_none_or(|tier| tier == Tier::Cloud)));
             }
         }
+
         self.metered.push(LabelledMetrics { subtask, name: op.name.clone(), role, metrics: metrics.clone() });
         metrics
     }
@@ -448,6 +462,7 @@ impl<'a> Builder<'a> {
             self.wiring.senders(self.with, self.plan, position, subtask.index, targets, &mut self.outlets)
         };
         let mut one = |target| Ok(ExchangeOutput::One(channels(target..target + 1)?.remove(0)));
+
         match &self.plan.edges[position].exchange {
             plan::ExchangeStrategy::Forward => one(subtask.index),
             plan::ExchangeStrategy::Gather => one(0),

@@ -106,6 +106,7 @@ impl WorkerHost {
         let mut shutdown = std::pin::pin!(shutdown);
         let mut is_draining = false;
         let mut leave_by = None;
+
         while leave_by.is_none() || run.session.agents() > 0 {
             let reports = run.waiting_reports();
             let wake_at = run.wake_at();
@@ -121,10 +122,12 @@ impl WorkerHost {
                 permit = reserve_report(reports) => run.report(permit).await,
                 () = at(wake_at) => run.wake().await,
             }
+
             if run.session.is_shut_down() {
                 leave_by.get_or_insert_with(|| Instant::now() + LEAVE);
             }
         }
+
         let left = run.session.agents();
         HAS_STUCK_TASKS.fetch_or(left > 0, Ordering::Relaxed);
         run.goodbye(&mut link).await;
@@ -147,6 +150,7 @@ async fn delete_jobs(durable: Option<PathBuf>, jobs: Vec<String>) {
             }
         }
     };
+
     if let Err(error) = tokio::task::spawn_blocking(delete).await {
         tracing::error!(%error, "the data of cancelled jobs could not be deleted");
     }
@@ -227,6 +231,7 @@ impl<'a> HostLoop<'a> {
             resumable: host.resumable,
             bugs: host.bugs,
         };
+
         let run = HostLoop {
             recovery: LocalRecovery::new(
                 host.home.state_copies.clone(),
@@ -302,6 +307,7 @@ impl<'a> HostLoop<'a> {
                     None
                 }
             };
+
             if let Some(event) = consequence {
                 actions.extend(self.session.step(event, self.clock.steady_ms()));
             }
@@ -448,6 +454,7 @@ impl<'a> HostLoop<'a> {
             let describe = |of: &LabelledMetrics| SubtaskLoad { sample: sample(of), clock_lead_ms, ..of.load(id) };
             lock(&agent.metered).iter().map(describe).collect::<Vec<_>>()
         });
+
         WorkerLoad {
             // Convert CPU seconds to millicores: multiply by a million and divide by the elapsed milliseconds.
             cpu_millis: ((now.0 - then.0).max(0.0) * 1e6 / elapsed_ms) as u32,
@@ -462,6 +469,7 @@ impl<'a> HostLoop<'a> {
         let region = id.region;
         let incarnation = id.incarnation;
         tracing::info!(job = %id.job, region, %incarnation, slots = deploy.slots, "a deployment starts");
+
         let copies = self.recovery.take_over(&id.job, self.clock.steady_ms());
         let clock = Arc::new(DeploymentClock::new(self.agent_context.clock.clone()));
         let task_clock = clock.clone();
@@ -470,6 +478,7 @@ impl<'a> HostLoop<'a> {
         let mut agent = DeploymentAgent::start(id.clone(), context);
         let events = self.events.clone();
         let of = id.clone();
+
         tokio::spawn(async move {
             while let Some(event) = agent.events.recv().await {
                 if events.send((number, of.clone(), Some(event))).await.is_err() {
@@ -479,12 +488,14 @@ impl<'a> HostLoop<'a> {
             // A send error only means that the worker's main loop has already stopped, so it is ignored.
             let _ = events.send((number, of, None)).await;
         });
+
         let commands = agent.commands;
         let metered = agent.metered;
         if let Some(seen) = &self.seen {
             let mut seen = lock(seen);
             seen.insert((id.job.clone(), region), metered.clone());
         }
+
         self.agents.insert(id.clone(), RunningAgent { number, commands, metered, clock });
         self.command(id, AgentCommand::Deploy(deploy))
     }
@@ -514,12 +525,14 @@ impl<'a> HostLoop<'a> {
         if self.agents.get(&deployment).is_none_or(|agent| agent.number != number) {
             return; // Ignore a late event from a job's tasks whose controller has already been removed.
         }
+
         // Log the failure, unless the worker is embedded in a process that shows metrics and failures to the user itself.
         if let Some(rpc::DeploymentReport::Failed { error, .. }) = &event
             && self.seen.is_none()
         {
             tracing::warn!(job = %deployment.job, "{deployment} has failed: {error}");
         }
+
         self.step(match event {
             Some(event) => session::Event::Agent { deployment, event },
             None => session::Event::AgentLost(deployment),
@@ -544,6 +557,7 @@ impl<'a> HostLoop<'a> {
                 }
             }
         };
+
         // A timeout is ignored: the coordinator then detects the shutdown by the missing heartbeats.
         let _ = timeout(GOODBYE, words).await;
         drop(hangup);

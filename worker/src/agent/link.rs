@@ -125,6 +125,7 @@ async fn here(connections: mpsc::Sender<InProcessSession>, events: mpsc::Sender<
         {
             return;
         }
+
         loop {
             let event = tokio::select! {
                 order = orders_rx.recv() => order.map(CoordinatorLinkEvent::Order),
@@ -168,16 +169,19 @@ async fn run(
                 Err(StreamEndReason::Renewed | StreamEndReason::HostGone) => return,
             }
         };
+
         if events.send(CoordinatorLinkEvent::Down { url: url.clone(), reason }).await.is_err() {
             return;
         }
         if welcomed.load(Ordering::Relaxed) {
             backoff = Backoff::default();
         }
+
         let urls = coordinators.urls();
         let next = urls.iter().position(|other| *other == url).map_or(0, |at| (at + 1) % urls.len());
         url = alternative.unwrap_or_else(|| urls[next].clone());
         let pause = backoff.next(urls.len());
+
         // Add jitter: many workers lose their coordinator at once and should not all reconnect at once.
         tokio::time::sleep(pause.mul_f64(random.random_range(0.5..=1.0))).await;
     }
@@ -227,6 +231,7 @@ async fn session(
     let (hangup, mut hung_up) = oneshot::channel();
     let line = ReportStream { reports, welcomed: welcomed.clone(), hangup };
     events.send(CoordinatorLinkEvent::Open(line)).await.map_err(|_| StreamEndReason::HostGone)?;
+
     let silent = |_| StreamEndReason::Broken(format!("the coordinator did not respond for {} s", WELCOME.as_secs()));
     tokio::select! {
         _ = &mut hung_up => Ok(()),

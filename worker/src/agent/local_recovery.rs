@@ -42,6 +42,7 @@ impl LocalRecovery {
         let copies = self.take_over(&job, now_ms);
         let directory = self.work_dir.join(format!("prefetch.{}", self.started));
         let of = job.clone();
+
         // Boxed, because the compiler cannot otherwise prove that a future with streams is `Send`.
         let download: Pin<Box<dyn Future<Output = _> + Send>> = Box::pin(async move {
             let Some(copies) = copies else { return Ok(()) };

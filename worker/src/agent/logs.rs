@@ -82,6 +82,7 @@ impl<S: Subscriber + for<'a> LookupSpan<'a>> Layer<S> for LogBufferLayer {
         if level > Level::INFO {
             return;
         }
+
         let mut text = LogLineVisitor::default();
         event.record(&mut text);
         let of_span = || {
@@ -92,6 +93,7 @@ impl<S: Subscriber + for<'a> LookupSpan<'a>> Layer<S> for LogBufferLayer {
         if level > Level::WARN && job.is_none() {
             return;
         }
+
         let line = LogLine { at_ms: self.clock.wall_ms(), level: level.to_string(), job, message: text.finish() };
         lock(&self.buffer).push(line);
     }

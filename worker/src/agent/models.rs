@@ -48,6 +48,7 @@ impl DeploymentModels {
             |op: &&plan::PlanOperator| (0..op.parallelism).any(|index| is_here(SubtaskId { operator: op.id, index }));
         let operators = plan.operators.iter().filter(|op| op.kind.about().reference().is_some()).filter(runs_here);
         let operators = operators.map(|op| (op.id, op.kind.clone())).collect();
+
         // The job's object store options are meant for its checkpoint location, so use them only if the model registry
         // lies inside that location.
         let options = if command.registry.starts_with(&command.state) {
@@ -57,6 +58,7 @@ impl DeploymentModels {
         };
         let location = command.registry.clone();
         let assignment = command.models.clone();
+
         Box::pin(async move {
             let models = DeploymentModels {
                 registry: ModelRegistry::open(&location, &options?)?,

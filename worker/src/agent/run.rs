@@ -109,6 +109,7 @@ impl DeploymentAgent {
         let tasks = Some(tasks);
         let stage = AgentStage::Idle;
         let leaving = false;
+
         let agent = DeploymentAgent {
             id,
             agent_context,
@@ -120,6 +121,7 @@ impl DeploymentAgent {
             preparing: None,
             leaving,
         };
+
         tokio::spawn(agent.run(commands_rx, tasks_rx).instrument(span));
         AgentHandle { commands, events: events_rx, metered }
     }
@@ -146,6 +148,7 @@ impl DeploymentAgent {
                     }
                 },
             };
+
             for event in out {
                 if self.events.send(event).await.is_err() {
                     break;
@@ -325,6 +328,7 @@ impl DeploymentAgent {
             let state = SubtaskState { index: subtask.index, blob, contents, watermark, ..SubtaskState::default() };
             return Some(DeploymentReport::Acked { epoch, subtask, state });
         };
+
         let task = job.started.iter().find(|started| started.subtasks.contains(&subtask));
         let task = task.map(|task| (task.control.clone(), task.metrics.clone()));
         let metrics = job.metered.iter().find(|of| of.subtask == subtask).map(|of| of.metrics.clone());
@@ -337,6 +341,7 @@ impl DeploymentAgent {
             incarnation: self.id.incarnation,
             epoch,
         };
+
         let upload = tokio::spawn(async move {
             let sequence = staged.sequence;
             let upload = upload_boxed(root.clone(), staged, origin, copies);
@@ -356,9 +361,11 @@ impl DeploymentAgent {
                 }
                 Err(error) => DeploymentReport::Declined { epoch, subtask, reason: error.message, kind: error.kind },
             };
+
             // Send errors are ignored: the receiver of the ack has already stopped.
             let _ = events.send(event).await;
         });
+
         uploads.retain(|(_, upload)| !upload.is_finished());
         uploads.push((epoch, upload.abort_handle()));
         None

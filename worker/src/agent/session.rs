@@ -200,6 +200,7 @@ impl CoordinatorSession {
             Event::Shutdown => self.shut_down(now_ms, &mut out),
             Event::Tick => self.tick(now_ms, &mut out),
         }
+
         let can_move = self.coordinator_drains && self.stream == HandshakeState::Welcomed;
         if self.drain_by_ms.is_some_and(|by_ms| self.deployments.is_empty() || !can_move || now_ms >= by_ms) {
             self.shut_down(now_ms, &mut out);
@@ -320,6 +321,7 @@ impl CoordinatorSession {
         if let CoordinatorMessageBody::Refused(error) = order.body {
             return self.refused(error, now_ms, out);
         }
+
         if order.term < self.term {
             let message = format!(
                 "a command from coordinator term {} is refused, because this worker has seen the newer term {}",
@@ -334,6 +336,7 @@ impl CoordinatorSession {
                 CoordinatorMessageBody::Refused(_) => unreachable!("handled above"),
             });
         }
+
         if order.term > self.term {
             out.push(Action::KeepTerm(order.term));
             self.waiting = Some(order);
@@ -368,11 +371,13 @@ impl CoordinatorSession {
                 self.stream = HandshakeState::Welcomed;
                 self.queue_all_reports();
                 out.push(Action::Welcomed { heartbeat_interval_ms });
+
                 let sites = (deleted_sites, site_connected);
                 if self.sites != sites {
                     self.sites = sites.clone();
                     out.push(Action::Sites { deleted: sites.0, connected: sites.1 });
                 }
+
                 // Do not delete the data of jobs whose tasks are still stopping; the coordinator sends a separate `End`
                 // command for them.
                 ended_jobs.retain(|job| !self.deployments.keys().any(|held| held.job.0 == *job));
@@ -404,14 +409,17 @@ impl CoordinatorSession {
         if self.deployments.contains_key(&id) {
             return; // ignore a duplicate command
         }
+
         let older = self.region(&id);
         if let Some(newest) = older.last().filter(|newest| newest.incarnation > id.incarnation) {
             let message = format!("the request to start the job run {id} is ignored: the newer run {newest} exists");
             return out.push(Action::Warn { job: Some(id.job), message });
         }
+
         for old in older {
             self.cancel_by(AgentCommand::Cancel, &old, now_ms, out);
         }
+
         self.deployments.insert(id.clone(), TrackedDeployment::queued(deploy));
         self.start_if_free(&id.job, now_ms, out);
     }
@@ -469,6 +477,7 @@ impl CoordinatorSession {
             self.queue_report(QueuedReport::Stopped(id.clone()));
             return self.start_if_free(&id.job, now_ms, out);
         }
+
         let started = held.stage == DeploymentStage::Starting && event == rpc::DeploymentReport::Running;
         if let Some(item) = held.event(id, event, now_ms) {
             self.queue_report(item);

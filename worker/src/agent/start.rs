@@ -62,6 +62,7 @@ impl WorkerStartFlags {
             None => config::data_dir(unsafe { libc::geteuid() } == 0, |name| std::env::var_os(name))?,
         };
         let mut kept = StoredIdentity::load(&directory)?;
+
         let reach = CoordinatorFlags {
             role: MemberRole::Worker,
             flag: "--coordinator",
@@ -70,6 +71,7 @@ impl WorkerStartFlags {
             files: self.files.is_some(),
             insecure: self.insecure,
         };
+
         let (urls, token) = reach.check(&kept)?;
         if urls.is_empty() {
             return Err(Error::invalid(
@@ -77,6 +79,7 @@ impl WorkerStartFlags {
                  using the token that `efctl token create --role worker` prints",
             ));
         }
+
         let coordinators = member::CoordinatorList::open(&directory, urls.clone());
         if urls[0].starts_with("http:") {
             let listen = self.data_listen.unwrap_or(SocketAddr::from(([127, 0, 0, 1], 0)));
@@ -86,6 +89,7 @@ impl WorkerStartFlags {
             let worker = self.id.clone().map_or_else(|| home.id(), |id| Ok(WorkerId(id)))?;
             let tier = self.tier.unwrap_or(Tier::Cloud);
             let site = self.site.unwrap_or_default();
+
             return Ok(ResolvedWorkerSetup {
                 home,
                 worker,
@@ -96,6 +100,7 @@ impl WorkerStartFlags {
                 exchange,
             });
         }
+
         let home = WorkerDataDir::open(&directory)?;
         let wall = clock.clone();
         let steady = clock.clone();
@@ -103,6 +108,7 @@ impl WorkerStartFlags {
             wall: Arc::new(move || wall.wall_ms().max(0) as u64),
             steady: Arc::new(move || steady.steady_ms()),
         };
+
         let member = match self.files.clone() {
             Some(files) => {
                 let current = ReloadableCredentials::new(files.read()?)?;
@@ -122,6 +128,7 @@ impl WorkerStartFlags {
                     }
                     None => {}
                 }
+
                 let member = MemberHandle::new(ReloadableCredentials::new(kept.credentials.clone())?);
                 let role = MemberRole::Worker;
                 let name = member::identity(member.current(), MemberRole::Worker)?.name;
@@ -133,6 +140,7 @@ impl WorkerStartFlags {
                 member
             }
         };
+
         let (tier, site) = self.place(&kept)?;
         let listen = match self.data_listen {
             Some(listen) => listen,
@@ -141,6 +149,7 @@ impl WorkerStartFlags {
         let exchange =
             NetworkExchange::start_with(listen, ExchangeTimeouts::default(), Some(member.current().clone()))?;
         let worker = WorkerId(member::identity(member.current(), MemberRole::Worker)?.name);
+
         Ok(ResolvedWorkerSetup {
             home,
             worker,
@@ -167,10 +176,12 @@ impl WorkerStartFlags {
             (None, Some(before)) => before.name.clone(),
             (None, None) => home.id_or(resources::host_name().filter(|name| check_id(name).is_ok()))?.0,
         };
+
         // Reset the stored leader election term: terms are per cluster, and the worker may just have joined a different cluster.
         if token.id != kept.token {
             home.keep_term(0)?;
         }
+
         let newcomer = Enrolment { directory, role: MemberRole::Worker, name: &name, urls, token };
         match newcomer.join(kept, clocks).await {
             // Joining the cluster with the token failed, but the existing certificate may still be valid, so continue

@@ -71,6 +71,7 @@ impl TaskWiring {
             TaskWiring { tasks, placement, gates: BTreeMap::new(), senders: HashMap::new(), debloat_target_ms };
         let mut inbound = HashMap::new();
         let roots: Vec<SubtaskId> = wiring.tasks.tasks.iter().flat_map(plan::PlanTask::subtasks).collect();
+
         for root in roots.into_iter().filter(|root| wiring.placement.is_here(*root)) {
             let (inputs, channels) = wiring.channels(plan, root)?;
             // The tasks of a simulation share a thread, so a send must never block.
@@ -83,6 +84,7 @@ impl TaskWiring {
             wiring.senders.insert(root, gate.sender(0));
             wiring.gates.insert(root, (gate, inputs));
         }
+
         let registration = match with.exchange.as_ref().filter(|_| CLUSTER) {
             Some(exchange) => Some(exchange.register(&with.id, inbound)?),
             None => None,
@@ -169,6 +171,7 @@ impl TaskWiring {
         let edge = &plan.edges[position];
         let from = operator(plan, edge.from)?;
         let to = operator(plan, edge.to)?;
+
         // All channels of this edge share one batch encoder, so that scratch space is needed for only one batch.
         let mut encoders: HashMap<BatchCompression, Arc<Mutex<IpcBatchEncoder>>> = HashMap::new();
         let mut channels = Vec::new();
@@ -180,12 +183,14 @@ impl TaskWiring {
                 channels.push(OutputChannel::Local(self.senders[&task].on_channel(channel)));
                 continue;
             }
+
             let Some(exchange) = with.exchange.as_ref().filter(|_| CLUSTER) else {
                 return Err(Error::new(
                     ErrorCode::Internal,
                     format!("task {task} is placed on worker {worker}, but this worker has no network exchange"),
                 ));
             };
+
             let own = self.placement.peers.get(&self.placement.here).map_or("", String::as_str);
             let compression = exchange::compression(&plan.config, own, self.address(worker)?)?;
             let encoder = match encoders.get(&compression) {
@@ -197,6 +202,7 @@ impl TaskWiring {
                     encoder
                 }
             };
+
             let dial = RemoteChannelTarget {
                 deployment: with.id.clone(),
                 to: task,
@@ -204,6 +210,7 @@ impl TaskWiring {
                 address: self.address(worker)?.to_string(),
                 name: format!("{}/{target} on worker {worker}", to.name),
             };
+
             let remote = exchange.dial(dial, encoder);
             remote.outlet().debloat(self.debloat_target_ms);
             outlets.push(remote.outlet());

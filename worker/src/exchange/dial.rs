@@ -40,10 +40,12 @@ pub(super) async fn run(outlet: Arc<RemoteSendQueue>, peer: Arc<WorkerConnection
         // return. Afterwards that worker may wait for the channel and must be notified.
         () = outlet.cancelled() => return guard.disarm(),
     };
+
     let ended = match connection {
         Ok(connection) => talk(&outlet, connection, open).await,
         Err(error) => Err(ChannelCallError::Unconnected(error)),
     };
+
     match ended {
         Ok(()) if outlet.is_over() => guard.disarm(),
         Ok(()) => guard.fail("the receiving worker ended the gRPC call early"),

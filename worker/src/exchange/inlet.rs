@@ -74,11 +74,13 @@ impl<C: Send> GateInlet for SharedGate<C> {
         if state.closed {
             return Err(GatePushError::Closed);
         }
+
         let queue = &mut state.queues[channel];
         // Refuse a sender only above twice its flow-control credit, because it learns of consumed bytes with a delay.
         if bytes > 0 && queue.bytes > 0 && queue.bytes.saturating_add(bytes) > 2 * self.credit_bytes {
             return Err(GatePushError::Overrun);
         }
+
         if let (
             StreamElement::Watermark(_) | StreamElement::Settled(_),
             Some((last @ (StreamElement::Watermark(_) | StreamElement::Settled(_)), _)),
@@ -87,6 +89,7 @@ impl<C: Send> GateInlet for SharedGate<C> {
             *last = frame;
             return Ok(());
         }
+
         let ends = matches!(frame, StreamElement::End);
         queue.bytes += bytes;
         queue.frames.push_back((frame, bytes));
@@ -131,6 +134,7 @@ impl<C: Send> GateInlet for SharedGate<C> {
             line.reported = line.taken;
             return Poll::Ready(CreditFeedback::Taken(line.taken));
         }
+
         line.waker = Some(context.waker().clone());
         Poll::Pending
     }

@@ -226,6 +226,7 @@ impl<C> GateSender<C> {
             if state.closed {
                 return Err(GateClosed);
             }
+
             let queue = &mut state.queues[self.channel];
             let is_short = || rows == 0 || queue.rows + rows <= queue.debloater.queue_rows(steady_ms());
             if queue.bytes == 0 || queue.bytes + bytes <= self.shared.credit_bytes && is_short() {
@@ -235,6 +236,7 @@ impl<C> GateSender<C> {
                 self.shared.wake_receiver(&mut state);
                 return Ok(());
             }
+
             queue.sender_waits = true;
             let writable = &self.shared.writable[self.channel];
             state = unpoisoned(waits(Counter::Blocked, || writable.wait(state)));
@@ -324,12 +326,14 @@ impl<C> InputGate<C> {
             if let Some(error) = state.failed.take() {
                 return GateInput::Failed(error);
             }
+
             let count = state.queues.len();
             for step in 0..count {
                 let channel = (state.next + step) % count;
                 if blocked(channel) {
                     continue;
                 }
+
                 let queue = &mut state.queues[channel];
                 if let Some((frame, bytes)) = queue.pop_frame() {
                     let waker = queue.taken(bytes, self.shared.credit_bytes);
@@ -337,12 +341,14 @@ impl<C> InputGate<C> {
                         queue.rows = queue.rows.saturating_sub(rows);
                         queue.debloater.record(rows, steady_ms());
                     }
+
                     // Wake a blocked sender only once half its credit is free, rather than at the first free byte, to
                     // reduce context switches.
                     if queue.sender_waits && queue.bytes <= self.shared.credit_bytes / 2 {
                         queue.sender_waits = false;
                         self.shared.writable[channel].notify_one();
                     }
+
                     state.next = (channel + 1) % count;
                     drop(state);
                     if let Some(waker) = waker {
@@ -351,9 +357,11 @@ impl<C> InputGate<C> {
                     return GateInput::Frame(channel, frame);
                 }
             }
+
             if std::mem::take(&mut state.is_woken) || waited {
                 return GateInput::Timeout;
             }
+
             state.receiver_waits = true;
             let waited_for = waits(Counter::Idle, || self.shared.readable.wait_timeout(state, timeout));
             let (guard, result) = unpoisoned(waited_for);

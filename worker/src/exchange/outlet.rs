@@ -113,9 +113,11 @@ impl RemoteSender {
             self.data(batch.slice(0, half), bytes / rows * half)?;
             return self.data(batch.slice(half, rows - half), bytes / rows * (rows - half));
         }
+
         let encoded = lock(&self.encoder).encode(&batch);
         let EncodedBatch { metadata, body } = encoded.map_err(SendError::Failed)?;
         let message_bytes = metadata.len() + body.len();
+
         // Reserve 64 bytes for the message's own fields.
         if message_bytes + 64 > MESSAGE_BYTES_MAX {
             return Err(SendError::Failed(Error::invalid(format!(
@@ -123,6 +125,7 @@ impl RemoteSender {
                  limit is {MESSAGE_BYTES_MAX} bytes"
             ))));
         }
+
         // The in-memory size of a split batch is only an estimate, so count at least its size on the wire against the credit.
         let credit_bytes = bytes.max(body.len()) as u64;
         self.outlet.put_frame(plain(Body::Data(Data { metadata, body, credit_bytes })), credit_bytes, rows)
@@ -175,15 +178,18 @@ impl RemoteSendQueue {
             state.sender_waits = true;
             state = unpoisoned(waits(Counter::Blocked, || self.writable.wait(state)));
         }
+
         state.sent += bytes;
         if bytes > 0 {
             let sent = state.sent;
             state.batches.push_back((sent, rows));
             state.rows += rows;
         }
+
         if matches!(frame.body, Some(Body::End(_))) {
             state.phase = Phase::Ended;
         }
+
         state.queue(frame);
         wake(state);
         Ok(())

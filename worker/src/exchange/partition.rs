@@ -31,6 +31,7 @@ impl KeyGroupPartitioner {
             let owner = owner_of(key_group(*hash, self.max_parallelism), self.parallelism, self.max_parallelism);
             self.rows[owner as usize].push(row as u32);
         }
+
         for (subtask, rows) in self.rows.iter_mut().enumerate() {
             if rows.is_empty() {
                 continue;

@@ -47,6 +47,7 @@ impl WorkerConnectionPool {
         {
             return peer;
         }
+
         let peer = Arc::new(WorkerConnection {
             address: address.to_string(),
             timing: self.timing,
@@ -54,6 +55,7 @@ impl WorkerConnectionPool {
             connection: OnceCell::new(),
             broken: AtomicBool::new(false),
         });
+
         known.insert(address.to_string(), Arc::downgrade(&peer));
         peer
     }
@@ -85,6 +87,7 @@ impl WorkerConnection {
             .http2_keep_alive_interval(keepalive_interval)
             .keep_alive_timeout(keepalive_timeout)
             .keep_alive_while_idle(true);
+
         let mut deadline = std::pin::pin!(tokio::time::sleep(connect));
         let mut pause = PAUSE_MIN;
         let mut reason = "no answer".to_string();
@@ -102,6 +105,7 @@ impl WorkerConnection {
                 () = &mut deadline => break,
             }
         }
+
         let message = format!("cannot connect to {} within {} s: {reason}", self.address, connect.as_secs_f32());
         Err(Error::new(ErrorCode::Unavailable, message))
     }

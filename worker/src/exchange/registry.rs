@@ -84,6 +84,7 @@ impl GateRegistry {
             );
             return Err(Error::new(ErrorCode::Conflict, message));
         }
+
         let gates = gates.into_iter().map(|(task, inbound)| {
             let claimed = vec![false; inbound.channels.len()];
             (task, RegisteredGate { inbound, claimed })
@@ -108,6 +109,7 @@ impl GateRegistry {
             incarnation: Incarnation(open.incarnation),
         };
         let task = SubtaskId { operator: OperatorId(open.operator), index: open.index };
+
         let found = tokio::time::timeout(patience, async {
             loop {
                 let mut changed = std::pin::pin!(self.changed.notified());
@@ -119,6 +121,7 @@ impl GateRegistry {
                 changed.await;
             }
         });
+
         found.await.unwrap_or_else(|_| {
             let waited = patience.as_secs_f32();
             Err(refused(format!("deployment {id} has not started on this worker within {waited} s")))
@@ -142,6 +145,7 @@ impl GateRegistry {
                  deployment, incarnation {newest}"
             ))));
         }
+
         let gate = deployments.get_mut(id)?.get_mut(&task);
         let found = gate.and_then(|gate| {
             let incoming = gate.inbound.channels.get(channel)?.clone()?;
@@ -153,6 +157,7 @@ impl GateRegistry {
                  from another worker"
             ))));
         };
+
         if let Some(caller) = caller.filter(|caller| **caller != incoming.worker) {
             return Some(Err(refused(format!(
                 "channel {channel} of task {task} of deployment {id} expects rows from worker {}, not from \
@@ -160,9 +165,11 @@ impl GateRegistry {
                 incoming.worker
             ))));
         }
+
         if std::mem::replace(claimed, true) {
             return Some(Err(refused(format!("channel {channel} of task {task} of deployment {id} is open already"))));
         }
+
         inlet.open(channel);
         Some(Ok(ClaimedChannel { inlet, channel, incoming }))
     }

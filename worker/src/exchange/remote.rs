@@ -86,6 +86,7 @@ impl NetworkExchange {
         let stop = Arc::new(Notify::new());
         let stopped = stop.clone();
         let incoming = accept(incoming, own.clone().map(|own| (own, AlpnProtocol::Grpc)));
+
         let serving = Server::builder()
             .initial_stream_window_size(STREAM_WINDOW_BYTES)
             .initial_connection_window_size(CONNECTION_WINDOW_BYTES)
@@ -98,12 +99,14 @@ impl NetworkExchange {
             .add_service(service)
             .add_service(sites)
             .serve_with_incoming_shutdown(incoming, async move { stopped.notified().await });
+
         let runtime = Handle::current();
         runtime.spawn(async move {
             if let Err(e) = serving.await {
                 tracing::error!("the server for data exchange between workers at {address} has ended: {}", causes(&e));
             }
         });
+
         Ok(Arc::new(NetworkExchange {
             address,
             registry,
@@ -140,6 +143,7 @@ impl NetworkExchange {
             index: to.index,
             channel: channel as u32,
         };
+
         let outlet = RemoteSendQueue::new(CHANNEL_CREDIT_BYTES);
         let peer = self.peers.get(&address);
         self.runtime.spawn(dial::run(outlet.clone(), peer, open, format!("the channel to {name}")));

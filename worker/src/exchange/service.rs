@@ -93,6 +93,7 @@ impl exchange_server::Exchange for ExchangeService {
                 "the first frame of a call from another worker must be an Open frame",
             ));
         };
+
         let claimed = self.registry.claim(&open, caller.as_ref(), self.timing.deploy).await?;
         let words = CreditStream { inlet: claimed.inlet.clone(), channel: claimed.channel, over: false };
         tokio::spawn(receive(frames, RemoteChannelReader { claimed, over: false }));
@@ -154,6 +155,7 @@ async fn receive(mut frames: Streaming<wire::Frame>, mut channel: RemoteChannelR
             Err(reason) => return channel.fail(ErrorCode::Unavailable, &reason),
         }
     }
+
     // Keep reading until the sender has learned that the receiving task was cancelled and ends the gRPC call. If this
     // side ended the call first, the sender might see only a broken connection.
     while let Ok(Some(_)) = frames.message().await {}

@@ -167,6 +167,7 @@ pub(super) mod library {
                     nodes.push(TreeNode::Leaf(node.weight_value));
                     continue;
                 }
+
                 // Round the split threshold up to an `f32`. For any `f32` input, `input < threshold` keeps its result.
                 let near = node.split_value as f32;
                 let threshold = if f64::from(near) < node.split_value { near.next_up() } else { near };

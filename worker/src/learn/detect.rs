@@ -40,6 +40,7 @@ impl AdwinDetector {
         if self.values > 0 {
             self.squares += before * (value - self.sum / before).powi(2) / (before + 1.0);
         }
+
         (self.values, self.sum) = (self.values + 1, self.sum + value);
         self.buckets.push(value);
         let mut end = self.buckets.len();
@@ -57,6 +58,7 @@ impl AdwinDetector {
             self.sizes[size] -= 2;
             end = oldest + 1;
         }
+
         let has_changed = self.values.is_multiple_of(CLOCK) && self.has_cut(delta);
         if has_changed {
             *self = AdwinDetector::default();
@@ -110,6 +112,7 @@ impl PageHinkley {
         self.mean += (value - self.mean) / self.values;
         self.rise = FADING * self.rise + (value - self.mean) - delta;
         self.fall = FADING * self.fall + (value - self.mean) + delta;
+
         // The running minimum and maximum may start at 0: after the first value the cumulative sums are `-delta` and
         // `delta`, which replace it.
         (self.rise_least, self.fall_most) = (self.rise_least.min(self.rise), self.fall_most.max(self.fall));

@@ -131,6 +131,7 @@ impl SiteSums {
         if values.len() != layouts.iter().map(|layout| layout.length()).sum::<usize>() + extra {
             return Err("they have the wrong length");
         }
+
         let mut leaves = self.trees.iter().flat_map(|tree| &tree.nodes).filter(|node| node.yes == 0);
         if !values.iter().all(|value| (*value as f32).is_finite()) || !leaves.all(|leaf| leaf.value.is_finite()) {
             return Err("they are not finite");
@@ -138,6 +139,7 @@ impl SiteSums {
         if !(1..=learner.window_rows).contains(&self.rows) {
             return Err("they cover more rows than 'window.rows'");
         }
+
         let weight_max = (self.rows + 1) as f64 * learner.positive_weight.max(1.0);
         let are_possible = |layout: MomentLayout| {
             values.split_off(..layout.length()).is_some_and(|it| layout.are_possible(it, weight_max))
@@ -181,6 +183,7 @@ pub fn merge(learner: &LearnerConfig, sites: &[SiteSums], names: &[String], prev
         |(at, layout): (usize, MomentLayout)| layout.merge(values.iter().map(|values| &values[at * layout.length()..]));
     let moments = || layouts(learner, inputs).into_iter().enumerate().map(merged).collect::<Vec<_>>();
     let all_have_label = |label: f64| values.iter().all(|values| values.last() == Some(&label));
+
     let parameters = match learner.algorithm {
         BoostedTrees => return Some(mean_of_trees(learner, sites, inputs, rows)),
         Logistic if all_have_label(0.0) || all_have_label(1.0) => return None,

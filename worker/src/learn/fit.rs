@@ -125,6 +125,7 @@ fn candidates(auto: &LearnerConfig, inputs: usize) -> Vec<(String, LearnerConfig
     if (1..=BAYES_COLUMNS_MAX).contains(&(classes * inputs)) {
         all.push((NaiveBayes.name().into(), LearnerConfig { algorithm: NaiveBayes, scales: false, ..auto.clone() }));
     }
+
     let algorithm = match classes {
         0 => Linear,
         2 => Logistic,
@@ -134,6 +135,7 @@ fn candidates(auto: &LearnerConfig, inputs: usize) -> Vec<(String, LearnerConfig
         let learner = LearnerConfig { algorithm, rate, intercept_rate: rate, clip: 1e12, ..auto.clone() };
         all.push((format!("{}, learning-rate {rate}", algorithm.name()), learner));
     }
+
     for budget in [0.5, 1.0] {
         all.push((
             format!("{}, budget {budget}", BoostedTrees.name()),
@@ -162,6 +164,7 @@ fn losses(learner: &LearnerConfig, file: &[u8], rows: &[f32], inputs: usize) -> 
     if learner.classes.len() == 2 {
         match_base_rate(&mut scores, &labels, &shares);
     }
+
     let loss = |(scores, label): (&[f64], &f64)| match scores {
         [value] => (value - label).abs(),
         probabilities => -probabilities[*label as usize].max(PROBABILITY_MIN).ln(),

@@ -99,6 +99,7 @@ impl ItemGraph {
         if let Some(number) = self.numbers.get(key) {
             return *number;
         }
+
         let most = self.settings.max_items as usize;
         if self.item_count() >= most {
             let rarest: Vec<u32> =
@@ -106,6 +107,7 @@ impl ItemGraph {
             rarest.into_iter().for_each(|number| self.items[number as usize].clicks = 0.0);
             self.fade(1.0);
         }
+
         let number = self.free.pop_first().unwrap_or_else(|| {
             self.items.push(ItemCounts::default());
             self.norms.push(0.0);
@@ -114,6 +116,7 @@ impl ItemGraph {
             self.bytes += ITEM_BYTES;
             self.items.len() as u32 - 1
         });
+
         self.items[number as usize].key = key.into();
         self.numbers.insert(self.items[number as usize].key.clone(), number);
         self.bytes += key.len();
@@ -142,10 +145,12 @@ impl ItemGraph {
         let neighbours = &mut item.neighbours;
         let find = |all: &[(u32, f32)]| all.binary_search_by_key(&other, |(other, _)| *other);
         item.is_dirty = true;
+
         let mut at = match find(neighbours) {
             Ok(at) => return neighbours[at].1 += 1.0,
             Err(at) => at,
         };
+
         if neighbours.len() >= most {
             // The counts with popular items are the most likely to grow again.
             let rank = |(other, count): &(u32, f32)| {
@@ -156,6 +161,7 @@ impl ItemGraph {
             neighbours.retain(|neighbour| rank(neighbour) > *last_dropped);
             at = find(neighbours).unwrap_or_else(|at| at);
         }
+
         if neighbours.len() == neighbours.capacity() {
             let more = neighbours.len().max(4).min(most - neighbours.len());
             neighbours.reserve_exact(more);
@@ -171,11 +177,13 @@ impl ItemGraph {
         if history.contains(&handle) {
             return;
         }
+
         let item = &mut self.items[number as usize];
         self.popular.remove(&item.rank(number));
         (item.clicks, item.is_dirty) = (item.clicks + 1.0, true);
         self.popular.insert(item.rank(number));
         self.norms[number as usize] = item.compute_norm();
+
         let latest = self.latest(history);
         // Reading the lists in order loads them much faster than the searches in them would.
         let cache_lines = latest.iter().flat_map(|other| self.items[*other].neighbours.iter().step_by(8));
@@ -184,6 +192,7 @@ impl ItemGraph {
             self.pair(other, number);
             self.pair(number as usize, other as u32);
         }
+
         history.push(handle);
         history.drain(..history.len().saturating_sub(self.settings.remember as usize));
         self.clicks += 1;

@@ -34,6 +34,7 @@ pub fn learn(clusters: &mut [f64], row: &[f64], rate: f64, scores: &mut [f64]) {
     };
     let cluster = &mut clusters[chosen * length..][..length];
     cluster[0] += 1.0;
+
     let step = rate.max(cluster[0].recip());
     cluster[1..].iter_mut().zip(row).for_each(|(centre, value)| *centre += step * (value - *centre));
 }
@@ -50,6 +51,7 @@ fn merge_closest(clusters: &mut [f64], length: usize, row_distance: f64) -> Opti
     let kept = &mut before[first * length..][..length];
     let freed = &mut freed[..length];
     kept[0] += freed[0];
+
     let step = freed[0] / kept[0];
     kept[1..].iter_mut().zip(&freed[1..]).for_each(|(centre, other)| *centre += step * (other - *centre));
     freed.fill(0.0);
@@ -74,11 +76,13 @@ pub fn write(
         intercepts.push(if cluster[0] > 0.0 { -dot(&centre, &centre) } else { NEVER });
         coefficients.extend(centre.iter().map(|centre| 2.0 * centre));
     }
+
     let row = writer.current();
     writer.classifier(&coefficients, &intercepts, labels, None);
     if !has_distance {
         return writer.file();
     }
+
     writer.look_up(&Vec::from_iter(coefficients.iter().map(|doubled| doubled / 2.0)), inputs);
     writer.combine("Sub", &row);
     writer.norm(inputs, 1.0);

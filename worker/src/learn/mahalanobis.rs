@@ -47,6 +47,7 @@ pub fn learn(baseline: &mut [f64], row: &[f64], rows: f64, deviations: &mut [f64
         cholesky::multiply(triangle, row.len());
         (0..row.len()).for_each(|at| triangle[cholesky::diagonal(at)] /= 1.0 + RIDGE);
     }
+
     let share = rows.recip();
     for (at, (mean, value)) in means.iter_mut().zip(row).enumerate() {
         deviations[at] = value - *mean;
@@ -65,6 +66,7 @@ pub fn score(baseline: &[f64], row: &[f64], terms: &mut [f64]) -> (f64, usize) {
     fn short<const N: usize>(baseline: &[f64], row: &[f64]) -> (f64, usize) {
         distance(&baseline[..length(N)], &row[..N], &mut [0.0; N])
     }
+
     match row.len() {
         2 => short::<2>(baseline, row),
         3 => short::<3>(baseline, row),
@@ -97,17 +99,20 @@ pub fn write(mut writer: OnnxGraphWriter, baseline: &[f64], names: &[String], th
     let (means, factor) = baseline[1..].split_at(inputs);
     let mut covariance = factor.to_vec();
     cholesky::multiply(&mut covariance, inputs);
+
     let deviations: Vec<f64> = (0..inputs).map(|at| covariance[cholesky::diagonal(at)].sqrt()).collect();
     let mut transposed = vec![0.0; inputs * inputs];
     for (at, column) in transposed.chunks_exact_mut(inputs).enumerate() {
         column[at] = deviations[at];
         cholesky::forward(factor, column);
     }
+
     let whitening: Vec<f64> = (0..inputs * inputs).map(|at| transposed[at % inputs * inputs + at / inputs]).collect();
     writer.scale(means.iter().copied(), deviations.iter().map(|deviation| deviation.recip().min(1e30)));
     let standardized = writer.current();
     let zeros = vec![0.0; inputs];
     writer.linear(&whitening, &zeros);
+
     let whitened = writer.current();
     writer.norm(inputs, 1.0 / inputs as f64);
     writer.declare_anomaly_score(threshold);

@@ -256,14 +256,17 @@ impl OnlineLearner {
             }
             return;
         }
+
         if self.learner.scales {
             let (means, variances) = parameters[1..head].split_at_mut(self.inputs);
             add_moments(means, variances, row, rows);
         }
+
         self.scale(parameters, row);
         let own = &mut parameters[head..];
         let row = &self.scaled;
         let learner = &self.learner;
+
         match learner.algorithm {
             LearningAlgorithm::Linear => sgd::learn_number(learner, own, row, label),
             LearningAlgorithm::Logistic => sgd::learn_flag(learner, own, row, label),
@@ -280,6 +283,7 @@ impl OnlineLearner {
         if !parameters.iter().all(|value| (*value as f32).is_finite() || self.learner.anomalies.is_some()) {
             return None;
         }
+
         let inputs = self.inputs;
         let labels = labels(&self.learner);
         let mut writer = OnnxGraphWriter::new(self.learner.algorithm.name(), inputs);
@@ -291,6 +295,7 @@ impl OnlineLearner {
             };
             writer.scale(means.iter().copied(), (0..inputs).map(compute_scale));
         }
+
         let own = &parameters[self.head()..];
         Some(match self.learner.algorithm {
             LearningAlgorithm::Linear => {

@@ -32,6 +32,7 @@ impl MomentLayout {
         if total <= 0.0 {
             return moments;
         }
+
         moments[0] = total;
         let (means, products) = moments[1..].split_at_mut(self.columns());
         // The second pass corrects the rounding of the first, so that a constant column has no variance.
@@ -46,6 +47,7 @@ impl MomentLayout {
             }
             means.iter_mut().zip(shifts).for_each(|(mean, shift)| *mean += shift / total);
         }
+
         for (weight, row) in rows {
             let deviations: Vec<f64> = row.as_ref().iter().zip(&*means).map(|(value, mean)| value - mean).collect();
             for (at, deviation) in deviations.iter().enumerate() {

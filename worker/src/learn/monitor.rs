@@ -146,6 +146,7 @@ impl Monitor {
                     range
                 }
             };
+
             for (has_outlier, value) in has_outlier.iter_mut().zip(values) {
                 *has_outlier |= !range.contains(value);
             }

@@ -56,6 +56,7 @@ pub fn sums(learner: &LearnerConfig, rows: &[f32], inputs: usize, base: &[f64]) 
     if learner.algorithm == LearningAlgorithm::Linear {
         return with_scaler(weighted.of_rows(rows.clone().map(|row| (1.0, widened(row)))));
     }
+
     let sums_at = |parameters: &[f64]| {
         let margins: Vec<f64> = rows.clone().map(|row| margin(parameters, row)).collect();
         with_scaler(weighted.of_rows(rows.clone().zip(&margins).map(|(row, margin)| {
@@ -67,10 +68,12 @@ pub fn sums(learner: &LearnerConfig, rows: &[f32], inputs: usize, base: &[f64]) 
             (curvature * weight(learner, label), row)
         })))
     };
+
     let loss = |row: &[f32]| (margin(base, row) * if row[inputs] == 1.0 { -1.0 } else { 1.0 }).exp().ln_1p();
     if base.len() == 2 + 3 * inputs && mean(&loss) <= LOSS_MAX {
         return sums_at(base);
     }
+
     let mut own = [scaler.clone(), vec![0.0; 1 + inputs]].concat();
     for _ in 0..LOCAL_STEPS_MAX {
         let next = solve(learner, &[&sums_at(&own)], inputs, &own);
@@ -90,6 +93,7 @@ pub fn solve(learner: &LearnerConfig, sites: &[&[f64]], inputs: usize, previous:
     let scaler = scaler.merge(sites.iter().copied());
     let total = weighted[0];
     let (means, products) = weighted[1..].split_at(inputs + 1);
+
     // The columns are a constant, the inputs and the target. These are their scales, and their weighted means after scaling.
     let scales: Vec<f64> =
         [0.0].into_iter().chain(scaler[1 + inputs..].iter().copied().map(scale)).chain([1.0]).collect();
@@ -105,6 +109,7 @@ pub fn solve(learner: &LearnerConfig, sites: &[&[f64]], inputs: usize, previous:
         // The intercept of a linear regression has the unit of the label, so it is not pulled to 0.
         hessian[cholesky::diagonal(at)] += if at > 0 || is_logistic { learner.l2.max(JITTER * total) } else { 0.0 };
     }
+
     let mut line: Vec<f64> = (0..=inputs).map(|column| product(inputs + 1, column)).collect();
     cholesky::factor(&mut hessian, inputs + 1);
     cholesky::forward(&hessian, &mut line);

@@ -105,12 +105,14 @@ impl PublishTrigger {
         } else if let place @ ..SAMPLE_ROWS = hash_u64(self.rows) % self.fresh {
             self.sample[place as usize * row.len()..][..row.len()].copy_from_slice(row);
         }
+
         if let Some(loss) = loss.filter(|loss| loss.is_finite()) {
             (self.loss_sum, self.losses) = (self.loss_sum + loss, self.losses + 1);
             if publish.on_loss && self.adwin.update(loss, AdwinDetector::DELTA) {
                 self.note("its loss has changed".into());
             }
         }
+
         if publish.on_drift && !self.profile.is_empty() && self.change.is_empty() {
             self.measure_drift(row);
         }
@@ -122,14 +124,17 @@ impl PublishTrigger {
             // A profile leaves out missing values.
             bins[profile::bin(feature, *value)] += f64::from(!value.is_nan());
         }
+
         self.binned_rows += 1.0;
         if self.binned_rows < DRIFT_ROWS {
             return;
         }
+
         let mut inputs = self.binned.chunks_exact(BINS_MAX).zip(&self.profile);
         if let Some((_, feature)) = inputs.find(|(bins, feature)| psi(bins, &feature.shares) > Some(DRIFT_PSI)) {
             self.note(format!("`{}` has drifted", feature.name));
         }
+
         self.binned.clear();
         self.binned_rows = 0.0;
     }
@@ -175,6 +180,7 @@ impl PublishTrigger {
         let loss = (self.losses > 0).then(|| self.loss_sum / self.losses as f64);
         let rows = self.rows;
         let adwin = std::mem::take(&mut self.adwin);
+
         *self = PublishTrigger {
             rows,
             adwin,

@@ -38,9 +38,11 @@ impl TrainingWindow {
             let all = self.ordered();
             *self = TrainingWindow { values: all[all.len().saturating_sub(most)..].to_vec(), oldest: 0 };
         }
+
         if self.values.len() < most {
             return self.values.extend(values);
         }
+
         self.values[self.oldest as usize..][..length].iter_mut().zip(values).for_each(|(old, new)| *old = new);
         self.oldest = (self.oldest + length as u64) % most as u64;
     }
@@ -122,6 +124,7 @@ impl EventTimeWindow {
             lowest.push(priority);
             kept.push(at);
         }
+
         let times = kept.iter().rev().map(|at| self.times[*at]).collect();
         let values = kept.iter().rev().flat_map(|at| self.row(*at)).copied().collect();
         *self = EventTimeWindow { times, values, compacted: kept.len() as u64 };
@@ -134,6 +137,7 @@ impl EventTimeWindow {
         self.ranked(learner, end_ms).for_each(|(priority, class, at)| classes[class].push((priority, at)));
         let most = learner.window_rows as usize;
         let counts = classes.each_ref().map(Vec::len);
+
         let rates = [0, 1].map(|class| {
             let rows = &mut classes[class];
             let quota = most.saturating_sub(counts[1 - class]).max(most / 2).max(1);
@@ -142,6 +146,7 @@ impl EventTimeWindow {
             rows.truncate(quota);
             rate
         });
+
         let mut rows = classes.concat();
         rows.sort_unstable_by_key(|(priority, at)| (self.times[*at], *priority));
         let values = rows.iter().flat_map(|(_, at)| self.row(*at)).copied().collect();

@@ -134,6 +134,7 @@ impl ModelGeneration {
             let served = assignment.of(reference).ok_or_else(missing)?;
             let mut loaded = LoadedVersions::default();
             loaded.served.clone_from(served);
+
             match (kind, &served.champion) {
                 (OperatorKind::Score(score), Some(champion)) => {
                     let load = |version| runner(registry, &reference.model, &score.model, version);
@@ -177,6 +178,7 @@ async fn runner(
     if let Some(runner) = shared::find(&model) {
         return Ok(runner);
     }
+
     let load = async {
         let turn = FETCHING.acquire().await.expect("it is never closed");
         let file = registry.file(&version.sha256).await.map_err(|error| match error.code {
@@ -185,6 +187,7 @@ async fn runner(
             )),
             _ => error,
         })?;
+
         let (answer, answered) = oneshot::channel();
         let work = move || {
             let load = || trial::check(Some(&model), &file).and_then(|_| ModelRunner::of_version(&model, &file));
@@ -192,10 +195,12 @@ async fn runner(
             let _ = answer.send(shared::find_or(&model, load));
             drop((file, turn));
         };
+
         let gone = || Error::new(ErrorCode::Unavailable, "the thread that loads models does not accept work");
         LOADER.try_send(Box::new(work)).map_err(|_| gone())?;
         answered.await.map_err(|_| gone())?
     };
+
     load.await.map_err(|error: Error| {
         error
             .with_message(format!("version {} of `{name}`: {error}", version.number))

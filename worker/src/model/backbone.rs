@@ -44,6 +44,7 @@ impl PatchBackbone {
         if is_tflite(&file) {
             return Err("is a TensorFlow Lite model; accepted as a backbone: ONNX".into());
         }
+
         let settings = PatchMemorySettings::parse(&spec.name, &spec.steps).map_err(|error| error.message)?;
         let steps = ModelSteps::parse(&spec.name, &spec.steps).map_err(|error| error.message)?;
         let file = super::tensor_names::rename_reserved_tensors(&file)?;
@@ -57,6 +58,7 @@ impl PatchBackbone {
                 "has the outputs {shapes:?}; accepted as a backbone: one output [1, features, rows, columns]"
             ));
         };
+
         for (option, count, most) in [
             ("sample.vectors", settings.sample_vectors, SAMPLE_VALUES_MAX / length),
             ("memory.vectors", settings.memory_vectors.min(settings.sample_vectors), DISTANCES_MAX / (rows * columns)),
@@ -67,6 +69,7 @@ impl PatchBackbone {
                 ));
             }
         }
+
         let mut steps = spec.steps.clone();
         steps.retain(|name, _| GRAPH_OPTIONS.iter().any(|option| option.name == name));
         Ok(PatchBackbone { model, settings, length, rows, columns, file, output: graph.outputs[0].clone(), steps })
@@ -97,6 +100,7 @@ impl PatchBackbone {
         let mut written = Vec::new();
         let mut rest = 0..self.file.len();
         let mut graph = Vec::new();
+
         // The bytes are copied, because decoding would drop the fields that EdgeFlow does not read.
         while let (start, Some(field)) = (rest.start, wire::next_field(&self.file, &mut rest)?) {
             let (GRAPH, Some(mut inner)) = (field.number, field.content) else {
@@ -107,6 +111,7 @@ impl PatchBackbone {
                 graph.extend_from_slice(&self.file[start..if field.number == OUTPUT { start } else { inner.start }]);
             }
         }
+
         graph.extend(self.search(memory).encode_to_vec());
         encode_varint(GRAPH << 3 | 2, &mut written);
         encode_varint(graph.len() as u64, &mut written);
@@ -127,6 +132,7 @@ impl PatchBackbone {
             let dims = shape.iter().map(|length| *length as i64).collect();
             OnnxInitializer { name: own(name), dims, data_type: FLOAT, float_data, ..Default::default() }
         };
+
         let shape = |name: &str, shape: &[usize]| {
             let int64_data = shape.iter().map(|length| *length as i64).collect();
             OnnxInitializer {
@@ -137,6 +143,7 @@ impl PatchBackbone {
                 ..Default::default()
             }
         };
+
         let negated_square = |vector: &[f32]| -vector.iter().map(|value| value * value).sum::<f32>();
         let initializer = vec![
             floats(
@@ -153,6 +160,7 @@ impl PatchBackbone {
             shape("row_shape", &[1, 1, patches]),
             shape("one_shape", &[1, 1]),
         ];
+
         let steps: [(&str, &[&str], &str); 18] = [
             ("Cast", &["features"], "floats"),
             ("Reshape", &["floats", "flat_shape"], "flat"),
@@ -173,6 +181,7 @@ impl PatchBackbone {
             ("Gather", &["xs", "patch"], "x"),
             ("Gather", &["ys", "patch"], "y"),
         ];
+
         let node = |(op_type, inputs, output): (&str, &[&str], &str)| OnnxNode {
             name: format!("patch_memory/{op_type}_{output}"),
             op_type: op_type.into(),
@@ -185,6 +194,7 @@ impl PatchBackbone {
             },
             ..Default::default()
         };
+
         let output = |name: &str| {
             let shape = Some(OnnxShape { dim: vec![OnnxDimension { value: Some(1), name: None }; 2] });
             OnnxValueInfo {
@@ -192,6 +202,7 @@ impl PatchBackbone {
                 r#type: Some(OnnxType { tensor: Some(TensorType { elem_type: FLOAT, shape }) }),
             }
         };
+
         OnnxGraph {
             node: steps.map(node).into(),
             initializer,

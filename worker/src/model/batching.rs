@@ -50,6 +50,7 @@ impl BatchPlan {
         if rows_max <= 1 || graph.mixes_rows {
             return vec![self];
         }
+
         let compile = |size: Option<usize>| {
             let (plan, _) = graph.plan(size, shapes).ok()?;
             Some(BatchPlan { plan, rows_max: size.unwrap_or(rows_max).min(rows_max), size })
@@ -59,6 +60,7 @@ impl BatchPlan {
         let takes_full_batch = |any: &BatchPlan| {
             graph.sample_rows(shapes, &vec![0; any.rows_max]).is_ok_and(|zeros| any.plan.run(zeros, true).is_ok())
         };
+
         if (graph.is_interpreted() || (is_large || graph.is_shared_library) && fixed.is_none())
             && let Some(mut any) = compile(None).filter(agrees)
         {
@@ -73,10 +75,12 @@ impl BatchPlan {
                 }
             }
         }
+
         if let Some(size) = fixed {
             let full = BatchPlan { plan: self.plan.clone(), rows_max: size.min(rows_max), size: fixed };
             return vec![if size > 1 && agrees(&full) { full } else { self }];
         }
+
         let small = compile(Some(rows_max.min(SMALL_BATCH_ROWS))).filter(agrees);
         let full = (small.is_some() && rows_max > SMALL_BATCH_ROWS).then(|| compile(Some(rows_max))).flatten();
         [Some(self), small, full].into_iter().flatten().collect()
@@ -107,6 +111,7 @@ impl BatchPlan {
             };
             outputs.iter().map(output).collect()
         };
+
         let count = SAMPLE_ROWS.min(batch.rows_max);
         // A graph may reject made-up values, for example as indexes. Then only the row of zeros remains.
         for rows in [Vec::from_iter(1..=count), vec![0; count]] {

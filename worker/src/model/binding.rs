@@ -35,6 +35,7 @@ pub fn bind(
         });
         all.collect::<Vec<_>>().join(", ")
     };
+
     let by_name = |name: &str| ModelOutputBinding::named(name, names);
     let bounds: Vec<ModelOutputBinding> = if let Some(option) = option {
         let wanted: Vec<&str> = option.split(',').map(str::trim).collect();
@@ -64,6 +65,7 @@ pub fn bind(
                 (output, column) = (output + 1, 0);
             }
         }
+
         // Refuse to guess: the first of several scores is often not the one that the column means.
         if let (1, Some(field)) = (column, outputs.fields.last()) {
             let name = &names[output];
@@ -75,6 +77,7 @@ pub fn bind(
                 listed()
             ));
         }
+
         for (field, bound) in outputs.fields.iter().zip(&bounds) {
             if by_name(&field.name).is_some_and(|named| named.output != bound.output) {
                 return Err(format!(
@@ -87,11 +90,13 @@ pub fn bind(
         }
         bounds
     };
+
     for (field, bound) in outputs.fields.iter().zip(&bounds) {
         let ty = found[bound.output].kind();
         if found[bound.output].shape.first() != Some(&1) {
             return Err(format!("output `{}` does not have one row for each row of the input", names[bound.output]));
         }
+
         let item = if let DataType::Array(item) = &field.ty { item } else { &field.ty };
         let accepted: &[DataType] = if ty.is_float() {
             &[DataType::Float32, DataType::Float64]
@@ -102,6 +107,7 @@ pub fn bind(
         } else {
             &[DataType::Int64, DataType::Int32]
         };
+
         let array = matches!(field.ty, DataType::Array(_));
         let columns = width(bound.output);
         let fits = if array {
@@ -110,6 +116,7 @@ pub fn bind(
             bound.column.map_or(columns == 1, |column| column < columns)
         };
         let is_flag = field.ty == DataType::Boolean && ty.is_number();
+
         if !fits || !(accepted.contains(item) || is_flag) {
             let names: Vec<String> = accepted.iter().map(DataType::to_string).collect();
             let names = names.join(" or ");
@@ -209,10 +216,12 @@ impl OutputColumnBuilder {
                 None => out.extend_from_slice(&values[..rows * width]),
             }
         }
+
         let width = tensor.width();
         if bound.column.is_some_and(|column| column >= width) {
             return None;
         }
+
         match (&mut self.values, &tensor.values) {
             (TensorValues::Text(out), TensorValues::Text(values)) => take(values, width, bound, rows, out),
             (TensorValues::Float32(out), values) => take(&values.float32()?, width, bound, rows, out),
@@ -246,6 +255,7 @@ impl OutputColumnBuilder {
             }
             Arc::new(builder.finish())
         }
+
         fn of<T: ArrowPrimitiveType>(
             values: Vec<T::Native>,
             array: bool,
@@ -258,6 +268,7 @@ impl OutputColumnBuilder {
                 Arc::new(PrimitiveArray::<T>::new(values.into(), valid))
             }
         }
+
         match self.values {
             // A score of NaN is neither true nor false.
             TensorValues::Float64(values) if self.is_flag => {

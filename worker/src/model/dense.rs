@@ -112,6 +112,7 @@ impl DenseNetwork {
         let mut widths = Vec::from_iter(columns);
         let mut last = None;
         let mut weights = 0;
+
         for node in nodes {
             let ([input, ..], [output]) = (&node.input[..], &node.output[..]) else { break };
             if last.is_some_and(|last| last != input || !(context.is_read_once)(input)) {
@@ -125,6 +126,7 @@ impl DenseNetwork {
             layers.push(layer);
             last = Some(output);
         }
+
         let [inputs, .., outputs] = widths[..] else { return None };
         Some(DenseNetwork { layers, inputs, outputs, widest: widths.into_iter().max()?, weights })
     }
@@ -156,6 +158,7 @@ impl DenseNetwork {
             for (at, row) in block.chunks_exact(self.inputs).enumerate() {
                 from.iter_mut().zip(row).for_each(|(simd, value)| simd[at] = *value);
             }
+
             let mut width = self.inputs;
             for layer in &self.layers {
                 if let Layer::Dense { inputs, weights, biases } = layer {
@@ -164,6 +167,7 @@ impl DenseNetwork {
                 }
                 change(layer, &mut from[..width]);
             }
+
             for (at, row) in out.chunks_exact_mut(self.outputs).enumerate() {
                 row.iter_mut().zip(&from).for_each(|(value, simd)| *value = simd[at]);
             }

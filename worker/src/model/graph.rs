@@ -126,6 +126,7 @@ impl ModelGraph {
         let model = onnx::OnnxModel::decode(bytes).map_err(|_| outline::DAMAGED)?;
         let graph = model.graph.as_ref().ok_or(NO_GRAPH)?;
         refuse(graph)?;
+
         let inputs = inputs(graph)?;
         let is_sequence = |input: &ModelGraphInput| input.shape.as_ref().is_some_and(|shape| shape.len() > 2);
         let (interprets, fuses, prefers_tract) = match choice {
@@ -138,6 +139,7 @@ impl ModelGraph {
             #[cfg(all(test, feature = "onnx"))]
             EngineChoice::Tract => (false, false, true),
         };
+
         let narrow =
             inputs.iter().find(|input| input.kind != input.declared).map(|input| format!("input {}", input.shown()));
         let unsupported = GraphInterpreter::unsupported(graph).or(narrow);
@@ -253,6 +255,7 @@ impl ModelGraph {
             let count =
                 value_count_within(&shape, values_left).map_err(|error| format!("input {} {error}", input.shown()))?;
             values_left -= count;
+
             let width = count / rows.len();
             let value = |at: usize| match (rows[at / width], at % width) {
                 (row, column) if input.kind.is_float() => {
@@ -260,6 +263,7 @@ impl ModelGraph {
                 }
                 (row, column) => (row * (column + 1) % 2) as f64,
             };
+
             match input.kind {
                 TensorElementType::Other(_) => {
                     Err(format!("input {} has an unsupported type; export it as 32-bit floats", input.shown()))
@@ -340,6 +344,7 @@ pub fn refuse(graph: &onnx::OnnxGraph) -> std::result::Result<(), String> {
         if let Some((_, instead)) = REFUSED.iter().find(|(name, _)| *name == op) {
             return Err(format!("{} is not supported; {instead}{OTHER_RUNTIME}", node.shown()));
         }
+
         if op == "Softmax" {
             let quantised = |neighbour: &onnx::OnnxNode| match neighbour.op_type.as_str() {
                 "DequantizeLinear" => neighbour.output.iter().any(|name| node.input.contains(name)),
@@ -353,6 +358,7 @@ pub fn refuse(graph: &onnx::OnnxGraph) -> std::result::Result<(), String> {
                 ));
             }
         }
+
         for attribute in &node.attribute {
             attribute.g.iter().chain(&attribute.graphs).try_for_each(refuse)?;
         }

@@ -205,6 +205,7 @@ fn map_files<T: Send + Sync>(
             results[row].get_or_init(|| work(images.value(row)));
         }
     };
+
     std::thread::scope(|scope| {
         for _ in 1..cores().min(images.len() - images.null_count()) {
             // If no thread can be started, this one does all the work.

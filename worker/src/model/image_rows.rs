@@ -43,6 +43,7 @@ impl ImageScorer {
                 found.into_iter().map(|objects| objects?.map_err(|error| errors.push(error)).ok()).collect();
             return Ok((vec![detections_column(&found)], errors));
         };
+
         let row = |image: &ef_vision::RgbImage<'_>| {
             let tensors = self.model.outputs(image)?;
             let cell = |(ty, bound): (&DataType, &ModelOutputBinding)| {
@@ -55,6 +56,7 @@ impl ImageScorer {
             let cells = outputs.iter().zip(bounds).map(cell).collect::<Option<Vec<ArrayRef>>>();
             cells.ok_or_else(|| "an output does not have the shape that it had in the test run".to_string())
         };
+
         let rows =
             self.model.map_images(images, row).into_iter().map(|row| row?.map_err(|error| errors.push(error)).ok());
         let rows: Vec<Option<Vec<ArrayRef>>> = rows.collect();

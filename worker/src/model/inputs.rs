@@ -49,6 +49,7 @@ impl ModelInputLayout {
         let named = if ports.len() == fields.len() { by_name(ports, fields)? } else { None };
         let mut inputs = Vec::new();
         let mut next = 0;
+
         for (at, port) in ports.iter().enumerate() {
             // An input of unknown width takes the columns that the inputs after it leave.
             let open =
@@ -59,6 +60,7 @@ impl ModelInputLayout {
             inputs.push(BoundInput { port: port.clone(), columns: open.start..open.start + count, shape });
             next += count;
         }
+
         if next != fields.len() {
             return Err(misfit(ports, fields, array_shape));
         }
@@ -94,10 +96,12 @@ impl ModelInputLayout {
             if column.as_list_opt::<i32>().is_none() {
                 continue;
             }
+
             let fits = |row: usize| {
                 if valid.as_ref().is_some_and(|valid| valid.is_null(row)) {
                     return false;
                 }
+
                 let is_regular = arrays::shape(column, row, &mut found);
                 // [16, 3] and [3, 16] have the same size, so only a flat array is reshaped.
                 let fits = is_regular && (found == *shape || found == [width]);
@@ -148,6 +152,7 @@ impl ModelInputLayout {
                 let strings = rows.iter().flat_map(|row| args.iter().map(move |arg| string(arg, *row)));
                 return Tensor::new(shape, TensorValues::Text(strings.collect()));
             }
+
             // Nearly all graphs take 32-bit floats, which therefore get no intermediate copy.
             if port.kind == TensorElementType::Float32 {
                 let values = row_major(&args[0], converted, rows, width, |value| value as f32);
@@ -193,9 +198,11 @@ fn by_name(ports: &[ModelGraphInput], fields: &[Field]) -> std::result::Result<O
         let similar = || (0..names.len()).find(|column| names[*column] == name && !found.contains(&Some(*column)));
         found[at] = found[at].or_else(similar);
     }
+
     if found.iter().enumerate().all(|(at, column)| column.is_none_or(|column| column == at)) {
         return Ok(None);
     }
+
     let left: Vec<usize> = (0..fields.len()).filter(|column| !found.contains(&Some(*column))).collect();
     if left.len() > 1 || left.len() != found.iter().filter(|column| column.is_none()).count() {
         let names: Vec<String> = ports.iter().map(|port| format!("`{}`", port.name)).collect();
@@ -215,6 +222,7 @@ fn fit(port: &ModelGraphInput, fields: &[Field], array_shape: Option<&[usize]>) 
         DataType::Decimal { .. } => false,
         _ => ty.is_numeric() && port.kind.is_number(),
     };
+
     if let (depth @ 1.., item) = arrays::depth(&fields.first()?.ty) {
         let axes = port.shape.as_ref().map(|shape| shape.get(1..).unwrap_or_default());
         let shape: Vec<usize> = match array_shape {
@@ -224,6 +232,7 @@ fn fit(port: &ModelGraphInput, fields: &[Field], array_shape: Option<&[usize]>) 
         let has_axes = !shape.is_empty() && [1, shape.len()].contains(&depth);
         return (has_axes && item.is_numeric() && fits(item)).then_some((1, shape));
     }
+
     let (count, shape) = match port.shape.as_deref() {
         Some([_]) => (1, Vec::new()),
         Some([_, Some(width)]) => (*width, vec![*width]),
@@ -256,6 +265,7 @@ fn misfit(ports: &[ModelGraphInput], fields: &[Field], array_shape: Option<&[usi
             )
         }
     };
+
     let ports: Vec<String> = ports.iter().map(ModelGraphInput::shown).collect();
     let columns: Vec<String> = fields.iter().map(|field| format!("{} {}", field.name, field.ty)).collect();
     let shape = array_shape.map(|shape| format!(" of the shape {shape:?}")).unwrap_or_default();
@@ -286,6 +296,7 @@ pub fn numbers(column: &dyn Array) -> Result<Vec<f64>> {
     fn of<T: ArrowPrimitiveType>(column: &dyn Array, to: impl Fn(T::Native) -> f64) -> Vec<f64> {
         column.as_primitive::<T>().values().iter().map(|v| to(*v)).collect()
     }
+
     Ok(match column.data_type() {
         Arrow::Float32 => of::<Float32Type>(column, f64::from),
         Arrow::Float64 => of::<Float64Type>(column, |v| v),

@@ -66,6 +66,7 @@ impl GraphInterpreter {
         for name in graph.node.iter().flat_map(|node| &node.input).chain(graph.output.iter().map(|it| &it.name)) {
             *readers.entry(name).or_default() += 1;
         }
+
         let mut steps = Vec::new();
         let mut last_readers = vec![0; constants.len() + inputs.len()];
         let mut nodes = &graph.node[..];
@@ -76,6 +77,7 @@ impl GraphInterpreter {
             };
             let columns = inputs.iter().find(|(name, _)| node.input.first().is_some_and(|first| first == name));
             let network = fuses.then(|| DenseNetwork::parse(nodes, columns.and_then(|input| input.1), &context));
+
             let (count, read, operator): (_, _, OperatorResult<Operator>) = match network.flatten() {
                 Some(network) => (
                     network.nodes(),
@@ -87,6 +89,7 @@ impl GraphInterpreter {
                     None => (1, &node.input[..], operators::parse(node)),
                 },
             };
+
             let operator = operator.map_err(|error| format!("{} {error}", node.shown()))?;
             let number = |name: &String| match numbers.get(name.as_str()) {
                 _ if name.is_empty() => Ok(None),
@@ -95,6 +98,7 @@ impl GraphInterpreter {
             };
             let read = read.iter().map(number).collect::<Result<Vec<_>, _>>()?;
             read.iter().flatten().for_each(|number| last_readers[*number] = steps.len());
+
             let output = &nodes[count - 1].output;
             numbers.extend(output.iter().map(String::as_str).zip(last_readers.len()..));
             last_readers.resize(last_readers.len() + output.len(), 0);
@@ -104,17 +108,20 @@ impl GraphInterpreter {
             steps.push(Step { node, operator, inputs: read });
             nodes = &nodes[count..];
         }
+
         let mut outputs = Vec::new();
         for name in graph.output.iter().map(|output| output.name.as_str()) {
             let number = *numbers.get(name).ok_or_else(|| format!("has no node that writes its output `{name}`"))?;
             last_readers[number] = usize::MAX;
             outputs.push(number);
         }
+
         // Free the constants that no step reads, such as weights that a dense network has copied.
         let mut is_read = vec![false; last_readers.len()];
         steps.iter().flat_map(|step| step.inputs.iter().flatten()).chain(&outputs).for_each(|at| is_read[*at] = true);
         let unread = || Tensor::new(vec![0], TensorValues::Float32(Vec::new()));
         let constants = constants.into_iter().zip(is_read).map(|(it, is_read)| if is_read { it } else { unread() });
+
         Ok(GraphInterpreter {
             constants: constants.collect(),
             constant_values: graph.initializer.iter().map(OnnxInitializer::declared_values).sum(),
@@ -136,6 +143,7 @@ impl GraphInterpreter {
         if inputs.len() != self.inputs {
             return Err(format!("the graph has {} inputs, but {} were passed to it", self.inputs, inputs.len()));
         }
+
         inputs.iter().try_for_each(|input| budget.hold(input)).map_err(|error| format!("an input {error}"))?;
         let first = self.constants.len();
         let mut computed: Vec<Option<Tensor>> = inputs.into_iter().map(Some).collect();
@@ -149,6 +157,7 @@ impl GraphInterpreter {
             let freed = read_last.filter_map(|number| computed[number - first].take());
             freed.chain(made).for_each(|tensor| budget.release(&tensor));
         }
+
         let copy = |tensor: &Tensor| budget.hold(tensor).map(|()| tensor.clone());
         let mut outputs = Vec::with_capacity(self.outputs.len());
         for (at, number) in self.outputs.iter().enumerate() {
@@ -174,10 +183,12 @@ fn apply(operator: &Operator, operands: &Operands) -> OperatorResult<Vec<Tensor>
         budget.spend(value_count(&input.shape)?)?;
         read_bytes = read_bytes.saturating_add(input.bytes());
     }
+
     // A node may list one tensor any number of times, and its operator may copy each.
     if read_bytes > LIVE_BYTES_MAX {
         return Err(exceeds_memory(LIVE_BYTES_MAX));
     }
+
     let outputs = budget.scope(|| operator(operands))?;
     for output in &outputs {
         // A long string counts as many values.
@@ -225,6 +236,7 @@ fn scan(node: &OnnxNode, body: &OnnxGraph, opset: i64) -> OperatorResult<Operato
     let states = scanned.and_then(|scanned| inputs.len().checked_sub(scanned)).filter(|it| *it <= body.output.len());
     let states = states.ok_or("has a body graph that does not match its attribute `num_scan_inputs`")?;
     let body = GraphInterpreter::new(body, &inputs, opset, false)?;
+
     Ok(Box::new(move |operands| {
         let inputs = operands.all();
         let budget = operands.budget;
@@ -233,11 +245,13 @@ fn scan(node: &OnnxNode, body: &OnnxGraph, opset: i64) -> OperatorResult<Operato
         let length = lengths.and_then(|lengths| lengths.into_iter().max()).ok_or("has no input to iterate over")?;
         let mut state: Vec<Tensor> = state.iter().copied().cloned().collect();
         let mut slices = vec![Vec::new(); body.outputs.len() - states];
+
         for index in 0..length {
             let index = Tensor::new(Vec::new(), TensorValues::Int64(vec![index as i64]));
             for input in scanned {
                 state.push(gather(input, 0, &index)?);
             }
+
             budget.spend(state.iter().map(|tensor| STEP_WORK + tensor.values.len()).sum())?;
             state = budget.scope(|| body.run_within(state, operands.is_test, budget))?;
             for (slices, mut slice) in slices.iter_mut().zip(state.drain(states..)) {
@@ -248,6 +262,7 @@ fn scan(node: &OnnxNode, body: &OnnxGraph, opset: i64) -> OperatorResult<Operato
                 slices.push(slice);
             }
         }
+
         for slices in &slices {
             state.push(concat(&Vec::from_iter(slices), 0)?);
         }

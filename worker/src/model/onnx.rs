@@ -173,6 +173,7 @@ pub fn raw_length(data_type: i32, dims: &[i64]) -> Option<u64> {
         15 => 128,
         _ => return None,
     };
+
     let bits = dims.iter().try_fold(bits, |bits, dim| bits.checked_mul(u64::try_from(*dim).ok()?))?;
     Some(bits.div_ceil(8))
 }

@@ -47,11 +47,13 @@ pub fn check_outline(file: &[u8]) -> Result<(), String> {
         list_bytes_left: wire::decoded_bytes_max(file),
         has_all_attributes: true,
     };
+
     let model = OnnxModel::decode(&writer.message(OnnxMessageType::Model, 0..file.len())?[..]).map_err(|_| DAMAGED)?;
     let graph = model.graph.as_ref().ok_or(DAMAGED)?;
     refuse(graph)?;
     graph.input.iter().try_for_each(|input| port(input).map(drop))?;
     check_names(graph)?;
+
     let unsupported = GraphInterpreter::unsupported(graph);
     #[cfg(feature = "onnx")]
     super::tract::check_outline(model, unsupported.is_some(), writer.has_all_attributes)?;
@@ -136,6 +138,7 @@ impl OutlineWriter<'_> {
         let mut listed = 0;
         let mut raw_bytes = 0;
         self.has_all_attributes &= !(is_large && message == OnnxMessageType::Attribute);
+
         while let Some(field) = wire::next_field(file, &mut rest)? {
             let encoded = std::mem::replace(&mut start, rest.start)..rest.start;
             if let Some(encoding) = ListEncoding::of(message, field.number).filter(|_| is_large) {
@@ -156,6 +159,7 @@ impl OutlineWriter<'_> {
                 outline.extend_from_slice(&file[encoded]);
             }
         }
+
         if is_large && message == OnnxMessageType::Tensor {
             check_length(&OnnxInitializer::decode(&outline[..]).map_err(|_| DAMAGED)?, listed, raw_bytes)?;
         }

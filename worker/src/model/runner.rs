@@ -40,6 +40,7 @@ pub fn inspect(
     if declared.steps.remove(DEVICE.name).is_some_and(|device| device != "cpu") && !stored_steps::is_tflite(&onnx) {
         declared.steps.entry(RUNTIME.name.into()).or_insert_with(|| "onnxruntime".into());
     }
+
     let is_step = |name: &str| !["provider", "path", "null-inputs"].contains(&name) && !name.starts_with("onnx.");
     declared.steps.retain(|name, _| is_step(name) || name == SHAPE.name);
     let in_file = || format!("model file `{}`", path.display());
@@ -48,17 +49,20 @@ pub fn inspect(
     if is_image {
         super::trial::check(Some(&ModelSpec { outputs: outputs.clone(), ..declared.clone() }), &onnx).map_err(named)?;
     }
+
     let graph = steps::graph(Some(&declared), &onnx).invalid(in_file)?;
     if !is_image && !graph.is_interpreted() {
         // Not all of tract's allocations can be predicted, so a child process loads the graph first.
         super::trial::check(Some(&declared), &onnx).map_err(named)?;
     }
+
     let batch_rows = match options.get("onnx.batch-rows") {
         None => BATCH_ROWS_DEFAULT,
         Some(text) => text.parse().ok().filter(|rows| (1..=65_536).contains(rows)).ok_or_else(|| {
             Error::invalid(format!("'onnx.batch-rows' is `{text}`; a number from 1 to 65536 would be accepted"))
         })?,
     };
+
     let names = options.get("onnx.outputs").map(String::as_str);
     let graph_outputs = graph.outputs.clone();
     let bounds = match is_image {
@@ -73,6 +77,7 @@ pub fn inspect(
                 .map(|it| it.bounds)
         }
     };
+
     let bounds = bounds.map_err(|what| named(Error::invalid(what)))?;
     Ok(ModelSpec {
         name: String::new(),
@@ -122,6 +127,7 @@ pub fn signature(file: &[u8]) -> Result<String> {
             let outputs = ImageModel::new(&graph, &steps, detects).map(|_| graph.outputs.join("`, `"))?;
             return Ok(if detects { "image → DETECTIONS".into() } else { format!("image → `{outputs}`") });
         }
+
         let shape =
             |port: &ModelGraphInput| port.shape.as_ref()?.get(1..)?.iter().copied().collect::<Option<Vec<usize>>>();
         let mut outputs: Vec<String> = graph.outputs.iter().map(|name| format!("`{name}`")).collect();
@@ -132,9 +138,11 @@ pub fn signature(file: &[u8]) -> Result<String> {
                 *output = format!("{output} {}", shown(values.kind(), Some(&dims)));
             }
         }
+
         if graph.inputs.is_empty() || outputs.is_empty() {
             return Err("the model's graph has no inputs or no outputs".into());
         }
+
         Ok(format!(
             "{} → {}",
             graph.inputs.iter().map(ModelGraphInput::shown).collect::<Vec<_>>().join(", "),
@@ -205,6 +213,7 @@ impl ModelRunner {
             let (names, layout, bounds, plans) = Default::default();
             return Ok(ModelRunner { name, names, layout, bounds, outputs, plans, open: None, images });
         }
+
         let graph = time_major::with_batch_first(graph, model);
         match OpenAxes::of(model, &graph) {
             Some(axes) => OpenAxes::runner(model, graph, axes),
@@ -265,6 +274,7 @@ impl ModelRunner {
         let bounds = binding::bind(&model.outputs, graph, &found, names.as_deref())?;
         let used: Vec<usize> = bounds.iter().map(|bound| bound.output).collect();
         let rows_max = model.batch_rows.max(1) as usize;
+
         Ok(ModelRunner {
             name: model.name.clone(),
             names: graph.outputs.clone(),
@@ -295,6 +305,7 @@ impl ModelRunner {
         let args = row.iter().map(column).collect::<Vec<ArrayRef>>();
         let rows = self.plans[0].padded(&[0]);
         let inputs = self.layout.tensors(&args, &ModelInputLayout::convert(&args)?, &rows);
+
         let values = |tensor: Tensor| match tensor.first_row(rows.len()).values {
             TensorValues::Float32(values) => values.into_iter().map(Into::into).collect(),
             TensorValues::Float64(values) => values.into_iter().map(Into::into).collect(),
@@ -303,6 +314,7 @@ impl ModelRunner {
             TensorValues::Boolean(values) => values.into_iter().map(Into::into).collect(),
             TensorValues::Text(values) => values.into_iter().map(Into::into).collect(),
         };
+
         let outputs = self.plans[0].run(inputs, rows.len(), false).map_err(Error::invalid)?;
         Ok(self.names.iter().cloned().zip(outputs.into_iter().map(values)).collect())
     }
@@ -321,13 +333,16 @@ impl ModelRunner {
             let error = errors.first().map(|error| self.named(Error::invalid(error.clone())));
             return Ok(ModelPredictions { columns, skipped: args[0].null_count(), failed: errors.len(), error });
         }
+
         if let Some(open) = &self.open {
             return open.predict(self, args);
         }
+
         let mut valid = self.layout.scorable(args);
         let skipped = valid.as_ref().map_or(0, NullBuffer::null_count);
         let error = self.layout.remove_misfits(args, &mut valid).map(|error| self.named(error));
         let failed = valid.as_ref().map_or(0, NullBuffer::null_count) - skipped;
+
         match self.predict_valid(args, rows, valid) {
             Ok(columns) => return Ok(ModelPredictions { columns, skipped, failed, error }),
             Err(error) if rows == 1 => {
@@ -340,6 +355,7 @@ impl ModelRunner {
             }
             Err(_) => {}
         }
+
         let half =
             |from, rows| self.predict_or_null(&Vec::from_iter(args.iter().map(|arg| arg.slice(from, rows))), rows);
         let first = half(0, rows / 2)?;
@@ -369,6 +385,7 @@ impl ModelRunner {
         if scored.is_empty() {
             return Ok(self.nulls(rows));
         }
+
         let converted = ModelInputLayout::convert(args)?;
         let mut columns = self.outputs.iter().map(OutputColumnBuilder::new).collect::<Result<Vec<_>>>()?;
         let mut widths = vec![None; columns.len()];
@@ -378,6 +395,7 @@ impl ModelRunner {
             let inputs = self.layout.tensors(args, &converted, &padded);
             let size = padded.len();
             let found = plan.run(inputs, size, false).map_err(Error::invalid)?;
+
             for ((column, bound), width) in columns.iter_mut().zip(&self.bounds).zip(&mut widths) {
                 let name = &self.names[bound.output];
                 let tensor = &found[bound.output];
@@ -392,6 +410,7 @@ impl ModelRunner {
                     Some(taken.flatten().filter(|taken| width.is_none_or(|width| width == *taken)).ok_or_else(misfit)?);
             }
         }
+
         let finish = |((mut column, ty), width): ((OutputColumnBuilder, &DataType), Option<usize>)| {
             let (is_array, Some(width @ 1..)) = (matches!(ty, DataType::Array(_)), width) else {
                 return Err(Error::invalid("a model output has no values"));

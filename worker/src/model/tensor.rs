@@ -298,6 +298,7 @@ impl Tensor {
         fn read<T: Copy, const BYTES: usize>(listed: &[T], raw: &[u8], of_bytes: fn([u8; BYTES]) -> T) -> Vec<T> {
             if raw.is_empty() { listed.to_vec() } else { raw.as_chunks().0.iter().copied().map(of_bytes).collect() }
         }
+
         let OnnxInitializer { name, raw_data: raw, .. } = constant;
         check_rank(constant.dims.len()).map_err(|error| format!("has the constant `{name}`, which {error}"))?;
         let bytes = || read(&constant.int32_data, raw, |[byte]| i32::from(byte));
@@ -313,6 +314,7 @@ impl Tensor {
             TensorElementType::Other(UINT8) => TensorValues::Int32(bytes()),
             other => return Err(format!("has the constant `{name}` of type {other}; export with 32-bit floats")),
         };
+
         let shape: Vec<usize> = constant.dims.iter().map(|dim| usize::try_from(*dim).unwrap_or(usize::MAX)).collect();
         let count = shape.iter().try_fold(1usize, |count, dim| count.checked_mul(*dim));
         if count != Some(values.len()) || (count == Some(0) && value_count(&shape).is_err()) {

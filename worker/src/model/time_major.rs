@@ -39,6 +39,7 @@ pub fn with_batch_first(mut graph: ModelGraph, model: &ModelSpec) -> ModelGraph 
         None if arrays::depth(&column.ty).0 != axes.len() || *time == Some(1) => false,
         None => graph.is_recurrent_over_first_axis || time.is_some() && batch.is_some(),
     };
+
     if is_time_major {
         port.shape = Some([&[Some(1)], &axes[..]].concat());
         graph.mixes_rows = true;

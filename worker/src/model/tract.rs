@@ -183,6 +183,7 @@ impl NodeNames {
         if let Some(RowWiseError(message)) = error.downcast_ref() {
             return message.clone();
         }
+
         let details = format!("{error:#}");
         tracing::debug!("tract: {details}");
         // tract quotes a node's name, and appends a suffix to it for the nodes that it derives from that node.

@@ -106,6 +106,7 @@ impl TreeEnsemble {
             Aggregate::Max => f32::NEG_INFINITY,
         };
         let mut all = vec![none; input.len() / columns * self.scores];
+
         for (rows, scores) in input.chunks(BLOCK_ROWS * columns).zip(all.chunks_mut(BLOCK_ROWS * self.scores)) {
             let flat = self.flat.as_ref().filter(|_| !rows.iter().any(|value| value.is_nan()));
             let leaves = &mut [0; BLOCK_ROWS][..rows.len() / columns];
@@ -114,10 +115,12 @@ impl TreeEnsemble {
                 for (leaf, row) in leaves[walked..].iter_mut().zip(rows[walked * columns..].chunks_exact(columns)) {
                     *leaf = self.leaf(*root, row);
                 }
+
                 if !self.summands.is_empty() {
                     scores.iter_mut().zip(&*leaves).for_each(|(score, leaf)| *score += self.summands[*leaf as usize]);
                     continue;
                 }
+
                 for (row, leaf) in leaves.iter().enumerate() {
                     let leaf = &self.nodes[*leaf as usize];
                     for (class, weight) in &self.weights[leaf.yes as usize..leaf.no as usize] {
@@ -131,6 +134,7 @@ impl TreeEnsemble {
                 }
             }
         }
+
         for score in &mut all {
             if self.aggregate == Aggregate::Average {
                 *score /= self.roots.len() as f32;
@@ -155,6 +159,7 @@ impl TreeEnsemble {
         if columns < self.features {
             return Err(format!("expects {} features, but the input has {columns}", self.features));
         }
+
         let input = match &self.wide_thresholds[..] {
             [] => input.floats()?,
             thresholds => Cow::Owned(input.numbers()?.iter().map(|value| rank(thresholds, *value)).collect()),
@@ -162,6 +167,7 @@ impl TreeEnsemble {
         let width = if let EnsembleKind::Classifier { labels, .. } = &self.output { labels.len() } else { self.scores };
         let mut out = Vec::with_capacity(value_count(&[rows, width])?);
         let mut winners = Vec::with_capacity(rows);
+
         for scores in self.scores(&input, columns).chunks_exact_mut(self.scores) {
             match self.output {
                 EnsembleKind::Classifier { all_positive, .. } if width > self.scores => {
@@ -177,6 +183,7 @@ impl TreeEnsemble {
                 }
             }
         }
+
         let out = Tensor::new(vec![rows, width], TensorValues::Float32(out));
         Ok(match &self.output {
             EnsembleKind::Classifier { labels, .. } => vec![Tensor::picked(vec![rows], labels, &winners)?, out],

@@ -50,6 +50,7 @@ pub fn main() -> Option<ExitCode> {
         // SAFETY: the pointer is to a live value.
         unsafe { libc::setrlimit(resource, &libc::rlimit { rlim_cur: most, rlim_max: most }) };
     }
+
     // If the machine runs out of memory first, the kernel should kill this process rather than the worker.
     let _ = std::fs::write("/proc/self/oom_score_adj", "1000");
     let mut input = Vec::new();
@@ -59,6 +60,7 @@ pub fn main() -> Option<ExitCode> {
         let (model, file) = rest.split_at_checked(u32::from_le_bytes(*length) as usize).ok_or_else(cut)?;
         run((!model.is_empty()).then(|| ModelSpec::decode(model)).transpose()?.as_ref(), file)
     });
+
     let (text, code) = answer.map_or_else(|error| (error.message, REFUSED), |text| (text, 0));
     let text: String = text.chars().take(ANSWER_CHARS_MAX).collect();
     // Write errors are ignored: the parent has already exited.
@@ -79,6 +81,7 @@ pub fn check(model: Option<&ModelSpec>, file: &[u8]) -> Result<String> {
     if !HAS_MAIN.load(Ordering::Relaxed) {
         return run(model, file);
     }
+
     // The child holds a second copy of the file.
     check_outline(model, file).map_err(|what| Error::invalid(format!("the file {what}")))?;
     let base_bytes = if model.is_some_and(|model| model.batch_rows > 1) { MEMORY_BYTES } else { ROW_MEMORY_BYTES };
@@ -89,6 +92,7 @@ pub fn check(model: Option<&ModelSpec>, file: &[u8]) -> Result<String> {
         std::env::current_exe().unavailable(failed)?
     });
     command.env(VARIABLE, "1").stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::null());
+
     let mut child = command.spawn().unavailable(failed)?;
     let model = model.map(ModelSpec::encode).unwrap_or_default();
     if let Some(mut input) = child.stdin.take() {
@@ -96,10 +100,12 @@ pub fn check(model: Option<&ModelSpec>, file: &[u8]) -> Result<String> {
         let _ =
             [&(model.len() as u32).to_le_bytes()[..], &model, file].iter().try_for_each(|part| input.write_all(part));
     }
+
     let most_bytes = base_bytes + MEMORY_FILES * file.len() as u64;
     let Some(status) = wait(&mut child, most_bytes).unavailable(failed)? else {
         return Err(Error::invalid(format!("the model takes more than {} MB of memory", most_bytes >> 20)));
     };
+
     let mut answer = String::new();
     child.stdout.take().map(|mut output| output.read_to_string(&mut answer)).transpose().unavailable(failed)?;
     match (status.code(), status.signal()) {

@@ -80,6 +80,7 @@ pub fn next_field(file: &[u8], rest: &mut Range<usize>) -> Result<Option<WireFie
     if rest.start == rest.end {
         return Ok(None);
     }
+
     let start = rest.start;
     let mut read = || {
         let mut bytes = &file[rest.clone()];
@@ -92,6 +93,7 @@ pub fn next_field(file: &[u8], rest: &mut Range<usize>) -> Result<Option<WireFie
             5 => 4,
             _ => return None,
         };
+
         rest.start = rest.end - bytes.len().checked_sub(length)?;
         Some(WireField {
             number: key >> 3,
@@ -124,6 +126,7 @@ pub fn check(file: &[u8]) -> Result<(), String> {
             open.pop();
             continue;
         };
+
         let (message, Some(content)) = (*message, field.content) else { continue };
         let child = message.child(field.number);
         let memory = match child {

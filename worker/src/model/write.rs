@@ -167,9 +167,11 @@ impl OnnxGraphWriter {
             let positions = floats("values_floats", (0..categories.len()).map(|position| position as f64));
             self.node(ML, "LabelEncoder", vec![keys, positions, float("default_float", f32::NAN)]);
         }
+
         if self.is_double && elem_type != DOUBLE {
             self.node("", "Cast", vec![int("to", DOUBLE as usize)]);
         }
+
         self.graph.input.push(value(&column.name, elem_type, Some(1)));
         self.last.clone()
     }
@@ -296,6 +298,7 @@ impl OnnxGraphWriter {
         } else {
             floats("nodes_values", thresholds.map(|threshold| rounded_down(threshold).into()))
         };
+
         let attributes = vec![
             int("n_targets", base.len()),
             floats("base_values", base.iter().copied()),
@@ -374,6 +377,7 @@ impl OnnxGraphWriter {
             labels,
             OnnxAttribute { name: "post_transform".into(), s: transform.into(), r#type: OF_TEXT, ..Default::default() },
         ]);
+
         let [label, probabilities] = ["label", "probabilities"].map(|name| self.unused_name(name.into()));
         self.graph.output.push(value(&label, kind, None));
         self.graph.output.extend(function.map(|_| value(&probabilities, FLOAT, Some(intercepts.len()))));

@@ -41,6 +41,7 @@ impl StreamOperator for DriftBinsOperator {
                 Some(value) => profile.map_or(0, |profile| bin(profile, value) as i64),
                 None => plan::Bins::MISSING,
             };
+
             let added: [ArrayRef; 4] = [
                 Arc::new(StringArray::from_iter_values(repeat_n(name, rows))),
                 Arc::new(repeat_n(version, rows).collect::<Int64Array>()),
@@ -49,6 +50,7 @@ impl StreamOperator for DriftBinsOperator {
                     batch.column(*arg).as_primitive::<Float64Type>().iter().map(bin),
                 )),
             ];
+
             scope.emit(
                 &self.schema,
                 [batch.columns(), &added].concat(),

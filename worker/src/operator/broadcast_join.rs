@@ -106,6 +106,7 @@ impl BroadcastJoinOperator {
         };
         let both = Schema::new(left.fields.iter().chain(&right.fields).cloned().collect());
         let filter = &mut plan.filter.clone();
+
         Ok(BroadcastJoinOperator {
             output: output.to_arrow(),
             #[cfg(feature = "geo")]
@@ -138,6 +139,7 @@ impl BroadcastJoinOperator {
             let key: Vec<ArrayRef> = self.primary.iter().map(|column| batch.column(*column).clone()).collect();
             Some(self.keys.encode(&key, "encoding keys")?)
         };
+
         let rows = self.values.encode(&batch.columns()[..width], "encoding rows")?;
         let kinds = batch.column(width).as_primitive::<Int8Type>().values();
         for (row, kind) in kinds.iter().enumerate() {
@@ -163,9 +165,11 @@ impl BroadcastJoinOperator {
             let filled = fill_unavailable(&self.values, &batch.columns()[..width], row, &find_previous)?;
             self.pending.push((key, value.map(|value| filled.unwrap_or(value))));
         }
+
         if self.plan.copied {
             return Ok(());
         }
+
         self.waits_since_ms.get_or_insert(now_ms);
         if self.has_seen_barrier { Ok(()) } else { self.apply() }
     }
@@ -182,6 +186,7 @@ impl BroadcastJoinOperator {
             self.bytes -= before.map_or(0, |before| size(&key, &before));
             self.table = None;
         }
+
         if self.bytes > COPY_BYTES_MAX {
             return Err(Error::invalid(format!(
                 "the table joined with FOR SYSTEM_TIME AS OF, or by a geometry, now has more than {} MiB; this join is for \
@@ -206,10 +211,12 @@ impl BroadcastJoinOperator {
                 entry.or_insert_with(|| (key.into(), SmallVec::new())).get_mut().1.push(row as u32);
             }
         }
+
         #[cfg(feature = "geo")]
         if let Some(spatial) = &mut self.spatial {
             spatial.index(&columns, self.rows.len(), _now_ms)?;
         }
+
         self.table = Some(BroadcastTable { columns, sizes: self.rows.values().map(|row| row.len()).collect(), places });
         Ok(())
     }
@@ -219,6 +226,7 @@ impl BroadcastJoinOperator {
         if self.table.is_none() {
             self.make_table(scope.now_ms)?;
         }
+
         let Some(BroadcastTable { columns: table, sizes, places }) = &self.table else { return Ok(()) };
         let all: Vec<u32> = if self.plan.keys.is_empty() { (0..self.rows.len() as u32).collect() } else { Vec::new() };
         let equal: Vec<ArrayRef> = self.plan.keys.iter().map(|(left, _)| batch.column(*left).clone()).collect();
@@ -235,6 +243,7 @@ impl BroadcastJoinOperator {
         #[cfg(feature = "geo")]
         let (mut areas, positions) =
             (Vec::new(), self.spatial.as_mut().map(|it| it.places(batch, scope.now_ms)).transpose()?);
+
         for (row, size) in super::batches::row_bytes(batch.columns(), batch.num_rows()).into_iter().enumerate() {
             let others = candidates(row);
             #[cfg(feature = "geo")]
@@ -246,6 +255,7 @@ impl BroadcastJoinOperator {
                 }
                 None => others,
             };
+
             for other in others {
                 pairs.0.push(row as u32);
                 pairs.1.push(*other);
@@ -264,10 +274,12 @@ impl BroadcastJoinOperator {
                 }
             }
         }
+
         emit(&self.output, (&mut self.filter, &mut self.failed), batch, table, pairs, &mut has_partner, scope)?;
         if !self.plan.outer || !has_partner.contains(&false) {
             return Ok(());
         }
+
         let alone =
             UInt32Array::from_iter_values((0..batch.num_rows() as u32).filter(|row| !has_partner[*row as usize]));
         let mut columns = pick(batch.columns(), &alone, "cannot select the rows of a join")?;
@@ -289,10 +301,12 @@ fn emit(
     if left.is_empty() {
         return Ok(());
     }
+
     let left = UInt32Array::from(left);
     let right = UInt32Array::from(right);
     let mut columns = pick(batch.columns(), &left, "cannot select the rows of a join")?;
     columns.extend(pick(table, &right, "cannot select the rows of a join")?);
+
     let mut fits: Vec<u32> = (0..left.len() as u32).collect();
     if let Some(filter) = filter {
         let context = EvalContext::at(scope.now_ms);
@@ -305,11 +319,13 @@ fn emit(
             );
             Ok(())
         };
+
         match failed {
             Some(failed) => failed.evaluate(&columns, 0..left.len(), &mut select).and_then(|()| failed.emit(scope))?,
             None => select(0..left.len())?,
         }
     }
+
     fits.iter().for_each(|at| has_partner[left.value(*at as usize) as usize] = true);
     if fits.len() < left.len() {
         columns = pick(&columns, &UInt32Array::from(fits), "cannot select the rows of a join")?;
@@ -370,6 +386,7 @@ impl StreamOperator for BroadcastJoinOperator {
                 self.pending.push((take_bytes(&mut rest)?, Some(take_bytes(&mut rest)?)));
             }
         }
+
         let last = self.pending.iter().filter_map(|(key, _)| Some(u64::from_be_bytes(*key.first_chunk()?))).max();
         self.next_number = last.filter(|_| self.primary.is_empty()).map_or(0, |last| last + 1);
         self.apply()

@@ -73,6 +73,7 @@ impl StreamOperator for ChangeDetectionOperator {
         let keys: Vec<ArrayRef> = self.plan.keys.iter().map(|key| batch.column(*key).clone()).collect();
         self.detectors.tick(scope.now_ms);
         let slots = self.detectors.find(&keys, RowSelection::All(batch.num_rows()), scope.store)?;
+
         let update = |(value, slot): (Option<f64>, u32)| {
             let value = value.filter(|value| value.is_finite())?;
             Some(self.detectors.change(slot, |of_key| match detector {
@@ -82,6 +83,7 @@ impl StreamOperator for ChangeDetectionOperator {
                 }
             }))
         };
+
         let changed: BooleanArray =
             batch.column(value).as_primitive::<Float64Type>().iter().zip(slots).map(update).collect();
         self.detectors.settle();

@@ -64,6 +64,7 @@ impl<T: Clone> CountedTree<T> {
                 rows += count.max(0);
                 rows > rank
             };
+
             match node {
                 Node::Leaf(entries) => {
                     return entries.iter().find(|entry| holds(entry.1)).map(|entry| (&entry.0, rows));
@@ -115,6 +116,7 @@ impl<T: Clone> Node<T> {
             // A binary search would wait for these cache lines one after the other.
             entries.iter().step_by((64 / size_of::<(T, i64)>()).max(1)).for_each(|entry| prefetch(entry));
         }
+
         match self {
             Node::Leaf(entries) => match entries.binary_search_by(|entry| compare(&entry.0, &value)) {
                 Err(at) => {

@@ -112,6 +112,7 @@ impl StreamOperator for CrossingsOperator {
         let mut directions = Vec::new();
         times_ms(batch.column(self.plan.time), &mut times)?;
         self.positions.tick(scope.now_ms);
+
         let slots = self.positions.find(&keys, RowSelection::All(batch.num_rows()), scope.store)?;
         let mut parsed = ("", CountingLine::parse(""));
         for (row, (text, (x, y))) in keys[keys.len() - 1].as_string::<i32>().iter().zip(xs.iter().zip(ys)).enumerate() {
@@ -119,9 +120,11 @@ impl StreamOperator for CrossingsOperator {
             else {
                 continue;
             };
+
             if parsed.0 != text {
                 parsed = (text, CountingLine::parse(text));
             }
+
             let last = self.positions.entry(slots[row]);
             match (&parsed.1, times[row]) {
                 (Err(error), _) => {
@@ -140,6 +143,7 @@ impl StreamOperator for CrossingsOperator {
                 }
             }
         }
+
         self.positions.settle();
         let mut columns = pick(batch.columns(), &UInt32Array::from(rows), "cannot select the rows of a CROSSINGS")?;
         columns.push(Arc::new(Int32Array::from(directions)));

@@ -152,6 +152,7 @@ impl DeduplicateOperator {
         let there: Vec<u32> = rows.iter().map(|(_, row)| *row).collect();
         let mut candidates = Vec::with_capacity(rows.len());
         let ids = self.first.find(&keys, RowSelection::Some(&there), store)?;
+
         for (at, (&(time_ms, row), &id)) in rows.iter().zip(&ids).enumerate() {
             self.first.prefetch_after(&ids, at);
             match self.first.entry(id) {
@@ -161,6 +162,7 @@ impl DeduplicateOperator {
                 _ => candidates.push((time_ms, row, id)),
             }
         }
+
         candidates.sort_unstable_by_key(|(time_ms, row, _)| (*time_ms, *row));
         let mut released = Vec::new();
         let mut waiting = Vec::new();
@@ -179,11 +181,13 @@ impl DeduplicateOperator {
             };
             self.first.change(id, |first| *first = state);
         }
+
         let rows = UInt32Array::from_iter_values(waiting.iter().map(|(_, row, _)| *row));
         let encoded = self.rows.encode(&pick(batch.columns(), &rows, SELECTING)?, "encoding rows")?;
         for (row, (time_ms, _, id)) in encoded.iter().zip(waiting) {
             self.first.change(id, |first| *first = FirstRowState::Waits(time_ms, row.data().into()));
         }
+
         self.first.settle();
         Ok(Some(TimedBatch { batch, rows: released }))
     }

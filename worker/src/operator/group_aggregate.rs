@@ -128,6 +128,7 @@ impl GroupAggregateOperator {
             rows: Vec::new(),
             arrived: 0,
         };
+
         Ok(GroupAggregateOperator {
             plan: plan.clone(),
             schema: output.to_arrow(),
@@ -186,6 +187,7 @@ impl StreamOperator for GroupAggregateOperator {
                 let retracts = *op == RowKind::UpdateBefore as i8 || *op == RowKind::Delete as i8;
                 if retracts { -1 } else { 1 }
             }));
+
             for (group, sign) in groups.iter().zip(&self.signs) {
                 let rows = &mut values.rows[*group as usize];
                 *rows += i64::from(*sign);
@@ -223,6 +225,7 @@ impl StreamOperator for GroupAggregateOperator {
                 kinds.push(kind as i8);
             };
             let after = known.len() as u32 + i;
+
             match (emitted, exists) {
                 (false, true) => row(after, RowKind::Insert),
                 (true, true) if changed[at_old as usize] => {
@@ -234,6 +237,7 @@ impl StreamOperator for GroupAggregateOperator {
                 // Ignore a retraction for an unknown key, whose state has expired.
                 (false, false) => {}
             }
+
             at_old += u32::from(emitted);
             if exists {
                 self.state.changed(*group);
@@ -246,6 +250,7 @@ impl StreamOperator for GroupAggregateOperator {
             let values = UInt32Array::from(values);
             let plain = keys.len() == touched.len() && known.is_empty() && gone.is_empty();
             let mut columns = self.state.keys().export(&touched)?;
+
             if plain {
                 columns.extend(new);
             } else {
@@ -257,6 +262,7 @@ impl StreamOperator for GroupAggregateOperator {
                     columns.push(take(&both, &values).internal(|| "values of changes".into())?);
                 }
             }
+
             columns.push(std::sync::Arc::new(Int8Array::from(kinds)));
             scope.emit(&self.schema, columns, "group aggregate's output")?;
         }

@@ -50,6 +50,7 @@ impl StreamOperator for ModelGuardOperator {
                 *sum = if retracts { sum.saturating_sub(number(column)) } else { sum.saturating_add(number(column)) };
             }
         }
+
         let rollout = self.versions.loaded().served.rollout;
         // The join releases rows just before the watermark that passes them, so they were scored just after the last one.
         let scored_ms =

@@ -82,6 +82,7 @@ impl IntervalJoinOperator {
             // The predictions are the side that waits longer for its matches.
             JoinKind::Inner | JoinKind::Full => usize::from(keep_ms[1] > keep_ms[0]),
         };
+
         Ok(IntervalJoinOperator {
             kind: plan.kind,
             rows: KeyedEntryState::new(key_types(&keys[0], left)?, max_parallelism, None)?,
@@ -130,6 +131,7 @@ impl IntervalJoinOperator {
         if pairs.is_empty() {
             return Ok(());
         }
+
         let other = 1 - side;
         let place: UInt32Array = pairs.iter().map(|pair| Some(pair.row)).collect();
         let own = pick(batch.columns(), &place, "cannot read the rows of an interval join")?;
@@ -142,6 +144,7 @@ impl IntervalJoinOperator {
             let found = found.as_boolean();
             fits.retain(|at| found.is_valid(*at as usize) && found.value(*at as usize));
         }
+
         // A semi join emits a left row only on its first match.
         let mut leaving = Vec::with_capacity(fits.len());
         for at in fits {
@@ -155,15 +158,18 @@ impl IntervalJoinOperator {
                 }
                 is_first = if self.is_half() { !was_met } else { is_first };
             }
+
             match self.kind {
                 JoinKind::Anti => {}
                 JoinKind::Semi if !is_first => {}
                 _ => leaving.push(at),
             }
         }
+
         if self.is_half() {
             columns.truncate(self.schemas[0].fields().len());
         }
+
         if !leaving.is_empty() {
             let leaving = UInt32Array::from(leaving);
             if leaving.len() < pairs.len() {
@@ -174,6 +180,7 @@ impl IntervalJoinOperator {
                 Some(_) => self.hold(side, batch, leaving.values().iter().map(|at| pairs[*at as usize]), &columns)?,
             }
         }
+
         pairs.clear();
         Ok(())
     }
@@ -190,6 +197,7 @@ impl IntervalJoinOperator {
         times_ms(batch.column(self.times[side]), &mut times)?;
         let encoded = self.converters[HELD].encode(output, "encoding rows")?;
         let mut far = Vec::new();
+
         for (CandidateMatch { row, key, at }, encoded) in matches.zip(&encoded) {
             let until_ms = match times[row as usize].filter(|_| self.horizon_side == Some(side)) {
                 Some(time_ms) => time_ms.saturating_add(self.keep_ms[side]),
@@ -198,6 +206,7 @@ impl IntervalJoinOperator {
             let held = BufferedJoinRow { until_ms, matched: false, row: encoded.as_ref().into() };
             far.extend(self.rows.change(key, |rows| rows.insert(HELD, held)).map(|held| (key, held)));
         }
+
         self.merge(HELD, far);
         Ok(())
     }
@@ -246,9 +255,11 @@ impl IntervalJoinOperator {
             own().enumerate().for_each(|(row, (at, _))| places[at] = (parts.len(), row));
             parts.push(self.padded(side, own().map(|(_, (_, held))| &*held.row))?);
         }
+
         if parts.len() == 1 {
             return self.emit(parts.remove(0), scope);
         }
+
         let column = |at: usize| interleave(&parts.iter().map(|part| &*part[at]).collect::<Vec<_>>(), &places);
         let columns: std::result::Result<_, _> = (0..self.output.fields().len()).map(column).collect();
         self.emit(columns.internal(|| "cannot select the output rows of an interval join".into())?, scope)
@@ -275,6 +286,7 @@ impl StreamOperator for IntervalJoinOperator {
         for time_ms in times.iter().flatten().filter(|time_ms| **time_ms <= self.watermark) {
             self.untimely.count_late(1, *time_ms, self.watermark);
         }
+
         let keys: Vec<ArrayRef> = self.keys[side].iter().map(|key| batch.column(*key).clone()).collect();
         let has_key = |row: usize| keys.iter().all(|key| key.is_valid(row));
         // A row with a NULL key matches nothing, but it too must wait for its horizon.
@@ -287,6 +299,7 @@ impl StreamOperator for IntervalJoinOperator {
         let mut pairs = Vec::new();
         self.newest_ms[side] =
             times.iter().flatten().fold(self.newest_ms[side], |newest, time_ms| newest.max(*time_ms));
+
         let is_behind = self.newest_ms[side] < self.newest_ms[1 - side];
         for (at, (row, key)) in there.iter().zip(&ids).enumerate() {
             self.prefetch(&ids, at, 1 - side, if is_behind { VecDeque::front } else { VecDeque::back });
@@ -296,6 +309,7 @@ impl StreamOperator for IntervalJoinOperator {
             if entry.first_ms[1 - side].is_none_or(|first_ms| first_ms > until_ms) {
                 continue;
             }
+
             let others = &entry.sides[1 - side];
             // The matches of the side that is behind are among the oldest rows of the other.
             let first = if is_behind {
@@ -305,6 +319,7 @@ impl StreamOperator for IntervalJoinOperator {
             };
             let last = first + first_not_from_start(others.len() - first, |at| others[first + at].until_ms <= until_ms);
             let mut next = first;
+
             while next < last {
                 let end = last.min(next + BATCH_ROWS - pairs.len());
                 pairs.extend((next..end).map(|at| CandidateMatch { row: *row, key: *key, at: at as u32 }));
@@ -314,6 +329,7 @@ impl StreamOperator for IntervalJoinOperator {
                 }
             }
         }
+
         self.meet(side, &batch, &mut pairs, &mut met, scope)?;
         let encoded = self.converters[side].encode(batch.columns(), "encoding rows")?;
         let is_outer = self.is_outer(side);
@@ -322,6 +338,7 @@ impl StreamOperator for IntervalJoinOperator {
         if is_outer {
             alone.extend((0..batch.num_rows() as u32).filter(|row| !is_kept(*row as usize)));
         }
+
         for (at, (row, key)) in there.iter().zip(&ids).enumerate() {
             self.prefetch(&ids, at, side, VecDeque::back);
             let Some(time_ms) = times[*row as usize] else { continue };
@@ -330,21 +347,25 @@ impl StreamOperator for IntervalJoinOperator {
             if self.is_half() && side == 0 && matched {
                 continue;
             }
+
             if until_ms <= self.watermark {
                 if is_outer && !matched {
                     alone.push(*row);
                 }
                 continue;
             }
+
             let row = encoded.row(*row as usize).as_ref().into();
             let held = BufferedJoinRow { until_ms, matched, row };
             far.extend(self.rows.change(*key, |rows| rows.insert(side, held)).map(|held| (*key, held)));
         }
+
         self.merge(side, far);
         self.rows.settle();
         if alone.is_empty() {
             return Ok(());
         }
+
         let alone: Vec<_> = alone.iter().map(|row| encoded.row(*row as usize)).collect();
         self.emit(self.padded(side, alone.iter().map(|row| row.as_ref()))?, scope)
     }
@@ -366,6 +387,7 @@ impl StreamOperator for IntervalJoinOperator {
                 });
                 self.rows.touch(id);
             }
+
             self.rows.settle();
             released.sort_by_key(|(side, held)| (if self.horizon_side.is_some() { 0 } else { *side }, held.until_ms));
             released.chunks(BATCH_ROWS).try_for_each(|rows| self.release(rows, scope))?;

@@ -129,16 +129,19 @@ impl<E: KeyedStateEntry> KeyedEntries<E> {
         let heap = at.entry.heap_bytes();
         let due_ms = at.entry.due_ms();
         self.heap = self.heap + heap - std::mem::replace(&mut at.heap, heap);
+
         let before = std::mem::replace(&mut at.due_ms, due_ms);
         if before == due_ms {
             return;
         }
+
         match before {
             // Most timers are removed because they are due, which needs no search.
             Some(before) if self.due.first() == Some(&(before, slot)) => _ = self.due.pop_first(),
             Some(before) => _ = self.due.remove(&(before, slot)),
             None => {}
         }
+
         if let Some(due_ms) = due_ms {
             self.due.insert((due_ms, slot));
         }
@@ -157,6 +160,7 @@ impl<E: KeyedStateEntry> KeyedEntries<E> {
                 first.remove();
             }
         }
+
         keys.sort_unstable();
         keys.dedup();
         keys
@@ -237,11 +241,13 @@ impl<E: KeyedStateEntry> KeyedState<KeyedEntries<E>> {
             if !slots.is_empty() && !is_cold_first {
                 return Ok(Some((slots, until_ms)));
             }
+
             let keys = self.values.take_cold_due(until_ms);
             if keys.is_empty() {
                 self.settle();
                 return Ok(None);
             }
+
             let keys: Vec<&[u8]> = keys.iter().map(|key| &**key).collect();
             self.find_stored(&keys, store)?;
         }

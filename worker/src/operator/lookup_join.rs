@@ -125,6 +125,7 @@ impl LookupJoinOperator {
                 }
             });
         }
+
         let key_schema = Schema::new(spec.keys.iter().map(|key| key.field.clone()).collect()).to_arrow();
         let sorts = key_schema.fields().iter().map(|field| SortField::new(field.data_type().clone()));
         let key_rows = RowConverter::new(sorts.collect()).internal(|| "cannot prepare the keys of a lookup".into())?;
@@ -133,6 +134,7 @@ impl LookupJoinOperator {
             JoinKind::Left => true,
             other => return Err(Error::invalid(format!("a lookup join of kind {other:?} is not supported"))),
         };
+
         Ok(LookupJoinOperator {
             table: spec.table.clone(),
             lookup,
@@ -161,6 +163,7 @@ impl LookupJoinOperator {
                 LookupKeySource::Constant(value) => value.evaluate(&batch, &EvalContext::at(now_ms))?,
             });
         }
+
         let nulls = null_keys(&keys);
         let encoded = self.key_rows.convert_columns(&keys).internal(|| "cannot encode the keys of a lookup".into())?;
         let mut places: HashMap<&[u8], u32, RandomState> = HashMap::default();
@@ -171,11 +174,13 @@ impl LookupJoinOperator {
         let id = self.next_id;
         let mut missing = 0;
         self.next_id += 1;
+
         for row in 0..rows {
             if nulls.as_ref().is_some_and(|nulls| nulls.is_null(row)) {
                 key_of.push(NO_KEY);
                 continue;
             }
+
             let bytes = encoded.row(row).data();
             let next = answers.len() as u32;
             let place = *places.entry(bytes).or_insert(next);
@@ -199,11 +204,13 @@ impl LookupJoinOperator {
             }
             key_of.push(place);
         }
+
         if !asked.is_empty() {
             let columns = pick(&keys, &UInt32Array::from(first_rows), "picking keys")?;
             let wanted = RecordBatch::try_new(self.key_schema.clone(), columns);
             self.lookup.request(id, wanted.internal(|| "cannot prepare the keys of a lookup".into())?)?;
         }
+
         let bytes = batch.get_array_memory_size();
         self.pending_bytes += bytes;
         self.asked_keys += asked.len();
@@ -221,6 +228,7 @@ impl LookupJoinOperator {
         let Some(pending) = open else {
             return Err(wrong(format!("received a response to request {id}, which is not pending")));
         };
+
         let total: usize = counts.iter().map(|count| *count as usize).sum();
         if counts.len() != pending.asked.len() || total != rows.num_rows() {
             return Err(wrong(format!(
@@ -230,6 +238,7 @@ impl LookupJoinOperator {
                 pending.asked.len()
             )));
         }
+
         self.asked_keys -= counts.len();
         let mut found = self.pairs.encode(&rows)?.into_iter();
         for ((place, key), count) in std::mem::take(&mut pending.asked).into_iter().zip(counts) {

@@ -73,6 +73,7 @@ impl OverWindowOperator {
             plan::OverCall::Framed(_) => 0,
         };
         let ties = (!plan.ties.is_empty()).then(|| RowFormat::ordered(&plan.ties, input));
+
         Ok(OverWindowOperator {
             output: output.to_arrow(),
             state: KeyedState::of(groups, key_types(&plan.keys, input)?, max_parallelism, plan.ttl_ms)?,
@@ -112,6 +113,7 @@ impl OverWindowOperator {
         let keys: Vec<ArrayRef> = self.plan.keys.iter().map(|key| columns[*key].clone()).collect();
         let slots = self.state.find(&keys, RowSelection::All(there.len()), store)?;
         let encoded = self.state.values.encode(&columns)?;
+
         for (((mut time_ms, _), slot), row) in rows.into_iter().zip(slots).zip(&encoded) {
             let group = &self.state.values.list[slot as usize];
             let emitted_ms = group.left.checked_sub(1).map_or(i64::MIN, |last| group.rows[last].time_ms);
@@ -126,6 +128,7 @@ impl OverWindowOperator {
             self.state.values.insert(slot, BufferedOverRow { time_ms, bytes: row.data().into() });
             self.state.changed(slot);
         }
+
         self.state.values.sort();
         self.state.settle();
         Ok(())
@@ -151,12 +154,14 @@ impl StreamOperator for OverWindowOperator {
         if batch.num_rows() == 0 {
             return Ok(());
         }
+
         self.tick(scope.now_ms);
         let mut times = Vec::new();
         match self.plan.time {
             TimeDomain::Event { column } => times_ms(batch.column(column), &mut times)?,
             TimeDomain::Processing => times.resize(batch.num_rows(), Some(self.state.now_ms())),
         }
+
         let mut there = Vec::with_capacity(times.len());
         for (row, time) in times.iter().enumerate() {
             match time {
@@ -165,6 +170,7 @@ impl StreamOperator for OverWindowOperator {
                 Some(time) => there.push((*time, row as u32)),
             }
         }
+
         self.buffer_pending(scope.store)?;
         self.pending = Some(TimedBatch { batch, rows: there });
         let only_sorts = self.plan.calls.is_empty() && self.ties.is_none();

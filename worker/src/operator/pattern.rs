@@ -159,11 +159,13 @@ impl StreamOperator for MatchRecognizeOperator {
             TimeDomain::Event { column } => times_ms(batch.column(column), &mut times)?,
             TimeDomain::Processing => times.resize(batch.num_rows(), Some(scope.now_ms)),
         }
+
         let keys: Vec<ArrayRef> = self.plan.keys.iter().map(|key| batch.column(*key).clone()).collect();
         let ids = self.rows.find(&keys, RowSelection::All(batch.num_rows()), scope.store)?;
         let now_ms = scope.now_ms;
         let simple = self.items.simple(batch.columns(), batch.num_rows(), now_ms)?;
         let encoded = self.items.encode(&batch)?;
+
         for row in self.in_order(&batch, &times)? {
             let Some(time_ms) = times[row] else { continue };
             let fits = simple.bits(row);
@@ -171,14 +173,17 @@ impl StreamOperator for MatchRecognizeOperator {
             if !self.rules.begins(fits) && self.rows.entry(ids[row]).rows.is_empty() {
                 continue;
             }
+
             let next = BufferedPatternRow { time_ms, fits, bytes: encoded.row(row).as_ref().into() };
             self.change(ids[row], now_ms, |runs, rules, items| {
                 runs.step(rules, next, &mut CurrentPatternRow { items, batch: &batch, row, simple: &simple, now_ms })
             })?;
+
             if self.matches.is_full() {
                 self.emit(scope)?;
             }
         }
+
         self.emit(scope)?;
         self.rows.settle();
         Ok(())

@@ -35,6 +35,7 @@ impl PredictOperator {
                 input.len()
             )));
         }
+
         let runner = shared::find_or(&spec.model, || ModelRunner::load(&spec.model))?;
         Ok(PredictOperator {
             runner,

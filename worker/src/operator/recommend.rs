@@ -99,16 +99,19 @@ impl RecommendOperator {
         let column = batch.column(self.plan.item);
         let slots = self.customers.find(&keys, RowSelection::All(batch.num_rows()), scope.store)?;
         let items = self.format.encode(std::slice::from_ref(column), "the items of ML_RECOMMEND")?;
+
         // The encoded proposals, where each ends, and how many each row has.
         let mut bytes = Vec::new();
         let mut ends = vec![0];
         let mut lengths = Vec::new();
         let mut valid = Vec::new();
+
         for (row, (slot, item)) in slots.into_iter().zip(&items).enumerate() {
             let before = ends.len();
             let item = item.data();
             let is_click =
                 keys.iter().chain([column]).all(|column| column.is_valid(row)) && item.len() <= ITEM_BYTES_MAX;
+
             if is_click {
                 self.customers.change(slot, |CustomerHistory(history)| {
                     self.graph.click(history, item);
@@ -118,10 +121,12 @@ impl RecommendOperator {
                     });
                 });
             }
+
             self.unlearned += u64::from(!is_click);
             lengths.push(ends.len() - before);
             valid.push(is_click);
         }
+
         self.customers.settle();
         let proposed =
             self.format.decode(ends.windows(2).map(|it| &bytes[it[0]..it[1]]), "an item of ML_RECOMMEND")?.remove(0);
@@ -183,9 +188,11 @@ impl StreamOperator for RecommendOperator {
             items.push(get_item(value)?);
             Ok(true)
         })?;
+
         if items.iter().flat_map(|item| &item.neighbours).any(|(other, _)| *other as usize >= items.len()) {
             return Err(Error::corrupt("the state of an ML_RECOMMEND lacks an item"));
         }
+
         self.graph = ItemGraph::new(self.plan.settings, items, clicks);
         self.customers.restore(store, blobs.is_empty())
     }

@@ -53,9 +53,11 @@ impl ResampleKeyState {
         if self.rows.is_empty() {
             self.rows.reserve_exact(2);
         }
+
         self.rows.insert(at, held);
         let first = self.rows.partition_point(|row| row.point_ms < point_ms);
         let is_followed = |at: usize| self.rows.get(at + 1).is_some_and(|next| next.point_ms == point_ms);
+
         // Among rows with equal times, the last to arrive wins.
         let is_replaced = is_followed(first) && self.rows[first].time_ms == self.rows[first + 1].time_ms;
         let spare = first + usize::from(keeps_first && !is_replaced);
@@ -154,6 +156,7 @@ impl ResampleOperator {
             SliceBoundaries::of(&WindowKind::Tumble { size_ms: plan.step_ms, offset_ms: 0 }, plan.zone.as_deref())?;
         // An explicit `forget_after` applies to gaps of any length.
         let is_default = plan.forget_ms == plan.step_ms.saturating_mul(SILENT_STEPS_MAX);
+
         Ok(ResampleOperator {
             jumps: TimeJumps::new(is_default.then_some(plan.step_ms)),
             points: points.ok_or_else(|| {
@@ -179,6 +182,7 @@ impl ResampleOperator {
                 |track: &ResampleKeyState| track.age_ms() <= self.plan.forget_ms && !track.is_before_jump(&self.jumps);
             let tracks = due.iter().map(|slot| self.tracks.entry(*slot));
             self.send(&tracks.filter(|track| is_known(track)).collect::<Vec<_>>(), scope)?;
+
             for slot in due {
                 self.tracks.change(slot, |track| {
                     if is_known(track) {
@@ -204,11 +208,13 @@ impl ResampleOperator {
         if !linear.is_empty() {
             self.draw_lines(tracks, &mut columns)?;
         }
+
         let is_old = |track: &&ResampleKeyState| Some(max_age_ms.is_some_and(|most| track.age_ms() > most));
         let old: BooleanArray = tracks.iter().map(is_old).collect();
         for (_, column) in columns.iter_mut().enumerate().filter(|(at, _)| !keys.contains(at) && old.true_count() > 0) {
             *column = arrow_select::nullif::nullif(column, &old).internal(|| "old values".into())?;
         }
+
         columns[*time] = timestamps(tracks.iter().map(|track| track.next_ms), self.output.field(*time).data_type());
         columns
             .push(Arc::new(Float64Array::from_iter_values(tracks.iter().map(|track| track.age_ms() as f64 / 1000.0))));
@@ -224,6 +230,7 @@ impl ResampleOperator {
             let is_between = from < track.next_ms && (1..=self.plan.delay_ms()).contains(&to.saturating_sub(from));
             is_between.then(|| (track.next_ms - from) as f64 / (to - from) as f64)
         };
+
         for at in &self.plan.linear {
             let ends = columns[*at].as_primitive::<Float64Type>().iter().zip(next[*at].as_primitive::<Float64Type>());
             let between = ends.zip(tracks).map(|((from, to), track)| match (from, to, share(track)) {
@@ -244,22 +251,26 @@ impl StreamOperator for ResampleOperator {
         let slots = self.tracks.find(&keys, RowSelection::All(batch.num_rows()), scope.store)?;
         let rows = self.format.encode(batch.columns(), "rows")?;
         let open_ms = self.points.shown_after(self.reached.sent_ms);
+
         for ((time_ms, slot), row) in times.into_iter().zip(slots).zip(rows.iter()) {
             let Some(time_ms) = time_ms else {
                 self.untimely.null_time_rows += 1;
                 continue;
             };
+
             self.reached.newest_ms = self.reached.newest_ms.max(time_ms);
             let point_ms = self.points.shown_after(time_ms.saturating_sub(1));
             if point_ms < open_ms {
                 self.untimely.count_late(1, time_ms, self.reached.watermark);
             }
+
             self.tracks.change(slot, |track| {
                 let held = ResampleInputRow { time_ms, point_ms, row: row.as_ref().into() };
                 track.add(held, point_ms.max(open_ms), !self.plan.linear.is_empty());
                 track.tidy(open_ms);
             });
         }
+
         self.tracks.settle();
         Ok(())
     }

@@ -79,6 +79,7 @@ impl RegistryPredictOperator {
         if let Some(error) = error.filter(|_| self.logged.len() < LOGGED_MAX && self.logged.insert(version)) {
             tracing::warn!("version {version} of {error}; rows on which the model fails have NULL outputs");
         }
+
         let rows = args[0].len() - skipped;
         let is_float = |field: &ef_proto::schema::Field| matches!(field.ty, DataType::Float32 | DataType::Float64);
         let fields = &self.plan.model.outputs.fields;
@@ -111,6 +112,7 @@ impl RegistryPredictOperator {
             self.unscored += rows as u64;
             return Ok((self.nulls(rows), Vec::new()));
         };
+
         let candidate = loaded.served.candidate.as_ref().zip(loaded.candidate.as_ref());
         let Some((candidate, other)) = candidate.filter(|_| loaded.served.share > 0) else {
             let (outputs, unscored) = self.score(champion.number, runner, &args)?;
@@ -122,6 +124,7 @@ impl RegistryPredictOperator {
             }
             return Ok((outputs, Vec::new()));
         };
+
         let mut hashes = Vec::new();
         hash_rows(&columns(&self.plan.split_keys), &mut hashes)?;
         let is_chosen = |hash: &u64| bucket(loaded.served.rollout, *hash) < loaded.served.share;
@@ -132,6 +135,7 @@ impl RegistryPredictOperator {
             places.push((part, parts[part].len()));
             parts[part].push(row);
         }
+
         let mut scored = Vec::new();
         for (rows, (version, runner)) in parts.into_iter().zip([(champion, runner), (candidate, other)]) {
             let args = pick(&args, &UInt32Array::from(rows), "cannot select the input rows of a model version")?;
@@ -139,6 +143,7 @@ impl RegistryPredictOperator {
             self.unscored += unscored as u64;
             scored.push(outputs);
         }
+
         let both = scored[0].iter().zip(&scored[1]).map(|(old, new)| interleave(&[old, new], &places));
         Ok((
             both.collect::<std::result::Result<_, _>>()
@@ -179,6 +184,7 @@ impl StreamOperator for RegistryPredictOperator {
         if self.switches_at_once {
             self.versions.switch_at_once()?;
         }
+
         let (outputs, chosen) = self.outputs(&batch)?;
         let served = &self.versions.loaded().served;
         let variants = (0..batch.num_rows()).map(|row| match chosen.get(row) {
@@ -188,6 +194,7 @@ impl StreamOperator for RegistryPredictOperator {
         let number = |(version, _): (Option<&PinnedVersion>, _)| version.map(|version| i64::from(version.number));
         let mut outputs = outputs.into_iter();
         let mut columns = batch.columns().to_vec();
+
         columns.extend(self.plan.metadata.iter().filter_map(|key| -> Option<ArrayRef> {
             Some(match key.as_str() {
                 plan::Score::VERSION => Arc::new(variants.clone().map(number).collect::<Int64Array>()),

@@ -14,6 +14,7 @@ pub fn first_not(len: usize, is_before: impl Fn(usize) -> bool) -> usize {
         }
         (high, step) = (probe, step * 2);
     }
+
     while low < high {
         let middle = low.midpoint(high);
         if is_before(middle) {

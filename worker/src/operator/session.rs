@@ -64,6 +64,7 @@ impl SessionWindowOperator {
         if plan.phase != AggregationPhase::Single {
             return Err(broken("session windows do not support two-phase aggregation"));
         }
+
         let sessions = SessionWindowValues::new(gap_ms, &plan.aggregates)?;
         Ok(SessionWindowOperator {
             plan: plan.clone(),
@@ -125,6 +126,7 @@ impl SessionWindowOperator {
             columns.push(self.stamps(chunk.iter().map(|(end, ..)| *end - 1)));
             scope.emit(&self.schema, columns, "session aggregate's output")?;
         }
+
         for (end, _, number) in due {
             self.last_end = self.last_end.max(Some(end));
             let key = self.state.values.close(number);
@@ -197,11 +199,13 @@ impl StreamOperator for SessionWindowOperator {
             };
             let nulls = times.and_then(|times| times.nulls()).filter(|nulls| nulls.null_count() > 0);
             let values = times.map(|times| as_i64(times, &mut wide));
+
             for (row, key) in groups.iter().enumerate() {
                 if nulls.is_some_and(|nulls| nulls.is_null(row)) {
                     self.untimely.null_time_rows += 1;
                     continue;
                 }
+
                 let time =
                     values.map_or(now, |values| if unit == 1 { values[row] } else { values[row].div_euclid(unit) });
                 match self.state.values.place(*key, time, &mut pending)? {
@@ -298,6 +302,7 @@ impl StreamOperator for SessionWindowOperator {
             let arrived = u64::from_le_bytes(arrived.try_into().map_err(|_| broken())?);
             self.state.values.arrived = self.state.values.arrived.max(arrived);
         }
+
         self.watermark = watermark.unwrap_or(i64::MIN);
         self.state.restore(store, blobs.is_empty())?;
         if self.state.keys().is_cold() { self.set_cold_timers(store) } else { Ok(()) }

@@ -75,6 +75,7 @@ impl AggregateMigration {
         let mut written = heir.written.clone();
         let mut now = now.to_vec();
         let mut from = heir.from.clone();
+
         let (layout, retracting) = match kind {
             OperatorKind::GroupAggregate(group) => (StoredValueLayout::Head(GROUP_HEAD), group.retracting),
             OperatorKind::WindowAggregate(window) if matches!(window.window, WindowKind::Session { .. }) => {

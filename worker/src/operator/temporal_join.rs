@@ -162,6 +162,7 @@ impl TemporalJoinOperator {
                 .invalid(|| "rows with these columns cannot be stored in a temporal join's state".into())
         };
         let both = Schema::new(left.fields.iter().chain(&right.fields).cloned().collect());
+
         Ok(TemporalJoinOperator {
             output: output.to_arrow(),
             rows: KeyedEntryState::new(key_types(&keys, left)?, max_parallelism, plan.ttl_ms)?,
@@ -185,17 +186,20 @@ impl TemporalJoinOperator {
                         let version = rows.versions.partition_point(|(from_ms, _)| *from_ms <= time_ms).checked_sub(1);
                         leaving.push((time_ms, row, version.and_then(|at| rows.versions[at].1.clone())));
                     }
+
                     let replacing = rows
                         .versions
                         .iter()
                         .skip(1)
                         .map(|(from_ms, _)| *from_ms)
                         .take_while(|from_ms| *from_ms <= until_ms);
+
                     self.pruned_ms = replacing.fold(self.pruned_ms, i64::max);
                     rows.prune(until_ms);
                 });
                 self.rows.touch(id);
             }
+
             self.rows.settle();
             self.emit(leaving, scope)?;
         }
@@ -207,12 +211,14 @@ impl TemporalJoinOperator {
         if leaving.is_empty() {
             return Ok(());
         }
+
         leaving.sort_by_key(|(time_ms, ..)| *time_ms);
         let [left, right] = &self.converters;
         let what = "cannot read the rows of a temporal join";
         let mut columns = left.decode(leaving.iter().map(|(_, row, _)| &**row), what)?;
         let versions = right.decode(leaving.iter().filter_map(|(.., version)| version.as_deref()), what)?;
         let mut places = spread(leaving.iter().map(|(.., version)| version.is_some()));
+
         if let Some(filter) = &mut self.filter {
             let mut both = columns.clone();
             both.extend(pick(&versions, &places, "cannot select the row versions of a temporal join")?);
@@ -221,6 +227,7 @@ impl TemporalJoinOperator {
             let fits = |row: usize| fits.is_valid(row) && fits.value(row);
             places = places.iter().enumerate().map(|(row, place)| place.filter(|_| fits(row))).collect();
         }
+
         if !self.plan.outer && places.null_count() > 0 {
             let there = (0..places.len() as u32).filter(|row| places.is_valid(*row as usize));
             columns = pick(
@@ -230,6 +237,7 @@ impl TemporalJoinOperator {
             )?;
             places = places.iter().flatten().map(Some).collect();
         }
+
         columns.extend(pick(&versions, &places, "cannot select the row versions of a temporal join")?);
         scope.emit(&self.output, columns, "cannot build the output of a temporal join")
     }
@@ -250,6 +258,7 @@ impl StreamOperator for TemporalJoinOperator {
                 times.iter_mut().zip(kinds).filter(|(time, kind)| time.is_none() && **kind == RowKind::Delete as i8);
             timeless.for_each(|(time, _)| *time = Some(NEWEST));
         }
+
         self.untimely.null_time_rows += times.iter().filter(|time| time.is_none()).count() as u64;
         for time_ms in times
             .iter()
@@ -258,6 +267,7 @@ impl StreamOperator for TemporalJoinOperator {
         {
             self.untimely.count_late(1, *time_ms, self.watermark);
         }
+
         let keys: Vec<ArrayRef> = keys.iter().map(|key| batch.column(*key).clone()).collect();
         let has_key = |row: usize| keys.iter().all(|key| key.is_valid(row));
         let there: Vec<u32> = (0..batch.num_rows() as u32)
@@ -268,6 +278,7 @@ impl StreamOperator for TemporalJoinOperator {
         let encoded = self.converters[input].encode(&batch.columns()[..width], "encoding rows")?;
         let kinds = (input == 1).then(|| batch.column(width).as_primitive::<Int8Type>().values());
         let mut far = Vec::new();
+
         for (row, id) in there.iter().zip(ids) {
             let row = *row as usize;
             let Some(time_ms) = times[row] else { continue };
@@ -276,6 +287,7 @@ impl StreamOperator for TemporalJoinOperator {
                 far.extend(self.rows.change(id, |rows| rows.add_left(time_ms, bytes)).map(|row| (id, row)));
                 continue;
             };
+
             let version = match RowKind::from_i8(kinds[row]) {
                 // Ignore an `UpdateBefore`: the following `UpdateAfter` replaces the row.
                 Some(RowKind::UpdateBefore) => continue,
@@ -285,6 +297,7 @@ impl StreamOperator for TemporalJoinOperator {
                     fill_unavailable(&self.converters[1], &batch.columns()[..width], row, &|| previous)?.or(Some(bytes))
                 }
             };
+
             let watermark = self.watermark;
             self.rows.change(id, |rows| {
                 let newest = rows.versions.back().map(|(time_ms, _)| *time_ms);
@@ -296,9 +309,11 @@ impl StreamOperator for TemporalJoinOperator {
             });
             self.rows.touch(id);
         }
+
         for (id, far) in time_order::by_key_and_time(far, |row| row.0) {
             self.rows.change(id, |rows| rows.merge_left(far));
         }
+
         // In an outer join, a left row with a NULL key can never match, so emit it at once.
         let lost: Vec<u32> = if input == 0 && self.plan.outer {
             (0..batch.num_rows() as u32).filter(|row| !has_key(*row as usize)).collect()

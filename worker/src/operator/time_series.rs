@@ -61,11 +61,13 @@ impl TimeSeriesOperator {
                 .map_or(TimeSeriesPeriods::Whole, TimeSeriesPeriods::Slices),
             None => TimeSeriesPeriods::Whole,
         };
+
         let grid = plan.window.as_ref().and_then(WindowKind::grid);
         for aggregate in &mut figures {
             aggregate.max_age_ms =
                 aggregate.max_age_ms.or(grid.map(|grid| grid.step_ms.saturating_mul(SILENT_STEPS_MAX)));
         }
+
         let delay_ms = i64::from(grid.is_some() && figures.iter().any(|aggregate| aggregate.measure.is_counter()));
         let slicer = plan.window.as_ref().and_then(WindowSlicer::of).filter(|_| plan.passes);
         let zone = WindowTimeZone::of(plan.zone.as_deref())?;
@@ -121,6 +123,7 @@ impl TimeSeriesOperator {
                 });
                 self.series.touch(slot);
             }
+
             self.send(&slots, times, &tallies, scope)?;
             self.series.settle();
         }
@@ -144,9 +147,11 @@ impl TimeSeriesOperator {
         for (at, key) in self.plan.keys.iter().zip(self.series.keys().export(slots)?) {
             columns[*at] = key;
         }
+
         if !self.plan.keys.contains(&self.plan.time) {
             columns[self.plan.time] = timestamps(times.into_iter(), fields[self.plan.time].data_type());
         }
+
         for (at, aggregate) in figures.iter().enumerate() {
             for part in aggregate.measure.parts() {
                 let of_keys = tallies.chunks(figures.len()).map(|of_key| of_key[at].part(*part));
@@ -172,6 +177,7 @@ fn numbers(column: &ArrayRef, field: &Field) -> Result<Vec<f64>> {
             rows.iter().map(|row| f64::from_bits(hash_bytes(row.as_ref()) >> 2)).collect()
         }
     };
+
     if let Some(nulls) = column.logical_nulls() {
         (!nulls.inner()).set_indices().for_each(|row| numbers[row] = f64::NAN);
     }
@@ -189,6 +195,7 @@ impl StreamOperator for TimeSeriesOperator {
         let values = self.rules.figures.iter().map(of).collect::<Result<Vec<_>>>()?;
         let keys: Vec<ArrayRef> = self.plan.keys.iter().map(|key| batch.column(*key).clone()).collect();
         self.series.tick(scope.now_ms);
+
         let slots = self.series.find(&keys, RowSelection::All(rows), scope.store)?;
         let passed = (self.reached.watermark, self.reached.sent_ms);
         for (row, (time_ms, slot)) in times.into_iter().zip(slots).enumerate() {
@@ -204,10 +211,12 @@ impl StreamOperator for TimeSeriesOperator {
                 self.untimely.count_late(1, time_ms, self.reached.watermark);
             }
         }
+
         self.series.settle();
         if !self.plan.passes {
             return Ok(());
         }
+
         let mut columns = batch.columns().to_vec();
         columns.push(Arc::new(BooleanArray::from(vec![true; rows])));
         columns.resize(self.output.fields().len(), new_null_array(&Arrow::Float64, rows));

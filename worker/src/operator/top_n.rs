@@ -125,6 +125,7 @@ impl TopNOperator {
         // In processing time the newest arrival goes first, without comparing times, because the clock may have jumped back.
         let order = if plan.time == Some(TimeDomain::Processing) { BY_ARRIVAL } else { BY_SORT_KEY };
         let values = TopNValues { rows: Vec::new(), order, loaded_max: usize::MAX, bytes: 0 };
+
         Ok(TopNOperator {
             arrived: FIRST_ARRIVAL,
             is_final: !plan.retracting,
@@ -252,6 +253,7 @@ impl StreamOperator for TopNOperator {
             let order = orders.row(at).data();
             let row = row.data();
             let held = &self.state.values.rows[slot as usize];
+
             if self.is_final && !retracts[at] && held.len() >= self.limit {
                 if self.plan.strict {
                     return Err(self.too_many());
@@ -260,6 +262,7 @@ impl StreamOperator for TopNOperator {
                     continue;
                 }
             }
+
             let before = (!known.contains(&slot)).then(|| self.top(slot));
             let TopNValues { rows: held, bytes: held_bytes, order: by, .. } = &mut self.state.values;
             let held = &mut held[slot as usize];
@@ -278,9 +281,11 @@ impl StreamOperator for TopNOperator {
                     forgets.then(|| held.last().cloned()).flatten().map(|last| held.remove(last, *by))
                 }
             };
+
             *held_bytes -= gone.map_or(0, |bytes| bytes + OVERHEAD);
             self.unmatched_retractions +=
                 u64::from(retracts[at] && gone.is_none() && !self.is_final && !self.plan.replaces);
+
             // The row to retract may be missing because the state TTL has removed it.
             if let Some(before) = before.filter(|_| gone.is_some() || !retracts[at]) {
                 known.insert(slot);

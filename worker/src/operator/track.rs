@@ -135,6 +135,7 @@ impl TrackColumns {
         let (DataType::Timestamp(unit) | DataType::TimestampLtz(unit)) = time else {
             unreachable!("the plan is valid")
         };
+
         let ticks = self.first_seen.finish();
         let ty = time.to_arrow();
         let tick = |ms: i64| ms.saturating_mul(unit.per_milli());
@@ -182,6 +183,7 @@ impl TrackOperator {
         let added = self.added.finish(&self.time);
         let mut from = 0;
         let mut bytes = 0;
+
         for (at, row) in rows.values().iter().enumerate() {
             bytes += sizes[*row as usize];
             if bytes >= OUTPUT_BYTES || at + 1 == rows.len() {
@@ -204,6 +206,7 @@ impl StreamOperator for TrackOperator {
         let mut times = Vec::new();
         times_ms(batch.column(self.plan.time), &mut times)?;
         self.cameras.tick(scope.now_ms);
+
         let slots = self.cameras.find(&keys, RowSelection::All(batch.num_rows()), scope.store)?;
         let detections = DetectionsReader::new(batch.column(self.plan.objects));
         for (row, (slot, time_ms)) in slots.into_iter().zip(times).enumerate() {
@@ -218,10 +221,12 @@ impl StreamOperator for TrackOperator {
                     self.untracked += untracked as u64;
                 }),
             }
+
             if self.added.rows.len() >= BATCH_ROWS {
                 self.emit(&batch, &sizes, scope)?;
             }
         }
+
         self.cameras.settle();
         self.emit(&batch, &sizes, scope)
     }

@@ -73,6 +73,7 @@ impl UnnestElements {
                 offsets: map.offsets().clone(),
             });
         }
+
         let list = array.as_list::<i32>();
         let columns = match list.values().as_struct_opt() {
             // If the array's elements are of type ROW, a NULL element yields NULL in all its fields.
@@ -128,6 +129,7 @@ impl StreamOperator for UnnestOperator {
             }
             return if rows.of.is_empty() { Ok(()) } else { self.emit(&batch, &none, &mut rows, scope) };
         }
+
         let items = UnnestElements::of(array)?;
         for (row, size) in sizes.into_iter().enumerate() {
             let places = if array.is_null(row) { 0..0 } else { items.offsets[row]..items.offsets[row + 1] };
@@ -136,6 +138,7 @@ impl StreamOperator for UnnestOperator {
                 rows.at.append_null();
                 rows.numbers.extend(self.spec.numbered.then_some(None));
             }
+
             for (number, at) in (1..).zip(places) {
                 rows.at.append_value(at as u32);
                 rows.numbers.extend(self.spec.numbered.then_some(Some(number)));

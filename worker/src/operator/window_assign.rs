@@ -74,6 +74,7 @@ impl WindowAssignOperator {
                 "time column {column} of a window is not a TIMESTAMP column of its input"
             )));
         }
+
         let zone = |i: usize| match output.fields.get(input.len() + i).map(|field| &field.ty) {
             Some(DataType::Timestamp(TimestampUnit::Milli)) => Ok(None),
             Some(DataType::TimestampLtz(TimestampUnit::Milli)) => Ok(Some("UTC".into())),
@@ -81,12 +82,14 @@ impl WindowAssignOperator {
                 "the window columns must be TIMESTAMP(3) or TIMESTAMP_LTZ(3), found {other:?}"
             ))),
         };
+
         let window = &spec.window;
         let windows =
             window.grid().ok_or_else(|| Error::invalid(format!("rows cannot be assigned to the window {window:?}")))?;
         if windows.size_ms <= 0 || windows.step_ms <= 0 {
             return Err(Error::invalid(format!("window lengths must be positive, found {window:?}")));
         }
+
         Ok(WindowAssignOperator {
             windows,
             calendar: window.calendar(),

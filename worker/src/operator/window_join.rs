@@ -70,6 +70,7 @@ impl WindowJoinOperator {
                 Some(filter)
             }
         };
+
         let (left_keys, right_keys): (Vec<_>, Vec<_>) = spec.keys.iter().copied().unzip();
         // Store rows under the key group by which they were partitioned, or a restore would assign them to another
         // subtask. Without join keys, they are partitioned by window.
@@ -78,6 +79,7 @@ impl WindowJoinOperator {
         };
         let left = left.to_arrow();
         let right = right.to_arrow();
+
         Ok(WindowJoinOperator {
             codecs: [
                 WindowJoinCodec::new(0, stored_by(&left_keys, spec.left_window), left.clone(), max_parallelism)?,
@@ -113,6 +115,7 @@ impl WindowJoinOperator {
         for key in self.dead.drain(..) {
             store.delete(&key)?;
         }
+
         for (window, sides) in &mut self.windows {
             for (side, codec) in sides.iter_mut().zip(&mut self.codecs) {
                 for batch in std::mem::take(&mut side.fresh) {
@@ -137,6 +140,7 @@ impl WindowJoinOperator {
             if window.0.saturating_sub(1) > time {
                 break;
             }
+
             let mut sides = entry.remove();
             if sides.iter().any(|side| side.evicted) {
                 self.fire_stored(window, &mut sides, scope)?;
@@ -146,6 +150,7 @@ impl WindowJoinOperator {
                 let right = right.take_rows(&self.codecs[1].schema)?;
                 self.pairs.join(&left, &right, scope.now_ms, scope.out)?;
             }
+
             for (side, codec) in sides.iter().zip(&self.codecs) {
                 self.dead.extend(side.stored.iter().map(|(group, sequence)| codec.key(*group, window, *sequence)));
             }
@@ -167,6 +172,7 @@ impl WindowJoinOperator {
             }
             side.kept = Vec::new();
         }
+
         let groups: BTreeSet<u16> = sides.iter().flat_map(|side| &side.stored).map(|(group, _)| *group).collect();
         for group in groups {
             let mut read = |codec: &WindowJoinCodec| {
@@ -180,6 +186,7 @@ impl WindowJoinOperator {
                 concat_batches(&codec.schema, &codec.decode(&chunks)?)
                     .internal(|| "cannot combine the rows that a window join has stored for a key group".into())
             };
+
             let left = read(&self.codecs[0])?;
             let right = read(&self.codecs[1])?;
             self.pairs.join(&left, &right, scope.now_ms, scope.out)?;
@@ -193,14 +200,17 @@ impl StreamOperator for WindowJoinOperator {
         if batch.num_rows() == 0 {
             return Ok(());
         }
+
         let (start, end) = self.window_columns[input];
         let starts = times(&batch, start)?;
         let ends = times(&batch, end)?;
         let first = (ends[0], starts[0]);
+
         // Fast path: upstream aggregates fire window by window, so most batches belong to a single window.
         if starts.iter().all(|start| *start == first.1) && ends.iter().all(|end| *end == first.0) {
             return self.buffer(first, input, batch);
         }
+
         let mut order = std::mem::take(&mut self.order);
         order.clear();
         order.extend(ends.iter().copied().zip(starts.iter().copied()).zip(0u32..));
@@ -211,6 +221,7 @@ impl StreamOperator for WindowJoinOperator {
                 take_record_batch(&batch, &rows).internal(|| "cannot split a join's input rows by window".into())?;
             self.buffer(run[0].0, input, rows)?;
         }
+
         self.order = order;
         Ok(())
     }

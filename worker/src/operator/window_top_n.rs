@@ -116,6 +116,7 @@ impl StreamOperator for WindowTopNOperator {
         let rows = self.rows.encode(batch.columns(), "encoding rows")?;
         let mut ends = Vec::new();
         times_ms(batch.column(self.end), &mut ends)?;
+
         let limit = self.plan.limit as usize;
         for (row, id) in ids.into_iter().enumerate() {
             let Some(end) = ends[row] else { continue };
@@ -125,6 +126,7 @@ impl StreamOperator for WindowTopNOperator {
                 self.untimely.count_late(1, due_ms + 1, self.watermark);
                 continue;
             }
+
             let place = places.row(row);
             let known = &self.first.entry(id).rows;
             // When selecting the newest row by time, the last arrival wins a tie.
@@ -135,6 +137,7 @@ impl StreamOperator for WindowTopNOperator {
             if at >= limit {
                 continue;
             }
+
             let kept = (place.as_ref().into(), rows.row(row).as_ref().into());
             self.first.change(id, |first| {
                 first.due_ms = due_ms;
@@ -142,6 +145,7 @@ impl StreamOperator for WindowTopNOperator {
                 first.rows.truncate(limit);
             });
         }
+
         self.first.settle();
         Ok(())
     }

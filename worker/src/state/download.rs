@@ -28,12 +28,14 @@ pub async fn download(
             )));
         }
     }
+
     // Each download owns its data: the compiler cannot prove that a stream of borrowing futures is `Send`.
     let downloads = state.keyed.clone().into_iter().map(|file| {
         let target = directory.path().join(&file.name);
         obtain(root.clone(), file, target, copies.clone())
     });
     let downloaded = futures::stream::iter(downloads).buffer_unordered(PARALLEL).try_collect::<()>().await;
+
     // The checkpoint manifest lists the files, so a missing one means a corrupt checkpoint.
     downloaded.map_err(|error| match error.code {
         ErrorCode::NotFound => Error::corrupt(error.message),
@@ -82,6 +84,7 @@ async fn obtain(
     let own = copies.clone();
     let to = target.clone();
     let wanted = file.clone();
+
     let is_linked = blocking(move || {
         if let Some((copies, _)) = own {
             if linked(&copies.path(&wanted), &to, &wanted).unwrap_or(false) {
@@ -91,6 +94,7 @@ async fn obtain(
         }
         in_store.map_or(Ok(false), |from| linked(&from, &to, &wanted))
     });
+
     if !is_linked.await? {
         ef_store::fetch(&root, &file, &target).await.map_err(|error| Error::new(error.code, error.message))?;
     }
@@ -105,6 +109,7 @@ fn linked(from: &Path, to: &Path, file: &StateFile) -> Result<bool> {
     if std::fs::hard_link(from, to).is_err() {
         return Ok(false); // fall back to a copy, which reports any real error
     }
+
     let verified = checksum(to).and_then(|(bytes, crc32)| {
         if (bytes, crc32) == (file.bytes, file.crc32) {
             Ok(true)
@@ -117,6 +122,7 @@ fn linked(from: &Path, to: &Path, file: &StateFile) -> Result<bool> {
             )))
         }
     });
+
     // Remove the link, or a download to the same path would write into the linked file.
     verified.inspect_err(|_| drop(std::fs::remove_file(to)))
 }

@@ -44,6 +44,7 @@ impl MemoryStore {
                 Ok(true)
             })?;
         }
+
         restored.sort_by(|a, b| a.0.cmp(&b.0)); // stable sort: equal keys keep their order
         restored.dedup_by(|later, earlier| {
             let same = later.0 == earlier.0;

@@ -14,6 +14,7 @@ pub fn entries(parent: &DownloadedState, key_groups: &Range<u16>, visit: StoreVi
     if parent.state.keyed.is_empty() {
         return Ok(());
     }
+
     match parent.state.layout {
         KeyedStateLayout::Entries => {
             for file in &parent.state.keyed {

@@ -61,6 +61,7 @@ impl RocksStore {
             .unavailable(|| format!("cannot create the state directory `{}`", directory.display()))?;
         let directory = tempdir::OwnedTempDir::new(directory);
         let failed = || format!("cannot open RocksDB in `{}`", directory.path().display());
+
         // A store that is dropped is never read again: closing it need not flush.
         let options = options(&shared).get_options_from_string("avoid_flush_during_shutdown=true").internal(failed)?;
         // Open the default column family by name, which is the only way to get its handle for batched lookups.
@@ -68,6 +69,7 @@ impl RocksStore {
         let db = DB::open_cf_with_opts(&options, directory.path().join("db"), column_family).unavailable(failed)?;
         let mut unlogged = WriteOptions::default();
         unlogged.disable_wal(true);
+
         Ok(RocksStore {
             db: Arc::new(db),
             directory,
@@ -151,6 +153,7 @@ impl KeyedStateStore for RocksStore {
         let path = self.directory.path().join(format!("chk-{sequence}"));
         let failed = || format!("cannot snapshot RocksDB to `{}`", path.display());
         let directory = tempdir::OwnedTempDir::new(path.clone());
+
         // Creating a checkpoint always flushes, because there is no write-ahead log.
         Checkpoint::new(&*self.db).and_then(|db| db.create_checkpoint(&path)).unavailable(failed)?;
         let mut files = Vec::new();
@@ -165,6 +168,7 @@ impl KeyedStateStore for RocksStore {
             };
             files.push(StagedFile { name, content });
         }
+
         files.sort_by(|a, b| a.name.cmp(&b.name));
         Ok(StagedSnapshot {
             sequence,
@@ -223,6 +227,7 @@ fn scan(db: &DB, from: &[u8], to: &[u8], visit: StoreVisitor<'_>) -> Result<()> 
     options.set_iterate_upper_bound(to);
     // Scanned blocks are rarely read again, so keep the cache for point lookups.
     options.fill_cache(false);
+
     let mut entries = db.raw_iterator_opt(options);
     entries.seek(from);
     while let Some((key, value)) = entries.item() {

@@ -49,6 +49,7 @@ impl SnapshotFileWriter {
                 key.len() + value.len()
             )));
         }
+
         self.block.extend_from_slice(&(key.len() as u32).to_le_bytes());
         self.block.extend_from_slice(&(value.len() as u32).to_le_bytes());
         self.block.extend_from_slice(key);
@@ -134,11 +135,13 @@ pub fn read(mut file: impl Read, name: &str, visit: StoreVisitor<'_>) -> Result<
             _ => Error::new(crate::error::ErrorCode::Unavailable, format!("cannot read state file `{name}`: {e}")),
         })
     };
+
     let mut magic = [0; MAGIC.len()];
     fill(&mut file, &mut magic)?;
     if &magic != MAGIC {
         return Err(damaged("the file does not start with `EFST` and version 1".into()));
     }
+
     let mut stored = Vec::new();
     let mut raw = Vec::new();
     let mut total = 0u64;
@@ -153,16 +156,19 @@ pub fn read(mut file: impl Read, name: &str, visit: StoreVisitor<'_>) -> Result<
                 "a block's header declares {raw_bytes} bytes, more than a valid block can have"
             )));
         }
+
         stored.resize(stored_bytes as usize, 0);
         fill(&mut file, &mut stored)?;
         if crc(&head[..12], &stored) != checksum {
             return Err(damaged(format!("the crc32 of the block after entry {total} does not match")));
         }
+
         raw.clear();
         raw.reserve(raw_bytes as usize);
         zstd::bulk::Decompressor::new()
             .and_then(|mut zstd| zstd.decompress_to_buffer(&stored, &mut raw))
             .map_err(|e| damaged(e.to_string()))?;
+
         if entries == 0 {
             return match raw.as_slice().try_into().map(u64::from_le_bytes) {
                 Ok(written) if written == total => Ok(true),
@@ -171,6 +177,7 @@ pub fn read(mut file: impl Read, name: &str, visit: StoreVisitor<'_>) -> Result<
                 ))),
             };
         }
+
         let mut rest = raw.as_slice();
         for _ in 0..entries {
             let (key, value) =

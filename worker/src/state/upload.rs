@@ -68,6 +68,7 @@ async fn upload_with(
             blocking(move || sync(&local, &linked)).await.inspect_err(|_| synced.fail())?;
         }
     }
+
     drop(directory); // Remove the snapshot's directory only now, because the upload reads its files from there.
     let keyed = done.into_iter().map(|(file, _)| file).collect();
     Ok(SubtaskState { index: origin.subtask, key_groups, layout, keyed, ..SubtaskState::default() })
@@ -104,6 +105,7 @@ async fn upload_one(
             (file, created)
         }
     };
+
     match created {
         CreateOutcome::Ours => Ok((file, false)),
         CreateOutcome::Theirs => {
@@ -120,6 +122,7 @@ fn link(from: &Path, target: &Path) -> Result<Option<(u64, u32)>> {
     if let Some(directory) = target.parent() {
         std::fs::create_dir_all(directory).unavailable(failed)?;
     }
+
     // Hard-linking is safe because the file never changes: SSTs are immutable, and a snapshot holds its own copies of
     // RocksDB's other files.
     match std::fs::hard_link(from, target) {
@@ -144,6 +147,7 @@ pub(super) fn checksum(path: &Path) -> Result<(u64, u32)> {
     let mut crc = crc32fast::Hasher::new();
     let mut length = 0;
     let mut buffer = vec![0; 256 << 10];
+
     loop {
         match file.read(&mut buffer).unavailable(failed)? {
             0 => return Ok((length, crc.finalize())),

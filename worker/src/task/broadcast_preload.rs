@@ -137,6 +137,7 @@ impl BroadcastPreload {
         if self.is_over() {
             return;
         }
+
         match frame {
             StreamElement::Data(_) => {
                 self.silent_ms = 0;
@@ -151,6 +152,7 @@ impl BroadcastPreload {
             StreamElement::Barrier(_) => self.reading.fill(false),
             StreamElement::Watermark(_) | StreamElement::Settled(_) | StreamElement::Idle(_) => {}
         }
+
         if self.is_over() {
             self.reading.fill(false);
         }

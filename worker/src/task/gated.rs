@@ -242,6 +242,7 @@ impl InputGateTask {
                 return self.aligned(step, now_ms);
             }
         };
+
         match change {
             WatermarkChange::None => {}
             // A watermark of `i64::MIN` only announces that rows will follow: forward it downstream without calling the

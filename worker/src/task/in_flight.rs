@@ -28,6 +28,7 @@ impl InFlightBatches {
         if bytes < LARGE_BYTES {
             return Ok(None);
         }
+
         let added = bytes.saturating_sub(COUNTED.get());
         COUNTED.set(COUNTED.get() + added);
         let total = self.0.fetch_add(added, Ordering::Relaxed) + added;
@@ -35,6 +36,7 @@ impl InFlightBatches {
         if total <= budget.saturating_mul(2) {
             return Ok(Some(batch));
         }
+
         let message = format!(
             "the batches that the job's tasks emit together take more than twice its share of worker.memory ({} MB); make \
              its rows smaller, or give the worker more memory",

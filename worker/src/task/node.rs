@@ -172,6 +172,7 @@ impl TaskNode {
         if self.cancelled.load(Ordering::Relaxed) {
             return Err(TaskExit::Cancelled);
         }
+
         self.outputs.metrics.add(Counter::RowsIn, batch.num_rows() as u64);
         if let OperatorOrSink::Sink(sink) = &mut self.body {
             self.outputs.metrics.tap.offer(&batch);
@@ -180,6 +181,7 @@ impl TaskNode {
             written.map_err(|e| self.sink_failed(e))?;
             return self.emit_rejected(now_ms);
         }
+
         // Estimate how much the state can grow. Include the batch's bytes, because the operator may store large strings in full.
         let bytes = batch.get_array_memory_size();
         let growth = batch.num_rows() * STATE_ROW_BYTES + bytes;
@@ -196,6 +198,7 @@ impl TaskNode {
         if let OperatorOrSink::Operator(operator) = &mut self.body {
             operator.approach(watermark);
         }
+
         let mut reached = i64::MIN;
         while let OperatorOrSink::Operator(operator) = &self.body
             && watermark != END_OF_TIME
@@ -274,6 +277,7 @@ impl TaskNode {
             }
             operator.before_barrier(scope)
         })?;
+
         if let Some((release, silent_ms)) = self.idle_release.as_mut().zip(silent_ms) {
             release.begin_pause(now_ms.saturating_sub_unsigned(silent_ms));
             return self.release_in_pause(now_ms);
@@ -416,6 +420,7 @@ impl TaskNode {
             publisher.commit(epoch);
             self.to_publish = self.to_publish.max(Some(epoch));
         }
+
         let OperatorOrSink::Sink(sink) = &mut self.body else { return Ok(()) };
         sink.commit(&CommitPermit::for_recorded(epoch)).map_err(|e| failed(self.subtask, &self.name, e))?;
         self.to_publish = self.to_publish.max(Some(epoch));
@@ -438,6 +443,7 @@ impl TaskNode {
                 None => return Ok(None),
             },
         };
+
         match published.map_err(|e| failed(self.subtask, &self.name, e))? {
             PublishProgress::UpTo(epoch) if epoch < wanted => Ok(None),
             PublishProgress::UpTo(_) | PublishProgress::All => {
@@ -515,16 +521,19 @@ impl TaskNode {
         if !self.keyed {
             return Ok(());
         }
+
         self.growth_allowance = self.growth_allowance.saturating_sub(growth);
         if self.growth_allowance > 0 {
             return Ok(());
         }
+
         let bytes = operator.memory_bytes();
         self.growth_allowance = self.memory_share.saturating_sub(bytes).min(bytes).max(self.memory_share / 16);
         self.outputs.metrics.set(Counter::MemoryBytes, bytes as u64);
         if bytes <= self.memory_share {
             return Ok(());
         }
+
         let result = match self.store.kind() {
             StateStoreKind::Disk => operator.spill(self.store.as_mut()),
             StateStoreKind::Memory => Err(Error::new(

@@ -157,6 +157,7 @@ impl OperatorOutputs {
             self.metrics.add(Counter::RowsOut, batch.num_rows() as u64);
             self.metrics.tap.offer(&batch);
         }
+
         let now_ms = self.now_ms;
         let mut targets = self
             .outs
@@ -164,6 +165,7 @@ impl OperatorOutputs {
             .filter(|out| out.output == output && !out.is_muted)
             .map(|out| &mut out.target)
             .peekable();
+
         let mut batch = Some(batch);
         while let Some(target) = targets.next() {
             // The last output gets the batch itself; the others share its buffers.

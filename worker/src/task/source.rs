@@ -300,12 +300,14 @@ impl SourceTask {
         if !self.source.bounded() {
             self.source.limit_rows(self.debloater.batch_rows(now_ms));
         }
+
         let polled = self.source.poll(self.event_time.watermarks());
         for note in self.source.notes() {
             if self.outputs.metrics.note(&note) {
                 tracing::info!("{}: {}: {}", self.name, note.place, note.what);
             }
         }
+
         let mut polled = polled.map_err(|e| self.fail(e))?;
         let rows = match &mut polled {
             PollResult::Batch(batch) => self.rows(batch, now_ms)?,
@@ -323,6 +325,7 @@ impl SourceTask {
             let position = self.source.position().map_err(|e| self.fail(e))?;
             lock(positions).insert((job.clone(), self.subtask), position);
         }
+
         Ok(match polled {
             PollResult::Wait(ms) => {
                 self.event_time.dry(since(now_ms, (self.clock)()));
@@ -340,6 +343,7 @@ impl SourceTask {
         if Feature::Site.is_built() && !self.position_readers.is_empty() {
             self.announce_span()?;
         }
+
         #[cfg(all(feature = "failpoints", feature = "program"))]
         crate::faults::delay_rows(batch.batch.num_rows());
         let metrics = &self.outputs.metrics;
@@ -349,6 +353,7 @@ impl SourceTask {
         if let Some(first) = batch.field_error.take() {
             metrics.field_error.get_or_init(|| first);
         }
+
         if let Some(errors) = batch.errors.take() {
             metrics.add(Counter::BadRows, errors.num_rows() as u64);
             metrics.first_error.get_or_init(|| first_error(&errors));
@@ -380,23 +385,28 @@ impl SourceTask {
             if Feature::Site.is_built() && self.source.has_large_position() {
                 stage_position(&mut nodes[0], epoch, &mut self.state.position_file);
             }
+
             self.outputs.barrier(
                 CheckpointBarrier { epoch, completed: self.state.checkpoints.completed, generation },
                 &mut nodes,
             )?;
+
             checkpoint_passed(epoch.0, Counter::Snapshot);
             return send(&self.events, TaskToAgentEvent::Snapshot { epoch, nodes });
         }
+
         if let TaskControlMessage::Complete(epoch) = message {
             self.state.checkpoints.completed = epoch;
             self.state.position_file.confirm(epoch.0);
             self.source.completed(epoch).map_err(|e| self.fail(e))?;
         }
+
         if let TaskControlMessage::Uploaded { subtask, sequence, files } = &message
             && *subtask == self.subtask
         {
             self.state.position_file.record_upload(*sequence, files.clone());
         }
+
         self.count();
         below(&mut self.outputs, &message, &self.events)
     }

@@ -27,12 +27,14 @@ fn cheapest(rows: usize, columns: usize, cost: impl Fn(usize, usize) -> f64) -> 
     let mut owners = vec![None; columns + 1];
     let mut row_potentials = vec![0.0; rows];
     let mut column_potentials = vec![0.0; columns + 1];
+
     for added in 0..rows {
         owners[columns] = Some(added);
         let mut slacks = vec![f64::INFINITY; columns];
         let mut previous = vec![columns; columns];
         let mut is_visited = vec![false; columns + 1];
         let mut current = columns;
+
         while let Some(row) = owners[current] {
             is_visited[current] = true;
             let mut step = f64::INFINITY;
@@ -47,6 +49,7 @@ fn cheapest(rows: usize, columns: usize, cost: impl Fn(usize, usize) -> f64) -> 
                     (step, next) = (slacks[column], column);
                 }
             }
+
             for column in 0..=columns {
                 match owners[column].filter(|_| is_visited[column]) {
                     Some(owner) => {
@@ -58,11 +61,13 @@ fn cheapest(rows: usize, columns: usize, cost: impl Fn(usize, usize) -> f64) -> 
             }
             current = next;
         }
+
         while current != columns {
             owners[current] = owners[previous[current]];
             current = previous[current];
         }
     }
+
     owners.truncate(columns);
     owners
 }

@@ -140,6 +140,7 @@ impl DetectionDecoder {
         let is_tiled = tiles != (1, 1);
         let suppresses = is_tiled || across_classes || matches!(self.layout, Yolox | Yolov5 | Yolov8);
         found.sort_by(|a, b| b.score.total_cmp(&a.score));
+
         let mut kept: Vec<Detection<usize>> = Vec::new();
         for object in found.into_iter().take(CANDIDATES_MAX) {
             // The border of a tile cuts objects, and a cut box is mostly inside the whole one.
@@ -150,6 +151,7 @@ impl DetectionDecoder {
                     better.iou(object.area)
                 }
             };
+
             let hides = |better: &Detection<usize>| {
                 (across_classes || better.label == object.label) && overlap(better.area) > iou
             };
@@ -157,6 +159,7 @@ impl DetectionDecoder {
                 kept.push(object);
             }
         }
+
         kept.into_iter()
             .map(|Detection { label, score, area }| Detection { label: self.label(label), score, area })
             .collect()
@@ -189,6 +192,7 @@ impl DetectionDecoder {
             }
             DetectionLayout::Classes => (self.classes(outputs, add).map(Some), "[1, classes]"),
         };
+
         decoded.ok_or_else(|| {
             let shapes: Vec<String> = outputs.iter().map(|output| format!("{:?}", output.shape)).collect();
             format!(
@@ -205,6 +209,7 @@ impl DetectionDecoder {
         let fits =
             |count: &usize| grids[..*count].iter().map(|(_, columns, rows)| columns * rows).sum::<usize>() == cells;
         let mut rows = values.chunks_exact(length);
+
         for (stride, columns, count) in &grids[..[3, 4].into_iter().find(fits)?] {
             for (cell, row) in
                 rows.by_ref().take(columns * count).enumerate().filter(|(_, row)| row[4] >= self.steps.min_score)
@@ -240,12 +245,14 @@ impl DetectionDecoder {
         let OutputTensor { shape: &[1, length @ (5..), boxes @ (1..)], values } = *outputs.first()? else {
             return None;
         };
+
         let (sides, scores) = values.split_at(4 * boxes);
         let in_shares = sides[..boxes].iter().all(|x| *x <= 2.0);
         let mut highest = vec![0f32; boxes];
         for class in scores.chunks_exact(boxes) {
             highest.iter_mut().zip(class).for_each(|(highest, score)| *highest = highest.max(*score));
         }
+
         for at in (0..boxes).filter(|at| highest[*at] >= self.steps.min_score) {
             let (label, score) = best(scores[at..].iter().step_by(boxes).copied());
             add(Detection {
@@ -275,10 +282,12 @@ impl DetectionDecoder {
         let mut lists = outputs.iter().filter(|output| output.shape == &boxes.shape[..2]).map(|output| output.values);
         let mut classes = lists.next()?;
         let mut scores = lists.next()?;
+
         // TensorFlow 1 and 2 export the two lists in different orders, and their names mean nothing.
         if classes.iter().any(|class| class.fract() != 0.0) || scores.iter().any(|score| *score > 1.0) {
             std::mem::swap(&mut classes, &mut scores);
         }
+
         let count = *outputs.iter().find(|output| output.shape == [1])?.values.first()? as usize;
         for ((&[y1, x1, y2, x2], class), score) in
             boxes.values.as_chunks().0.iter().zip(classes).zip(scores).take(count)
@@ -342,6 +351,7 @@ pub fn matched_share(one: &[Detection<String>], other: &[Detection<String>]) -> 
         };
         (sure().filter(is_found).count(), sure().count())
     };
+
     let forth = count(one, other);
     let back = count(other, one);
     (forth.0 + back.0, forth.1 + back.1)

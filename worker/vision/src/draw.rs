@@ -38,6 +38,7 @@ impl<'a> Canvas<'a> {
         let label = object.label.as_ref();
         let pen = self.pen;
         let colour = PALETTE[label.bytes().map(usize::from).sum::<usize>() % PALETTE.len()];
+
         for (left, top, width, height) in [
             (x.start, y.start, x.len(), pen),
             (x.start, y.end.saturating_sub(pen), x.len(), pen),
@@ -46,6 +47,7 @@ impl<'a> Canvas<'a> {
         ] {
             self.fill(left, top, width, height, colour);
         }
+
         let top = y.start.saturating_sub((GLYPH_HEIGHT + 2) * pen);
         self.text(x.start, top, &format!("{label} {:.2}", object.score), (BLACK, colour));
     }

@@ -24,6 +24,7 @@ impl GroundPlane {
             // If the horizon runs between the known points, two of them were swapped.
             pairs.iter().all(|[x, y, ..]| plane.locate(*x, *y).is_some()).then_some(plane)
         };
+
         plane()
             .ok_or_else(|| format!("'{}' describes no plane; {ACCEPTED}", text.chars().take(100).collect::<String>()))
     }

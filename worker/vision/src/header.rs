@@ -69,6 +69,7 @@ impl ImageHeader {
         if bytes.len() > IMAGE_BYTES_MAX {
             return Err(format!("the image has {} bytes; accepted: at most {} MB", bytes.len(), IMAGE_BYTES_MAX >> 20));
         }
+
         match ImageKind::of(bytes) {
             Some(ImageKind::Jpeg) => walk_jpeg(bytes, |_| {}),
             Some(ImageKind::Bmp) => crate::bmp::read_header(bytes),
@@ -182,14 +183,17 @@ fn png(bytes: &[u8]) -> Result<ImageHeader, String> {
     let mut header = None;
     let mut orientation = 1;
     let short = || truncated("PNG", bytes);
+
     loop {
         let length = rest.get(..4).map(big_endian).ok_or_else(short)?;
         let chunk = rest.split_off(..length.saturating_add(12)).ok_or_else(short)?;
         let (named, checksum) = chunk[4..].split_at(length + 4);
+
         // A lower-case first letter marks a chunk that a decoder may ignore.
         if named[0].is_ascii_uppercase() && crc32fast::hash(named) as usize != big_endian(checksum) {
             return Err("the PNG image is damaged: a checksum does not match".into());
         }
+
         match named.split_at(4) {
             (b"IHDR", fields) if fields.len() > 9 && header.is_none() => header = Some(read_png_fields(fields)?),
             (b"eXIf", tiff) => orientation = exif_orientation(tiff).unwrap_or(1),
@@ -224,9 +228,11 @@ fn ppm(bytes: &[u8]) -> Result<ImageHeader, String> {
         let digits = rest.split_off(..rest.iter().position(|byte| !byte.is_ascii_digit())?)?;
         std::str::from_utf8(digits).ok()?.parse::<usize>().ok()
     };
+
     let (Some(width), Some(height), Some(largest @ 1..=65_535)) = (number(), number(), number()) else {
         return Err("the PPM image is damaged: its header lacks the width, the height or the largest value".into());
     };
+
     let header = ImageHeader::new(ImageKind::Ppm, width, height)?;
     let channels = if bytes[1] == b'6' { 3 } else { 1 };
     let start = bytes.len() - rest.len() + 1;

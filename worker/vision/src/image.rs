@@ -79,6 +79,7 @@ impl<'a> RgbImage<'a> {
         if orientation == 1 {
             return self;
         }
+
         let swaps = orientation >= 5;
         let flips_x = matches!(orientation, 2 | 3 | 7 | 8);
         let flips_y = matches!(orientation, 3 | 4 | 6 | 7);

@@ -83,6 +83,7 @@ impl InputGeometry {
         } else {
             values = padding.repeat(plane)
         }
+
         for channel in 0..self.channels {
             let table: [T; 256] = std::array::from_fn(|byte| convert(channel, byte as u8));
             let source = if steps.is_bgr { 2 - channel } else { channel };
@@ -94,6 +95,7 @@ impl InputGeometry {
                 }
             }
         }
+
         let width = image.width as f32;
         let height = image.height as f32;
         let scale = [from.x.len() as f32 / to.x.len() as f32 / width, from.y.len() as f32 / to.y.len() as f32 / height];

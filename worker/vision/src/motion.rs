@@ -21,6 +21,7 @@ impl MotionSignature {
         };
         let mut cells = Vec::with_capacity(COLUMNS * ROWS);
         let mut sums = vec![0u32; image.width * 3];
+
         for rows in (0..ROWS).map(|row| span(row, ROWS, image.height)) {
             sums.fill(0);
             for y in rows.clone() {

@@ -32,6 +32,7 @@ impl PatchSample {
         if self.values.len() <= count * length {
             return self.values.clone();
         }
+
         let mut memory = Vec::with_capacity(count * length);
         let mut next = 0;
         let mut nearest = vec![f32::INFINITY; self.values.len() / length];

@@ -31,11 +31,13 @@ impl AxisWeights {
         let taps = ((2.0 * radius).ceil() as usize).min(from);
         let mut starts = Vec::with_capacity(to);
         let mut weights = Vec::with_capacity(to * taps);
+
         for at in 0..to {
             let centre = ((at as f64 + 0.5) * step - 0.5).clamp(0.0, (from - 1) as f64);
             let start = (((centre - radius).floor() + 1.0).max(0.0) as usize).min(from - taps);
             let weight = |tap: usize| (1.0 - ((start + tap) as f64 - centre).abs() / radius).max(0.0);
             let total: f64 = (0..taps).map(weight).sum();
+
             // Rounding the running sum keeps the total exact.
             let mut sum = 0.0;
             let mut given = 0;
@@ -96,6 +98,7 @@ impl RgbImage<'_> {
         let down = AxisWeights::new(region.y.len(), height, filter);
         let mut pixels = vec![0; width * height * 3];
         let mut blended = vec![[0u32; 3]; region.x.len()];
+
         for (out, (top, weights)) in pixels.chunks_exact_mut(width * 3).zip(down.each()) {
             blended.fill([0; 3]);
             for (y, weight) in (region.y.start + top..).zip(weights) {
@@ -104,6 +107,7 @@ impl RgbImage<'_> {
                 let product = |value: u8| u32::from(value) * u32::from(*weight as u16);
                 blended.as_flattened_mut().iter_mut().zip(row).for_each(|(sum, value)| *sum += product(*value));
             }
+
             for (out, (left, weights)) in out.as_chunks_mut::<3>().0.iter_mut().zip(across.each()) {
                 let mut sums = [1u32 << (2 * WEIGHT_BITS - 1); 3];
                 for (pixel, weight) in blended[*left..].iter().zip(weights) {

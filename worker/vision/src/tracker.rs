@@ -81,6 +81,7 @@ impl Tracker {
             self.tracks.iter().map(|track| track.predicted(time_ms).grown(GROWTH)).collect();
         let mut track_of = vec![None; objects.len()];
         let mut is_taken = vec![false; predicted.len()];
+
         for group in [&high, &low] {
             let mut gains = Vec::with_capacity(group.len() * predicted.len());
             for area in group.iter().map(|at| objects[*at].area.grown(GROWTH)) {
@@ -95,6 +96,7 @@ impl Tracker {
                 self.tracks[track].update(&objects[group[object]], time_ms);
             }
         }
+
         for (number, at) in
             high.into_iter().filter(|at| track_of[*at].is_none()).collect::<Vec<_>>().into_iter().enumerate()
         {
@@ -105,12 +107,14 @@ impl Tracker {
             track_of[at] = Some(self.tracks.len());
             self.tracks.push(TrackState::new(&objects[at], time_ms, number));
         }
+
         // A track that is not confirmed yet ends with the first frame that lacks it.
         let is_alive = |track: &TrackState| track.seen_ms == time_ms || track.frames >= settings.min_frames;
         let mut alive = 0..;
         let moved: Vec<Option<usize>> =
             self.tracks.iter().map(|track| is_alive(track).then(|| alive.next()).flatten()).collect();
         self.tracks.retain(is_alive);
+
         let confirmed = objects.iter().zip(track_of).filter_map(|(object, track)| {
             let track = Some(&self.tracks[moved[track?]?]).filter(|track| track.frames >= settings.min_frames)?;
             let object = Detection { label: track.label(), score: object.score, area: object.area };
@@ -165,6 +169,7 @@ impl TrackState {
             self.position[side] = expected + position_gain * (measured - expected);
             self.speed[side] += speed_gain * (measured - expected);
         }
+
         self.covariance = [(1.0 - position_gain) * position, (1.0 - position_gain) * both, speed - speed_gain * both];
         (self.seen_ms, self.frames) = (time_ms, self.frames.saturating_add(1));
         match self.votes.iter().position(|(label, _)| label == object.label) {

@@ -31,12 +31,14 @@ impl EdgeFlowJob {
                 .try_for_each(|row| row["id"].as_u64().zip(row["n"].as_u64()).map(|(key, n)| output.record(key, n)))?;
             Some(MockHttpResponse::new(200, ""))
         });
+
         let mut options =
             TestClusterOptions { state: StateLocation::in_s3(server, "state"), ..TestClusterOptions::patient(4) };
         for worker in &mut options.workers {
             // The timeout covers the download of the worker's state by its successor.
             (worker.memory, worker.flags) = ("1GiB".into(), vec!["--shutdown-timeout".into(), "5min".into()]);
         }
+
         let cluster = TestCluster::start(&work.join("cluster"), options);
         let sink = format!(
             "'connector' = 'http', 'url' = '{}', 'format' = 'json', 'sink.batch.interval' = '20 ms'",
@@ -117,6 +119,7 @@ pub fn slow_sink(work: &Path) -> Value {
          INSERT INTO hook SELECT k, COUNT(*) OVER (PARTITION BY k ORDER BY pt ROWS UNBOUNDED PRECEDING) FROM numbers;",
         service.url()
     );
+
     cluster.submit(JOB, &sql, &["-p", "3"]);
     cluster.wait_job(JOB, "ten checkpoints", PATIENCE, |row| row["last_checkpoint"].as_u64() >= Some(10));
     let checkpoints = cluster.checkpoints(JOB).unwrap_or_default();

@@ -52,6 +52,7 @@ impl FlinkJob {
         std::fs::write(work.join("job.sql"), workload.sql("'connector' = 'print'"))?;
         let mut command = Command::new("sh");
         command.arg(Path::new(env!("CARGO_MANIFEST_DIR")).join("flink/run.sh")).arg(work.join("job.sql"));
+
         // The S3 client must not ask a cloud's metadata service for a region or for credentials.
         command.env("FLINK_CONF_DIR", work).env("AWS_EC2_METADATA_DISABLED", "true").env("AWS_REGION", "us-east-1");
         let mut process = command.stdout(Stdio::piped()).spawn()?;
@@ -64,6 +65,7 @@ impl FlinkJob {
         std::thread::spawn(move || {
             lines.map_while(Result::ok).filter_map(row).for_each(|(key, n)| output.record(key, n))
         });
+
         let mut flink = FlinkJob { process, rest: format!("127.0.0.1:{port}"), job: String::new() };
         let id = wait::found(PATIENCE, || match flink.process.try_wait() {
             Ok(None) => flink.get("/jobs")["jobs"][0]["id"].as_str().map(|id| Some(id.to_owned())),

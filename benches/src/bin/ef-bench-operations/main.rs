@@ -84,6 +84,7 @@ fn main() -> Result<()> {
     };
     workload.fill()?;
     job.checkpoint()?;
+
     let full = link.uploaded_bytes();
     let changed = args.keys / 200;
     for _ in 0..args.checkpoints {
@@ -91,6 +92,7 @@ fn main() -> Result<()> {
         workload.await_output()?;
         job.checkpoint()?;
     }
+
     let uploaded = link.uploaded_bytes() - full;
     let changed = args.checkpoints * changed * ROW_BYTES;
     let ratio = uploaded as f64 / changed.max(1) as f64;
@@ -98,11 +100,13 @@ fn main() -> Result<()> {
         "{}",
         json!({ "full_mb": full / 1_000_000, "uploaded_mb": uploaded / 1_000_000, "times_the_changes": ratio })
     );
+
     for operation in job.operations() {
         let (pause, took) = measure(job.as_mut(), *operation, &mut workload, args.backpressure)?;
         let operation = format!("{operation:?}");
         println!("{}", json!({ "operation": operation, "pause_s": pause.as_secs_f64(), "took_s": took.as_secs_f64() }));
     }
+
     println!("{}", workload.verdict()?);
     drop(job);
     if !args.flink {
@@ -125,6 +129,7 @@ fn measure(
         output.set_row_delay(ROW_DELAY);
         workload.change(BACKLOG_ROWS)?;
     }
+
     let took = std::thread::scope(|scope| {
         let feeder = scope.spawn(|| -> Result<()> {
             while !is_done.load(Ordering::Relaxed) {
@@ -133,6 +138,7 @@ fn measure(
             }
             Ok(())
         });
+
         let mut operate = || -> Result<Duration> {
             ef_tests::wait::lasting(CHECKPOINT);
             output.reset_pause();
@@ -143,16 +149,19 @@ fn measure(
                 job.request_checkpoint();
                 ef_tests::wait::lasting(CHECKPOINT);
             }
+
             let took = began.elapsed();
             // The pause ends with the first rows after the operation.
             output.await_more()?;
             ef_tests::wait::lasting(CHECKPOINT);
             Ok(took)
         };
+
         let took = operate();
         is_done.store(true, Ordering::Relaxed);
         feeder.join().expect("the feeder does not panic").and(took)
     })?;
+
     let pause = output.longest_pause();
     output.set_row_delay(Duration::ZERO);
     workload.await_output()?;

@@ -95,6 +95,7 @@ async fn converge(mut request: ApplyRequest, args: &ApplyArgs, session: &mut Cli
     let mut refused = Vec::new();
     // The last line that was printed for each job.
     let mut printed: BTreeMap<String, String> = BTreeMap::new();
+
     loop {
         let ApplyResponse { mut results, sequence } = session.client.apply(request.clone()).await?;
         request.sequence = sequence;
@@ -111,6 +112,7 @@ async fn converge(mut request: ApplyRequest, args: &ApplyArgs, session: &mut Cli
                 printed.insert(result.name.clone(), line);
             }
         }
+
         refused.extend(results.iter().filter(|result| result.outcome == REFUSED).map(|result| result.name.clone()));
         request.jobs.retain(|spec| !refused.contains(&spec.name));
         request.keep.clone_from(&refused);

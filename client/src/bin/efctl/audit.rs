@@ -31,16 +31,19 @@ pub async fn run(args: AuditArgs, session: &mut CliSession) -> Result<(), Exit> 
     let mut ready = vec![];
     let mut shown = Watched::default();
     let wide = args.output == ListFormat::Wide;
+
     while let Some(AuditLine { text, fault: found }) = lines.next().await? {
         number += 1;
         if !found.is_empty() && fault.is_none() {
             fault = Some(format!("line {number}: {}", human::line(&found)));
         }
+
         // The coordinator reports an integrity error at the end of the audit log as an entry with empty text, so there
         // is no line to print.
         if text.is_empty() {
             continue;
         }
+
         match args.output {
             ListFormat::Json if session.terminal => session.line(human::line(&text))?,
             ListFormat::Json => session.line(&text)?,
@@ -57,6 +60,7 @@ pub async fn run(args: AuditArgs, session: &mut CliSession) -> Result<(), Exit> 
             }
         }
     }
+
     session.print(&shown.append(&access::audit(&ready, wide)))?;
     match fault {
         Some(fault) if args.verify => return Err(Exit::Failed(fault)),

@@ -67,10 +67,12 @@ pub fn run(args: BuildArgs) -> Result<(), Exit> {
             output.display()
         )));
     }
+
     let planned = variables::plan(&sql, &name, &args.job.vars(), args.job.parallelism).map_err(Exit::Usage)?;
     let variables::BuildPlans { editions, files, with_defaults, free, fixed } = planned;
     files.notices.iter().map(|notice| ef_client::program::variables::as_written(notice)).for_each(tell);
     let mut operators = required_features::operators(&with_defaults, args.tier).map_err(Exit::Usage)?;
+
     if let Some(tier) = args.tier.filter(|tier| *tier < Tier::Cloud) {
         // In the plan of the whole job, a table without a tier follows its input. In a fleet it is in the cloud.
         let placeholders =
@@ -80,14 +82,17 @@ pub fn run(args: BuildArgs) -> Result<(), Exit> {
         let in_cloud = ef_client::embedded::cloud_operators(&sql, &vars, tier).unwrap_or_default();
         operators.retain(|op| !in_cloud.contains(&op.id));
     }
+
     let mut models = BTreeMap::new();
     for model in required_features::models(&operators) {
         models.insert(model.digest.clone(), ImportedModel::of_plan(model)?.onnx);
     }
+
     let mut needs = required_features::of(&with_defaults, &operators, &models);
     needs.extend(args.with.iter().map(|feature| (feature.clone(), "--with".to_string())));
     needs.extend(args.tier.map(|_| ("site".to_string(), "--tier".to_string())));
     let processor = args.processor.clone().unwrap_or(Runtime::own().processor);
+
     let (runtime, bytes) = runtimes::choose(args.runtime.as_deref(), &processor, &needs).map_err(|lack| {
         let in_tiers = args.tier.is_none() && with_defaults.operators.iter().any(|op| op.constraint.tier.is_some());
         let hint = if in_tiers {
@@ -97,6 +102,7 @@ pub fn run(args: BuildArgs) -> Result<(), Exit> {
         };
         Exit::Usage(lack + hint)
     })?;
+
     let name = with_defaults.name.clone();
     let text = SubmitRequest {
         name,
@@ -105,11 +111,13 @@ pub fn run(args: BuildArgs) -> Result<(), Exit> {
         models: files.for_submission().map_err(Exit::Usage)?,
         ..SubmitRequest::default()
     };
+
     let plans = editions.iter().map(PlannedJob::to_wire).collect();
     let tier = args.tier.map(|tier| tier.name().into());
     let job = Job { text, plans, variables: free, tier, models: Vec::new() };
     let program = file::join(bytes, job, models.into_iter().collect());
     write(&output, &program).map_err(|error| Exit::Failed(format!("cannot write {}: {error}", output.display())))?;
+
     let size = summary::bytes(program.len() as u64);
     tell(format_args!("{}: {size} for {processor}, with the runtime {}", output.display(), runtime.display()));
     if args.runtime.is_none() && std::env::current_exe().is_ok_and(|efctl| efctl == runtime) {

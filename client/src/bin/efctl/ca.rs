@@ -89,6 +89,7 @@ async fn replace(
         };
         return session.line(format_args!("{what}{}", dry(true)));
     }
+
     let mut authority = before;
     // With --wait, a root certificate replacement that is already in progress is finished by the polling loop below.
     if begins || !wait.is_wanted() {
@@ -97,6 +98,7 @@ async fn replace(
     if begins {
         session.line(format_args!("the new root {} signs certificates from now on", authority.root))?;
     }
+
     if wait.is_wanted() {
         let client = session.client.clone();
         let pending_message = "members continue to renew their certificates; `efctl ca replace` drops the old root when all have \
@@ -109,6 +111,7 @@ async fn replace(
             if !authority.waiting_for.is_empty() {
                 return Ok(Continue(authority));
             }
+
             match client.replace_root(ReplaceRootRequest { force: false }).await {
                 Ok(authority) if authority.old_root.is_empty() => Ok(Break(authority)),
                 Ok(authority) => Ok(Continue(authority)),
@@ -118,11 +121,13 @@ async fn replace(
                 Err(error) => Err(error),
             }
         });
+
         let waited = session.unless_interrupted(pending_message, done).await?;
         authority = wait::reached(waited, wait, |last| {
             format!("the old root cannot be dropped yet: it still waits for {} to renew", waiting(last))
         })?;
     }
+
     match (authority.old_root.as_str(), authority.waiting_for.len()) {
         ("", _) => session.line("the old root is dropped and no longer trusted"),
         (_, 0) => session.line("all members have renewed: `efctl ca replace` drops the old root"),

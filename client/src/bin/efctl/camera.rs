@@ -66,17 +66,20 @@ pub fn run(CameraCommand::Look(args): CameraCommand) -> Result<(), Exit> {
     let mut canvas = Canvas::new(image.clone());
     let mut lines = Vec::new();
     canvas.grid();
+
     if let Some(detector) = detector {
         let objects = detector.detect(&image).map_err(Exit::Failed)?;
         for object in objects.iter().rev() {
             canvas.object(object);
         }
+
         lines.extend(objects.iter().map(|it| {
             format!(
                 "{} {:.2} at {:.3},{:.3} {:.3},{:.3}",
                 it.label, it.score, it.area.x1, it.area.y1, it.area.x2, it.area.y2
             )
         }));
+
         let before = resources::usage().cpu_seconds;
         let mut calls = 0.0;
         let mut seconds = 0.0;
@@ -84,6 +87,7 @@ pub fn run(CameraCommand::Look(args): CameraCommand) -> Result<(), Exit> {
             detector.detect(&image).map_err(Exit::Failed)?;
             (calls, seconds) = (calls + 1.0, resources::usage().cpu_seconds - before);
         }
+
         lines.push(format!(
             "{} takes {:.1} ms of CPU time per frame: one core scores {:.1} cameras at {fps} frames per second, or {:.0} still \
              ones, without decoding",
@@ -93,6 +97,7 @@ pub fn run(CameraCommand::Look(args): CameraCommand) -> Result<(), Exit> {
             calls / seconds
         ));
     }
+
     args.line.iter().for_each(|line| canvas.counting_line(line.from, line.to));
     let is_png = args.output.extension().is_some_and(|extension| extension.eq_ignore_ascii_case("png"));
     let file = canvas.finish().encode(if is_png { ImageKind::Png } else { ImageKind::Jpeg }, JPEG_QUALITY);
@@ -111,6 +116,7 @@ fn frame(args: &LookArgs) -> Result<(Vec<u8>, f64), Exit> {
         ("password", password),
         ("width", Some(args.width.clone())),
     ];
+
     let given = given.into_iter().filter_map(|(key, value)| Some((key.to_owned(), value?))).collect();
     let options =
         CameraOptions::parse(&mut TableOptions::new("camera", given)).map_err(|error| Exit::Usage(error.message))?;

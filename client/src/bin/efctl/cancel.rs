@@ -27,6 +27,7 @@ pub async fn run(args: CancelArgs, session: &mut CliSession) -> Result<(), Exit>
     if !lost.is_empty() {
         session.tell(format_args!("{}", human::line(&lost)));
     }
+
     session.line(format_args!("job {job} cancelling{}", wait::dry(dry_run)))?;
     let Some(events) = events else { return Ok(()) };
     let ended = wait::job_end(session, &job, wait, events).await?;

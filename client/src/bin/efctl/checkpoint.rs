@@ -29,6 +29,7 @@ pub async fn run(args: CheckpointArgs, session: &mut CliSession) -> Result<(), E
     if !wait.is_wanted() {
         return Ok(());
     }
+
     let client = session.client.clone();
     let done = client.until(wait.limit(), async |client| look(client, &job, before).await);
     let pending_message = format!("the checkpoint of job {job} continues in the background");
@@ -40,6 +41,7 @@ pub async fn run(args: CheckpointArgs, session: &mut CliSession) -> Result<(), E
     if checkpoint.state == "FAILED" {
         return Err(Exit::Failed(format!("checkpoint {epoch} of job {job} failed: {reason}")));
     }
+
     let (took, size, new) = (human::duration(*duration_ms), human::size(*bytes), human::size(*new_bytes));
     session.line(format_args!("checkpoint {epoch} of job {job} completed in {took}: {size}, {new} of it new"))
 }

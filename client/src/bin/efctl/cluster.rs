@@ -74,6 +74,7 @@ pub async fn run(args: ClusterArgs) -> Result<(), Exit> {
     let workers = u64::from(start.workers).max(1);
     let half = resources::machine_memory_bytes() / 2 / workers;
     let each = start.memory.unwrap_or_else(|| half.clamp(MEMORY_BYTES_MIN, MEMORY_BYTES_MAX_DEFAULT));
+
     let options = Options {
         binaries: binaries().map_err(Exit::Failed)?,
         workers: start.workers.into(),
@@ -83,6 +84,7 @@ pub async fn run(args: ClusterArgs) -> Result<(), Exit> {
         data_dir: start.data_dir,
         tiers: start.tier,
     };
+
     let mut asked = ShutdownSignals::new().map_err(Exit::Failed)?;
     let slots = u64::from(start.slots) * u64::from(start.workers);
     let mut cluster = tokio::select! {
@@ -90,12 +92,14 @@ pub async fn run(args: ClusterArgs) -> Result<(), Exit> {
         () = asked.until_ended() => return Err(Exit::Interrupted),
     };
     print(&greeting(&cluster, start.workers, slots)).map_err(Exit::Failed)?;
+
     let mut spare = (start.coordinators - 1) / 2;
     let coordinator_died = loop {
         tokio::select! {
             () = asked.until_ended() => break None,
             () = tokio::time::sleep(LIVENESS_INTERVAL) => {}
         }
+
         let mut died = None;
         for death in cluster.deaths() {
             if death.is_coordinator && spare > 0 {
@@ -107,16 +111,19 @@ pub async fn run(args: ClusterArgs) -> Result<(), Exit> {
                 tell(format_args!("{}\nthe cluster continues without this worker", death.report));
             }
         }
+
         if died.is_some() {
             break died;
         }
     };
+
     tell("ending all processes; press Ctrl-C again to kill them");
     tokio::select! {
         () = cluster.stop() => {}
         // A second shutdown signal ends the wait for a graceful stop; dropping the cluster then kills its processes.
         () = asked.until_ended() => {}
     }
+
     match coordinator_died {
         Some(report) => Err(Exit::Failed(format!("{report}\nthe cluster cannot run without its coordinator"))),
         None => Ok(()),
@@ -141,9 +148,11 @@ fn greeting(cluster: &Cluster, workers: u16, slots: u64) -> String {
     ] {
         text.push_str(&format!("  {name:<12}{value}\n"));
     }
+
     for (name, id) in cluster.processes() {
         text.push_str(&format!("  {name:<11} process {id}\n"));
     }
+
     text.push_str(&format!("submit a job from another terminal:\n  efctl submit job.sql{option}\n"));
     text.push_str("Ctrl-C ends the cluster\n");
     text

@@ -59,6 +59,7 @@ impl ConnectionArgs {
         if self.coordinator.is_some() && self.context.is_some() {
             return Err(Error::invalid("--coordinator and --context both select a coordinator; only one is accepted"));
         }
+
         let CliEnvironment { coordinator, token, store } = environment;
         let read = || store.as_ref().map_or_else(|| Ok(Contexts::default()), Store::read);
         let urls = self.coordinator.clone().or(coordinator.filter(|_| self.context.is_none()));
@@ -73,16 +74,19 @@ impl ConnectionArgs {
             }
             (None, None) => read()?.current().cloned(),
         };
+
         let named = context.as_ref().filter(|_| urls.is_none()).map(|context| context.name.clone());
         let mut found = context.unwrap_or_else(|| Context { coordinator: URL_DEFAULT.into(), ..Context::default() });
         found.ca = self.ca.clone().or(found.ca);
         found.insecure |= self.insecure;
+
         let from_environment = token.filter(|_| self.context.is_none());
         let login = store.filter(|_| from_environment.is_none() && found.token.is_some());
         if let Some(token) = from_environment {
             AccessToken::parse(&token).map_err(|e| Error::invalid(format!("EFCTL_TOKEN: {e}")))?;
             found.token = Some(token);
         }
+
         Ok(CoordinatorTarget {
             options: options(&found)?,
             urls: urls.unwrap_or(found.coordinator),

@@ -64,6 +64,7 @@ fn list<'a>(title: &'static str, all: impl IntoIterator<Item = &'a ConnectorInfo
     if wide {
         names.push("METADATA");
     }
+
     let mut table = Table::plain(&names);
     for about in all {
         let used = |way| or_nothing(if about.uses.contains(&way) { "yes" } else { "" });
@@ -91,11 +92,13 @@ fn describe(about: &ConnectorInfo, wide: bool) -> String {
         }
     };
     section("", about.options, &|option| name(about, option));
+
     if !is_format(about) {
         let plain = |option: &OptionSpec| option.name.to_owned();
         if about.uses.contains(&TableUse::LookedUp) {
             section("Options of every lookup table:\n", option_lists::EVERY_LOOKUP, &plain);
         }
+
         if about.uses.contains(&TableUse::Written) && !about.uses.contains(&TableUse::Read) {
             let applies = |option: &&OptionSpec| match option.name {
                 "error.table" => find_connector(about.name).is_ok_and(|connector| connector.rejects_rows(None)),
@@ -104,6 +107,7 @@ fn describe(about: &ConnectorInfo, wide: bool) -> String {
             let common: Vec<&OptionSpec> = option_lists::EVERY_TABLE.iter().copied().filter(applies).collect();
             section("Options that sinks share:\n", &common, &plain);
         }
+
         if about.uses.contains(&TableUse::Read) {
             section("Options of every table that is read:\n", option_lists::EVERY_TABLE, &plain);
             let keys = about.metadata.iter().copied().filter(|key| *key != SITE).chain([SITE]);
@@ -118,6 +122,7 @@ fn table(options: &[&OptionSpec], name: &dyn Fn(&OptionSpec) -> String, wide: bo
     if wide {
         columns.push("ACCEPTS");
     }
+
     let mut table = Table::plain(&columns);
     for option in options {
         let default = match option.default {

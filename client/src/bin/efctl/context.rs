@@ -78,6 +78,7 @@ fn shown(found: &[&Context], contexts: &Contexts, output: ListFormat) -> String 
         });
         return document(&Value::Array(all.collect()), output);
     }
+
     let wide = output == ListFormat::Wide;
     let names = ["CURRENT", "NAME", "COORDINATOR", "TOKEN", "CA"].into_iter().take(if wide { 5 } else { 3 });
     let mut table = Table::new(names.map(Column::new).collect());

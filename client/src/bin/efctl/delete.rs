@@ -53,6 +53,7 @@ pub async fn run(args: DeleteArgs, session: &mut CliSession) -> Result<(), Exit>
             return session.line(format_args!("worker {} deleted{}", human::line(&deleted.id), dry(dry_run)));
         }
     };
+
     let deleted = session.client.delete_site(DeleteSiteRequest { site, dry_run }).await?;
     session.tell(format_args!("{}", sites::lost(&deleted, session.now_ms())));
     session.line(format_args!("site {} deleted{}", human::line(&deleted.name), dry(dry_run)))

@@ -95,6 +95,7 @@ pub async fn savepoint(id: &str, output: DescribeFormat, session: &mut CliSessio
         Err(error) if error.code == ErrorCode::NotFound => None,
         Err(error) => return Err(error.into()),
     };
+
     // An incomplete savepoint has no contents to describe, only a status and perhaps a reason.
     if let Some(record) = &record
         && record.state != "COMPLETED"
@@ -102,6 +103,7 @@ pub async fn savepoint(id: &str, output: DescribeFormat, session: &mut CliSessio
         let now_ms = session.now_ms();
         return session.print(&shown(record, output, |record| describe::savepoint(record, now_ms)));
     }
+
     let state = session.client.describe_savepoint(request).await?;
     let found = SavepointDescription { savepoint: record, state };
     let now_ms = session.now_ms();

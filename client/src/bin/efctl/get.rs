@@ -89,6 +89,7 @@ pub async fn run(args: GetArgs, session: &mut CliSession) -> Result<(), Exit> {
     if watch {
         return follow(&what, found, output, session).await;
     }
+
     match output {
         ListFormat::Table | ListFormat::Wide => {
             let table = found.table(session.now_ms(), output == ListFormat::Wide);
@@ -170,6 +171,7 @@ async fn follow(
                 }
             }
         }
+
         found = loop {
             tokio::time::sleep(session.refresh).await;
             match what.ask(&session.client).await {
@@ -182,6 +184,7 @@ async fn follow(
                 Err(error) => return Err(error.into()),
             }
         };
+
         if std::mem::take(&mut disconnected) {
             session.tell("the coordinator is reachable again");
         }
@@ -287,6 +290,7 @@ impl ResourceList {
         fn all<T: Serialize>(items: &[T], key: impl Fn(&T) -> String) -> Vec<(String, Value)> {
             items.iter().map(|item| (key(item), value(item))).collect()
         }
+
         match self {
             ResourceList::Jobs(jobs) => all(jobs, |job| job.id.clone()),
             ResourceList::Workers(workers) => all(workers, |worker| worker.id.clone()),

@@ -46,6 +46,7 @@ async fn log_in(args: LoginArgs, connection: &ConnectionArgs) -> Result<(), Exit
             "`efctl login` takes the URL without --coordinator: pass the URL as an argument".into(),
         ));
     }
+
     let store = store()?;
     store.read()?;
     let mut coordinator = remote::urls(&args.url, connection.insecure)?;
@@ -53,6 +54,7 @@ async fn log_in(args: LoginArgs, connection: &ConnectionArgs) -> Result<(), Exit
     if !coordinator.contains("://") {
         coordinator = absolute(&coordinator.into()).display().to_string();
     }
+
     let token = match (coordinator.contains("https://"), args.token_file) {
         (true, Some(path)) => {
             let failed = |e| Exit::Usage(format!("cannot read {}: {e}", path.display()));
@@ -64,6 +66,7 @@ async fn log_in(args: LoginArgs, connection: &ConnectionArgs) -> Result<(), Exit
         }
         (false, None) => None,
     };
+
     let token = token.map(|text| AccessToken::parse(&text)).transpose()?;
     let context = Context {
         name: connection.context.clone().unwrap_or_else(|| name(&coordinator)),
@@ -72,6 +75,7 @@ async fn log_in(args: LoginArgs, connection: &ConnectionArgs) -> Result<(), Exit
         ca: connection.ca.as_ref().map(absolute),
         insecure: connection.insecure,
     };
+
     let client = super::session::client(&context.coordinator, options(&context)?)?;
     keep(context, &store, &mut CliSession::of(client)).await
 }

@@ -31,6 +31,7 @@ pub async fn run(args: LogsArgs, session: &mut CliSession) -> Result<(), Exit> {
     let Some(job) = job else { return of_sites(site.unwrap_or_default(), follow, tail, session).await };
     let worker = worker.unwrap_or_default();
     let mut lines = session.client.logs(&job, &worker, follow && tail.is_none());
+
     if let Some(tail) = tail {
         // `--tail` needs to know where the existing log lines end. The stream of `--follow` does not mark that point,
         // so fetch the existing lines first in a separate request.
@@ -41,14 +42,17 @@ pub async fn run(args: LogsArgs, session: &mut CliSession) -> Result<(), Exit> {
                 last.pop_front();
             }
         }
+
         for line in last {
             session.line(shown(&line))?;
         }
+
         if !follow {
             return Ok(());
         }
         lines = lines.go_on_with(LogsRequest { job, worker, follow });
     }
+
     while let Some(line) = lines.next().await? {
         session.line(shown(&line))?;
     }

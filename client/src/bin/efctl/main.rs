@@ -249,6 +249,7 @@ impl RemoteCommand {
         if self.changes() {
             session.name_context();
         }
+
         match self {
             RemoteCommand::Submit(args) => submit::run(args, session).await,
             RemoteCommand::Get(args) => get::run(args, session).await,
@@ -284,12 +285,14 @@ fn main() -> ExitCode {
     if let Some(ended) = ef_client::program::main() {
         return ended;
     }
+
     #[cfg(feature = "embedded")]
     match std::env::args_os().next().as_deref().and_then(|path| std::path::Path::new(path).file_name()?.to_str()) {
         Some("ef-coordinator") => return ef_coordinator::cli::main(),
         Some("ef-worker") => return ef_worker::command_line::main(),
         _ => {}
     }
+
     #[cfg(feature = "embedded")]
     let cli: Cli = if std::env::args_os().any(|argument| argument == "serve") {
         ef_logs::parse_with_environment(Some("serve"))
@@ -298,6 +301,7 @@ fn main() -> ExitCode {
     };
     #[cfg(not(feature = "embedded"))]
     let cli = Cli::parse();
+
     let ended = match cli.command {
         #[cfg(feature = "embedded")]
         Command::Camera(command) => camera::run(command),
@@ -359,6 +363,7 @@ fn main() -> ExitCode {
         Command::Version => version::run(),
         Command::Completion(args) => completion::run(args),
     };
+
     let code = ended.err().unwrap_or(Exit::Done).report();
     #[cfg(feature = "embedded")]
     if ef_worker::agent::WorkerHost::has_stuck_tasks() {

@@ -66,6 +66,7 @@ pub async fn run(args: OperatorArgs, connection: &ConnectionArgs) -> Result<(), 
     let kubernetes = KubernetesApi::of_pod()?;
     let mut operator = Operator { args, session, kubernetes, jobs: BTreeMap::new() };
     let mut pools = pools::PoolScaler::default();
+
     let rounds = async {
         let mut logged = [None, None];
         loop {
@@ -79,6 +80,7 @@ pub async fn run(args: OperatorArgs, connection: &ConnectionArgs) -> Result<(), 
             sleep(ROUND).await;
         }
     };
+
     tokio::select! {
         never = rounds => never,
         _ = terminate.recv() => Ok(()),
@@ -117,6 +119,7 @@ impl Operator {
         let mut known = std::mem::take(&mut self.jobs);
         let owner = format!("kubernetes/{}", self.kubernetes.namespace);
         let mut request = ApplyRequest { owner, prune: true, ..ApplyRequest::default() };
+
         for resource in &resources {
             let job = known.remove(&resource.metadata.uid).filter(|job| job.generation == resource.metadata.generation);
             let job = job.map_or_else(|| prepare(resource), |job| refresh(job, resource));
@@ -126,6 +129,7 @@ impl Operator {
             }
             self.jobs.insert(resource.metadata.uid.clone(), job);
         }
+
         let answer = self.session.client.apply(request.clone()).await;
         let results: BTreeMap<&String, &ApplyResult> =
             answer.iter().flat_map(|it| &it.results).map(|it| (&it.name, it)).collect();
@@ -134,16 +138,19 @@ impl Operator {
         {
             tracing::info!(job = name, action, outcome, "{message}{}", notices.join("; "));
         }
+
         let mut patched = Ok(());
         for resource in &resources {
             let (name, Some(job)) = (&resource.metadata.name, self.jobs.get_mut(&resource.metadata.uid)) else {
                 continue;
             };
+
             let result = results.get(name).copied();
             if let Some(result) = result.filter(|_| !request.keep.contains(name)) {
                 job.due = Instant::now() + if result.outcome == IN_PROGRESS { Duration::ZERO } else { RESYNC };
                 job.result = Some(result.clone());
             }
+
             let invalid = |message: &String| ApplyResult {
                 outcome: REFUSED.into(),
                 message: message.clone(),

@@ -118,6 +118,7 @@ pub async fn run(args: ReleaseArgs, connection: &ConnectionArgs) -> Result<(), E
             let (release, payload) = package::split(&content).map_err(|error| wrong(&file, error))?;
             let mut session = CliSession::for_change(connection)?;
             let mut rest = payload;
+
             while !rest.is_empty() {
                 let offset = (payload.len() - rest.len()) as u64;
                 let data = rest[..rest.len().min(PART_BYTES)].to_vec();

@@ -46,6 +46,7 @@ async fn settled(id: &str, revision: u32, wait: WaitArgs, session: &mut CliSessi
         let in_progress = last.revision == revision && ["WAITING", "STARTING"].contains(&last.state.as_str());
         Ok(if in_progress && !ended(&job) { Continue(job) } else { Break(job) })
     });
+
     let waited =
         session.unless_interrupted(format!("the replacement of job {id} continues in the background"), look).await?;
     let job = wait::reached(waited, wait, |job| {
@@ -57,6 +58,7 @@ async fn settled(id: &str, revision: u32, wait: WaitArgs, session: &mut CliSessi
     if job.revision == revision && !aborted {
         return Ok(());
     }
+
     let why = if aborted { last.reason } else { format!("revision {} has superseded the requested one", job.revision) };
     let then = if ended(&job) { String::new() } else { format!("; revision {} keeps running", job.revision) };
     Err(Exit::Failed(format!("job {} does not run revision {revision}: {why}{then}", wait::named(&job))))

@@ -44,10 +44,12 @@ pub async fn run(args: RescaleArgs, session: &mut CliSession) -> Result<(), Exit
             return Err(Exit::Usage(format!("--operator: `{name}` is given twice")));
         }
     }
+
     let request = RescaleJobRequest { job, parallelism, operators, dry_run };
     let response = session.client.rescale_job(request).await?;
     let RescaleJobResponse { job, operators, restarting, untouched } = &response;
     session.print(&views::rescaled(operators).to_string())?;
+
     let verb = if dry_run { "would restart" } else { "restart" };
     session.line(format_args!(
         "job {job}: {restarting} subtasks {verb}, {untouched} keep running{}",
@@ -70,6 +72,7 @@ async fn rescaled(response: &RescaleJobResponse, wait: WaitArgs, session: &mut C
         let runs = job.state == "RUNNING" && response.operators.iter().all(is_so);
         Ok(if runs || ENDED.contains(&job.state.as_str()) { Break(job) } else { Continue(job) })
     });
+
     let waited =
         session.unless_interrupted(format!("the rescaling of job {id} continues in the background"), done).await?;
     let job = wait::reached(waited, wait, |job| {

@@ -90,12 +90,14 @@ pub fn run(args: ServeArgs) -> Result<(), Exit> {
     let logs = LogBufferLayer::new(clock.clone());
     let stderr = args.log.layer("info");
     tracing_subscriber::registry().with(stderr).with(logs.clone().with_filter(LevelFilter::INFO)).init();
+
     let keys = args.upgrade_key.as_deref().map(read_keys).transpose().map_err(Exit::Usage)?;
     let launcher_state = launcher::inherited_state();
     if keys.is_some() && launcher_state.is_none() {
         let launched = async { std::process::exit(launcher::run(&args.data_dir, args.upgrade_timeout).await?.into()) };
         return super::block_on(launched);
     }
+
     let is_launched = launcher_state.is_some();
     let restarts = Arc::new(AtomicBool::new(false));
     let serving = serve(args, clock, logs, keys.zip(launcher_state), restarts.clone());
@@ -146,12 +148,14 @@ async fn serve(
     if let Some(key) = &args.restore {
         group::restore(&args.data_dir, &state, key, None, args.force_restore, (service.clocks().wall)()).await?;
     }
+
     if GroupIdentity::has_peers(&args.data_dir)? {
         let shown = args.data_dir.display();
         return Err(Error::invalid(format!(
             "`{shown}` belongs to one of several coordinators; start it with `ef-coordinator`"
         )));
     }
+
     let parent = given.clone().settle(&args.data_dir, nonce).await?;
     service.watch_disk(parent.as_ref());
     // If this process has a parent coordinator, take its tier, site and labels from the settings for the link to that
@@ -167,11 +171,13 @@ async fn serve(
         labels,
         ..LeaderConfig::new(state)
     };
+
     // Rows sent between tiers pass between the worker and its coordinator inside this process, without a network port.
     let (sources, sources_within) = inside();
     let (relay, relay_within) = inside();
     let bridges = BridgeRegistry::new(Some((ClientTransport::Inside(relay), vec!["http://coordinator".into()])));
     tokio::spawn(Server::builder().add_service(bridges.service()).serve_with_incoming(sources_within));
+
     let clocks = service.clocks();
     let mut coordinator = RunningCoordinator::start(CoordinatorOptions {
         listen: args.listen,
@@ -195,6 +201,7 @@ async fn serve(
         inside: Some(relay_within),
     })
     .await?;
+
     let line = format!("{}\n", coordinator.ready);
     // Ignore errors when printing the `ready` line: the parent process may have closed the pipe, and the service must
     // keep running.

@@ -103,6 +103,7 @@ impl CliSession {
                  EFCTL_TOKEN with {root}, or create a new token"
             ));
         };
+
         let kept = store.change(|contexts| {
             let mut context = contexts.contexts.iter_mut().find(|context| context.name == *name);
             context.as_mut().map_or(Ok(()), |context| context.follow(root))

@@ -88,6 +88,7 @@ async fn configure(target: SiteTarget, request: ConfigureSiteRequest, session: &
             .filter(|(_, it)| !it.is_empty())
             .map(|(name, it)| format!("{name} {it}")),
     );
+
     let shown = if shown.is_empty() { "only its own settings".into() } else { shown.join(", ") };
     session.line(format_args!("site {}: {}{}", human::line(&site), human::line(&shown), dry(dry_run)))
 }

@@ -35,6 +35,7 @@ pub async fn run(args: StopArgs, session: &mut CliSession) -> Result<(), Exit> {
     let request = StopJobRequest { job: named.clone(), savepoint, drain, dry_run, force };
     let StopJobResponse { job, savepoint } = session.client.stop_job(request).await?;
     warn_of_namesakes(&named, &job, session).await;
+
     let with = if savepoint.is_empty() { String::new() } else { format!(" with savepoint {savepoint}") };
     session.line(format_args!("job {job} stopping{with}{}", wait::dry(dry_run)))?;
     let Some(events) = events else { return Ok(()) };

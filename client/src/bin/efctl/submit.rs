@@ -53,6 +53,7 @@ pub async fn run(args: SubmitArgs, session: &mut CliSession) -> Result<(), Exit>
     };
     let given = args.name.clone().or_else(|| Some(replaced.as_ref()?.name.clone()));
     let PreparedSubmission { sql, name, models, printed_notices } = plan(sql, name, given, &args.job)?;
+
     let request = SubmitRequest {
         sql,
         name,
@@ -67,6 +68,7 @@ pub async fn run(args: SubmitArgs, session: &mut CliSession) -> Result<(), Exit>
         part: None,
         resume: String::new(),
     };
+
     let replaces = !request.replace.is_empty();
     let restores_state = replaces || !request.from_savepoint.is_empty();
     let asks = restores_state && !args.dry_run && !args.yes && session.person.is_some();
@@ -78,6 +80,7 @@ pub async fn run(args: SubmitArgs, session: &mut CliSession) -> Result<(), Exit>
             return Err(Exit::Failed("nothing has changed".into()));
         }
     }
+
     let response = submit(request, session).await?;
     response.notices.iter().filter(|notice| !printed_notices.contains(notice)).for_each(ef_client::output::tell);
     if args.dry_run && !response.unchanged {
@@ -91,10 +94,12 @@ pub async fn run(args: SubmitArgs, session: &mut CliSession) -> Result<(), Exit>
         let wait = Some(args.wait).filter(|_| !args.detach && !args.dry_run);
         return replace::outcome(&response, wait, session).await;
     }
+
     session.line(format_args!("job {} ({}) submitted", response.job, response.name))?;
     if !args.wait.is_wanted() {
         return Ok(());
     }
+
     // The job was just submitted, so show all of its events, from the first one.
     let events = session.client.watch_events(&response.job, true);
     let job = wait::job_end(session, &response.job, args.wait, events).await?;
@@ -206,6 +211,7 @@ fn dry_run(response: &SubmitResponse, savepoint: Option<&str>) -> String {
         let StateLoss { lost, changed } = state_loss_of(response);
         lost.iter().chain(&changed).for_each(|line| text.push_str(&format!("{line}\n")));
     }
+
     let name = &response.name;
     text + &if replaces {
         format!("{replaced} ({name}) not replaced (dry run)\n")

@@ -133,17 +133,20 @@ async fn create(args: CreateTokenArgs, session: &mut CliSession) -> Result<(), E
     {
         return Err(Exit::Usage("a coordinator token takes only --uses and --expires".into()));
     }
+
     let role_name = role.to_possible_value().expect("no role is hidden").get_name().to_string();
     if machine && (name.is_some() || !jobs.is_empty()) {
         return Err(Exit::Usage(format!(
             "--name and --jobs are for users; a {role_name} token takes --tier and --site"
         )));
     }
+
     if !machine && (tier.is_some() || site.is_some() || takeover) {
         return Err(Exit::Usage(format!(
             "--takeover, --tier and --site are for machines; a token of role {role_name} takes --name and --jobs"
         )));
     }
+
     let uses = uses.unwrap_or(if role == Role::Coordinator { 2 } else { machine.into() });
     let lifetime = expires.unwrap_or(if machine { MACHINE } else { Duration::ZERO });
     if dry_run {
@@ -151,6 +154,7 @@ async fn create(args: CreateTokenArgs, session: &mut CliSession) -> Result<(), E
         session.client.list_tokens(ListTokensRequest {}).await?;
         return session.line(format_args!("token of role {role_name} not created (dry run)"));
     }
+
     let request = CreateTokenRequest {
         role: role_name,
         tier: tier.unwrap_or_default(),
@@ -161,6 +165,7 @@ async fn create(args: CreateTokenArgs, session: &mut CliSession) -> Result<(), E
         jobs,
         takeover,
     };
+
     let text = session.client.create_token(request).await?.text;
     session.line(&text)?;
     let uses = match uses {
@@ -170,6 +175,7 @@ async fn create(args: CreateTokenArgs, session: &mut CliSession) -> Result<(), E
     };
     let until =
         if lifetime.is_zero() { String::new() } else { format!(" within {}", human::age(lifetime.as_millis() as u64)) };
+
     // If the token is redirected to a file or variable, stderr may end up in a log, so do not repeat the token there.
     let shown = if session.terminal { text.as_str() } else { "TOKEN" };
     let elsewhere = session.client.for_others();
@@ -194,6 +200,7 @@ async fn create(args: CreateTokenArgs, session: &mut CliSession) -> Result<(), E
             elsewhere.as_ref().map_or_else(|| "https://HOST:PORT".into(), |_| session.client.urls())
         ),
     });
+
     if elsewhere.is_none() {
         session.tell("replace HOST:PORT with the address at which other machines reach the coordinator");
     }

@@ -39,6 +39,7 @@ pub async fn run(args: TopArgs, session: &mut CliSession) -> Result<(), Exit> {
         let text = page(args.what, session).await?;
         return session.print(&text);
     }
+
     let mut text = page(args.what, session).await?;
     loop {
         let fitting = fit(&text, terminal::size());
@@ -82,6 +83,7 @@ fn summary(cluster: &ClusterResponse, workers: &[Worker], jobs: &[Job], now_ms: 
     let (slots, free) =
         ready.clone().fold((0, 0), |(slots, free), worker| (slots + worker.slots, free + worker.slots_free));
     let running = jobs.iter().filter(|job| job.state == "RUNNING");
+
     format!(
         "EdgeFlow {}, up {}, term {}: {} of {} workers ready, {free} of {slots} slots free, {} of {} jobs running\n",
         cluster.version,

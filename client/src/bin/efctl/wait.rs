@@ -69,6 +69,7 @@ pub async fn job_end(
     let mut interrupted = pin!(interrupt.happens());
     let mut ended = pin!(client.wait_for(job, &ENDED, wait.limit()));
     let mut events = Some(events.go_on_with(WatchEventsRequest { job: job.into(), follow: true }));
+
     let waited = loop {
         tokio::select! {
             waited = &mut ended => break waited?,
@@ -79,6 +80,7 @@ pub async fn job_end(
             }
         }
     };
+
     let job = reached(waited, wait, |job| format!("job {} is {}", named(job), job.state))?;
     // Print the job's remaining events, which explain why it ended. The coordinator closes the event stream after them.
     let rest = async {

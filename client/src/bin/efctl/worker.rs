@@ -45,6 +45,7 @@ pub async fn drain(args: DrainArgs, session: &mut CliSession) -> Result<(), Exit
     if !wait.is_wanted() {
         return Ok(());
     }
+
     let client = session.client.clone();
     let done = client.until(wait.limit(), async |client| {
         let tasks = client.describe_worker(WorkerRequest { worker: id.clone() }).await?.tasks.len();
@@ -54,6 +55,7 @@ pub async fn drain(args: DrainArgs, session: &mut CliSession) -> Result<(), Exit
         format!("worker {id} stays cordoned and continues to drain; `efctl uncordon {id}` undoes this");
     let waited = session.unless_interrupted(pending_message, done).await?;
     wait::reached(waited, wait, |tasks| format!("worker {id} still has {tasks} tasks"))?;
+
     // A job stays RUNNING for a moment after its tasks have left the worker, so ask for its placement too.
     let redeployed = client.until(wait.limit(), async |client| {
         for job in &response.jobs {
@@ -66,6 +68,7 @@ pub async fn drain(args: DrainArgs, session: &mut CliSession) -> Result<(), Exit
         }
         Ok(Break(String::new()))
     });
+
     let waited =
         session.unless_interrupted(format!("worker {id} is drained, and its jobs are starting"), redeployed).await?;
     wait::reached(waited, wait, |job| format!("worker {id} is drained, but job {job} is not running again"))?;

@@ -91,6 +91,7 @@ impl Access for Service {
             state: "VALID".into(),
             ..Token::default()
         };
+
         world.access.tokens.push(token.clone());
         Ok(CreateTokenResponse { text: format!("ef1.-.{}.SECRET", token.id), token: Some(token) }.into())
     }

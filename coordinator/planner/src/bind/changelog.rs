@@ -31,6 +31,7 @@ pub fn plan(call: &TableCall, input: LogicalPlan) -> std::result::Result<Logical
             ArgumentValue::Number(_) | ArgumentValue::Months(_) | ArgumentValue::Model(_) | ArgumentValue::Text(_) => {}
         }
     }
+
     match direction {
         ChangelogDirection::To => {
             if input.schema().fields().iter().any(|field| *field.name() == column.value) {
@@ -52,6 +53,7 @@ pub fn plan(call: &TableCall, input: LogicalPlan) -> std::result::Result<Logical
             }
         }
     }
+
     let node = ChangelogNode::try_new(input, direction, column.value, words, call.span);
     let node = node.map_err(|error| from_datafusion(error, call.span))?;
     Ok(LogicalPlan::Extension(Extension { node: Arc::new(node) }))
@@ -79,6 +81,7 @@ fn mapped(
         found.ok_or_else(|| error().hint("accepted: INSERT, UPDATE_BEFORE, UPDATE_AFTER, DELETE"))
     };
     let mut words: Vec<(RowKind, String)> = Vec::new();
+
     for (keys, value) in pairs {
         for key in keys.split(',').map(str::trim) {
             let (kind, word) = match direction {

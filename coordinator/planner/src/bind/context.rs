@@ -159,6 +159,7 @@ impl ExprPlanner for FlinkExpressions {
             BinaryOperator::Custom(name) if name == ADD_TIME => (BinaryOperator::Plus, true),
             op => (op, false),
         };
+
         let original = |left, right| Ok(PlannerResult::Original(RawBinaryExpr { op: op.clone(), left, right }));
         let (Ok(l), Ok(r)) = (left.get_type(schema), right.get_type(schema)) else { return original(left, right) };
         let arithmetic = core_operator(&op).is_some();
@@ -171,6 +172,7 @@ impl ExprPlanner for FlinkExpressions {
                 | BinaryOperator::Gt
                 | BinaryOperator::GtEq
         );
+
         let refuse = |hint: &str| {
             let text = |arrow: &Arrow| closed(arrow).map_or(arrow.to_string(), |ty| ty.to_string());
             let at =
@@ -178,6 +180,7 @@ impl ExprPlanner for FlinkExpressions {
             let error = PlannerError::new(format!("`{op}` between {} and {} is not supported", text(&l), text(&r)), at);
             Err(error.hint(hint).into())
         };
+
         if comparison {
             match (&l, &r) {
                 (Arrow::Decimal128(..), number) if number.is_integer() => {
@@ -195,6 +198,7 @@ impl ExprPlanner for FlinkExpressions {
                 _ => {}
             }
         }
+
         if let Some(operator) = core_operator(&op) {
             let planned = |left, right| Ok(PlannerResult::Planned(core(operator, vec![left, right])));
             let number = |ty: &Arrow| matches!(ty, Arrow::Decimal128(..)) || ty.is_integer();
@@ -232,6 +236,7 @@ impl ExprPlanner for FlinkExpressions {
                 _ => {}
             }
         }
+
         if op == BinaryOperator::StringConcat
             && [&l, &r]
                 .into_iter()
@@ -239,6 +244,7 @@ impl ExprPlanner for FlinkExpressions {
         {
             return refuse("accepted: strings, as in CAST(x AS STRING) || 'a'");
         }
+
         if comparison {
             match (&l, &r) {
                 (Arrow::Utf8, number) if number.is_numeric() => return original(cast(left, number), right),
@@ -249,6 +255,7 @@ impl ExprPlanner for FlinkExpressions {
                 _ => {}
             }
         }
+
         if arithmetic {
             match (&l, &r) {
                 (Arrow::Timestamp(..), Arrow::Timestamp(..)) => {
@@ -338,6 +345,7 @@ impl ExprPlanner for FlinkExpressions {
         if expr.func.name() != "count" || !star {
             return Ok(PlannerResult::Original(expr));
         }
+
         expr.args = vec![Expr::Literal(ScalarValue::Int64(Some(1)), None)];
         let RawAggregateExpr { func, args, distinct, filter, order_by, null_treatment } = expr;
         Ok(PlannerResult::Planned(Expr::AggregateFunction(AggregateFunction::new_udf(

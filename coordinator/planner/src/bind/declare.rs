@@ -32,9 +32,11 @@ pub fn create_table(catalog: &SqlCatalog, def: CreateTable, span: SqlSpan) -> Re
             ));
         }
     }
+
     if def.columns.is_empty() {
         return Err(PlannerError::new(format!("table `{}` has no columns", def.name.text), def.name.span));
     }
+
     let known = |name: &SpannedName| {
         if names.contains(name.text.as_str()) { Ok(()) } else { Err(name.unknown("column", names.iter().copied())) }
     };
@@ -42,6 +44,7 @@ pub fn create_table(catalog: &SqlCatalog, def: CreateTable, span: SqlSpan) -> Re
     if let Some((column, ..)) = &def.watermark {
         known(column)?;
     }
+
     let mut scope = TableScope::new(catalog, &def)?;
     let mut columns = Vec::with_capacity(def.columns.len());
     for column in def.columns {
@@ -67,10 +70,12 @@ pub fn create_table(catalog: &SqlCatalog, def: CreateTable, span: SqlSpan) -> Re
             }
         });
     }
+
     let watermark = match def.watermark {
         Some((column, expr, span)) => Some(scope.watermark(&columns, column, expr, span)?),
         None => None,
     };
+
     Ok(CatalogTable {
         name: def.name.text,
         columns,
@@ -148,10 +153,12 @@ impl<'a> TableScope<'a> {
             return Err(PlannerError::new(format!("column `{}` has no type", name.text), span)
                 .hint("accepted: CAST(NULL AS type)"));
         }
+
         let nullable = expr.nullable(&schema).map_err(fail)?;
         let written = cast_to(expr, &found, &ty);
         let expr = self.replace_computed(written.clone()).map_err(fail)?;
         size::expression(&expr, &written).map_err(|error| error.or_at(span))?;
+
         let field = Field::new(&name.text, ty, nullable);
         self.fields.push(field.clone());
         self.computed.insert(name.text.clone(), expr.clone());
@@ -169,6 +176,7 @@ impl<'a> TableScope<'a> {
         let (Some(ty), Some(kind)) = (column.map(|c| &c.field.ty), column.map(|c| &c.kind)) else {
             return Err(name.unknown("column", columns.iter().map(|column| column.field.name.as_str())));
         };
+
         if matches!(kind, ColumnKind::Proctime) || !ty.is_timestamp() {
             let found = if ty.is_timestamp() { "PROCTIME()".to_string() } else { ty.to_string() };
             return Err(PlannerError::new(
@@ -177,6 +185,7 @@ impl<'a> TableScope<'a> {
             )
             .hint("accepted: a column of type TIMESTAMP(3) or TIMESTAMP_LTZ(3)"));
         }
+
         let (expr, schema) = self.resolve(expr, span)?;
         let fail = |error| from_datafusion(error, span);
         let found = expr.get_type(&schema).map_err(fail)?;
@@ -184,6 +193,7 @@ impl<'a> TableScope<'a> {
             return Err(PlannerError::new(format!("the watermark of `{}` is not a timestamp", name.text), span)
                 .hint(format!("accepted: {0}, {0} - INTERVAL '5' SECOND", name.text)));
         }
+
         let delay_ms = delay(&expr, &name.text);
         let expr = self.replace_computed(cast_to(expr, &found, ty)).map_err(fail)?;
         Ok(WatermarkClause { column: name.text, expr, delay_ms })

@@ -62,11 +62,13 @@ pub fn bind(
         binder.bound.notices = notices;
         binder.bound.catalog.ttls = ttls;
         binder.bound.catalog.zone = zone(&statements);
+
         let count = statements.len();
         for (i, statement) in statements.into_iter().enumerate() {
             let span = statement.span;
             binder.statement(statement, i + 1 == count).map_err(|error| error.or_at(span))?;
         }
+
         binder.sharing.finish(&mut binder.bound.inserts, binder.bound.catalog.zone.is_some())?;
         Ok(binder.bound)
     };
@@ -105,12 +107,14 @@ impl Binder<'_> {
                 if taken(catalog, &table.name, table.unless_exists)? {
                     return Ok(());
                 }
+
                 let mut table = *table;
                 let query = table.query.take();
                 if let Some(query) = &query {
                     let columns = self.columns(query, &table, span)?;
                     table.columns.splice(0..0, columns);
                 }
+
                 let name = table.name.clone();
                 let catalog = &mut self.bound.catalog;
                 if let Some(like) = table.like.take() {
@@ -118,6 +122,7 @@ impl Binder<'_> {
                     let base = self.declared.get(&like.table.text);
                     table = merge(table, &like, base.ok_or_else(|| like.table.unknown("table", known))?)?;
                 }
+
                 self.declared.insert(table.name.text.clone(), table.clone());
                 let mut table = create_table(catalog, table, span)?;
                 describe(&mut table, self.models)?;
@@ -178,6 +183,7 @@ impl Binder<'_> {
                         names.into_iter().cloned().collect::<Vec<_>>().join(", ")
                     }
                 };
+
                 let text = match shown {
                     ShowTarget::Tables => format!("tables: {}", list(catalog.tables.keys().collect())),
                     ShowTarget::Views => format!("views: {}", list(catalog.views.keys().collect())),
@@ -262,6 +268,7 @@ impl Binder<'_> {
              those of the query",
             ));
         }
+
         let (plan, places) = self.query(query.clone(), span)?;
         let plan = unique_names(plan).and_then(analyze).map_err(|error| places.error(error, span))?;
         let column = |field: &Arc<arrow_schema::Field>| {
@@ -297,6 +304,7 @@ impl Binder<'_> {
             }
             return Err(name.unknown("table", self.bound.catalog.tables.keys().map(String::as_str)));
         };
+
         let (plan, places) = self.query(query, span)?;
         let plan = precision::resolve(plan).and_then(analyze).map_err(|error| places.error(error, span))?;
         let plan = fit(plan, &table, &name, &columns)?;
@@ -340,6 +348,7 @@ fn unique_names(plan: LogicalPlan) -> datafusion_common::Result<LogicalPlan> {
         renamed |= unique != name;
         Expr::Column(Column::new(table, name)).alias(unique)
     });
+
     let columns: Vec<Expr> = columns.collect();
     if renamed { LogicalPlanBuilder::from(plan).project(columns)?.build() } else { Ok(plan) }
 }
@@ -369,6 +378,7 @@ fn described(catalog: &SqlCatalog, name: &SpannedName) -> Result<String, Planner
         let null = if field.nullable { "" } else { " NOT NULL" };
         format!("{} {}{null}", field.name, field.ty)
     };
+
     if let Some(table) = catalog.tables.get(&name.text) {
         let mut parts: Vec<String> = table.schema().fields.iter().map(column).collect();
         if !table.primary_key.is_empty() {
@@ -377,6 +387,7 @@ fn described(catalog: &SqlCatalog, name: &SpannedName) -> Result<String, Planner
         parts.extend(table.watermark.iter().map(|watermark| format!("WATERMARK FOR {}", watermark.column)));
         return Ok(format!("table `{}`: {}", name.text, parts.join(", ")));
     }
+
     if let Some(view) = catalog.views.get(&name.text) {
         let schema = analyze(view.plan.as_ref().clone()).map_err(|error| from_datafusion(error, name.span))?;
         let fields = schema.schema().fields().iter().map(|field| {
@@ -426,6 +437,7 @@ fn drop_object(
             (functions.remove(&name.text.to_lowercase()).is_some(), "function", functions.keys().cloned().collect())
         }
     };
+
     if found || if_exists {
         return Ok(());
     }
@@ -437,6 +449,7 @@ fn rename(plan: LogicalPlan, columns: &[SpannedName], view: &SpannedName) -> Res
     if columns.is_empty() {
         return Ok(plan);
     }
+
     let found = plan.schema().fields().len();
     if found != columns.len() {
         return Err(PlannerError::new(
@@ -444,6 +457,7 @@ fn rename(plan: LogicalPlan, columns: &[SpannedName], view: &SpannedName) -> Res
             columns[0].span,
         ));
     }
+
     let exprs: Vec<Expr> =
         plan.schema().columns().into_iter().zip(columns).map(|(from, to)| Expr::Column(from).alias(&to.text)).collect();
     LogicalPlanBuilder::from(plan)

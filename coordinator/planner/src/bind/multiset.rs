@@ -20,6 +20,7 @@ pub fn plan(function: &str, left: LogicalPlan, right: LogicalPlan, span: SqlSpan
         );
         return Err(PlannerError::new(message, span).into());
     }
+
     let names: Vec<String> = left.schema().fields().iter().map(|field| field.name().clone()).collect();
     let counted = |plan: LogicalPlan, side: usize| {
         let columns =
@@ -28,6 +29,7 @@ pub fn plan(function: &str, left: LogicalPlan, right: LogicalPlan, span: SqlSpan
         let exprs: Vec<Expr> = columns.chain(counts).collect();
         LogicalPlanBuilder::from(plan).project(exprs)?.build()
     };
+
     let both = LogicalPlanBuilder::from(counted(left, 0)?).union(counted(right, 1)?)?.build()?;
     let columns: Vec<Column> = both.schema().columns();
     let keys: Vec<Expr> = columns[..wanted].iter().cloned().map(Expr::Column).collect();

@@ -70,6 +70,7 @@ pub fn resample(call: &TableCall, input: LogicalPlan, zone: Option<String>) -> R
         let message = format!("RESAMPLE: `{}` is processing time, but event time is required", ident.value);
         return Err(PlannerError::new(message, place(ident)).hint("accepted: the column named in WATERMARK FOR"));
     };
+
     let zone = zone.filter(|_| matches!(type_of(&input, &time), DataType::TimestampLtz(_)));
     let mut args = vec![time];
     let linear = columns(call, "LINEAR");
@@ -85,6 +86,7 @@ pub fn resample(call: &TableCall, input: LogicalPlan, zone: Option<String>) -> R
             _ => args.push(column),
         }
     }
+
     let step_ms = length(call, "STEP", 1)?.unwrap_or(1);
     let max_age_ms = length(call, "MAX_AGE", 0)?;
     if !linear.is_empty() && max_age_ms.is_none() {
@@ -92,6 +94,7 @@ pub fn resample(call: &TableCall, input: LogicalPlan, zone: Option<String>) -> R
             "accepted: max_age => INTERVAL '5' MINUTE; this is how long an interpolated point waits for the next row";
         return Err(PlannerError::new("RESAMPLE: linear without max_age is not supported", call.span).hint(hint));
     }
+
     let usual_ms = step_ms.saturating_mul(SILENT_STEPS_MAX).max(max_age_ms.unwrap_or(0));
     let forget_ms = length(call, "FORGET_AFTER", max_age_ms.unwrap_or(1))?.unwrap_or(usual_ms);
     let resample = Resample { keys: vec![], time: 0, step_ms, zone, max_age_ms, forget_ms, linear: vec![] };

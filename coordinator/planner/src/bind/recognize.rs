@@ -31,17 +31,20 @@ pub fn plan(
         Ok(TieBreakColumn { column: find(&input, column)?, descending: *descending, nulls_first: *nulls_first })
     };
     let ties = recognize.ties.iter().map(tie).collect::<std::result::Result<_, PlannerError>>()?;
+
     // Start the projection below MATCH_RECOGNIZE with all input columns; expressions that the pattern reads are appended later.
     let columns = input.schema().columns().into_iter().map(Expr::Column);
     let mut exprs: Vec<Expr> = columns.collect();
     let schema = input.schema().clone();
     let mut items = Vec::new();
     let mut fields = Vec::new();
+
     for (number, item) in recognize.items.iter().enumerate() {
         let ParsedPatternItem { variable, read, expr } = item;
         let at = span(datafusion_sql::sqlparser::ast::Spanned::span(expr));
         let planned = context.sql_expr_to_logical_expr(expr.clone(), &schema).map_err(|e| from_datafusion(e, at))?;
         let ty = planned.get_type(&schema).map_err(|e| from_datafusion(e, at))?;
+
         let (value, function) = match planned {
             Expr::AggregateFunction(AggregateFunction { func, params }) => {
                 if params.filter.is_some() || !params.order_by.is_empty() {
@@ -54,6 +57,7 @@ pub fn plan(
             }
             value => (Some(value), None),
         };
+
         let column = match value {
             None => None,
             Some(Expr::Column(column)) => Some(column),
@@ -63,9 +67,11 @@ pub fn plan(
                 Some(Column::new_unqualified(name))
             }
         };
+
         fields.push(ArrowField::new(format!("{ITEM}{number}"), ty, true));
         items.push(ReadItem { variable: *variable, read: *read, column, function });
     }
+
     let input = if exprs.len() > schema.fields().len() {
         LogicalPlanBuilder::from(input).project(exprs).and_then(LogicalPlanBuilder::build).map_err(fail)?
     } else {
@@ -86,6 +92,7 @@ pub fn plan(
         let greedy = variable.greedy;
         variables.push(LogicalPatternVariable { least, most, greedy, condition });
     }
+
     let mut measures = Vec::new();
     let mut made = Vec::new();
     for (expr, name) in &recognize.measures {
@@ -94,6 +101,7 @@ pub fn plan(
         made.push(ArrowField::new(&name.value, ty, true));
         measures.push(measure);
     }
+
     let MatchRecognizeClause { skip, skip_variable, within_ms, .. } = recognize;
     let pattern = LogicalPattern {
         variables,
@@ -103,6 +111,7 @@ pub fn plan(
         skip_variable: *skip_variable,
         within_ms: *within_ms,
     };
+
     let keys = partition_by.iter().map(|column| Ok(schema.field(schema.index_of_column(column)?).as_ref().clone()));
     let keys = keys.collect::<Result<Vec<ArrowField>>>().map_err(fail)?;
     let fields: Vec<ArrowField> = keys.into_iter().chain(made).collect();

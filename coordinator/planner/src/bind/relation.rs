@@ -51,9 +51,11 @@ impl RelationPlanner for TableCalls {
             let plan = scan(array, *with_ordinality, at)?;
             return Ok(RelationPlanning::Planned(Box::new(PlannedRelation::new(plan, alias.clone()))));
         }
+
         let TableFactor::Table { name, alias, args: None, version, .. } = &relation else {
             return Ok(RelationPlanning::Original(Box::new(relation)));
         };
+
         if version.is_some() {
             let plan = if self.is_looked_up(name) {
                 self.lookup(name)?
@@ -66,9 +68,11 @@ impl RelationPlanner for TableCalls {
             };
             return Ok(RelationPlanning::Planned(Box::new(PlannedRelation::new(plan, alias.clone()))));
         }
+
         let Some(call) = TableCall::by_reference(name).and_then(|n| self.calls.get(n)) else {
             return Ok(RelationPlanning::Original(Box::new(relation)));
         };
+
         let input = context.plan(call.input.clone())?;
         let planned = match call.function.as_str() {
             "MATCH_RECOGNIZE" => match &call.recognize {
@@ -118,12 +122,14 @@ fn unnested(array: &Expr, context: &mut dyn RelationPlannerContext) -> Result<da
     if as_written.as_ref().is_ok_and(|planned| planned.get_type(&DFSchema::empty()).is_ok()) {
         return as_written;
     }
+
     let mut split = array.clone();
     let _ = visit_expressions_mut(&mut split, |expr| {
         let is_unresolved = |expr: &Expr, context: &mut dyn RelationPlannerContext| {
             let planned = context.sql_expr_to_logical_expr(expr.clone(), &DFSchema::empty());
             planned.and_then(|planned| planned.get_type(&DFSchema::empty())).is_err()
         };
+
         if let Expr::CompoundIdentifier(parts) = &*expr
             && is_unresolved(expr, context)
         {
@@ -169,6 +175,7 @@ impl TableCalls {
             let error = PlannerError::new(format!("`{text}` is not a table that can be looked up"), at);
             return Err(error.hint(near(&text, self.tables.keys().map(String::as_str))).into());
         };
+
         let connector = table.connector();
         if !can_be_looked_up(connector) {
             let known: Vec<String> =

@@ -58,6 +58,7 @@ pub fn fit(
         }
         targets
     };
+
     let list = |fields: &[Field]| fields.iter().map(|f| format!("{} {}", f.name, f.ty)).collect::<Vec<_>>().join(", ");
     if targets.len() != found {
         let wanted: Vec<Field> = targets.iter().map(|target| sink.fields[*target].clone()).collect();
@@ -67,6 +68,7 @@ pub fn fit(
         )
         .hint(format!("accepted: {}", list(&wanted))));
     }
+
     let mut exprs = Vec::with_capacity(sink.len());
     for (i, field) in sink.fields.iter().enumerate() {
         let null = || lit(ScalarValue::Null);
@@ -80,6 +82,7 @@ pub fn fit(
             exprs.push(Expr::Cast(Cast::new(Box::new(null()), field.ty.to_arrow())).alias(&field.name));
             continue;
         };
+
         let (qualifier, source) = plan.schema().qualified_field(at);
         let column = Expr::Column(datafusion_common::Column::from((qualifier, source)));
         let from = closed(source.data_type()).map_err(|error| from_datafusion(error, name.span))?;
@@ -97,6 +100,7 @@ pub fn fit(
             )
             .hint(format!("accepted: CAST(… AS {})", field.ty)));
         }
+
         let to = field.ty.to_arrow();
         let expr = match (&from, &field.ty) {
             _ if *source.data_type() == to => column,
@@ -106,12 +110,14 @@ pub fn fit(
             }
             _ => Expr::Cast(Cast::new(Box::new(column), to)),
         };
+
         let fit = match table.column(&field.name).map_or(LengthConstraint::Any, |column| column.fit) {
             LengthConstraint::Digits(_) if source.metadata().contains_key(WHOLE_SECONDS) => LengthConstraint::Any,
             fit => fit,
         };
         exprs.push(fitted(expr, fit).alias(&field.name));
     }
+
     LogicalPlanBuilder::from(plan)
         .project(exprs)
         .and_then(LogicalPlanBuilder::build)

@@ -81,6 +81,7 @@ pub fn track(call: &TableCall, input: LogicalPlan) -> Result<LogicalPlan> {
     let [objects] = typed_columns(call, &input, "OBJECTS", "one column of type DETECTIONS", DataType::is_detections)?;
     check_settings(call, &["min-score", "min-frames", "keep"])?;
     let share = |text: &str| text.parse().ok().filter(|share| (0.0..=1.0).contains(share));
+
     let settings = TrackerSettings {
         min_score: setting(call, "min-score", "a number from 0 to 1", share)?.unwrap_or(0.5),
         min_frames: setting(call, "min-frames", "an integer from 1 to 255", |text| {
@@ -89,6 +90,7 @@ pub fn track(call: &TableCall, input: LogicalPlan) -> Result<LogicalPlan> {
         .map_or(2, u32::from),
         keep_ms: keep_ms(call)?.unwrap_or(2_000),
     };
+
     let added = Track::added(&type_of(&input, &time));
     let args = [vec![time, objects], keys(call, &input)?].concat();
     node(call, input, TrackTableFunction { settings, added }, args)
@@ -109,6 +111,7 @@ pub fn crossings(call: &TableCall, input: LogicalPlan) -> Result<LogicalPlan> {
         args.extend(typed_columns::<1>(call, &input, "LINE", "one STRING column", |ty| *ty == DataType::String)?);
         return node(call, input, operator, args);
     };
+
     CountingLine::parse(text).map_err(|what| PlannerError::new(format!("CROSSINGS: {what}"), line.span))?;
     let project = |plan: LogicalPlan, added: Option<Expr>| {
         let kept = plan.schema().columns().into_iter().filter(|column| column.name != LINE).map(Expr::Column);
@@ -151,6 +154,7 @@ fn typed_columns<const N: usize>(
             return Err(wrong(format!("`{}` is {ty}", ident.value), place(ident)));
         }
     }
+
     found.try_into().map_err(|found: Vec<Column>| {
         wrong(format!("{} has {} columns", parameter.to_lowercase(), found.len()), call.span)
     })

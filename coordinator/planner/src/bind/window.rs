@@ -29,16 +29,19 @@ pub fn window(
             ArgumentValue::Months(_) | ArgumentValue::Model(_) | ArgumentValue::Words(_) | ArgumentValue::Text(_) => {}
         }
     }
+
     let Some([ident]) = column.map(|(columns, _)| columns.as_slice()) else {
         let at = column.map_or(call.span, |(_, at)| at);
         return Err(PlannerError::new(format!("{name} takes one time column"), at).hint("accepted: DESCRIPTOR(ts)"));
     };
+
     let time = time_attribute(&input, ident)?;
     let window = if call.args.iter().any(|arg| matches!(arg.value, ArgumentValue::Months(_))) {
         calendar(call)?
     } else {
         fixed(name, parameters, make, &lengths)?
     };
+
     // Windows follow UTC, unless the session has another time zone.
     let zone = zone.or(Some("UTC".into()));
     let partition_by = call.partition_by.iter().map(|ident| find(&input, ident)).collect::<Result<Vec<_>, _>>()?;
@@ -64,6 +67,7 @@ fn fixed(
         )
         .hint("accepted: an INTERVAL of at least one millisecond"));
     }
+
     if let ([part, _], [(length, _), (size, at), ..]) = (mandatory.as_slice(), lengths)
         && size % length != 0
     {
@@ -71,6 +75,7 @@ fn fixed(
         return Err(PlannerError::new(format!("{name}: the size is not a multiple of the {what}"), *at)
             .hint(format!("accepted: {what} first, then a size that is a multiple of the {what}")));
     }
+
     let length = |at: usize| lengths.get(at).map_or(0, |(millis, _)| *millis);
     Ok(make([length(0), length(1), length(2)]))
 }
@@ -84,6 +89,7 @@ fn calendar(call: &TableCall) -> Result<WindowKind, PlannerError> {
             _ => (0, 0),
         })
     };
+
     let size = length(&["SIZE"]).unwrap_or_default();
     let (step_months, step_ms) = length(&["SLIDE", "STEP"]).unwrap_or(size);
     let (offset_months, offset_ms) = length(&["OFFSET"]).unwrap_or_default();

@@ -31,6 +31,7 @@ fn common(kind: u32, args: &[DataType]) -> Option<DataType> {
             _ => return None,
         }
     }
+
     Some(match union(first)? {
         single if kind & kinds::SAME != 0 => *single,
         item if second.is_empty() => DataType::Array(item),
@@ -77,6 +78,7 @@ impl BuiltinUdf {
                 _ => ty.clone(),
             },
         };
+
         match args.as_slice() {
             _ if is(0, kinds::SAME_TYPE) => match common(self.builtin.kind(0), &args) {
                 Some(common) => vec![common; args.len()],

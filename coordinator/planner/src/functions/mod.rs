@@ -39,6 +39,7 @@ pub static LIBRARY: LazyLock<FunctionLibrary> = LazyLock::new(|| {
     let theirs = datafusion_functions::all_default_functions()
         .into_iter()
         .chain(datafusion_functions_nested::all_default_nested_functions());
+
     for function in theirs {
         if CLOCKS.contains(&function.name()) {
             continue;
@@ -52,14 +53,17 @@ pub static LIBRARY: LazyLock<FunctionLibrary> = LazyLock::new(|| {
         }
         scalars.insert(function.name().to_lowercase(), function);
     }
+
     for builtin in Builtin::ALL {
         scalars.insert(builtin.name().into(), Arc::new(ScalarUDF::from(BuiltinUdf::new(*builtin))));
     }
+
     let mut aggregates = HashMap::new();
     for function in AggregateFunction::ALL {
         let aggregate = Arc::new(AggregateUDF::from(FlinkAggregate::new(*function)));
         aggregates.extend(function.sql_names().iter().map(|name| (name.to_lowercase(), aggregate.clone())));
     }
+
     aggregates.insert(
         time_series::TIME_SERIES_UDAF.into(),
         Arc::new(AggregateUDF::from(time_series::TimeSeriesUdaf::default())),
@@ -107,12 +111,14 @@ impl ScalarUDFImpl for BuiltinUdf {
         if let Some(known) = static_results::result(self, &args)? {
             return Ok(known);
         }
+
         let types: Vec<Arrow> = args.arg_fields.iter().map(|field| field.data_type().clone()).collect();
         let digits = match args.scalar_arguments {
             [_] => Some(0),
             [_, Some(ScalarValue::Int64(digits))] => *digits,
             _ => None,
         };
+
         let ty = match (self.builtin, types.first(), digits) {
             (Builtin::Round | Builtin::Truncate, Some(Arrow::Decimal128(precision, scale)), Some(digits)) => {
                 decimal::rounded(*precision, *scale, digits).to_arrow()

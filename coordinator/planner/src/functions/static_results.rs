@@ -42,6 +42,7 @@ pub fn result(core: &BuiltinUdf, args: &ReturnFieldArgs) -> Result<Option<FieldR
         let types = args.arg_fields.iter().map(|field| closed(field.data_type())).collect::<Result<Vec<_>>>()?;
         Ok(core.refuse(accepted, &types))
     };
+
     let field = match core.builtin {
         Builtin::ElementAt => match args.arg_fields.first() {
             Some(text) if *text.data_type() == Arrow::Utf8 => {
@@ -58,6 +59,7 @@ pub fn result(core: &BuiltinUdf, args: &ReturnFieldArgs) -> Result<Option<FieldR
                 Some(Arrow::Struct(fields)) => fields.iter().map(|field| field.as_ref().clone()).collect(),
                 _ => Vec::new(),
             };
+
             for pair in 0..args.arg_fields.len().saturating_sub(1) / 2 {
                 let name = match args.scalar_arguments[2 * pair + 1] {
                     Some(ScalarValue::Utf8(Some(name))) => name,
@@ -65,6 +67,7 @@ pub fn result(core: &BuiltinUdf, args: &ReturnFieldArgs) -> Result<Option<FieldR
                 };
                 let value = Field::new(name, args.arg_fields[2 * pair + 2].data_type().clone(), true);
                 let known = fields.iter_mut().find(|field| field.name() == name);
+
                 match (core.builtin, known) {
                     (Builtin::ObjectOf, None) => fields.push(value),
                     (Builtin::ObjectUpdate, Some(field)) => *field = value,

@@ -26,6 +26,7 @@ pub fn node(
     let mut columns = 0..join.right.schema().fields().len();
     let right_time = columns.find(|index| attribute(&join.right, *index) == Ok(TimeAttributeKind::Event));
     let is_newest = left_time.is_none();
+
     let versions = match (left_time, right_time) {
         (None, _) => TemporalVersion::Newest(key),
         (Some(left), Some(right)) => {
@@ -35,12 +36,14 @@ pub fn node(
             return refuse("FOR SYSTEM_TIME AS OF a table whose rows have no event time is not supported".into());
         }
     };
+
     let is_of = |expr: &Expr, schema: &DFSchema| {
         let columns = expr.column_refs();
         !columns.is_empty() && columns.iter().all(|column| schema.maybe_index_of_column(column).is_some())
     };
     let mut on = join.on;
     let mut others = Vec::new();
+
     for condition in conditions.into_iter().flat_map(split_conjunction_owned) {
         match condition {
             Expr::BinaryExpr(BinaryExpr { left, op: Operator::Eq, right })
@@ -56,11 +59,13 @@ pub fn node(
             other => others.push(other),
         }
     }
+
     if on.is_empty() && !is_newest {
         return refuse(
             "a join with FOR SYSTEM_TIME AS OF without an equality condition on the key is not supported".into(),
         );
     }
+
     let left = join.left;
     let right = join.right;
     let filter = conjunction(others);

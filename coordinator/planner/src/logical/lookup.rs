@@ -117,11 +117,13 @@ fn versioned(join: &Join, time: &Expr) -> std::result::Result<(Option<Column>, V
     let Some((Expr::Column(column), &AsOfMarker { span, table: table_at, .. })) = of(time) else {
         return Err(PlannerError::new("FOR SYSTEM_TIME AS OF an expression is not supported", SqlSpan::UNKNOWN));
     };
+
     let index = join.left.schema().maybe_index_of_column(column);
     let found = index.map(|index| attribute(&join.left, index));
     if let Some(Ok(TimeAttributeKind::Event)) = found {
         return Ok((Some(column.clone()), vec![], span));
     }
+
     let table = match join.right.as_ref() {
         LogicalPlan::SubqueryAlias(alias) => scanned(&alias.input),
         other => scanned(other),
@@ -133,9 +135,11 @@ fn versioned(join: &Join, time: &Expr) -> std::result::Result<(Option<Column>, V
             view_key(&join.right).map(|key| key.into_iter().map(column).collect())
         }
     };
+
     if let (Some(Ok(TimeAttributeKind::Processing)), Some(key)) = (found, key) {
         return Ok((None, key, span));
     }
+
     let what = match table {
         Some(table) => format!("table `{}` with 'connector' = '{}'", table.name, table.connector()),
         None => "a view".into(),
@@ -209,10 +213,12 @@ fn check(join: &Join, time: &Expr) -> Result<(), PlannerError> {
             PlannerError::new("FOR SYSTEM_TIME AS OF an expression is not supported", SqlSpan::UNKNOWN).hint(ACCEPTED)
         );
     };
+
     let wrong = |what: String| Err(PlannerError::new(format!("FOR SYSTEM_TIME AS OF {what}"), span).hint(ACCEPTED));
     let Some(index) = join.left.schema().maybe_index_of_column(column) else {
         return wrong(format!("`{}`, which is not a column of the left side of the join", column.flat_name()));
     };
+
     match attribute(&join.left, index) {
         Ok(TimeAttributeKind::Processing) => Ok(()),
         Ok(TimeAttributeKind::Event) => {

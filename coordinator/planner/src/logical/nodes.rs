@@ -68,6 +68,7 @@ impl WindowTvf {
             _ => return Err(DataFusionError::Plan(format!("`{}` is not a timestamp", time.column().name))),
         };
         let zone = zone.filter(|_| ltz);
+
         // Window bounds always have millisecond precision, regardless of the time column's. With a session time zone
         // they are local times, as in Flink.
         let types = bound_types(ltz, zone.is_some());

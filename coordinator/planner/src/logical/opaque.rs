@@ -280,6 +280,7 @@ impl ScalarUDFImpl for OpaqueUdf {
         let (OpaqueOperation::Cast { to, .. }, [Expr::Literal(value, _)]) = (&self.form, args.as_slice()) else {
             return Ok(ExprSimplifyResult::Original(args));
         };
+
         let number = match value {
             ScalarValue::Int8(Some(n)) => i64::from(*n),
             ScalarValue::Int16(Some(n)) => i64::from(*n),
@@ -291,6 +292,7 @@ impl ScalarUDFImpl for OpaqueUdf {
             }
             _ => return Ok(ExprSimplifyResult::Original(args)),
         };
+
         let folded = match to {
             DataType::Int8 => number.try_into().ok().map(|n| ScalarValue::Int8(Some(n))),
             DataType::Int16 => number.try_into().ok().map(|n| ScalarValue::Int16(Some(n))),
@@ -298,6 +300,7 @@ impl ScalarUDFImpl for OpaqueUdf {
             DataType::Int64 => Some(ScalarValue::Int64(Some(number))),
             _ => None,
         };
+
         Ok(match folded {
             Some(value) => ExprSimplifyResult::Simplified(Expr::Literal(value, None)),
             None => ExprSimplifyResult::Original(args),

@@ -121,12 +121,14 @@ impl UserDefinedLogicalNodeCore for MatchNode {
                 "the MATCH_RECOGNIZE plan node lacks its input or its time column".into(),
             ));
         };
+
         let mut node = self.clone();
         node.input = Arc::new(input);
         node.time = match self.time {
             TimeAttribute::Event(_) => TimeAttribute::Event(time),
             TimeAttribute::Processing(_) => TimeAttribute::Processing(time),
         };
+
         let read = node.items.iter_mut().filter_map(|item| item.column.as_mut());
         let ties = node.ties.iter_mut().map(|tie| &mut tie.column);
         node.partition_by.iter_mut().chain(ties).chain(read).zip(columns).for_each(|(old, new)| *old = new);

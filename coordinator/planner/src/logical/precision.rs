@@ -72,9 +72,11 @@ pub fn resolve(plan: LogicalPlan) -> Result<LogicalPlan> {
             has_cast |= expr.exists(|expr| Ok(cast_to_string(expr).is_some()))?;
             Ok(TreeNodeRecursion::Continue)
         })?;
+
         if !has_cast {
             return Ok(Transformed::no(node));
         }
+
         let reader = node.clone();
         let schema = merge_schema(&node.inputs());
         let names = NamePreserver::new(&node);
@@ -91,16 +93,19 @@ pub fn resolve(plan: LogicalPlan) -> Result<LogicalPlan> {
             let is_cut = precision.digits < stored && !precision.is_lowered;
             ((is_cut || precision.is_raised) && since(PlannerEdition::Third)).then_some((precision, is_cut, ty))
         };
+
         node.map_expressions(|found| {
             let name = names.save(&found);
             let cut = found.transform_up(|mut expr| {
                 let Some((Precision { digits, is_raised, .. }, is_cut, ty)) = traced(&expr) else {
                     return Ok(Transformed::no(expr));
                 };
+
                 if is_raised && let Expr::ScalarFunction(call) = &mut expr {
                     // Lowering does not look behind a cast, so it keeps all digits.
                     call.args[0] = opaque::cast(call.args[0].clone(), closed(&ty)?, false)?;
                 }
+
                 let length = if digits == 0 { 19 } else { 20 + digits as i32 };
                 Ok(Transformed::yes(if is_cut {
                     core(Builtin::Substring, vec![expr, lit(1), lit(length)])
@@ -135,6 +140,7 @@ impl Tracer {
         if self.steps > STEPS_MAX {
             return None;
         }
+
         match expr {
             Expr::Alias(alias) => self.expr(&alias.expr, reader),
             Expr::Column(column) => self.read(column, reader),

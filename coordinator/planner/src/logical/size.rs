@@ -71,9 +71,11 @@ pub fn plan(plan: &LogicalPlan, statement: SqlSpan) -> Result<(), PlannerError> 
         });
         fit
     }
+
     if !fits(plan, 0, &mut 0) {
         return Err(too_many_operators(statement));
     }
+
     let mut checked = Ok(());
     let _ = plan.apply_with_subqueries(|node| {
         let typed = node.schema().fields().iter().try_for_each(|field| types::check_size(field.data_type()));
@@ -113,6 +115,7 @@ fn merged(plan: &LogicalPlan, uses: &[usize], above: usize, added: &mut usize) -
         LogicalPlan::Join(join) => (&[], join.filter.as_ref()),
         _ => (&[], None),
     };
+
     let copies = outputs.iter().zip(uses.iter().copied()).filter(|(_, uses)| *uses > 0);
     for (expr, times) in copies.chain(conditions.map(|condition| (condition, 1))) {
         *added = added.saturating_add((times - 1).saturating_mul(size(expr).0));
@@ -121,6 +124,7 @@ fn merged(plan: &LogicalPlan, uses: &[usize], above: usize, added: &mut usize) -
             *reads = reads.saturating_add(count.saturating_mul(times));
         }
     }
+
     let own = outputs.iter().chain(conditions).map(|expr| depth(expr, MERGED_DEPTH_MAX)).max().unwrap_or(0);
     let above = if matches!(plan, LogicalPlan::Aggregate(_)) { own } else { above + own };
     if *added > INLINED_PARTS_MAX && !since(PlannerEdition::Third) {
@@ -130,6 +134,7 @@ fn merged(plan: &LogicalPlan, uses: &[usize], above: usize, added: &mut usize) -
     if above > MERGED_DEPTH_MAX {
         return Err(too_deep(SqlSpan::UNKNOWN));
     }
+
     // Nodes that compute no columns pass those of their inputs through, in order.
     let mut passed = if outputs.is_empty() && !matches!(plan, LogicalPlan::Aggregate(_)) { uses } else { &[] };
     for input in plan.inputs() {
@@ -145,6 +150,7 @@ fn merged(plan: &LogicalPlan, uses: &[usize], above: usize, added: &mut usize) -
         }
         merged(input, &uses, above, added)?;
     }
+
     let mut checked = Ok(());
     let _ = plan.apply_subqueries(|subquery| {
         let inputs = if let LogicalPlan::Subquery(of) = subquery { of.subquery.as_ref() } else { subquery };

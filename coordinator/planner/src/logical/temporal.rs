@@ -124,6 +124,7 @@ impl UserDefinedLogicalNodeCore for TemporalNode {
                 None => needed[0].insert(*column),
             };
         }
+
         for column in self.expressions().iter().flat_map(Expr::column_refs) {
             match self.left.schema().maybe_index_of_column(column) {
                 Some(index) => needed[0].insert(index),

@@ -30,6 +30,7 @@ pub fn attribute(plan: &LogicalPlan, index: usize) -> Result<TimeAttributeKind, 
             let Some(table) = scan.source.downcast_ref::<PlannerTable>().map(|source| &source.table) else {
                 return Err(format!("`{name}` is not a column of a table"));
             };
+
             let column = match &scan.projection {
                 Some(projection) => &table.columns[projection[index]],
                 None => &table.columns[index],
@@ -37,6 +38,7 @@ pub fn attribute(plan: &LogicalPlan, index: usize) -> Result<TimeAttributeKind, 
             if matches!(column.kind, ColumnKind::Proctime) {
                 return Ok(TimeAttributeKind::Processing);
             }
+
             match &table.watermark {
                 Some(watermark) if watermark.column == column.field.name => Ok(TimeAttributeKind::Event),
                 Some(watermark) => Err(format!(
@@ -99,6 +101,7 @@ pub fn attribute(plan: &LogicalPlan, index: usize) -> Result<TimeAttributeKind, 
                     )),
                 };
             }
+
             if let Some(node) = extension.node.as_any().downcast_ref::<MatchNode>() {
                 let measure = index.checked_sub(node.partition_by.len());
                 return match (measure.is_some_and(|measure| node.is_time(measure)), &node.time) {
@@ -110,6 +113,7 @@ pub fn attribute(plan: &LogicalPlan, index: usize) -> Result<TimeAttributeKind, 
                     )),
                 };
             }
+
             if let Some(node) = extension.node.as_any().downcast_ref::<OperatorNode>()
                 && let Some(time) = node.operator.time_arg().map(|arg| &node.args[arg])
             {
@@ -122,6 +126,7 @@ pub fn attribute(plan: &LogicalPlan, index: usize) -> Result<TimeAttributeKind, 
                 };
                 return (name == time.name).then_some(TimeAttributeKind::Event).ok_or_else(other);
             }
+
             match passing(extension.node.as_any()) {
                 Some((input, passed)) if index < passed => attribute(input, index),
                 _ => Err(format!("`{name}` is not a time attribute")),

@@ -56,6 +56,7 @@ pub fn create(
         let error = PlannerError::new(format!("function `{}` already exists", name.text), name.span);
         return Err(error.hint("accepted: a name that no built-in function has"));
     }
+
     let wrong = |message: String| PlannerError::new(message, source.span);
     let (path, wanted) = match source.text.rsplit_once('#') {
         Some((path, wanted)) => (path, Some(wanted)),
@@ -65,6 +66,7 @@ pub fn create(
     let declared =
         module::read(&bytes).map_err(|error| wrong(format!("function `{}`: '{path}': {error}", name.text)))?;
     let by_name = |wanted: &str| declared.iter().find(|function| function.name.eq_ignore_ascii_case(wanted));
+
     let found = match (by_name(wanted.unwrap_or(&name.text)), declared.as_slice()) {
         (Some(found), _) => found,
         // If the module has only one function, its name need not match.
@@ -77,12 +79,14 @@ pub fn create(
             );
         }
     };
+
     let odd = |what: &str, text: &str, error: String| {
         wrong(format!("'{path}' declares `{}` with the {what} `{text}`: {error}", found.name))
     };
     let arguments = types(&found.arguments, false).map_err(|error| odd("arguments", &found.arguments, error))?;
     let results = types(&found.result, found.form == UdfKind::Table);
     let mut results = results.map_err(|error| odd("result", &found.result, error))?;
+
     let result = match found.form {
         UdfKind::Table => DataType::Array(Box::new(DataType::Row(results))),
         _ if results.len() == 1 => results.remove(0).ty,
@@ -94,6 +98,7 @@ pub fn create(
             ));
         }
     };
+
     Ok(CatalogFunction {
         name: name.text.clone(),
         form: found.form,
@@ -114,6 +119,7 @@ fn types(text: &str, named: bool) -> Result<Vec<Field>, String> {
         if named {
             parser.expect_token(&Token::LParen)?;
         }
+
         while !matches!(parser.peek_token().token, Token::EOF | Token::RParen) {
             let name = if named { parser.parse_identifier()?.value } else { format!("f{}", fields.len()) };
             let (ty, _) = parse_type(&mut parser)?;
@@ -122,12 +128,15 @@ fn types(text: &str, named: bool) -> Result<Vec<Field>, String> {
                 break;
             }
         }
+
         if named {
             parser.expect_token(&Token::RParen)?;
         }
+
         parser.expect_token(&Token::EOF)?;
         Ok(fields)
     };
+
     let fields = read().map_err(|error| error.to_string())?;
     match fields.iter().find(|field| field.ty.is_nested() || matches!(field.ty, DataType::Interval | DataType::Null)) {
         Some(field) => Err(format!(

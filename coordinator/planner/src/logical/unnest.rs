@@ -74,6 +74,7 @@ pub fn resolve(plan: LogicalPlan) -> Result<LogicalPlan, PlannerError> {
     });
     let plan = resolved.map_err(|error| from_datafusion(error, SqlSpan::UNKNOWN))?.data;
     let mut left = None;
+
     let found = plan.apply_with_subqueries(|plan| {
         if let LogicalPlan::TableScan(scan) = plan
             && let Some(items) = scan.source.downcast_ref::<UnnestSource>()
@@ -82,6 +83,7 @@ pub fn resolve(plan: LogicalPlan) -> Result<LogicalPlan, PlannerError> {
         }
         Ok(TreeNodeRecursion::Continue)
     });
+
     found.map_err(|error| from_datafusion(error, SqlSpan::UNKNOWN))?;
     match left {
         Some(span) => Err(PlannerError::new("UNNEST that joins no table is not supported", span).hint(ACCEPTED)),
@@ -121,6 +123,7 @@ fn node(join: Join) -> Result<LogicalPlan> {
         }
         _ => return Err(PlannerError::new("this join with UNNEST is not supported", items.span).hint(ACCEPTED).into()),
     };
+
     let array = read_outer_row(items.array.clone())?;
     let numbered = items.numbered;
     let span = items.span;

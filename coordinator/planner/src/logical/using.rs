@@ -46,6 +46,7 @@ pub fn resolve(plan: LogicalPlan) -> Result<LogicalPlan> {
         }
         _ => false,
     };
+
     let mut found = false;
     plan.apply_with_subqueries(|node| {
         // Also process nodes that only contain the marker calls around table-qualified column names: a NATURAL JOIN
@@ -53,14 +54,17 @@ pub fn resolve(plan: LogicalPlan) -> Result<LogicalPlan> {
         found |= is_merging(node) || node.expressions().iter().any(is_marked);
         Ok(TreeNodeRecursion::Continue)
     })?;
+
     if !found {
         return Ok(plan);
     }
+
     let resolved = plan.transform_up_with_subqueries(|node| {
         let (node, selected) = sorted(node)?;
         let schema = merge_schema(&node.inputs());
         let inside = |subquery: LogicalPlan| subquery.transform_up_with_subqueries(|node| unmark(node, Some(&schema)));
         let node = unmark(node.map_subqueries(inside)?.data, Some(&schema))?.data;
+
         match &node {
             LogicalPlan::Join(join) if is_merging(&node) && since(PlannerEdition::Second) => {
                 merged(join, &node).map(Transformed::yes)
@@ -71,6 +75,7 @@ pub fn resolve(plan: LogicalPlan) -> Result<LogicalPlan> {
             },
         }
     })?;
+
     // Remove the remaining marker calls around table-qualified column names. They are in LATERAL subqueries, which read
     // columns of the preceding tables.
     Ok(resolved.data.transform_up_with_subqueries(|node| unmark(node, None))?.data)
@@ -93,9 +98,11 @@ fn sorted(node: LogicalPlan) -> Result<(LogicalPlan, Option<Vec<Expr>>)> {
             Ok(TreeNodeRecursion::Continue)
         })?;
     }
+
     if exprs.len() == projection.expr.len() {
         return Ok((node, None));
     }
+
     let selected = projection.schema.columns().into_iter().map(Expr::Column).collect();
     let input = LogicalPlanBuilder::from(projection.input.as_ref().clone()).project(exprs)?.build()?;
     Ok((LogicalPlan::Sort(Sort { input: Arc::new(input), ..sort.clone() }), Some(selected)))

@@ -100,6 +100,7 @@ impl PlannerSettings {
             if job_config::KEYS.contains(&key.as_str()) {
                 continue;
             }
+
             // Unknown SET options are ignored, as in Flink; `notices` warns about them.
             let Some((_, accepts, expected)) = KEYS.iter().find(|(known, ..)| known == key) else { continue };
             if !accepts(value.trim()) {
@@ -113,6 +114,7 @@ impl PlannerSettings {
                 return Err(PlannerError::new(message, span).hint(format!("accepted: {expected}")));
             }
         }
+
         let texts = config.iter().map(|(key, setting)| (key.clone(), setting.value.clone())).collect();
         let job = JobConfig::parse(&texts).map_err(|ConfigError { key, found, accepted }| {
             let span = config.get(&key).map_or(SqlSpan::UNKNOWN, |setting| setting.span);
@@ -122,6 +124,7 @@ impl PlannerSettings {
         let duration = |key: &str| get(key).and_then(parse_duration_ms).filter(|ms| *ms > 0);
         let set: Option<u32> = get("parallelism.default").and_then(|n| n.parse().ok());
         let at_site = options.cut.as_ref().is_some_and(|cut| !cut.is_top());
+
         // The parallelism that the caller requests applies only to the job's operators in the top tier, not to those at sites.
         let asked = options.parallelism.filter(|_| !at_site);
         let settings = PlannerSettings {
@@ -145,6 +148,7 @@ impl PlannerSettings {
                 .unwrap_or(CAPACITY_DEFAULT),
             lookup_timeout_ms: duration("table.exec.async-lookup.timeout").unwrap_or(TIMEOUT_MS_DEFAULT),
         };
+
         // Check the file's parallelism even if the caller overrides it, because the file may later run without the override.
         let max = settings.max_parallelism;
         let place = config.get("parallelism.default").map_or(SqlSpan::UNKNOWN, |setting| setting.span);
@@ -185,6 +189,7 @@ pub fn without_checkpoints(plan: &Plan) -> Vec<String> {
     if interval_ms != Some(0) {
         return Vec::new();
     }
+
     let off = format!("SET '{}' = '0 s'", job_config::INTERVAL);
     if plan.operators.iter().any(|op| op.kind.is_bridge()) {
         return vec![format!(
@@ -192,6 +197,7 @@ pub fn without_checkpoints(plan: &Plan) -> Vec<String> {
              checkpoints stay on"
         )];
     }
+
     let waits = |op: &PlanOperator| match &op.kind {
         OperatorKind::Sink(sink) if sink.connector.guarantee() == SinkGuarantee::ExactlyOnce => Some(format!(
             "table `{}`: its rows become visible only when a checkpoint completes, and {off} takes no \
@@ -275,6 +281,7 @@ pub fn for_sites(config: &mut BTreeMap<String, String>, operators: &[PlanOperato
             config.entry(job_config::RETAINED_BEFORE.into()).or_insert_with(|| "3".into());
         }
     }
+
     let bridges = operators.iter().any(|operator| match &operator.kind {
         OperatorKind::Sink(sink) => matches!(sink.connector, SinkConnector::Bridge(_)),
         _ => false,

@@ -53,6 +53,7 @@ pub fn lower(bound: BoundScript, options: &PlanOptions) -> Result<LoweredPlan, P
         let shown: String = bound.notices.iter().map(|notice| format!("{notice}\n")).collect();
         return Err(PlannerError::new(format!("{shown}{what}"), SqlSpan::UNKNOWN));
     }
+
     let mut lowering = RelationLowering {
         sources: SourceLowering::new(&bound.inserts, &bound.catalog, &settings, options.cut.as_ref())?,
         settings: &settings,
@@ -68,6 +69,7 @@ pub fn lower(bound: BoundScript, options: &PlanOptions) -> Result<LoweredPlan, P
         uses_geometries: false,
         updating_window: Default::default(),
     };
+
     let mut sinks = SinkLowering::default();
     let mut statements = Vec::new();
     for insert in &bound.inserts {
@@ -82,10 +84,12 @@ pub fn lower(bound: BoundScript, options: &PlanOptions) -> Result<LoweredPlan, P
         sinks.add(insert, rel, &mut lowering.graph).map_err(|error| error.or_at(insert.span))?;
         statements.resize(lowering.graph.nodes.len(), insert.span);
     }
+
     let RelationLowering { mut graph, sources, sides, places, .. } = lowering;
     sides.connect(&sources, &bound.catalog, &mut graph, &mut sinks)?;
     let mut declared = sources.constraints();
     declared.extend(places);
+
     let sinks = sinks.finish(&bound.catalog, &settings, &mut graph)?;
     declared.extend(sinks.iter().map(|(node, common)| (*node, common.constraint.clone())));
     adapt::move_operators(&mut graph, &mut declared, &bound.catalog, settings.tier, options)?;
@@ -93,11 +97,13 @@ pub fn lower(bound: BoundScript, options: &PlanOptions) -> Result<LoweredPlan, P
     if let Some(zone) = &bound.catalog.zone {
         time_zone::localize(&mut graph, zone)?;
     }
+
     graph::normalize::extend_ttls(&mut graph, &sources.normalizers);
     let ids = id::ids(&graph);
     let notices = labels::notices(&graph);
     let given = std::mem::take(&mut graph.given);
     let nulls = bound.config.get("table.exec.sink.not-null-enforcer");
+
     let placement = place::PlacementInput {
         options,
         catalog: &bound.catalog,
@@ -112,6 +118,7 @@ pub fn lower(bound: BoundScript, options: &PlanOptions) -> Result<LoweredPlan, P
         inserts: &bound.inserts,
         statements: &statements,
     };
+
     let withheld = adapt::list_withheld_reports(&graph, &ids, &placement)?;
     let mut part = cut::part(graph, ids.clone(), &placement, options.cut.as_ref())?;
     narrow::narrow(&mut part.graph);
@@ -120,6 +127,7 @@ pub fn lower(bound: BoundScript, options: &PlanOptions) -> Result<LoweredPlan, P
     for (node, parallelism) in of_sinks.chain(sources.parallelisms()) {
         overrides.entry(ids[node.0]).or_insert(parallelism);
     }
+
     // Drop the parallelism overrides of operators that run in other tiers or sites; they are applied when the job is
     // planned there.
     overrides.retain(|id, _| part.ids.contains(id) || !ids.contains(id));
@@ -127,12 +135,14 @@ pub fn lower(bound: BoundScript, options: &PlanOptions) -> Result<LoweredPlan, P
     let mut config = config::normalised(bound.config);
     config::for_sites(&mut config, &operators, settings.at_site);
     config::for_cameras(&mut config, &operators);
+
     let name = settings.name.clone();
     let max_parallelism = settings.max_parallelism;
     let functions = bound.catalog.functions.values();
     let modules = functions.map(|own| (digest_of(&own.reference), own.module.as_ref().clone())).collect();
     let given = given.into_iter().map(|(node, given)| DeferredOptions { operator: ids[node.0], ..given });
     let given = given.filter(|given| operators.iter().any(|op| op.id == given.operator)).collect();
+
     let mut plan = Plan {
         name,
         operators,
@@ -145,10 +155,12 @@ pub fn lower(bound: BoundScript, options: &PlanOptions) -> Result<LoweredPlan, P
         earlier: Vec::new(),
         state_description: String::new(),
     };
+
     withheld.iter().for_each(|reports| reports.add_to(&mut plan));
     if plan.operators.iter().any(|operator| is_too_deep(&operator.kind)) {
         return Err(limits::too_deep(SqlSpan::UNKNOWN));
     }
+
     plan.validate().map_err(internal)?;
     let cut::JobPartGraph { tiers, bridges, meanings, .. } = part;
     plan.state_description = graph::description::describe_state(&plan, &meanings);

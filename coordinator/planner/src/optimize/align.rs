@@ -40,6 +40,7 @@ fn align(expr: Expr, schema: &DFSchema) -> Result<Transformed<Expr>> {
             Expr::ScalarFunction(call) if takes_one_type(call.func.name()) => call.args.iter_mut().collect(),
             _ => return Ok(Transformed::new_transformed(expr, changed)),
         };
+
         changed |= as_doubles(places.iter_mut().map(|place| &mut **place).collect(), schema);
         let types: Vec<Option<Arrow>> = places.iter().map(|place| place.get_type(schema).ok()).collect();
         let finest = types.iter().flatten().filter_map(timestamp_unit).max();

@@ -39,14 +39,17 @@ pub fn plan(plan: LogicalPlan, all: bool) -> Result<LogicalPlan> {
             }
             _ => return Ok(Transformed::no(node)),
         };
+
         if !node.expressions().iter().any(subquery_predicates::has_subquery) {
             return Ok(Transformed::no(node));
         }
+
         let mut joined = input.as_ref().clone();
         // DataFusion does not decorrelate subqueries inside an aggregate, so compute them as columns of the aggregate's input.
         let is_aggregate = matches!(node, LogicalPlan::Aggregate(_));
         let mut below = Vec::new();
         let names = NamePreserver::new(&node);
+
         let mut replace = |expr: Expr| -> Result<Expr> {
             let name = names.save(&expr);
             let replaced = expr.transform_up(|expr| match expr {
@@ -63,13 +66,16 @@ pub fn plan(plan: LogicalPlan, all: bool) -> Result<LogicalPlan> {
                             joined = outer.join_on(right, JoinType::Left, [lit(true)])?.build()?;
                             return Ok(Transformed::yes(Expr::Column(Column::new_unqualified(name))));
                         }
+
                         if !is_aggregate {
                             return Ok(Transformed::no(Expr::ScalarSubquery(subquery)));
                         }
+
                         let name = format!("__value_{count}");
                         below.push(Expr::ScalarSubquery(subquery).alias(&name));
                         return Ok(Transformed::yes(Expr::Column(Column::new_unqualified(name))));
                     };
+
                     let (plan, value) = domain.join(joined.clone(), &subquery.subquery, count)?;
                     joined = plan;
                     Ok(Transformed::yes(value))
@@ -78,6 +84,7 @@ pub fn plan(plan: LogicalPlan, all: bool) -> Result<LogicalPlan> {
             })?;
             Ok(name.restore(replaced.data))
         };
+
         let replaced = match &node {
             LogicalPlan::Filter(filter) => {
                 let condition =
@@ -91,6 +98,7 @@ pub fn plan(plan: LogicalPlan, all: bool) -> Result<LogicalPlan> {
                     replace(name.restore(subquery_predicates::value(expr, input.schema())?))
                 });
                 let mut exprs = exprs.collect::<Result<Vec<Expr>>>()?;
+
                 match &node {
                     LogicalPlan::Aggregate(aggregate) => {
                         let values = exprs.split_off(aggregate.group_expr.len());
@@ -199,9 +207,11 @@ impl CorrelationDomain {
                 columns.push((column, name));
             }
         }
+
         if columns.is_empty() {
             return Ok(None);
         }
+
         let named = columns.iter().map(|(column, name)| Expr::Column(column.clone()).alias(name));
         let plan = LogicalPlanBuilder::from(outer.clone()).project(named)?.distinct()?.build()?;
         Ok(Some(CorrelationDomain { columns, plan }))
@@ -272,6 +282,7 @@ impl CorrelationDomain {
         if !self.reads(plan) {
             return LogicalPlanBuilder::from(plan.clone()).cross_join(self.plan.clone())?.build();
         }
+
         let names = NamePreserver::new(plan);
         match plan {
             LogicalPlan::Filter(filter) if !self.reads(&filter.input) => {
@@ -321,6 +332,7 @@ impl CorrelationDomain {
                         into.push(name.restore(self.resolve(expr.clone(), input.schema())?));
                     }
                 }
+
                 let grouped = LogicalPlanBuilder::from(input).aggregate(groups, values)?.build()?;
                 if aggregate.group_expr.is_empty() {
                     return self.lift_total(grouped, aggregate, is_value);
@@ -352,12 +364,14 @@ impl CorrelationDomain {
             }
             _ => not_impl_err!("this form of aggregate in a correlated subquery is not supported"),
         });
+
         let empty = empty.collect::<Result<Vec<_>>>()?;
         let columns = aggregate.schema.columns();
         if is_value && empty.iter().all(|value| value.is_null()) {
             let exprs = columns.into_iter().map(Expr::Column).chain(self.keys(grouped.schema())?);
             return LogicalPlanBuilder::from(grouped).project(exprs.collect::<Vec<_>>())?.build();
         }
+
         let found = |name: &str| format!("{name}_found");
         let keys = self.keys(grouped.schema())?.into_iter().zip(&self.columns);
         let keys = keys.map(|(key, (_, name))| key.alias(found(name)));
@@ -368,6 +382,7 @@ impl CorrelationDomain {
         let domain = LogicalPlanBuilder::from(self.plan.clone());
         let joined = domain.join_on(grouped, JoinType::Left, self.columns.iter().map(pair))?;
         let joined = joined.build()?;
+
         let values = columns.into_iter().zip(empty).map(|(column, empty)| {
             let value = Expr::Column(column.clone());
             if empty.is_null() {
@@ -379,6 +394,7 @@ impl CorrelationDomain {
                 Ok(value.alias_qualified(column.relation, column.name))
             }
         });
+
         let mut exprs = values.collect::<Result<Vec<Expr>>>()?;
         exprs.extend(self.keys(joined.schema())?);
         LogicalPlanBuilder::from(joined).project(exprs)?.build()
@@ -407,6 +423,7 @@ impl CorrelationDomain {
                 join.join_type
             );
         }
+
         let is_always = |condition: &Expr| *condition == lit(true);
         let is_value = join.join_type == JoinType::Left && join.on.is_empty() && join.filter.iter().all(is_always);
         let left = self.lift(&join.left, false)?;

@@ -26,6 +26,7 @@ fn guard_plan(plan: LogicalPlan, counts: &HashSet<String>, outer: &[TracedInput]
         let before = node.clone();
         let inputs = LazyCell::new(|| trace_inputs(&before, counts, outer));
         let node = node.map_subqueries(|subquery| guard_plan(subquery, counts, &[&inputs[..], outer].concat()))?;
+
         let guarded = node.transform_data(|node| {
             node.map_expressions(|expr| {
                 let name = names.save(&expr);
@@ -48,6 +49,7 @@ fn guard(mut expr: Expr, schema: &DFSchema, is_count: impl Fn(&Expr) -> bool) ->
         }
         _ => None,
     };
+
     let Some(divisor) = divisor.filter(|divisor| is_count(divisor)) else { return Ok(Transformed::no(expr)) };
     let zero = ScalarValue::Int64(Some(0)).cast_to(&divisor.get_type(schema)?)?;
     *divisor = when(divisor.clone().not_eq(lit(zero)), divisor.clone()).end()?;

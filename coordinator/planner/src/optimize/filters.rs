@@ -42,6 +42,7 @@ fn repeated_parts(mut plan: &LogicalPlan) -> usize {
         conditions.push(&filter.predicate);
         plan = &filter.input;
     }
+
     let outputs = match plan {
         LogicalPlan::Projection(projection) => &projection.expr,
         LogicalPlan::Aggregate(aggregate) => &aggregate.group_expr,
@@ -51,6 +52,7 @@ fn repeated_parts(mut plan: &LogicalPlan) -> usize {
     for (column, count) in conditions.iter().flat_map(|condition| condition.column_refs_counts()) {
         plan.schema().maybe_index_of_column(column).into_iter().for_each(|at| uses[at] += count);
     }
+
     let repeated = outputs.iter().zip(uses).filter(|(_, uses)| *uses > 1);
     repeated.map(|(output, uses)| (uses - 1) * growth(output)).sum()
 }

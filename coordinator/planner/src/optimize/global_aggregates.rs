@@ -49,6 +49,7 @@ fn join_as(plan: LogicalPlan, prefix: &str) -> Result<Transformed<LogicalPlan>> 
         if !matches!(node, Aggregate(_) | Filter(_) | Join(_) | Projection(_)) || !has_subquery() {
             return Ok(Transformed::no(node));
         }
+
         let schema = merge_schema(&node.inputs());
         let names = NamePreserver::new(&node);
         let columns = node.schema().columns();
@@ -61,6 +62,7 @@ fn join_as(plan: LogicalPlan, prefix: &str) -> Result<Transformed<LogicalPlan>> 
         if !replaced.transformed {
             return Ok(replaced);
         }
+
         number += outer.aggregates.len();
         // The aggregates are joined with the node's first input.
         let node =
@@ -89,6 +91,7 @@ impl GlobalSubquery {
             chain.push(node);
             node = node.inputs()[0];
         }
+
         let aggregate = match node {
             LogicalPlan::Aggregate(of) if of.group_expr.is_empty() && node.all_out_ref_exprs().is_empty() => of.clone(),
             _ => return Ok(None),
@@ -96,6 +99,7 @@ impl GlobalSubquery {
         let Some(first) = subquery.schema().columns().into_iter().next() else { return Ok(None) };
         let mut value = Expr::Column(first);
         let mut condition = None::<Expr>;
+
         for node in chain {
             let exprs = match node {
                 LogicalPlan::Projection(projection) => projection.expr.iter().cloned().map(Expr::unalias).collect(),
@@ -107,6 +111,7 @@ impl GlobalSubquery {
             if let LogicalPlan::Filter(filter) = node {
                 condition = condition.into_iter().chain([filter.predicate.clone().is_true()]).reduce(Expr::and);
             }
+
             // Each `a + a AS a` doubles the expressions.
             if let Err(error) = condition.iter().chain([&value]).try_for_each(|it| size::expression(it, &lit(1))) {
                 return if since(PlannerEdition::Third) { Err(error.into()) } else { Ok(None) };
@@ -147,6 +152,7 @@ fn keeps_single_row(node: &LogicalPlan) -> bool {
         };
         expr.exists(is_correlated).unwrap_or(true)
     };
+
     match node {
         // A nested subquery that reads this node's input cannot move to the outer query.
         LogicalPlan::Projection(_) | LogicalPlan::Filter(_) => !node.expressions().iter().any(reads_node),
@@ -226,17 +232,20 @@ impl OuterQuery<'_> {
             else {
                 return Ok(Transformed::no(expr));
             };
+
             let Some(global) = GlobalSubquery::of(&subquery.subquery)? else { return Ok(Transformed::no(expr)) };
             let is_right = matches!(expr, Expr::ScalarSubquery(_)) && global.is_null_if_empty()?;
             if is_right || !since(PlannerEdition::Third) {
                 return Ok(Transformed::no(expr));
             }
+
             let columns = self.columns(&global)?;
             let GlobalSubquery { aggregate, value, condition } = global;
             let value = self.moved(value, &aggregate, &columns)?;
             let has_row = condition.map(|condition| self.moved(condition, &aggregate, &columns)).transpose()?;
             let any = |test: Expr| if let Some(has_row) = &has_row { has_row.clone().and(test) } else { test };
             let negate = |negated: bool, test: Expr| if negated { not(test) } else { test };
+
             Ok(Transformed::yes(match expr {
                 Expr::Exists(Exists { negated, .. }) => negate(negated, any(lit(true))),
                 Expr::InSubquery(InSubquery { expr, negated, .. }) => negate(negated, any((*expr).eq(value))),

@@ -30,6 +30,7 @@ impl OptimizerRule for ExtractEqual {
         if join.filter.is_none() {
             return Ok(Transformed::no(plan));
         }
+
         let extracted = self.0.rewrite(plan.clone(), config)?;
         let matches_nulls = match &extracted.data {
             LogicalPlan::Join(join) => join.null_equality == NullEquality::NullEqualsNull,

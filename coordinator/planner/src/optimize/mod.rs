@@ -47,11 +47,13 @@ pub fn optimize(plan: LogicalPlan, local: bool) -> Result<LogicalPlan> {
     if !decorrelate::has_subquery(&plan)? {
         return by_rules(plan, local);
     }
+
     let plan = global_aggregates::join(plan)?;
     let optimized = by_rules(plan.clone(), local);
     if matches!(&optimized, Ok(done) if decorrelate::is_done(&plan, done)?) && !decorrelate::loses_rows(&plan)? {
         return optimized;
     }
+
     for all in [false, true] {
         let without = match decorrelate::plan(plan.clone(), all) {
             Err(too_large @ DataFusionError::External(_)) => return Err(too_large),

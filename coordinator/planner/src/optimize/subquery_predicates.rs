@@ -152,6 +152,7 @@ fn any(expr: &Expr, subquery: &LogicalPlan, op: Operator, outer: &DFSchema) -> R
     if item().nullable(items.schema().as_ref())? {
         unknown.push(exists(&filtered(&items, item().is_null())?.subquery)?);
     }
+
     match unknown.into_iter().reduce(Expr::or) {
         None => Ok(found),
         Some(unknown) => when(found, lit(true)).when(unknown, lit(ScalarValue::Boolean(None))).otherwise(lit(false)),

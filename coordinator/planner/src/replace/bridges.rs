@@ -74,6 +74,7 @@ pub fn continued(old: &PlannedBridges, new: &PlannedBridges) -> BTreeMap<Operato
         let mut found = of.iter().filter(same).map(|(id, _)| *id);
         found.next().filter(|_| found.next().is_none())
     };
+
     let before = |(id, bridge): (&OperatorId, &PlannedBridge)| {
         if let Some(old_id) = only(old, new, bridge)
             && only(new, old, bridge) == Some(*id)
@@ -84,6 +85,7 @@ pub fn continued(old: &PlannedBridges, new: &PlannedBridges) -> BTreeMap<Operato
         let (old_id, _) = others.find(|(_, other)| is_continued_by((old, other), (new, bridge)))?;
         (old_id != id).then_some((*id, *old_id))
     };
+
     let mut pairs = new.iter().filter_map(before).collect();
     pair_twins(old, new, &mut pairs);
     pairs

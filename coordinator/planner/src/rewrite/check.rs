@@ -21,6 +21,7 @@ pub fn query(query: &Query, is_whole: bool) -> Result<(), PlannerError> {
     {
         return Err(unsupported("WITH RECURSIVE", with.span(), "accepted: WITH name AS (SELECT …)"));
     }
+
     // Do not reject ORDER BY a column yet: only after planning is it known whether the column is a time attribute.
     let is_column = |by: &OrderByExpr| matches!(by.expr, Expr::Identifier(_) | Expr::CompoundIdentifier(_));
     let is_by_column = |order: &&OrderBy| match &order.kind {
@@ -31,14 +32,17 @@ pub fn query(query: &Query, is_whole: bool) -> Result<(), PlannerError> {
     if let Some(order) = query.order_by.as_ref().filter(|order| query.limit_clause.is_none() && !may_be_time(order)) {
         return Err(no_order(span(order.span())));
     }
+
     if let Some(limit) = &query.limit_clause
         && !matches!(limit, LimitClause::LimitOffset { limit: Some(_), limit_by, .. } if limit_by.is_empty())
     {
         return Err(unsupported("this LIMIT", limit.span(), "accepted: LIMIT n, LIMIT n OFFSET m"));
     }
+
     if query.fetch.is_some() {
         return Err(unsupported("this FETCH", at, "accepted: FETCH FIRST n ROWS ONLY, without a LIMIT"));
     }
+
     if !query.locks.is_empty()
         || query.for_clause.is_some()
         || query.settings.is_some()
@@ -88,14 +92,17 @@ pub fn select(select: &mut Select) -> Result<(), PlannerError> {
     if let GroupByExpr::All(_) = &select.group_by {
         return Err(unsupported("GROUP BY ALL", at, "accepted: GROUP BY column, …"));
     }
+
     if let GroupByExpr::Expressions(_, modifiers) = &select.group_by
         && !modifiers.is_empty()
     {
         return Err(unsupported("a modifier of GROUP BY", select.group_by.span(), "accepted: GROUP BY column, …"));
     }
+
     if let Some(qualify) = &select.qualify {
         return Err(unsupported("QUALIFY", qualify.span(), OVER_HINT));
     }
+
     let odd = [
         ("TOP", select.top.is_some()),
         ("SELECT INTO", select.into.is_some()),
@@ -106,12 +113,14 @@ pub fn select(select: &mut Select) -> Result<(), PlannerError> {
         ("DISTRIBUTE BY", !select.distribute_by.is_empty()),
         ("SORT BY", !select.sort_by.is_empty()),
     ];
+
     if let Some((what, _)) = odd.iter().find(|(_, found)| *found) {
         return Err(unsupported(what, at, ""));
     }
     if select.from.len() > FROM_MAX {
         return Err(unsupported(format!("a FROM with more than {FROM_MAX} tables"), at, ""));
     }
+
     for table in &select.from {
         for join in &table.joins {
             let what = match &join.join_operator {
@@ -159,6 +168,7 @@ pub fn function(function: &Function, scalar_only: bool, is_own: bool) -> Result<
         }
         None => {}
     }
+
     if TABLE_FUNCTIONS.contains(&name.as_str()) && !is_own {
         return Err(unsupported(
             format!("{name} outside FROM"),
@@ -166,6 +176,7 @@ pub fn function(function: &Function, scalar_only: bool, is_own: bool) -> Result<
             "accepted: FROM TABLE(TUMBLE(TABLE t, DESCRIPTOR(ts), …))",
         ));
     }
+
     if let "TUMBLE_START" | "TUMBLE_END" | "HOP_START" | "HOP_END" | "SESSION_START" | "SESSION_END"
     | "TUMBLE_ROWTIME" = name.as_str()
     {
@@ -175,14 +186,17 @@ pub fn function(function: &Function, scalar_only: bool, is_own: bool) -> Result<
             "accepted: the columns window_start, window_end and window_time of TABLE(TUMBLE(…))",
         ));
     }
+
     if !function.within_group.is_empty() {
         return Err(unsupported("WITHIN GROUP", at, ""));
     }
+
     if let FunctionArguments::List(list) = &function.args
         && !list.clauses.is_empty()
     {
         return Err(unsupported(format!("a clause inside {name}(…)"), at, ""));
     }
+
     if scalar_only && is_aggregate(&name) {
         return Err(PlannerError::new(format!("the aggregate {name} in a column definition is not allowed"), span(at)));
     }

@@ -21,24 +21,29 @@ pub fn replace(select: &mut Select) -> Result<(), PlannerError> {
         let usage = format!("accepted: GROUP BY {name}(ts, INTERVAL '10' SECOND)");
         return Err(unsupported(format!("{name} without arguments"), grouped.span(), &usage));
     };
+
     let [from] = select.from.as_mut_slice() else {
         return Err(unsupported(format!("GROUP BY {name}(…) over several tables"), grouped.span(), "accepted: a view"));
     };
+
     let Some((table, alias)) = input(&from.relation).filter(|_| from.joins.is_empty()) else {
         let hint = format!("accepted: a view, or FROM TABLE({name}(TABLE t, DESCRIPTOR(ts), …))");
         return Err(unsupported(format!("GROUP BY {name}(…) over this kind of FROM clause"), grouped.span(), &hint));
     };
+
     let argument = |args: Vec<Expr>| call(Ident::new(TABLE_ARGUMENT), args);
     let mut input = vec![table];
     if name == "SESSION" {
         // Partition the sessions by the other GROUP BY keys.
         input.extend(exprs.iter().map(last_name));
     }
+
     let descriptor = call(Ident::new("DESCRIPTOR"), vec![last_name(time)]);
     let args = [vec![argument(input), descriptor], lengths.to_vec()].concat();
     let expr = call(Ident::with_span(grouped.span(), name), args);
     from.relation = TableFactor::TableFunction { expr, alias };
     exprs.extend(["window_start", "window_end", "window_time"].map(|name| Expr::Identifier(Ident::new(name))));
+
     let _ = visit_expressions_mut(&mut select.projection, |expr| bound(name, expr));
     let _ = visit_expressions_mut(&mut select.having, |expr| bound(name, expr));
     Ok(())

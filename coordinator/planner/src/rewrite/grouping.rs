@@ -27,6 +27,7 @@ pub fn expand(body: &mut SetExpr, scope: &mut RelationScope<'_>) -> Result<(), P
         SetExpr::Select(select) => select,
         _ => return Ok(()),
     };
+
     let GroupByExpr::Expressions(exprs, _) = &select.group_by else { return Ok(()) };
     // `GROUP BY ()` is the set without columns.
     let is_empty = |expr: &Expr| matches!(expr, Expr::Tuple(parts) if parts.is_empty());
@@ -34,6 +35,7 @@ pub fn expand(body: &mut SetExpr, scope: &mut RelationScope<'_>) -> Result<(), P
     if !exprs.iter().any(|expr| has_sets(expr) || is_empty(expr)) {
         return Ok(());
     }
+
     let mut sets: Vec<GroupingSetExprs> = vec![vec![]];
     for expr in exprs {
         let more = match expr {
@@ -52,6 +54,7 @@ pub fn expand(body: &mut SetExpr, scope: &mut RelationScope<'_>) -> Result<(), P
             empty if is_empty(empty) => vec![vec![]],
             plain => vec![vec![plain.clone()]],
         };
+
         if sets.len() * more.len() > SETS_MAX {
             let message = format!("a GROUP BY with more than {SETS_MAX} sets of columns");
             return Err(unsupported(
@@ -60,6 +63,7 @@ pub fn expand(body: &mut SetExpr, scope: &mut RelationScope<'_>) -> Result<(), P
                 "accepted: at most 64 grouping sets, as many as a CUBE of six columns has",
             ));
         }
+
         sets = match more.as_slice() {
             [more] => sets.into_iter().map(|set| extended(set, more)).collect(),
             _ => {
@@ -67,6 +71,7 @@ pub fn expand(body: &mut SetExpr, scope: &mut RelationScope<'_>) -> Result<(), P
             }
         };
     }
+
     let spelling = ExprNormalizer::new(select);
     let all: HashSet<Expr> = sets.iter().flatten().map(|expr| spelling.of(expr)).collect();
     let mut selects = sets.iter().map(|set| of_set(select, set, &sets, &all, &spelling, scope));
@@ -77,6 +82,7 @@ pub fn expand(body: &mut SetExpr, scope: &mut RelationScope<'_>) -> Result<(), P
         left: Box::new(left),
         right: Box::new(right),
     };
+
     *body = selects.fold(first, union);
     Ok(())
 }
@@ -110,6 +116,7 @@ fn of_set(
             *item = SelectItem::ExprWithAlias { expr: expr.clone(), alias: Ident::with_quote('`', name) };
         }
     }
+
     let grouped = set.iter().map(|expr| spelling.of(expr)).collect();
     let own: HashSet<&Expr> = set.iter().collect();
     let written = sets.iter().flatten().filter(|expr| !own.contains(expr)).collect();
@@ -125,6 +132,7 @@ fn of_set(
         aggregates: false,
         inner_aggregates: false,
     };
+
     let _ = select.projection.visit(&mut nulls);
     let _ = select.having.visit(&mut nulls);
     // Earlier planner editions mistook an aggregate in a subquery for one of this SELECT.
@@ -200,6 +208,7 @@ impl VisitorMut for UngroupedToNull<'_, '_> {
             None if self.grouped.contains(&self.spelling.of(expr)) => {}
             None => return ControlFlow::Continue(()),
         }
+
         self.within += 1;
         ControlFlow::Continue(())
     }

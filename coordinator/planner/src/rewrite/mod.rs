@@ -129,6 +129,7 @@ impl VisitorMut for QueryRewriter<'_> {
         if let Err(error) = checked.and_then(|()| group_window::replace(select)) {
             return fail(error);
         }
+
         // Detect a string literal after a selected expression, as in `SELECT a 'b'`. sqlparser reads it as an alias and
         // loses its position.
         let text = select.projection.iter().find_map(|item| match item {
@@ -139,6 +140,7 @@ impl VisitorMut for QueryRewriter<'_> {
             let error = PlannerError::new(format!("unexpected `{alias}` after this expression"), span(expr.span()));
             return fail(error.hint(format!("accepted: AS `{0}` for a name, || '{0}' to join strings", alias.value)));
         }
+
         self.names.push(output_names(&select.projection));
         flow(self.keep_for(select))
     }
@@ -148,6 +150,7 @@ impl VisitorMut for QueryRewriter<'_> {
         using::mark(select);
         using::name(select);
         let names = self.names.pop().unwrap_or_default();
+
         for (item, name) in select.projection.iter_mut().zip(names) {
             let Some(name) = name else { continue };
             let expr = match item {
@@ -221,6 +224,7 @@ fn opaque(expr: &mut Expr) -> Result<(), PlannerError> {
         }
         _ => return Ok(()),
     };
+
     let negated = matches!(expr, Expr::Like { negated: true, .. } | Expr::ILike { negated: true, .. });
     let call = opaque::call(&form, args, at);
     *expr = if negated { Expr::UnaryOp { op: UnaryOperator::Not, expr: Box::new(call) } } else { call };
@@ -239,6 +243,7 @@ fn output_names(items: &[SelectItem]) -> Vec<Option<String>> {
     let mut taken: HashSet<String> = HashSet::new();
     // For each name, the next number to try after it.
     let mut suffixes: HashMap<String, usize> = HashMap::new();
+
     let names = items.iter().enumerate().map(|(i, item)| {
         let (name, plain) = match item {
             SelectItem::UnnamedExpr(Expr::Identifier(ident)) => (ident.value.clone(), true),
@@ -251,6 +256,7 @@ fn output_names(items: &[SelectItem]) -> Vec<Option<String>> {
             SelectItem::ExprWithAlias { alias, .. } => (alias.value.clone(), true),
             _ => return None,
         };
+
         let mut unique = name.clone();
         let n = suffixes.entry(name.clone()).or_default();
         while !wildcard && !taken.insert(unique.clone()) {
@@ -277,15 +283,18 @@ impl QueryRewriter<'_> {
             },
             _ => (None, &mut None),
         };
+
         if let Some(rows) = rows {
             *factor = items(vec![rows], alias.take(), false);
             return Ok(());
         }
+
         match factor {
             TableFactor::Table { name, args: None, sample, with_hints, alias, .. } => {
                 if sample.is_some() || !with_hints.is_empty() {
                     return Err(unsupported("TABLESAMPLE or a table hint", at, ""));
                 }
+
                 if let Some(ident) = name.0.last().and_then(ObjectNamePart::as_ident) {
                     self.places.tables.entry(ident.value.clone()).or_insert(span(ident.span));
                     // An OPTIONS hint replaces a table by a renamed copy. Alias the copy with the original name, so
@@ -297,6 +306,7 @@ impl QueryRewriter<'_> {
                         *alias = Some(TableAlias { explicit: false, name, columns: vec![], at: None });
                     }
                 }
+
                 // Reject a user-written table name that looks like the internal placeholder of a table function call.
                 if TableCall::by_reference(name).is_some() && alias.is_none() && self.calls.is_empty() {
                     return Err(PlannerError::new(format!("table `{name}` does not exist"), span(at)));
@@ -316,12 +326,14 @@ impl QueryRewriter<'_> {
                         format!("accepted: FROM TABLE(f(…)) where f is one of {}", TABLE_FUNCTIONS.join(", "));
                     return Err(PlannerError::new(format!("`{name}(…)` in FROM"), span(at)).hint(accepted));
                 }
+
                 // `FROM HOP(…)` means `FROM TABLE(HOP(…))`.
                 let function = name.0.last().and_then(ObjectNamePart::as_ident).cloned();
                 let mut expr = call(function.unwrap_or_else(|| Ident::new(name.to_string())), vec![]);
                 if let Expr::Function(Function { args: FunctionArguments::List(list), .. }) = &mut expr {
                     list.args = std::mem::take(&mut args.args);
                 }
+
                 let call = self.table_call(&expr)?;
                 let alias = alias.take();
                 *factor = self.replace(call, alias);
@@ -371,10 +383,12 @@ impl QueryRewriter<'_> {
                 );
                 return Err(error.hint("accepted: inputs whose rows are kept in state"));
             }
+
             let mut input = factor.clone();
             if let TableFactor::Table { alias, .. } | TableFactor::Derived { alias, .. } = &mut input {
                 *alias = None;
             }
+
             visit(&mut input, self)?;
             let args =
                 vec![TableCallArgument { parameter: "TTL", value: ArgumentValue::Number(ttl.ms), span: ttl.span }];
@@ -400,6 +414,7 @@ impl QueryRewriter<'_> {
         if let Some(same) = row_subqueries::as_in(expr) {
             *expr = same;
         }
+
         match expr {
             Expr::Interval(_) => {
                 *expr = interval::canonical(expr).map_err(|message| PlannerError::new(message, span(at)))?;

@@ -23,6 +23,7 @@ pub fn replace(select: &mut Select) -> Result<(), PlannerError> {
                 PlannerError::new(what, span(name.span)).hint("accepted: a subquery that computes the inner value")
             );
         }
+
         let window = match window {
             NamedWindowExpr::WindowSpec(mut window) => {
                 windows.complete(&mut window);
@@ -32,11 +33,13 @@ pub fn replace(select: &mut Select) -> Result<(), PlannerError> {
                 windows.0.get(&other.value).cloned().ok_or_else(|| unknown(&other))?
             }
         };
+
         let twice = || PlannerError::new(format!("window `{}` is defined twice", name.value), span(name.span));
         if windows.0.insert(name.value.clone(), window).is_some() {
             return Err(twice());
         }
     }
+
     if !windows.0.is_empty() {
         let _ = VisitMut::visit(&mut select.projection, &mut windows);
     }

@@ -29,6 +29,7 @@ impl ExprNormalizer {
             }
             ControlFlow::<()>::Continue(())
         };
+
         let _ = visit_expressions(&select.projection, &mut note);
         let _ = visit_expressions(&select.group_by, &mut note);
         let _ = visit_expressions(&select.having, &mut note);

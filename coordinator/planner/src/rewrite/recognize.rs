@@ -43,9 +43,11 @@ pub fn recognize(
     else {
         return Err(PlannerError::new("MATCH_RECOGNIZE was expected", span(at)));
     };
+
     if let Some(RowsPerMatch::AllRows(_)) = rows_per_match {
         return Err(unsupported("ALL ROWS PER MATCH", at, "accepted: ONE ROW PER MATCH"));
     }
+
     let column = |expr: &Expr| match expr {
         Expr::Identifier(ident) => Ok(ident.clone()),
         Expr::CompoundIdentifier(parts) if parts.len() == 2 => Ok(parts[1].clone()),
@@ -54,11 +56,13 @@ pub fn recognize(
             Err(error.hint("accepted: PARTITION BY column, … ORDER BY ts; compute expressions in a subquery"))
         }
     };
+
     let partition_by = partition_by.iter().map(column).collect::<Result<_, _>>()?;
     let Some((by, ties)) = order_by.split_first().filter(|(by, _)| by.options.asc != Some(false)) else {
         let error = PlannerError::new("MATCH_RECOGNIZE needs ORDER BY with a time attribute, ascending", span(at));
         return Err(error.hint("accepted: ORDER BY ts, the column of a WATERMARK; other columns may follow"));
     };
+
     let order_by = column(&by.expr)?;
     let tie = |by: &OrderByExpr| {
         let mut by = by.clone();
@@ -70,6 +74,7 @@ pub fn recognize(
             nulls_first: by.options.nulls_first != Some(false),
         })
     };
+
     let ties = ties.iter().map(tie).collect::<Result<_, _>>()?;
     let mut variables = Vec::new();
     sequence(&pattern, at, &mut variables)?;
@@ -80,6 +85,7 @@ pub fn recognize(
             "accepted: `{name}` with ? after its quantifier (reluctant), or another variable after it"
         )));
     }
+
     if variables.iter().all(|variable| variable.least == 0) {
         let error = PlannerError::new(
             "every variable of the pattern may be left out, so the pattern could match zero rows",
@@ -87,6 +93,7 @@ pub fn recognize(
         );
         return Err(error.hint("accepted: at least one variable that must match a row, as in PATTERN (a b?)"));
     }
+
     let position = |name: &Ident, variables: &[ParsedPatternVariable]| {
         let at = variables.iter().position(|variable| variable.name == name.value);
         at.ok_or_else(|| {
@@ -95,12 +102,14 @@ pub fn recognize(
                 .hint(near(&name.value, known))
         })
     };
+
     let (skip, skip_variable) = match &after_match_skip {
         Some(AfterMatchSkip::PastLastRow) => (MatchSkipStrategy::PastLast, None),
         None | Some(AfterMatchSkip::ToNextRow) => (MatchSkipStrategy::ToNext, None),
         Some(AfterMatchSkip::ToFirst(name)) => (MatchSkipStrategy::ToFirst, Some(position(name, &variables)?)),
         Some(AfterMatchSkip::ToLast(name)) => (MatchSkipStrategy::ToLast, Some(position(name, &variables)?)),
     };
+
     if skip_variable == Some(0) && (skip == MatchSkipStrategy::ToFirst || variables[0].most == Some(1)) {
         let error = PlannerError::new(
             "AFTER MATCH SKIP TO the first row of the match would find the same match endlessly",
@@ -108,22 +117,26 @@ pub fn recognize(
         );
         return Err(error.hint("accepted: AFTER MATCH SKIP PAST LAST ROW, SKIP TO NEXT ROW, or a later variable"));
     }
+
     let names: Vec<String> = variables.iter().map(|variable| variable.name.clone()).collect();
     let mut reader = PatternItemCollector { variables: &names, order_by: &order_by, items: Vec::new(), is_unit: false };
     let mut within_ms = None;
     let mut table = *table;
+
     for definition in symbols {
         let mut condition = definition.definition;
         if let (INPUT, Expr::Subquery(subquery)) = (definition.symbol.value.as_str(), &condition) {
             table = TableFactor::Derived { lateral: false, subquery: subquery.clone(), alias: None, sample: None };
             continue;
         }
+
         if definition.symbol.value == WITHIN {
             let ms = interval::millis(&condition).ok().and_then(|ms| u64::try_from(ms).ok()).filter(|ms| *ms > 0);
             let wrong = || PlannerError::new(format!("WITHIN {condition}"), span(condition.span()));
             within_ms = Some(ms.ok_or_else(|| wrong().hint("accepted: WITHIN INTERVAL '10' SECOND"))?);
             continue;
         }
+
         let variable = position(&definition.symbol, &variables)?;
         visit(&mut condition, &mut reader)?;
         visit(&mut condition, rewriter)?;
@@ -132,12 +145,14 @@ pub fn recognize(
             return Err(PlannerError::new(what, span(definition.symbol.span)));
         }
     }
+
     let mut made = Vec::new();
     for mut measure in measures {
         visit(&mut measure.expr, &mut reader)?;
         visit(&mut measure.expr, rewriter)?;
         made.push((measure.expr, measure.alias));
     }
+
     let mut items = reader.items;
     items.iter_mut().try_for_each(|item| visit(&mut item.expr, rewriter))?;
     let recognize = MatchRecognizeClause {
@@ -166,19 +181,23 @@ fn sequence(
         let MatchRecognizeSymbol::Named(name) = symbol else {
             return Err(unsupported(format!("`{symbol}` in a pattern"), at, PATTERNS));
         };
+
         if into.iter().any(|known| known.name == name.value) {
             let error =
                 PlannerError::new(format!("variable `{}` occurs twice in a pattern", name.value), span(name.span));
             return Err(error.hint("accepted: a second variable with another name, with the same condition in DEFINE"));
         }
+
         if into.len() == usize::from(u8::MAX) {
             return Err(PlannerError::new("a pattern with more than 255 variables is not supported", span(name.span)));
         }
+
         // As in Flink, the pattern quantifiers `{n}` and `?` are not greedy.
         let greedy = greedy && most != Some(least) && (least, most) != (0, Some(1));
         into.push(ParsedPatternVariable { name: name.value.clone(), least, most, greedy, condition: None });
         Ok(())
     };
+
     match pattern {
         Symbol(symbol) => variable(symbol, 1, Some(1), false),
         Concat(parts) => parts.iter().try_for_each(|part| sequence(part, at, into)),
@@ -193,6 +212,7 @@ fn sequence(
                 RepetitionQuantifier::AtMost(n) => (0, Some(*n)),
                 RepetitionQuantifier::Range(least, most) => (*least, Some(*most)),
             };
+
             let (symbol, (least, most), greedy) = match (part.as_ref(), quantifier) {
                 (Symbol(symbol), quantifier) => (symbol, bounds(quantifier), true),
                 // A reluctant quantifier such as `a+?` matches as few rows as possible.
@@ -206,6 +226,7 @@ fn sequence(
                 }
                 _ => return Err(unsupported("a quantifier after a group", at, PATTERNS)),
             };
+
             if most.is_some_and(|most| most == 0 || most < least) {
                 return Err(PlannerError::new(
                     format!("`{symbol}{quantifier}` matches no row: its maximum is 0 or below its minimum"),
@@ -264,6 +285,7 @@ impl PatternItemCollector<'_> {
             }
             ControlFlow::Continue(())
         });
+
         found.dedup();
         match found.as_slice() {
             [] => Ok(None),
@@ -288,6 +310,7 @@ impl PatternItemCollector<'_> {
             Expr::Function(function) => function,
             _ => return Ok(None),
         };
+
         let name = function.name.to_string().to_uppercase();
         let args = arguments(function);
         self.is_unit = matches!(name.as_str(), "TIMESTAMPDIFF" | "TIMESTAMPADD");
@@ -297,6 +320,7 @@ impl PatternItemCollector<'_> {
                     let error = PlannerError::new(format!("wrong arguments of {name}"), span(at));
                     error.hint(format!("accepted: {name}(a.column [, 1])"))
                 };
+
                 let offset = match args.as_deref() {
                     Some([_]) => 0,
                     Some([_, Expr::Value(offset)]) => match &offset.value {
@@ -305,6 +329,7 @@ impl PatternItemCollector<'_> {
                     },
                     _ => return Err(usage()),
                 };
+
                 let mut value = args.and_then(|args| args.into_iter().next()).ok_or_else(usage)?;
                 let variable = self.variable_of(&mut value)?;
                 let read =
@@ -335,6 +360,7 @@ impl PatternItemCollector<'_> {
                     all_of = self.variables.iter().position(|name| *name == ident.value);
                     *star = FunctionArgExpr::Wildcard;
                 }
+
                 let mut aggregate = Expr::Function(function);
                 let variable = self.variable_of(&mut aggregate)?.or(all_of);
                 Some(self.item(variable, PatternNavigation::Aggregate, aggregate))

@@ -33,6 +33,7 @@ fn condition(expr: &mut Expr) -> Result<(), PlannerError> {
     if let Some(same) = as_in(expr) {
         *expr = same;
     }
+
     match expr {
         Expr::BinaryOp { left, op: BinaryOperator::And | BinaryOperator::Or, right } => {
             condition(left)?;
@@ -71,6 +72,7 @@ fn check(values: &[Expr], subquery: &Query, at: SqlSpan) -> Result<(), PlannerEr
         let wanted = values.len();
         return Err(PlannerError::new(format!("{wanted} values IN (SELECT …) of {found}"), at));
     }
+
     let aggregates = |expr: &Expr| match expr {
         Expr::Function(function) if is_aggregate(&function.name.to_string()) => ControlFlow::Break(()),
         _ => ControlFlow::Continue(()),
@@ -90,12 +92,14 @@ fn exists(
     let column = |at: usize| format!("`__value_{at}`");
     let columns: Vec<String> = (0..values.len()).map(column).collect();
     let pairs: Vec<String> = columns.iter().map(|column| format!("TRUE = {column}")).collect();
+
     // NOT IN excludes a row if a comparison is TRUE or UNKNOWN.
     let unless = if negated { " IS NOT FALSE" } else { "" };
     let columns = columns.join(", ");
     let pairs = pairs.join(" AND ");
     let text = format!("SELECT 1 FROM (SELECT 1) AS `__rows` ({columns}) WHERE ({pairs}){unless}");
     let mut query = Parser::new(&FlinkDialect::default()).try_with_sql(&text)?.parse_query()?;
+
     if let SetExpr::Select(select) = query.body.as_mut() {
         let rows = select.from.first_mut().map(|from| &mut from.relation);
         if let Some(TableFactor::Derived { subquery: rows, .. }) = rows {

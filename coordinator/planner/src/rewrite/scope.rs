@@ -88,6 +88,7 @@ impl<'a> RelationScope<'a> {
                 | TableFactor::MatchRecognize { alias, .. } => (None, alias, None),
                 _ => (None, &None, None),
             };
+
             let name = alias.as_ref().map(|alias| alias.name.value.clone()).or(name);
             tables.0.push((name, renamed(alias.as_ref(), || columns)));
         }
@@ -118,6 +119,7 @@ impl<'a> RelationScope<'a> {
             SetExpr::SetOperation { left, .. } => return self.of_body(left),
             _ => return None,
         };
+
         let mut columns = BTreeSet::new();
         let mut tables = None;
         for item in &select.projection {
@@ -137,6 +139,7 @@ impl<'a> RelationScope<'a> {
                 }
                 _ => continue,
             };
+
             let FromTables(tables) = tables.get_or_insert_with(|| self.tables(select));
             for (_, of_table) in tables.iter().filter(|(table, _)| qualifier.is_none() || *table == qualifier) {
                 columns.extend(of_table.clone()?);

@@ -23,6 +23,7 @@ pub fn replace(body: &mut SetExpr, rewriter: &mut QueryRewriter) -> Result<(), P
             return replace(right, rewriter);
         }
     };
+
     let mut side = |body: &mut SetExpr| {
         // The operand is moved, not copied: a chain of these operations would otherwise take quadratic memory.
         let empty = SetExpr::Values(Values { explicit_row: false, value_keyword: false, rows: vec![] });
@@ -38,9 +39,11 @@ pub fn replace(body: &mut SetExpr, rewriter: &mut QueryRewriter) -> Result<(), P
             format_clause: None,
             pipe_operators: vec![],
         };
+
         let mut factor = TableFactor::Derived { lateral: false, subquery: Box::new(query), alias: None, sample: None };
         visit(&mut factor, rewriter).map(|()| factor)
     };
+
     let input = side(left)?;
     let other = side(right)?;
     let call = TableCall { other: Some(other), ..TableCall::new(function, input, at) };

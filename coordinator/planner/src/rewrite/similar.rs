@@ -19,6 +19,7 @@ pub fn rewritten(
     let Expr::Value(ValueWithSpan { value: Value::SingleQuotedString(pattern), .. }) = pattern else {
         return refused("SIMILAR TO without a literal pattern");
     };
+
     let escape = match escape.map(|value| value.value.clone().into_string().unwrap_or_default()) {
         None => None,
         Some(text) => match (text.chars().next(), text.chars().count()) {
@@ -26,6 +27,7 @@ pub fn rewritten(
             _ => return refused("an ESCAPE that is not exactly one character"),
         },
     };
+
     let Some(regex) = regex(pattern, escape) else { return refused("this pattern of SIMILAR TO") };
     let matches = call(Ident::with_span(at, Builtin::Regexp.name()), vec![input.clone(), string(&regex)]);
     Ok(if negated { Expr::UnaryOp { op: UnaryOperator::Not, expr: Box::new(matches) } } else { matches })
@@ -46,6 +48,7 @@ fn regex(pattern: &str, escape: Option<char>) -> Option<String> {
             c => literal(c, &mut out),
         }
     }
+
     // Anchor the regex with `\z`, because `$` would also match before a trailing newline.
     out.push_str(r")\z");
     Some(out)
@@ -82,6 +85,7 @@ fn bracket(rest: &mut &str, out: &mut String) -> Option<()> {
             c => literal(c, out),
         }
     }
+
     out.push(']');
     Some(())
 }

@@ -21,16 +21,19 @@ impl QueryRewriter<'_> {
                 PlannerError::new(format!("`TABLE({expr})` is not a call of a table function"), at).hint(accepted)
             );
         };
+
         let name = function.name.to_string().to_uppercase();
         let Some(shape) = TableFunction::of(&name) else {
             return Err(
                 PlannerError::new(format!("table function `{}` does not exist", function.name), at).hint(accepted)
             );
         };
+
         let wrong = |message: String, at: SqlSpan| Err(PlannerError::new(message, at).hint(shape.usage));
         let FunctionArguments::List(list) = &function.args else {
             return wrong(format!("{name} without arguments"), at);
         };
+
         let mut slots: Vec<Option<&Expr>> = vec![None; shape.parameters.len()];
         let mut given_at = vec![at; slots.len()];
         for (i, arg) in list.args.iter().enumerate() {
@@ -54,6 +57,7 @@ impl QueryRewriter<'_> {
                 FunctionArg::Unnamed(FunctionArgExpr::Expr(value)) => (i, value),
                 other => return wrong(format!("unexpected argument `{other}` of {name}"), span(other.span())),
             };
+
             let value_at = span(value.span());
             let value_at = if value_at.is_known() { value_at } else { at };
             match slots.get_mut(slot) {
@@ -65,6 +69,7 @@ impl QueryRewriter<'_> {
             }
             given_at[slot] = value_at;
         }
+
         let mut call = TableCall::new(&name, named(ObjectName(vec![]), None), at);
         for ((parameter, kind), (value, at)) in shape.parameters.iter().zip(slots.into_iter().zip(given_at)) {
             let Some(value) = value else {
@@ -73,6 +78,7 @@ impl QueryRewriter<'_> {
                 }
                 return wrong(format!("{name} without its argument {parameter} is not allowed"), at);
             };
+
             let value = match kind {
                 ParameterKind::Table | ParameterKind::KeyedTable => {
                     let Some((input, partition_by)) = table_argument(value) else {
@@ -124,9 +130,11 @@ impl QueryRewriter<'_> {
             };
             call.args.push(TableCallArgument { parameter, value, span: at });
         }
+
         if !call.partition_by.is_empty() && name.ends_with("_CHANGELOG") {
             return wrong(format!("PARTITION BY in {name} is not supported"), at);
         }
+
         let is_keyed = shape.parameters.iter().any(|(_, kind)| matches!(kind, ParameterKind::KeyedTable));
         if !call.partition_by.is_empty() && !is_keyed {
             return Err(PlannerError::new(format!("PARTITION BY in {name} is not supported"), at).hint(
@@ -146,6 +154,7 @@ fn table_argument(value: &Expr) -> Option<(TableFactor, Vec<Ident>)> {
         Expr::CompoundIdentifier(parts) => Some(parts.clone()),
         _ => None,
     };
+
     match value {
         Expr::Function(function) if function.name.to_string() == TABLE_ARGUMENT => {
             let args = arguments(function)?;

@@ -22,6 +22,7 @@ pub fn input<'a>(
         }
         known.push(format!("'{}'", alias.name.value));
     }
+
     let error = PlannerError::new(format!("the hint STATE_TTL: the query has no input `{}`", ttl.input), ttl.span);
     Err(error.hint(format!(
         "accepted: {}",

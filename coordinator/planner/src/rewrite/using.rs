@@ -20,6 +20,7 @@ pub fn name(select: &mut Select) {
     let is_shared = |name: &&ObjectName| others.iter().any(|join| common(join).contains(name));
     let columns = common(first).iter().filter(is_shared).filter_map(|name| name.0.first()?.as_ident().cloned());
     let columns: Vec<Ident> = columns.collect();
+
     let add_table = |expr: &mut Expr, is_in_subquery: bool| {
         if let Expr::Identifier(name) = expr
             && !is_in_subquery
@@ -128,6 +129,7 @@ fn marks(select: &Select) -> Option<NameVisitor<impl FnMut(&mut Expr, bool) + us
     if !select.from.iter().any(has_common_columns) {
         return None;
     }
+
     let mut tables = HashSet::new();
     select.from.iter().for_each(|tree| add_tables(tree, &mut tables));
     let change = move |expr: &mut Expr, is_in_subquery: bool| {

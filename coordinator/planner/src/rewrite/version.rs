@@ -20,16 +20,19 @@ fn check_tree(tree: &TableWithJoins) -> Result<(), PlannerError> {
         let at = tree.relation.span();
         return Err(unsupported("FOR SYSTEM_TIME AS OF a table that is not joined", at, ACCEPTED));
     }
+
     nested(&tree.relation).map_or(Ok(()), check_tree)?;
     for join in &tree.joins {
         let TableFactor::Table { version: Some(version), .. } = &join.relation else {
             nested(&join.relation).map_or(Ok(()), check_tree)?;
             continue;
         };
+
         let at = join.relation.span();
         let TableVersion::ForSystemTimeAsOf(time) = version else {
             return Err(unsupported(format!("`{version}`"), at, ACCEPTED));
         };
+
         if !matches!(time, Expr::Identifier(_) | Expr::CompoundIdentifier(_)) {
             let error = PlannerError::new(
                 format!("FOR SYSTEM_TIME AS OF `{time}`, which is not a column, is not supported"),
@@ -37,6 +40,7 @@ fn check_tree(tree: &TableWithJoins) -> Result<(), PlannerError> {
             );
             return Err(error.hint("accepted: a column AS PROCTIME() of the left table, as in o.proc_time"));
         }
+
         let what = match &join.join_operator {
             JoinOperator::Join(constraint)
             | JoinOperator::Inner(constraint)
@@ -66,14 +70,17 @@ fn mark_tree(tree: &mut TableWithJoins) {
     if let TableFactor::NestedJoin { table_with_joins, .. } = &mut tree.relation {
         mark_tree(table_with_joins);
     }
+
     for join in &mut tree.joins {
         if let TableFactor::NestedJoin { table_with_joins, .. } = &mut join.relation {
             mark_tree(table_with_joins);
         }
+
         let TableFactor::Table { name, version: Some(TableVersion::ForSystemTimeAsOf(time)), .. } = &join.relation
         else {
             continue;
         };
+
         let time = time.clone();
         let table = span(name.span());
         if let JoinOperator::Join(JoinConstraint::On(condition))

@@ -19,6 +19,7 @@ pub fn option_word(parser: &mut Parser, accepted: &str) -> Result<String, Parser
         Token::Number(..) => token.token.to_string(),
         _ => return parser.expected(accepted, token),
     };
+
     loop {
         match parser.peek_token().token {
             Token::Period => text.push('.'),
@@ -69,6 +70,7 @@ pub fn fields(parser: &mut Parser, takes_metadata: bool) -> Result<Vec<(Field, O
         comment(parser)?;
         Ok((Field::new(name.text, ty, nullable), key))
     })?;
+
     parser.expect_token(&Token::RParen)?;
     Ok(fields)
 }
@@ -105,6 +107,7 @@ pub fn options(parser: &mut Parser) -> Result<WithOptions, ParserError> {
             break;
         }
     }
+
     parser.expect_token(&Token::RParen)?;
     Ok(options)
 }

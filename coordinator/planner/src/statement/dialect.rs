@@ -102,10 +102,12 @@ impl Dialect for FlinkDialect {
         if self.operands_left.as_ref().is_some_and(|left| left.replace(left.get().saturating_sub(1)) == 0) {
             return Some(Err(ParserError::RecursionLimitExceeded));
         }
+
         let Token::Word(word) = &parser.peek_token_ref().token else { return None };
         if word.quote_style.is_some() {
             return None;
         }
+
         let followed_by = |token: &Token| &parser.peek_nth_token_ref(1).token == token;
         match word.value.to_uppercase().as_str() {
             "CAST" if followed_by(&Token::LParen) => Some(parse_cast(parser, CastKind::Cast)),
@@ -139,6 +141,7 @@ fn parse_cast(parser: &mut Parser, kind: CastKind) -> Result<Expr, ParserError> 
     parser.expect_token(&Token::LParen)?;
     let expr = parser.parse_expr()?;
     parser.expect_keyword_is(Keyword::AS)?;
+
     let null = matches!(&expr, Expr::Value(value) if value.value == ast::Value::Null);
     let (ty, fit, digits) = if null {
         (types::parse_type(parser)?.0, LengthConstraint::Any, None)
@@ -146,11 +149,13 @@ fn parse_cast(parser: &mut Parser, kind: CastKind) -> Result<Expr, ParserError> 
         types::parse_cast_type(parser)?
     };
     parser.expect_token(&Token::RParen)?;
+
     let digits = digits.filter(|_| since(PlannerEdition::Second));
     let data_type = types::written(&ty, digits, at);
     let cast = Expr::Cast { kind, expr: Box::new(expr), data_type, array: false, format: None };
     let number = |n: u64| Expr::Value(ast::Value::Number(n.to_string(), false).with_empty_span());
     let cut = |cast: Expr, n: u64| call(Ident::new("SUBSTRING"), vec![cast, number(1), number(n)]);
+
     Ok(match fit {
         LengthConstraint::Any => cast,
         // No string reaches `i32::MAX` characters, so this VARCHAR needs no truncation.

@@ -79,6 +79,7 @@ pub fn check(statements: &[ParsedStatement]) -> Result<(), PlannerError> {
             StatementKind::Insert { query, .. } | StatementKind::Query(query) => inserts.add(estimator.query(query)),
             _ => continue,
         }
+
         let largest = estimator.largest;
         let at = statement.span;
         let parts_max = PARTS_ADDED_MAX + PARTS_PER_WRITTEN_MAX * estimator.written;
@@ -92,6 +93,7 @@ pub fn check(statements: &[ParsedStatement]) -> Result<(), PlannerError> {
             let what = format!("a job of more than {SCRIPT_OPERATORS_MAX} operators is not supported");
             return Err(PlannerError::new(what, at).hint(limits::EACH_USE_COUNTS));
         }
+
         if largest.parts.max(inserts.parts).max(views.parts / VIEWS_FACTOR) > parts_max {
             let what =
                 format!("the SQL has too many parts: it expands to more than {parts_max} expressions and columns");
@@ -222,10 +224,12 @@ impl Visitor for Estimator {
         for cte in query.with.iter().flat_map(|with| &with.cte_tables) {
             self.named.get_mut(&cte.alias.name.value).and_then(Vec::pop);
         }
+
         let operations = set_operations(&query.body);
         size.operators = size.operators.saturating_add(operations);
         size.depth += operations.min(1);
         size.parts = size.parts.saturating_add(parts_of(&query.order_by, &aliases));
+
         // Each operand of a set operation has added the same columns.
         size.columns /= operations + 1;
         self.largest = Size {
@@ -235,6 +239,7 @@ impl Visitor for Estimator {
             nesting: self.largest.nesting.max(size.nesting),
             columns: self.largest.columns.max(size.columns),
         };
+
         let outer = self.innermost();
         if let Some(name) = outer.undefined.pop() {
             self.named.entry(name).or_default().push(size);
@@ -260,6 +265,7 @@ impl Visitor for Estimator {
         let mut columns = 0usize;
         let none = HashMap::new();
         let has_references = select.having.is_some() || select.group_by != GroupByExpr::Expressions(vec![], vec![]);
+
         for item in &select.projection {
             columns = columns.saturating_add(match item {
                 SelectItem::Wildcard(_) => size.columns,
@@ -272,16 +278,19 @@ impl Visitor for Estimator {
                 size.parts = size.parts.saturating_add(alias.value.len() / BYTES_PER_PART);
             }
         }
+
         let referenced = if has_references {
             parts_of(&select.group_by, &aliases).saturating_add(parts_of(&select.having, &aliases))
         } else {
             0
         };
+
         // A window's definition may copy another one, and every OVER may copy the largest.
         let largest_window = select.named_window.iter().map(|window| parts_of(window, &none)).max().unwrap_or(0);
         let copied = largest_window.saturating_mul(windows + select.named_window.len());
         size.parts = [columns, referenced, copied].into_iter().fold(size.parts, usize::saturating_add);
         size = size.below(1 + usize::from(select.selection.is_some()) + usize::from(has_references));
+
         let sets = grouping_sets(&select.group_by);
         size.operators = size.operators.saturating_add(tables_of(select) - 1).saturating_mul(sets);
         size.parts = size.parts.saturating_mul(sets);
@@ -307,10 +316,12 @@ impl Visitor for Estimator {
             _ => 0,
         };
         self.written += 1 + bytes / BYTES_PER_PART;
+
         let query = self.innermost();
         query.expressions += 1;
         query.deepest = query.deepest.max(query.expressions);
         query.size.parts = query.size.parts.saturating_add(1 + bytes / BYTES_PER_PART);
+
         if let Expr::Function(function) = expr {
             query.windows += usize::from(function.over.is_some());
             if function.name.0.last().and_then(|part| part.as_ident()).is_some_and(|name| name.value == TABLE_ARGUMENT)

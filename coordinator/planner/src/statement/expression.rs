@@ -25,6 +25,7 @@ pub fn json_function(parser: &mut Parser) -> Result<Expr> {
     if parser.peek_token_ref().token != Token::RParen {
         args = parser.parse_comma_separated(Parser::parse_expr)?;
     }
+
     let has_clauses = parser.peek_token_ref().token != Token::RParen;
     let returning = word(parser, "RETURNING").then(|| types::parse_type(parser)).transpose()?;
     if has_clauses {
@@ -38,6 +39,7 @@ pub fn json_function(parser: &mut Parser) -> Result<Expr> {
             expect_word(parser, "ERROR")?;
         }
     }
+
     parser.expect_token(&Token::RParen)?;
     let is_query = function == "JSON_QUERY";
     let result = call(Ident::with_span(name.span, function), args);
@@ -83,6 +85,7 @@ fn value_clauses(parser: &mut Parser) -> Result<[Expr; 4]> {
             },
             _ => null(),
         };
+
         let place = on(parser)?;
         (args[2 * place], args[2 * place + 1]) = (string(mode), default);
     }
@@ -102,6 +105,7 @@ fn query_clauses(parser: &mut Parser) -> Result<[Expr; 3]> {
         word(parser, "ARRAY");
         expect_word(parser, "WRAPPER")?;
     }
+
     let mut then = ["NULL"; 2];
     while parser.peek_token_ref().token != Token::RParen {
         let mode = one_of(parser, &["NULL", "ERROR", "EMPTY ARRAY", "EMPTY OBJECT"])?;

@@ -41,6 +41,7 @@ impl SqlHints {
         let mut parser = Parser::new(&dialect).with_tokens_with_locations(tokens);
         let select = before.as_deref().filter(|token| is_select(token)).map(|token| token.span.start);
         let mut given = None;
+
         while parser.peek_token_ref().token != Token::EOF {
             if word(&mut parser, "OPTIONS") {
                 given = Some(options(&mut parser).map_err(wrong)?);
@@ -74,6 +75,7 @@ impl SqlHints {
             }
             let _ = parser.consume_token(&Token::Comma);
         }
+
         let Some(WithOptions { values, .. }) = given else { return Ok(()) };
         let places = values.keys().map(|key| (key.clone(), at)).collect();
         match before {
@@ -114,6 +116,7 @@ impl SqlHints {
         let is_taken = |name: &String| self.tables.iter().any(|t| t.name.text == *name && t.options.values != values);
         let name = (1..).map(named).find(|name| !is_taken(name)).unwrap_or_default();
         *table = Word { value: name.clone(), quote_style: Some('`'), keyword: Keyword::NoKeyword };
+
         let empty = CreateTable::new(SpannedName { text: name, span: span(place) }, true);
         self.tables.push(CreateTable {
             options: WithOptions { values, places },

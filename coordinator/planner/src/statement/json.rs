@@ -32,6 +32,7 @@ fn parse(parser: &mut Parser, name: &str, with_words: &str, default: &str, colon
     let mut args = Vec::new();
     let mut has_words = false;
     let mut mode = default;
+
     while parser.peek_token_ref().token != Token::RParen {
         if let Some(found) = on_null(parser) {
             (mode, has_words) = (found, true);
@@ -46,10 +47,12 @@ fn parse(parser: &mut Parser, name: &str, with_words: &str, default: &str, colon
             args.push(parser.parse_expr()?);
         }
     }
+
     parser.expect_token(&Token::RParen)?;
     if !has_words {
         return Ok(call(Ident::with_span(at, name), args));
     }
+
     args.insert(0, string(mode));
     Ok(call(Ident::with_span(at, with_words), args))
 }
@@ -70,10 +73,12 @@ fn field(parser: &mut Parser, args: &mut Vec<Expr>, colon: u8) -> Result<bool> {
     if has_key {
         parser.next_token();
     }
+
     args.push(parser.parse_subexpr(colon)?);
     if !(word(parser, "VALUE") || parser.consume_token(&Token::Colon)) {
         return if has_key { unexpected(parser, "VALUE") } else { Ok(false) };
     }
+
     args.push(parser.parse_expr()?);
     Ok(true)
 }

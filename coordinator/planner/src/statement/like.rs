@@ -23,6 +23,7 @@ pub fn like(parser: &mut Parser) -> Result<LikeClause, ParserError> {
                 expect_word(parser, "INCLUDING")?;
                 LikeMergeRule::Including
             };
+
             if word(parser, "ALL") {
                 rules = [rule; PARTS.len()];
             } else if let Some(part) = PARTS.iter().position(|part| word(parser, part)) {
@@ -46,6 +47,7 @@ pub fn merge(mut new: CreateTable, like: &LikeClause, base: &CreateTable) -> Res
         PlannerError::new(message, like.table.span)
             .hint("accepted: OVERWRITING … in the brackets after LIKE, or EXCLUDING …")
     };
+
     let mut columns = Vec::new();
     for column in &base.columns {
         let rule = match column.kind {
@@ -61,6 +63,7 @@ pub fn merge(mut new: CreateTable, like: &LikeClause, base: &CreateTable) -> Res
             _ => columns.push(column.clone()),
         }
     }
+
     columns.append(&mut new.columns);
     new.columns = columns;
     if base.watermark.is_some() && rule(WATERMARKS) != LikeMergeRule::Excluding {
@@ -70,6 +73,7 @@ pub fn merge(mut new: CreateTable, like: &LikeClause, base: &CreateTable) -> Res
             None => new.watermark = base.watermark.clone(),
         }
     }
+
     for (part, what, old, here) in [
         (CONSTRAINTS, "a PRIMARY KEY", &base.primary_key, &mut new.primary_key),
         (PARTITIONS, "PARTITIONED BY", &base.partitioned_by, &mut new.partitioned_by),
@@ -81,6 +85,7 @@ pub fn merge(mut new: CreateTable, like: &LikeClause, base: &CreateTable) -> Res
             _ => {}
         }
     }
+
     for (key, value) in base.options.values.iter().filter(|_| rule(OPTIONS) != LikeMergeRule::Excluding) {
         if !new.options.values.contains_key(key) {
             new.options.values.insert(key.clone(), value.clone());

@@ -32,6 +32,7 @@ impl LookupHint {
         let mut table = None;
         let mut values = BTreeMap::new();
         let mut retry = 0;
+
         for (key, value) in options.values {
             let (name, known) = match key.as_str() {
                 "table" => {
@@ -49,15 +50,18 @@ impl LookupHint {
                 "max-attempts" => (Some("lookup.missing.max-retries"), None),
                 _ => return refuse(format!("'{key}' is not a known option")),
             };
+
             if known.is_some_and(|known| !known.contains(&value.to_ascii_lowercase().as_str())) {
                 return refuse(format!("'{key}' = '{value}' is not a known value"));
             }
+
             retry += usize::from(matches!(
                 key.as_str(),
                 "retry-predicate" | "retry-strategy" | "fixed-delay" | "max-attempts"
             ));
             values.extend(name.map(|name| (name.to_string(), value)));
         }
+
         let Some(table) = table else { return refuse("'table' is missing".into()) };
         if !matches!(retry, 0 | 4) {
             return refuse(
@@ -92,6 +96,7 @@ impl LookupHint {
                 _ => {}
             }
         }
+
         let error = PlannerError::new(
             format!("the hint LOOKUP: the query has no lookup join with `{}`", self.table),
             self.span,

@@ -37,6 +37,7 @@ pub fn parse(source: &SubstitutedSql) -> Result<(Vec<ParsedStatement>, StateTtlH
     let dialect = FlinkDialect::for_tokens(tokens.len());
     let mut parser = Parser::new(&dialect).with_tokens_with_locations(tokens);
     let mut statements = Vec::new();
+
     // The position of the open statement set. None outside of one.
     let mut set: Option<SqlSpan> = None;
     loop {
@@ -46,6 +47,7 @@ pub fn parse(source: &SubstitutedSql) -> Result<(Vec<ParsedStatement>, StateTtlH
         if start.token == Token::EOF {
             break;
         }
+
         if set.is_some() && word(&mut parser, "END") {
             set = None;
         } else if peek_word(&parser, 0, "BEGIN")
@@ -61,6 +63,7 @@ pub fn parse(source: &SubstitutedSql) -> Result<(Vec<ParsedStatement>, StateTtlH
             if set.is_some() && !matches!(kind, StatementKind::Insert { .. }) {
                 return Err(PlannerError::new("only INSERT INTO is allowed in a statement set", at));
             }
+
             // Each OPTIONS hint creates a copy of its table. Declare these copies just before the statement that
             // contains the hints.
             let end = parser.peek_token();
@@ -71,12 +74,14 @@ pub fn parse(source: &SubstitutedSql) -> Result<(Vec<ParsedStatement>, StateTtlH
             }
             statements.push(ParsedStatement { kind, span: at });
         }
+
         let end = parser.peek_token();
         if end.token != Token::SemiColon && end.token != Token::EOF {
             return Err(PlannerError::new(format!("unexpected `{}`", end.token), span(end.span))
                 .hint("accepted: `;` and the next statement, or the end of the file"));
         }
     }
+
     match set {
         Some(at) => Err(PlannerError::new("the statement set is not closed", at).hint("accepted: END;")),
         None => Ok((statements, hints.ttls, hints.notices)),
@@ -106,6 +111,7 @@ fn statement(parser: &mut Parser, at: SqlSpan) -> Result<StatementKind, PlannerE
         Token::LParen => "SELECT".into(),
         other => return Err(PlannerError::new(format!("unexpected `{other}`"), at).hint(ACCEPTED)),
     };
+
     let parsed = match keyword.as_str() {
         "CREATE" => return create(parser, at),
         "DROP" => drop_object(parser),
@@ -139,9 +145,11 @@ fn create(parser: &mut Parser, at: SqlSpan) -> Result<StatementKind, PlannerErro
             PlannerError::new("CREATE OR REPLACE is not supported", at).hint("accepted: CREATE … IF NOT EXISTS")
         );
     }
+
     if word(parser, "TEMPORARY") && peek_word(parser, 1, "FUNCTION") {
         word(parser, "SYSTEM");
     }
+
     let what = parser.peek_token();
     let located = |error| from_parser(error, at);
     if word(parser, "TABLE") {
@@ -174,6 +182,7 @@ fn create_view(parser: &mut Parser) -> Result<StatementKind, ParserError> {
         })?;
         parser.expect_token(&Token::RParen)?;
     }
+
     comment(parser)?;
     expect_word(parser, "AS")?;
     Ok(StatementKind::CreateView { name, columns, query: parser.parse_query()?, unless_exists })
@@ -185,6 +194,7 @@ fn create_model(parser: &mut Parser) -> Result<StatementKind, ParserError> {
     expect_word(parser, "INPUT")?;
     let inputs = Schema::new(fields(parser, false)?.into_iter().map(|(field, _)| field).collect());
     expect_word(parser, "OUTPUT")?;
+
     let outputs = fields(parser, true)?;
     comment(parser)?;
     expect_word(parser, "WITH")?;
@@ -210,6 +220,7 @@ fn create_function(parser: &mut Parser) -> Result<StatementKind, ParserError> {
             "WASM (functions are WebAssembly modules, compiled from Rust, C or other languages)",
         );
     }
+
     if peek_word(parser, 0, "USING") {
         return unexpected(parser, "the module after AS, as in CREATE FUNCTION f AS 'file.wasm'");
     }
@@ -221,6 +232,7 @@ fn drop_object(parser: &mut Parser) -> Result<StatementKind, ParserError> {
     if word(parser, "TEMPORARY") && peek_word(parser, 1, "FUNCTION") {
         word(parser, "SYSTEM");
     }
+
     let what = if word(parser, "TABLE") {
         DropTarget::Table
     } else if word(parser, "VIEW") {
@@ -232,6 +244,7 @@ fn drop_object(parser: &mut Parser) -> Result<StatementKind, ParserError> {
     } else {
         return unexpected(parser, "TABLE, VIEW, MODEL or FUNCTION");
     };
+
     let if_exists = word(parser, "IF");
     if if_exists {
         expect_word(parser, "EXISTS")?;
@@ -280,11 +293,13 @@ fn insert(parser: &mut Parser) -> Result<StatementKind, ParserError> {
     if peek_word(parser, 0, "OVERWRITE") {
         return unexpected(parser, "INTO (INSERT OVERWRITE is not supported)");
     }
+
     expect_word(parser, "INTO")?;
     let table = name(parser)?;
     if peek_word(parser, 0, "PARTITION") {
         return unexpected(parser, "a query (PARTITION (…) of an INSERT is not supported)");
     }
+
     let listed = parser.peek_token().token == Token::LParen
         && !["SELECT", "WITH", "VALUES"].iter().any(|word| peek_word(parser, 1, word))
         && parser.peek_nth_token(1).token != Token::LParen;

@@ -21,6 +21,7 @@ pub fn create_table(parser: &mut Parser) -> Result<StatementKind, PlannerError> 
     let unsupported = |parser: &Parser, what: &str, hint: &str| {
         Err(PlannerError::new(format!("{what} is not supported"), span(parser.peek_token().span)).hint(hint))
     };
+
     if !["WITH", "LIKE", "AS"].iter().any(|word| peek_word(parser, 0, word)) {
         parser.expect_token(&Token::LParen).map_err(located)?;
         loop {
@@ -31,6 +32,7 @@ pub fn create_table(parser: &mut Parser) -> Result<StatementKind, PlannerError> 
         }
         parser.expect_token(&Token::RParen).map_err(located)?;
     }
+
     comment(parser).map_err(located)?;
     if peek_word(parser, 0, "DISTRIBUTED") {
         return unsupported(parser, "DISTRIBUTED BY", "accepted: PARTITIONED BY (column, …)");
@@ -66,6 +68,7 @@ fn element(parser: &mut Parser, table: &mut CreateTable) -> Result<(), PlannerEr
         }
         return Ok(());
     }
+
     if word(parser, "CONSTRAINT") {
         name(parser).map_err(located)?;
     }
@@ -73,11 +76,13 @@ fn element(parser: &mut Parser, table: &mut CreateTable) -> Result<(), PlannerEr
         table.primary_key = names(parser).map_err(located)?;
         return enforced(parser);
     }
+
     if peek_word(parser, 0, "UNIQUE") && matches!(parser.peek_nth_token(1).token, Token::LParen) {
         return Err(
             PlannerError::new("UNIQUE is not supported", at).hint("accepted: PRIMARY KEY (column, …) NOT ENFORCED")
         );
     }
+
     let column = name(parser).map_err(located)?;
     if word(parser, "AS") {
         let expr_at = span(parser.peek_token().span);
@@ -90,6 +95,7 @@ fn element(parser: &mut Parser, table: &mut CreateTable) -> Result<(), PlannerEr
         });
         return Ok(());
     }
+
     let (ty, nullable, fit) = types::parse_sized_type(parser).map_err(located)?;
     let mut field = Field::new(&column.text, ty, nullable);
     if word(parser, "METADATA") {
@@ -99,6 +105,7 @@ fn element(parser: &mut Parser, table: &mut CreateTable) -> Result<(), PlannerEr
         table.columns.push(ColumnDef { name: column, fit, kind: ColumnDefKind::Metadata { field, key, virtual_ } });
         return Ok(());
     }
+
     let key_at = parser.peek_token();
     if word(parser, "PRIMARY") {
         expect_word(parser, "KEY").map_err(located)?;
@@ -109,10 +116,12 @@ fn element(parser: &mut Parser, table: &mut CreateTable) -> Result<(), PlannerEr
         field.nullable = false;
         enforced(parser)?;
     }
+
     comment(parser).map_err(located)?;
     if peek_word(parser, 0, "DEFAULT") {
         return Err(PlannerError::new("DEFAULT is not supported", span(parser.peek_token().span)));
     }
+
     table.columns.push(ColumnDef { name: column, fit, kind: ColumnDefKind::Physical(field) });
     Ok(())
 }

@@ -43,6 +43,7 @@ pub fn tokens(source: &SubstitutedSql) -> Result<(Vec<TokenWithSpan>, SqlHints),
     })?;
     let mut kept = Vec::with_capacity(tokens.len());
     let mut hints = SqlHints::default();
+
     for mut token in tokens {
         token.span = original(source, token.span);
         match token.token {
@@ -72,6 +73,7 @@ pub fn tokens(source: &SubstitutedSql) -> Result<(Vec<TokenWithSpan>, SqlHints),
             other => kept.push(TokenWithSpan { token: other, span: token.span }),
         }
     }
+
     hints.place_lookups(&mut kept)?;
     limits::tokens(&kept)?;
     Ok((table_arguments(pattern_clauses(kept)), hints))
@@ -91,9 +93,11 @@ fn pattern_clauses(tokens: Vec<TokenWithSpan>) -> Vec<TokenWithSpan> {
     if !tokens.iter().any(|token| is_word(token, "MATCH_RECOGNIZE")) {
         return tokens;
     }
+
     let mut out: Vec<TokenWithSpan> = Vec::with_capacity(tokens.len() + 4);
     // The tokens of the parenthesized input query before MATCH_RECOGNIZE.
     let mut query: Vec<TokenWithSpan> = Vec::new();
+
     // The parenthesis nesting depth inside the MATCH_RECOGNIZE clause.
     let mut open = 0;
     let mut i = 0;
@@ -136,6 +140,7 @@ fn pattern_clauses(tokens: Vec<TokenWithSpan>) -> Vec<TokenWithSpan> {
             }
             _ => {}
         }
+
         out.push(token.clone());
         i += 1;
     }
@@ -170,11 +175,13 @@ fn table_arguments(tokens: Vec<TokenWithSpan>) -> Vec<TokenWithSpan> {
     // For each open parenthesis: whether it is the argument list of a table function.
     let mut open: Vec<bool> = Vec::new();
     let mut i = 0;
+
     while i < tokens.len() {
         let token = &tokens[i];
         let starts_argument = open.last() == Some(&true)
             && out.last().is_some_and(|last| matches!(last.token, Token::LParen | Token::Comma | Token::RArrow));
         let next_is_name = matches!(tokens.get(i + 1).map(|t| &t.token), Some(Token::Word(_)));
+
         match &token.token {
             Token::LParen => {
                 // Rewrite the arguments of any function in TABLE(…), even an unknown one, so that the user gets an
@@ -206,6 +213,7 @@ fn table_arguments(tokens: Vec<TokenWithSpan>) -> Vec<TokenWithSpan> {
             }
             _ => {}
         }
+
         out.push(token.clone());
         i += 1;
     }
@@ -218,6 +226,7 @@ fn table_argument(tokens: &[TokenWithSpan], at: usize, out: &mut Vec<TokenWithSp
     let put = |out: &mut Vec<TokenWithSpan>, token: Token| out.push(TokenWithSpan { token, span });
     put(out, Token::make_word(TABLE_ARGUMENT, None));
     put(out, Token::LParen);
+
     let mut i = at + 1;
     out.push(tokens[i].clone());
     i += 1;
@@ -225,6 +234,7 @@ fn table_argument(tokens: &[TokenWithSpan], at: usize, out: &mut Vec<TokenWithSp
         out.extend_from_slice(&tokens[i..i + 2]);
         i += 2;
     }
+
     if i + 2 < tokens.len() && is_word(&tokens[i], "PARTITION") && is_word(&tokens[i + 1], "BY") {
         put(out, Token::Comma);
         i += 2;
@@ -242,6 +252,7 @@ fn table_argument(tokens: &[TokenWithSpan], at: usize, out: &mut Vec<TokenWithSp
             }
         }
     }
+
     put(out, Token::RParen);
     i
 }

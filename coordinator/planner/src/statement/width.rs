@@ -20,10 +20,12 @@ pub fn check(statements: &[ParsedStatement]) -> Result<(), PlannerError> {
     if let Some(beyond) = statements.get(STATEMENTS_MAX) {
         at_most(statements.len(), STATEMENTS_MAX, "statements", beyond.span)?;
     }
+
     let inserts = || statements.iter().filter(|statement| matches!(statement.kind, StatementKind::Insert { .. }));
     if let Some(beyond) = inserts().nth(INSERTS_MAX) {
         at_most(inserts().count(), INSERTS_MAX, "INSERT statements", beyond.span)?;
     }
+
     for ParsedStatement { kind, span } in statements {
         let mut lists = ListLengths { at: *span, selects: 0 };
         let visited = match kind {
@@ -36,6 +38,7 @@ pub fn check(statements: &[ParsedStatement]) -> Result<(), PlannerError> {
             | StatementKind::Query(query) => query.visit(&mut lists),
             _ => continue,
         };
+
         if let ControlFlow::Break(error) = visited {
             return Err(*error);
         }

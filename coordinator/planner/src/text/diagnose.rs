@@ -71,6 +71,7 @@ fn refused_call(text: &str) -> Option<String> {
         let (name, rest) = call.split_once("' function: coercion from ")?;
         (name, rest.split_once(" to the signature")?.0)
     };
+
     let ty = |name: &str| {
         let ours = [
             ("Utf8", "STRING"),
@@ -90,6 +91,7 @@ fn refused_call(text: &str) -> Option<String> {
         ];
         ours.iter().find(|(theirs, _)| *theirs == name).map_or(name.to_string(), |(_, ours)| ours.to_string())
     };
+
     let found: Vec<String> = found.split(", ").map(ty).collect();
     Some(format!("{} does not take ({})", flink_name(name), found.join(", ")))
 }
@@ -105,6 +107,7 @@ fn sentence(text: &str) -> String {
     if let Some((_, ours)) = text.split_once("user-defined coercion failed with: ") {
         text = ours.split(" No function matches").next().unwrap_or(ours);
     }
+
     for prefix in [
         "Execution error: ",
         "Error during planning: ",
@@ -116,6 +119,7 @@ fn sentence(text: &str) -> String {
     ] {
         text = text.strip_prefix(prefix).unwrap_or(text);
     }
+
     if let Some(refused) = refused_call(text) {
         return refused;
     }
@@ -129,6 +133,7 @@ fn sentence(text: &str) -> String {
         let path = names.trim_end_matches(']').replace("\", \"", ".").replace('"', "");
         return format!("`{path}`: the column has no such field");
     }
+
     let mut words: Vec<String> = Vec::new();
     for word in text.split(' ') {
         let at = word.find("ef_");
@@ -140,6 +145,7 @@ fn sentence(text: &str) -> String {
             None => word.to_string(),
         });
     }
+
     let text = words.join(" ");
     let text = text.trim_end_matches('.');
     let mut chars = text.chars();
@@ -158,6 +164,7 @@ pub fn from_parser(error: ParserError, at: SqlSpan) -> PlannerError {
         ParserError::ParserError(text) | ParserError::TokenizerError(text) => text,
         ParserError::RecursionLimitExceeded => return limits::too_deep(at),
     };
+
     let (message, place) = match text.rsplit_once(" at Line: ") {
         None => (text.as_str(), None),
         Some((message, place)) => {
@@ -167,6 +174,7 @@ pub fn from_parser(error: ParserError, at: SqlSpan) -> PlannerError {
             (message, place)
         }
     };
+
     let place = place.filter(SqlSpan::is_known);
     // Split sqlparser's "Expected: WHAT, found: TOKEN" into an error message and a hint on what is accepted.
     let split = message.strip_prefix("Expected: ").and_then(|rest| rest.rsplit_once(", found: "));

@@ -123,6 +123,7 @@ impl fmt::Display for PlannerError {
         if self.line > 0 {
             write!(f, "line {}, column {}: ", self.line, self.column)?;
         }
+
         f.write_str(&self.message)?;
         if !self.fragment.trim().is_empty() {
             let (shown, at) = self.shown();
@@ -131,6 +132,7 @@ impl fmt::Display for PlannerError {
             let available = shown.chars().count().saturating_sub(at).max(1);
             write!(f, "\n  {shown}\n  {before}{}", "^".repeat(self.width.clamp(1, available)))?;
         }
+
         if let Some(hint) = &self.hint {
             write!(f, "\n  {hint}")?;
         }
@@ -144,12 +146,14 @@ pub fn near<'a>(name: &str, known: impl IntoIterator<Item = &'a str>) -> String 
     if known.is_empty() {
         return "none is declared".into();
     }
+
     let lower = name.to_lowercase();
     known.sort_by_key(|candidate| (edit_distance(&candidate.to_lowercase(), &lower), candidate.len()));
     let close = edit_distance(&known[0].to_lowercase(), &lower) <= (name.chars().count() / 3).max(1);
     if close {
         return format!("did you mean `{}`?", known[0]);
     }
+
     const SHOWN: usize = 8;
     let listed: Vec<String> = known.iter().take(SHOWN).map(|name| format!("`{name}`")).collect();
     format!("there are: {}{}", listed.join(", "), if known.len() > SHOWN { ", …" } else { "" })

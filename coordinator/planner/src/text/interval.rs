@@ -64,6 +64,7 @@ pub fn of(amount: i64, unit: &str) -> Option<Expr> {
         "YEAR" => IntervalLength::Months(12),
         _ => return None,
     };
+
     Some(literal_of(match per {
         IntervalLength::Millis(per) => IntervalLength::Millis(per.checked_mul(amount)?),
         IntervalLength::Months(per) => IntervalLength::Months(per.checked_mul(amount)?),
@@ -94,6 +95,7 @@ fn length(literal: &Interval) -> Result<IntervalLength, String> {
         },
         _ => return Err(malformed()),
     };
+
     let (negative, text) = match text.strip_prefix('-') {
         Some(rest) => (true, rest.to_string()),
         None => (false, text.trim_start_matches('+').to_string()),
@@ -101,6 +103,7 @@ fn length(literal: &Interval) -> Result<IntervalLength, String> {
     let Some(leading) = &literal.leading_field else {
         return already_canonical(&text, negative).ok_or_else(malformed);
     };
+
     let last = literal.last_field.as_ref().unwrap_or(leading);
     let first = rank(leading).ok_or_else(malformed)?;
     let last = rank(last).ok_or_else(malformed)?;
@@ -110,11 +113,13 @@ fn length(literal: &Interval) -> Result<IntervalLength, String> {
     if last < first || first <= month && last > month {
         return Err(malformed());
     }
+
     let sign = if negative { -1 } else { 1 };
     let parts: Vec<&str> = text.split(['-', ':', ' ']).filter(|part| !part.is_empty()).collect();
     if parts.len() != last - first + 1 {
         return Err(malformed());
     }
+
     let mut millis = 0i64;
     let mut months = 0i64;
     for (part, rank) in parts.iter().zip(first..=last) {
@@ -123,6 +128,7 @@ fn length(literal: &Interval) -> Result<IntervalLength, String> {
             millis = millis.checked_add(seconds(part).ok_or_else(malformed)?).ok_or_else(overflow)?;
             continue;
         }
+
         let n: i64 = part.parse().map_err(|_| malformed())?;
         match rank {
             _ if rank == year => months += n.checked_mul(12).ok_or_else(overflow)?,

@@ -94,6 +94,7 @@ pub fn tokens(tokens: &[TokenWithSpan]) -> Result<(), PlannerError> {
     // The sum of the depths of the levels in `outer`.
     let mut base = 0;
     let mut last: Option<&TokenWithSpan> = None;
+
     for token in tokens {
         let follows = |words: &[&str]| last.is_some_and(|last| words.iter().any(|word| is_word(last, word)));
         // After a period, CASE and END are names of columns.
@@ -105,6 +106,7 @@ pub fn tokens(tokens: &[TokenWithSpan]) -> Result<(), PlannerError> {
             _ if is_keyword("CASE") => Some(Token::EOF),
             _ => None,
         };
+
         let closes = if is_keyword("END") { &Token::EOF } else { &token.token };
         last = Some(token);
         if opens.is_some() {
@@ -122,6 +124,7 @@ pub fn tokens(tokens: &[TokenWithSpan]) -> Result<(), PlannerError> {
         } else {
             level.count(token);
         }
+
         level.peak = level.peak.max(level.depth() + level.steps + level.closed);
         if base + level.peak > DEPTH_MAX {
             return Err(too_deep(span(token.span)));
@@ -146,6 +149,7 @@ pub fn is_long_chain(expr: &ast::Expr) -> bool {
             ControlFlow::Break(())
         }
     }
+
     let mut depth = FirstOperands(0);
     let _ = expr.visit(&mut depth);
     depth.0 > DEPTH_MAX

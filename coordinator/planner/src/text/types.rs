@@ -123,6 +123,7 @@ pub fn parse_sized_type(parser: &mut Parser) -> Result<(DataType, bool, LengthCo
     let length = number(parser, if varying { 3 } else { 2 });
     let digits = if word(parser, 0, &["TIMESTAMP", "TIMESTAMP_LTZ"]) { length } else { None };
     let (ty, nullable) = parse_type(parser)?;
+
     let fit = match (&ty, digits) {
         (DataType::String, _) if varchar || char && varying => {
             length.map_or(LengthConstraint::Any, LengthConstraint::Most)
@@ -140,6 +141,7 @@ fn parse_bare(parser: &mut Parser) -> Result<DataType, ParserError> {
     let Token::Word(name) = &token.token else {
         return parser.expected("a type, such as BIGINT or TIMESTAMP(3)", token);
     };
+
     let name = if name.quote_style.is_some() { String::new() } else { name.value.to_uppercase() };
     let mut ty = match name.as_str() {
         "CHAR" | "CHARACTER" | "VARCHAR" => {
@@ -215,6 +217,7 @@ fn parse_bare(parser: &mut Parser) -> Result<DataType, ParserError> {
             );
         }
     };
+
     // The older spelling of an array: `INT ARRAY`.
     while word(parser, "ARRAY") {
         ty = DataType::Array(Box::new(ty));
@@ -238,6 +241,7 @@ fn parse_row(parser: &mut Parser) -> Result<DataType, ParserError> {
     if !round {
         expect(parser, &Token::Lt, "ROW<name type, …>")?;
     }
+
     let mut fields = Vec::new();
     loop {
         let name = parser.parse_identifier()?.value;
@@ -250,6 +254,7 @@ fn parse_row(parser: &mut Parser) -> Result<DataType, ParserError> {
             break;
         }
     }
+
     if round {
         parser.expect_token(&Token::RParen).map(|_| ())?
     } else {
@@ -279,6 +284,7 @@ fn zone(parser: &mut Parser) -> Result<bool, ParserError> {
     } else {
         return Ok(false);
     };
+
     expect_word(parser, "TIME")?;
     expect_word(parser, "ZONE")?;
     Ok(local)
@@ -299,6 +305,7 @@ fn arguments(parser: &mut Parser, most: usize) -> Result<Vec<u64>, ParserError> 
     if !parser.consume_token(&Token::LParen) {
         return Ok(numbers);
     }
+
     loop {
         let token = parser.next_token();
         match &token.token {
@@ -312,6 +319,7 @@ fn arguments(parser: &mut Parser, most: usize) -> Result<Vec<u64>, ParserError> 
             break;
         }
     }
+
     parser.expect_token(&Token::RParen)?;
     Ok(numbers)
 }
@@ -340,9 +348,11 @@ pub fn check_size(arrow: &Arrow) -> Result<()> {
                 _ => true,
             }
     }
+
     if fits(arrow, 0, &mut 0) {
         return Ok(());
     }
+
     let limits = format!("more than {TYPE_PARTS_MAX} fields, or more than {TYPE_DEPTH_MAX} levels of nesting");
     Err(DataFusionError::Plan(format!("a type of {limits}, is not supported")))
 }

@@ -103,11 +103,13 @@ fn scan(
     let mut opened = 0;
     let mut i = 0;
     let original_lines = line_starts(sql);
+
     while i < chars.len() {
         let c = chars[i];
         let next = chars.get(i + 1).copied();
         let is_for_workers = chars[i..].starts_with(&SECRET) || chars[i..].starts_with(&SITE);
         let is_for_workers = is_for_workers && within == LexicalContext::Quoted('\'');
+
         if c == '$'
             && next == Some('{')
             && !is_for_workers
@@ -119,6 +121,7 @@ fn scan(
             let Some(end) = end.filter(|end| chars[*end] == '}') else {
                 return Err(PlannerError::new("`${` is not closed", at).hint("accepted: ${name}").locate(sql));
             };
+
             let name: String = chars[i + 2..end].iter().collect();
             let value = value(name.trim(), &code).map_err(|given| {
                 PlannerError::new(format!("variable `{}` is not set", name.trim()), at)
@@ -131,6 +134,7 @@ fn scan(
                     .hint("each use of a variable counts towards this limit")
                     .locate(sql));
             }
+
             let len = value.chars().count();
             edits.push(Edit { at: written, len, from: i, from_len: end + 1 - i });
             text.push_str(&value);
@@ -138,9 +142,11 @@ fn scan(
             i = end + 1;
             continue;
         }
+
         if within == LexicalContext::Code {
             opened = i;
         }
+
         let before = within;
         within = match (within, c, next) {
             (LexicalContext::Code, '-', Some('-')) => LexicalContext::LineComment,
@@ -162,6 +168,7 @@ fn scan(
             }
             (within, ..) => within,
         };
+
         match (before, within) {
             (LexicalContext::Code, LexicalContext::Code) if c == ';' => code.clear(),
             (LexicalContext::Code, LexicalContext::Code | LexicalContext::Quoted(_))
@@ -169,10 +176,12 @@ fn scan(
             (LexicalContext::Code, _) => code.push(' '),
             _ => {}
         }
+
         text.push(chars[i]);
         written += 1;
         i += 1;
     }
+
     let unclosed = match within {
         LexicalContext::Code | LexicalContext::LineComment => None,
         LexicalContext::BlockComment => Some(("the comment is", "*/")),
@@ -180,11 +189,13 @@ fn scan(
         LexicalContext::Quoted('`') => Some(("the name in backticks is", "`")),
         LexicalContext::Quoted(_) => Some(("the double quotes are", "\"")),
     };
+
     if let Some((what, closes)) = unclosed {
         let (line, column) = position(&original_lines, opened);
         let error = PlannerError::new(format!("{what} not closed"), SqlSpan::at(line, column));
         return Err(error.hint(format!("accepted: {closes} at the end")).locate(sql));
     }
+
     let lines = line_starts(&text);
     Ok(SubstitutedSql { text, edits, original_lines, lines })
 }
@@ -195,6 +206,7 @@ impl SubstitutedSql {
         if self.edits.is_empty() || line == 0 {
             return (line, column);
         }
+
         let Some(start) = self.lines.get(line as usize - 1) else { return (line, column) };
         let offset = start + column.saturating_sub(1) as usize;
         let before = self.edits.iter().rev().find(|edit| edit.at <= offset);

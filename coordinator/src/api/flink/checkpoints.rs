@@ -27,6 +27,7 @@ fn statistics(checkpoint: &Checkpoint, subtasks: u32) -> Value {
         "alignment_buffered": 0, "processed_data": 0, "persisted_data": 0, "tasks": {},
         "num_subtasks": subtasks, "num_acknowledged_subtasks": if checkpoint.state == "COMPLETED" { subtasks } else { 0 },
     });
+
     match checkpoint.state.as_str() {
         "COMPLETED" => {
             (shown["external_path"], shown["discarded"]) = (json!(checkpoint.path), json!(!checkpoint.retained))
@@ -52,6 +53,7 @@ pub async fn list(job: FlinkJobPath) -> Answer {
     let of = |value: fn(&Checkpoint) -> u64| {
         spread(checkpoints.iter().filter(|it| it.state == "COMPLETED").map(value).collect())
     };
+
     Ok(Json(json!({
         "counts": {
             "restored": job.row.restarts, "total": counts.completed + counts.failed + counts.in_flight,
@@ -77,6 +79,7 @@ pub async fn details(job: FlinkJobPath) -> Answer {
     let traces = look!(job.handle, InsightQuery::Traces { job: job.row.id.clone() }, InsightResponse::Traces)?.traces;
     let spans = traces.iter().filter(|trace| trace.epoch == checkpoint.epoch).flat_map(|trace| &trace.spans);
     let mut shown = statistics(&checkpoint, job.row.subtasks);
+
     for vertex in vertices(&job.graph().await?) {
         let end_ms = spans.clone().filter(|span| span.operator == vertex.task.id).map(|span| span.end_ms).max();
         let duration_ms =

@@ -55,6 +55,7 @@ fn task_manager(worker: &Worker) -> Value {
         "cpuCores": worker.slots, "taskHeapMemory": worker.memory_bytes >> 20, "taskOffHeapMemory": 0, "managedMemory": 0,
         "networkMemory": 0, "extendedResources": {},
     });
+
     json!({
         "id": worker.id, "path": worker.data_address, "dataPort": port.map_or(-1, i32::from), "jmxPort": -1,
         "timeSinceLastHeartbeat": worker.seen_at_ms, "slotsNumber": worker.slots, "freeSlots": worker.slots_free,

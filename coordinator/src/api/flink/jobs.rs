@@ -120,6 +120,7 @@ pub async fn details(job: FlinkJobPath) -> Answer {
         });
         timed(row, shown)
     };
+
     let vertices = vertices(&graph);
     let mut timestamps = json!({ "INITIALIZING": row.submitted_at_ms, "CREATED": row.submitted_at_ms });
     timestamps[states(row).0] = row.since_ms.into();
@@ -154,6 +155,7 @@ fn show_plan(job: &JobRow, graph: &JobGraph) -> Value {
         };
         let inputs: Vec<Value> =
             graph.edges.iter().filter(|edge| edge.to == vertex.first.id).enumerate().filter_map(input).collect();
+
         // Flink's dashboard renders the description as HTML.
         let lines: Vec<String> = vertex.operators.iter().map(|op| escaped(&op.name) + "<br/>").collect();
         let mut node = json!({

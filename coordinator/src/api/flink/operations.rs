@@ -181,6 +181,7 @@ pub async fn checkpoint_status(job: FlinkJobPath, Extension(triggers): Extension
     let Some(TriggeredOperation::Checkpoint { after }) = triggers.find(&job.row.id, &trigger) else {
         return Err(Error::new(ErrorCode::NotFound, "the job has no checkpoint with this trigger id").into());
     };
+
     let checkpoints = all(&job).await?;
     let next = checkpoints.iter().filter(|it| it.epoch > after).min_by_key(|it| it.epoch);
     let failed = |reason: &str| Some(json!({ "failureCause": failure_cause(reason) }));

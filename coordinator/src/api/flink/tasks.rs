@@ -32,6 +32,7 @@ async fn find(job: &FlinkJobPath) -> Result<Task, Error> {
             InsightResponse::Subtasks
         )
     };
+
     let first = of(&vertex.first.id).await?.subtasks;
     let last = of(&vertex.last.id).await?.subtasks;
     let subtasks = first.into_iter().zip(last).collect();
@@ -48,6 +49,7 @@ pub async fn details(job: FlinkJobPath) -> Answer {
         });
         timed(&job.row, shown)
     };
+
     Ok(Json(json!({
         "id": task.id, "name": task.name, "parallelism": task.subtasks.len(), "maxParallelism": task.max_parallelism,
         "now": now_ms(), "subtasks": task.subtasks.iter().map(subtask).collect::<Vec<_>>(),
@@ -80,6 +82,7 @@ pub async fn backpressure(job: FlinkJobPath) -> Answer {
     let Some(most) = measured().map(|(_, time)| time.blocked_ms).max() else {
         return Ok(Json(json!({ "status": "deprecated" })));
     };
+
     let ratio = |ms: u32| f64::from(ms) / 1000.0;
     let subtasks = measured().map(|(index, time)| {
         json!({
@@ -88,6 +91,7 @@ pub async fn backpressure(job: FlinkJobPath) -> Answer {
             "busyRatio": ratio(time.busy_ms),
         })
     });
+
     Ok(Json(json!({
         "status": "ok", "backpressure-level": level(most), "backpressureLevel": level(most), "end-timestamp": now_ms(),
         "subtasks": subtasks.collect::<Vec<_>>(),

@@ -48,6 +48,7 @@ fn serialize(reason: &str) -> Vec<u8> {
         }
         out.push(END_OF_ANNOTATIONS);
     }
+
     out.push(NULL);
     // The field values follow in the opposite order: superclass first.
     for value in [reason, reason, CLASS] {

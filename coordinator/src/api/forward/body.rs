@@ -43,6 +43,7 @@ impl http_body::Body for UntilLeaderChange {
                 passed => return passed,
             }
         }
+
         this.body = None;
         let status = Status::from(Error::outcome_unknown());
         let mut trailers = HeaderMap::new();

@@ -73,15 +73,18 @@ impl TopicFeed {
         if self.due.is_some_and(|due| start + JITTER < due) {
             return Ok(());
         }
+
         let Ok(answer) = routes.clone().oneshot(request()).await;
         let status = answer.status();
         if status == StatusCode::UNAUTHORIZED {
             return Err(TokenExpired);
         }
+
         let body = to_bytes(answer.into_body(), ANSWER_BYTES_MAX).await.unwrap_or_default();
         if body != self.body || self.version == 0 {
             self.take(status, body);
         }
+
         // Let the estimated cost of refreshing this cached response at most double each time. Costly responses are
         // refreshed less often, and one slow response on a busy machine should not cause that.
         self.cost = start.elapsed().min(self.cost * 2 + Duration::from_millis(4));

@@ -37,6 +37,7 @@ pub async fn page(
         ))
         .into());
     }
+
     let own = names.contains(&"edgeflow");
     let flink = names.contains(&"flink");
     let mut text = String::new();
@@ -50,6 +51,7 @@ pub async fn page(
         }
         Err(error) => return Err(error.into()),
     }
+
     let group = context.api_config.group.as_ref().filter(|_| own);
     text.extend(group.map(|group| metrics::render_group(&group.borrow())));
     Ok(([(header::CONTENT_TYPE, metrics::CONTENT_TYPE)], text).into_response())
@@ -62,6 +64,7 @@ async fn gather(handle: &LeaderHandle, context: &ApiContext, with_subtasks: bool
     let sites = ask!(handle, LeaderRequest::ListSites, LeaderResponse::Sites(answer) => answer.sites)?;
     let listed = ask!(handle, LeaderRequest::ListJobs, LeaderResponse::Jobs(answer) => answer.jobs)?;
     let mut jobs = Vec::new();
+
     for job in listed.into_iter().filter(|job| !JobId(job.id.clone()).is_preview()) {
         jobs.push(match job.ended_at_ms {
             0 => match running(handle, &job, with_subtasks).await {
@@ -72,6 +75,7 @@ async fn gather(handle: &LeaderHandle, context: &ApiContext, with_subtasks: bool
             _ => JobMetrics { job, ..JobMetrics::default() },
         });
     }
+
     let api_config = &context.api_config;
     let mut models = api_config.models.as_ref().map(|models| models.view().as_ref().clone()).unwrap_or_default();
     models.uses.retain(|used| handle.caller().sees(&used.job));
@@ -81,6 +85,7 @@ async fn gather(handle: &LeaderHandle, context: &ApiContext, with_subtasks: bool
         }
         None => Vec::new(),
     };
+
     let health = HealthMetrics {
         findings: context.survey(handle).await?.1,
         sites: sites.iter().map(|site| sites::row(site, &site.jobs, now_ms())).collect(),
@@ -115,6 +120,7 @@ async fn running(handle: &LeaderHandle, job: &Job, with_subtasks: bool) -> Resul
         .filter(|checkpoint| checkpoint.state == "COMPLETED")
         .max_by_key(|checkpoint| checkpoint.epoch);
     let mut tasks = Vec::new();
+
     if with_subtasks {
         let graph = insight::graph(handle, job.id.clone()).await?;
         for task in crate::api::flink::vertices(&graph) {
@@ -125,6 +131,7 @@ async fn running(handle: &LeaderHandle, job: &Job, with_subtasks: bool) -> Resul
                     InsightResponse::Subtasks
                 )
             };
+
             let first = of(&task.first.id).await?.subtasks;
             let last = of(&task.last.id).await?.subtasks;
             tasks.push(FlinkTaskMetrics {

@@ -108,6 +108,7 @@ pub async fn open(
         ))
         .into());
     }
+
     let topic = |name: &String| {
         limits::path("topic", name)?;
         let uri = format!("/{name}").parse().map_err(|_| {
@@ -120,6 +121,7 @@ pub async fn open(
             version: 0,
         })
     };
+
     let topics = given("topic").map(topic).collect::<Result<_, Error>>()?;
     let browser = given("browser").next().map_or("", String::as_str);
     limits::name("browser's id", browser)?;
@@ -129,6 +131,7 @@ pub async fn open(
         Viewer { streams, topics, headers: headers.into_iter().collect(), origin: parts.extensions.get().cloned() };
     let closing = parts.extensions.get::<ApiShutdownSignal>().cloned();
     let (out, events) = mpsc::channel(1);
+
     tokio::spawn(async move {
         tokio::select! {
             () = viewer.follow(&out, seat) => {}
@@ -138,6 +141,7 @@ pub async fn open(
         drop(out);
         sleep(LINGER).await;
     });
+
     // The `x-accel-buffering` header stops nginx from buffering the events.
     let headers = [("content-type", "text/event-stream"), ("cache-control", "no-store"), ("x-accel-buffering", "no")];
     Ok((headers, Body::from_stream(ReceiverStream::new(events))).into_response())
@@ -156,6 +160,7 @@ impl Viewer {
             if !matches!(timeout(SLOW, out.send(Ok(event))).await, Ok(Ok(()))) || seat.is_none() {
                 return;
             }
+
             sleep(Duration::from_millis(1000 - now_ms() % 1000)).await;
             // Check this viewer's token again. The cached responses may be refreshed with other viewers' tokens, so a
             // revocation would otherwise go unnoticed.
@@ -186,6 +191,7 @@ impl Viewer {
                 topics.push([format!("{name}:{{\"{field}\":").as_bytes(), json, b"}"].concat());
             }
         }
+
         let head = format!("data: {{\"now_ms\":{},\"topics\":{{", now_ms());
         Ok([head.as_bytes(), &topics.join(&b','), b"}}\n\n"].concat().into())
     }

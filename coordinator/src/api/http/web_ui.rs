@@ -65,9 +65,11 @@ impl File {
                 gzip.write_all(self.bytes).and_then(|()| gzip.finish()).expect("writing to a Vec cannot fail");
             (format!("W/\"{:08x}-{:x}\"", crc32fast::hash(self.bytes), self.bytes.len()), compressed)
         });
+
         let has = |name: HeaderName, word: &str| {
             asked.get(name).and_then(|value| value.to_str().ok()).is_some_and(|value| value.contains(word))
         };
+
         // `no-cache` makes the browser revalidate its copy each time, so a new version shows immediately.
         let headers = [
             (header::CONTENT_TYPE, self.kind),
@@ -76,6 +78,7 @@ impl File {
             (header::VARY, "accept-encoding"),
             (header::CONTENT_SECURITY_POLICY, POLICY),
         ];
+
         if has(header::IF_NONE_MATCH, tag) {
             (StatusCode::NOT_MODIFIED, headers).into_response()
         } else if has(header::ACCEPT_ENCODING, "gzip") {

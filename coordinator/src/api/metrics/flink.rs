@@ -62,6 +62,7 @@ pub fn render_as_flink(metric_values: &ClusterMetrics, now_ms: u64) -> String {
     let ready = || metric_values.workers.iter().filter(|worker| worker.state == "READY");
     let jobs: Vec<(String, &JobMetrics)> =
         metric_values.jobs.iter().filter(|it| it.job.ended_at_ms == 0).map(|it| (job_id(&it.job.id), it)).collect();
+
     for (name, value) in [
         ("numRegisteredTaskManagers", ready().count() as u32),
         ("numRunningJobs", jobs.len() as u32),
@@ -70,6 +71,7 @@ pub fn render_as_flink(metric_values: &ClusterMetrics, now_ms: u64) -> String {
     ] {
         page.one(&format!("flink_jobmanager_{name}"), "gauge", HELP, value);
     }
+
     for (name, value) in JOBS {
         let name = format!("flink_jobmanager_job_{name}");
         page.family(&name, "gauge", HELP);
@@ -79,11 +81,13 @@ pub fn render_as_flink(metric_values: &ClusterMetrics, now_ms: u64) -> String {
                 .for_each(|value| page.sample(&name, &[("job_id", id), ("job_name", &it.job.name)], value));
         }
     }
+
     for (name, value) in WORKERS {
         let name = format!("flink_taskmanager_{name}");
         page.family(&name, "gauge", HELP);
         ready().for_each(|worker| page.sample(&name, &[("host", &worker.id), ("tm_id", &worker.id)], value(worker)));
     }
+
     for (name, value) in SUBTASKS {
         let name = format!("flink_taskmanager_job_task_{name}");
         page.family(&name, "gauge", HELP);

@@ -17,16 +17,19 @@ pub fn render_group(group: &GroupSummary) -> String {
         "How many more coordinators may fail before the majority is lost.",
         listing.tolerated_failures.into(),
     );
+
     gauge(
         "metadata_copy_failing",
         "Whether the metadata cannot be copied to the state store.",
         group.copy_failure.is_some().into(),
     );
+
     page.family(
         "edgeflow_coordinator_peer_ready",
         "gauge",
         "Whether a coordinator answers this one and has caught up.",
     );
+
     for peer in &listing.coordinators {
         page.sample("edgeflow_coordinator_peer_ready", &[("coordinator", &peer.name)], u64::from(peer.state == READY));
     }

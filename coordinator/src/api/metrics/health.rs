@@ -27,23 +27,27 @@ pub(super) fn write(page: &mut MetricsWriter, metric_values: &ClusterMetrics, no
     for (kind, severity, about, name) in distinct {
         page.sample("edgeflow_finding", &[("kind", kind), ("severity", severity), ("about", about), ("name", name)], 1);
     }
+
     let name = "edgeflow_site_full_in_seconds";
     page.family(name, "gauge", "Time until an offline site runs out of space for rows.");
     for site in sites {
         let left = site.full_at_ms.map(|at_ms| seconds(at_ms.saturating_sub(now_ms)));
         left.into_iter().for_each(|left| page.sample(name, &[("site", &site.name), ("tier", &site.tier)], left));
     }
+
     let name = "edgeflow_worker_info";
     page.family(name, "gauge", "Always 1; the worker's version is in the label.");
     metric_values
         .workers
         .iter()
         .for_each(|worker| page.sample(name, &[("worker", &worker.id), ("version", &worker.version)], 1));
+
     let name = "edgeflow_member_certificate_expiry_seconds";
     page.family(name, "gauge", "When the certificate of a worker or a site expires, in seconds since 1970.");
     for member in members.iter().filter(|member| member.state != "REVOKED") {
         page.sample(name, &[("role", &member.role), ("member", &member.name)], seconds(member.expires_at_ms));
     }
+
     let help = "Calls with a token or a certificate that is not valid.";
     page.one("edgeflow_coordinator_refused_calls_total", "counter", help, refused_calls);
     write_disk(page, disk.as_ref());

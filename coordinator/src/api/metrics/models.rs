@@ -15,6 +15,7 @@ pub(super) fn write(page: &mut MetricsWriter, ModelUsageSnapshot { uses, tallies
     if uses.is_empty() {
         return;
     }
+
     let mut of_uses = |name: &str, help: &str, value: fn(&ModelUse) -> u32| {
         page.family(name, "gauge", help);
         for used in uses.iter().filter(|used| used.scores) {
@@ -23,17 +24,21 @@ pub(super) fn write(page: &mut MetricsWriter, ModelUsageSnapshot { uses, tallies
             page.sample(name, &labels, value(used));
         }
     };
+
     of_uses("edgeflow_model_version", "The model version that a job scores with; 0 if it has none.", |used| {
         used.version
     });
+
     of_uses(
         "edgeflow_model_candidate_version",
         "The candidate model version that is tried alongside the current one; 0 if there is none.",
         |used| used.candidate,
     );
+
     of_uses("edgeflow_model_behind", "1 while the job does not yet run its assigned model versions.", |used| {
         (used.state != "CURRENT").into()
     });
+
     let mut of_tallies = |name: &str, kind: &str, help: &str, tallies: &[&Tally], value: fn(&Tally) -> f64| {
         page.family(name, kind, help);
         for tally in tallies {
@@ -41,6 +46,7 @@ pub(super) fn write(page: &mut MetricsWriter, ModelUsageSnapshot { uses, tallies
             page.sample(name, &labels, value(tally));
         }
     };
+
     let all: Vec<&Tally> = tallies.iter().collect();
     of_tallies(
         "edgeflow_model_judged_rows_total",
@@ -49,6 +55,7 @@ pub(super) fn write(page: &mut MetricsWriter, ModelUsageSnapshot { uses, tallies
         &all,
         |it| it.rows as f64,
     );
+
     of_tallies(
         "edgeflow_model_bad_rows_total",
         "counter",
@@ -56,6 +63,7 @@ pub(super) fn write(page: &mut MetricsWriter, ModelUsageSnapshot { uses, tallies
         &all,
         |it| it.bad as f64,
     );
+
     let mut by_guard: BTreeMap<String, Vec<&Tally>> = BTreeMap::new();
     for tally in tallies {
         // Replace characters that are invalid in a Prometheus metric name: the name of this ML model quality check may
@@ -63,10 +71,12 @@ pub(super) fn write(page: &mut MetricsWriter, ModelUsageSnapshot { uses, tallies
         let name = tally.guard.replace(|c: char| !c.is_ascii_alphanumeric(), "_").to_lowercase();
         by_guard.entry(name).or_default().push(tally);
     }
+
     for (name, tallies) in by_guard.iter().filter(|(name, _)| !TAKEN.contains(&name.as_str())) {
         let help = "Scored rows that the model guard of this name has counted as bad.";
         of_tallies(&format!("edgeflow_model_{name}_total"), "counter", help, tallies, |it| it.bad as f64);
     }
+
     let (wrong, help) = (
         by_guard.remove(Guard::WRONG).unwrap_or_default(),
         "The share of evaluated rows that the guard `wrong` has not counted as wrong predictions.",

@@ -21,6 +21,7 @@ pub fn harmless(PlannedJob { plan, bridges, .. }: &mut PlannedJob) -> Result<()>
     if !bridges.is_empty() || plan.operators.is_empty() {
         return Err(at_sites());
     }
+
     plan.name.push_str(" (preview)");
     plan.config.retain(|key, _| !key.starts_with("restart-strategy") && !key.starts_with("execution.checkpointing."));
     plan.config.insert("restart-strategy.type".into(), "none".into());

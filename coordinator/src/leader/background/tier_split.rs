@@ -165,6 +165,7 @@ async fn places(
             label: label.to_owned(),
         }));
     }
+
     // A tier that only merges partial results has no table.
     let senders = bridges.values().map(|bridge| bridge.place.clone());
     for place in whole.operators.into_iter().map(|op| op.constraint).chain(senders).collect::<BTreeSet<_>>() {
@@ -208,12 +209,14 @@ pub async fn left(
         let mut heirs = planner::predict_heirs(&before, &after);
         let reassigned: BTreeSet<OperatorId> = heirs.iter().map(|heir| heir.new).collect();
         heirs.retain(|heir| !heir.is_reset());
+
         let ids = before.plan.operators.iter().map(|op| op.id).filter(|id| !reassigned.contains(id));
         let severed = after.plan.severed(&ids.chain(heirs.iter().map(|heir| heir.new)).collect());
         let heir =
             |op: &PlanOperator| heirs.iter().find(|heir| heir.old == op.id && !severed.contains(&heir.new)).cloned();
         let stays =
             |id: OperatorId| after.plan.operator(id).is_some() && !severed.contains(&id) && !reassigned.contains(&id);
+
         // A site fetches its copy of a broadcast table again, so neither the copy nor its join has state to lose.
         let holds = |op: &PlanOperator| match op.kind {
             OperatorKind::Source(_) => op.kind.copied_table().is_none(),
@@ -240,6 +243,7 @@ pub fn check_state(left: &ChangedSiteOperators) -> Result<()> {
     if lost.is_empty() {
         return Ok(());
     }
+
     let lost: Vec<String> = lost.into_iter().collect();
     Err(Error::invalid(format!(
         "sites hold state of operators that the new revision does not have there: {}; keep that part of the \
@@ -321,6 +325,7 @@ pub async fn keep_streams(
     if [0, bridges::fingerprint(&sent(cut).await?)].contains(&wanted.bridges) {
         return Ok(PlannedBridges::new());
     }
+
     (cut.continued, cut.columns) = (runs.continued.clone(), runs.columns.clone());
     let before = inherit_state(old, new, cut).await?;
     let now = sent(cut).await?;
@@ -334,6 +339,7 @@ pub async fn keep_streams(
              at the parent coordinator, with `efctl submit --replace`",
         ));
     }
+
     wanted.bridges = 0;
     Ok(before)
 }
@@ -388,12 +394,14 @@ pub async fn show(
             groups.entry((site.tier, places)).or_default().push((name, site));
         }
     }
+
     let mut plans = Vec::new();
     // Also show a plan for each table location that no directly connected site matches. It belongs to sites that
     // connect through another site, or have not connected yet.
     for place in part.places.iter().filter(|place| !groups.keys().any(|(_, known)| known.contains(place))) {
         plans.push((place.to_string(), plan_at(text, place, cut).await?));
     }
+
     for ((tier, _), group) in groups {
         let (name, site) = group[0];
         let cut = JobPartSpec {
@@ -407,11 +415,13 @@ pub async fn show(
         let names: Vec<&str> = group.iter().map(|(name, _)| name.as_str()).collect();
         plans.push((format!("{tier}: {}", few(&names)), text.plan(options).await?.plan));
     }
+
     plans.push((format!("{}: here", cut.here), here.clone()));
     if format == "json" {
         let places = plans.iter().map(|(place, plan)| serde_json::json!({ "place": place, "plan": plan }));
         return json(&places.collect::<Vec<_>>());
     }
+
     let heading = if format == "dot" { "//" } else { "--" };
     let shown = plans.iter().map(|(place, plan)| Ok(format!("{heading} {place}\n{}", write(plan, format)?)));
     Ok(shown.collect::<Result<Vec<String>>>()?.join("\n"))

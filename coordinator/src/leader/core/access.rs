@@ -24,6 +24,7 @@ impl LeaderCore {
             if tokens.contains_key(&id) {
                 continue;
             }
+
             let replaced = tokens
                 .values()
                 .filter(|old| AccessToken::is_shared_id(&old.id) && old.grants == grants && !old.revoked);
@@ -31,6 +32,7 @@ impl LeaderCore {
                 replaced.map(|old| AccessChange::RevokeToken { id: old.id.clone() }).collect();
             let created_by = "--access-secrets".into();
             let created_at_ms = now;
+
             let token = TokenRecord {
                 id,
                 hash,
@@ -42,6 +44,7 @@ impl LeaderCore {
                 used: 0,
                 revoked: false,
             };
+
             for change in revocations.into_iter().chain([AccessChange::CreateToken(token)]) {
                 self.propose(MetaCommand::Access(Box::new(change)));
             }
@@ -114,6 +117,7 @@ impl LeaderCore {
         while self.meta.access.tokens.contains_key(&name) {
             name = self.new_id();
         }
+
         let token = TokenRecord {
             id: name,
             hash,
@@ -125,6 +129,7 @@ impl LeaderCore {
             used: 0,
             revoked: false,
         };
+
         let response = LeaderResponse::Token(show_token(&token, now));
         self.propose_and_reply(MetaCommand::Access(Box::new(AccessChange::CreateToken(token))), id, response);
         Ok(())
@@ -161,6 +166,7 @@ impl LeaderCore {
             let unknown =
                 || Error::new(ErrorCode::Denied, format!("there is no member `{name}`; it needs a token to join"));
             let known = known.ok_or_else(unknown)?;
+
             if known.expires_at_ms + GRACE_MS <= now && !self.is_readmitted(known, now) {
                 let message = format!(
                     "the certificate of `{name}` expired too long ago; the machine needs a token to join again. The limit is {} days; \
@@ -169,6 +175,7 @@ impl LeaderCore {
                 );
                 return Err(Error::new(ErrorCode::Denied, message));
             }
+
             if !proven && !known.has_key(&member.key) {
                 let message = format!(
                     "the cluster member `{name}` is registered with a different key; it needs a token to \
@@ -197,6 +204,7 @@ impl LeaderCore {
                 }
             }
         }
+
         self.meta.access.check_enrol(&member)?;
         self.check_takeover(&member)?;
         let response = LeaderResponse::Enrolled(Box::new(member.clone()));
@@ -245,11 +253,13 @@ impl LeaderCore {
                     let message = format!("another job named `{}` has been submitted meanwhile", submitted.name);
                     return Some(Error::new(ErrorCode::Conflict, message));
                 }
+
                 let inherited = submitted.part.as_ref().filter(|part| part.is_inherited(&submitted.job));
                 if inherited.is_some_and(|part| self.meta.held(&part.job).is_none()) {
                     let message = "another job has started from this savepoint meanwhile, or it was disposed of";
                     return Some(Error::new(ErrorCode::Conflict, message));
                 }
+
                 let there = self.meta.jobs.get(&submitted.job).filter(|job| !job.state.has_ended())?;
                 Some(Error::new(
                     ErrorCode::Conflict,
@@ -265,6 +275,7 @@ impl LeaderCore {
         if member.role == MemberRole::Site {
             return self.disconnect_revoked_site(member.name, now);
         }
+
         let worker = WorkerId(member.name);
         let Some(session) = self.workers.session(&worker).filter(|_| member.role == MemberRole::Worker) else { return };
         // Cancel the revoked worker's tasks, because they are reassigned to other workers.
@@ -326,6 +337,7 @@ fn show_token(token: &TokenRecord, now: u64) -> wire::Token {
         state: token.state(now).into(),
         ..wire::Token::default()
     };
+
     match &token.grants {
         TokenGrant::Join { role, tier, site, takeover } => {
             shown.takeover = *takeover;
@@ -346,6 +358,7 @@ fn show_member(member: &MemberRecord, now: u64) -> wire::Member {
         false if member.expires_at_ms <= now => "EXPIRED",
         false => "VALID",
     };
+
     wire::Member {
         role: member.role.name().into(),
         name: member.name.clone(),

@@ -46,11 +46,13 @@ impl LeaderCore {
         if shrunk.is_some() {
             run.sharing.shrunk_ms = now;
         }
+
         let decision = run.autoscaler.step(&options, sample, now);
         if let Some(advice) = run.autoscaler.advice().filter(|advice| options.acts && advice.parallelism > current) {
             let slots = (super::pools::slots_of(&run.tasks) * advice.parallelism).div_ceil(current);
             run.sharing.want_slots(slots, now);
         }
+
         let Some(ScalingAdvice { parallelism, reason }) = shrunk.or(decision) else { return };
         let request = RescaleJobRequest { job: id.0.clone(), parallelism: Some(parallelism), ..Default::default() };
         if self.rescale_job(RequestId::INTERNAL, request).is_ok() {
@@ -79,6 +81,7 @@ impl LeaderCore {
         if job.state != JobState::Running || job.pending.is_some() || job.before.is_some() || !run.all_running() {
             return None;
         }
+
         let loads = JobLoad::new(&run.plan, &run.tasks, self.paces(job, run, now));
         let busiest = loads.busiest_task()?;
         let parallelism = parallelism(job, run);
@@ -86,6 +89,7 @@ impl LeaderCore {
         let partitions: u64 = of_busiest.map(|load| load.counts[Counter::Partitions]).sum();
         let key_groups = u32::from(run.plan.max_parallelism);
         let slots = super::pools::slots_of(&run.tasks).max(1);
+
         Some(LoadSample {
             parallelism,
             fits: (self.slots_within_reach(&job.id, &run.tasks) * parallelism / slots).max(parallelism),
@@ -115,6 +119,7 @@ impl LeaderCore {
                 vec![format!("efctl rescale {} -p {wanted}", job.id)],
             ),
         };
+
         let subject = FindingSubject { about: "job", id: &job.id.0, name: &job.name };
         Some(subject.finds(FindingSeverity::Notice, "autoscale", text, remedy, &commands))
     }

@@ -77,6 +77,7 @@ impl LeaderCore {
         if run.suspension != SuspendPhase::None {
             run.machine.pause();
         }
+
         let savepoints = std::mem::take(&mut run.savepoints);
         let phase = CheckpointPhase::AwaitsEpoch;
         let in_flight =
@@ -84,6 +85,7 @@ impl LeaderCore {
         run.remember(in_flight.view(now, None));
         run.in_flight = Some(in_flight);
         run.trace(|traces| traces.trigger(epoch, now));
+
         let Some(meta) = self.meta.jobs.get(job) else { return };
         // A pending rescale or SQL change starts from this checkpoint, unless it is the job's final one, after which
         // nothing is redeployed.
@@ -91,6 +93,7 @@ impl LeaderCore {
         if is_ready && run.change == ChangePhase::None && cause != CheckpointCause::Terminal {
             run.change = ChangePhase::AwaitsCheckpoint(epoch);
         }
+
         let reserved = meta.reserved;
         // Reserve more checkpoint ids (epochs) before they run out, so that a trigger rarely waits for the replicated log.
         if epoch.0 + EPOCHS / 4 > run.reserving.0 {
@@ -98,6 +101,7 @@ impl LeaderCore {
             let upto = run.reserving;
             self.propose(MetaCommand::Reserve { job: job.clone(), upto });
         }
+
         if epoch <= reserved {
             self.release_trigger(job);
         }
@@ -143,6 +147,7 @@ impl LeaderCore {
             let empty = || OperatorState { id: subtask.operator, name, parallelism, subtasks: Vec::new() };
             operators.entry(subtask.operator).or_insert_with(empty).subtasks.push(state);
         }
+
         let manifest = Arc::new(Manifest {
             job: job.clone(),
             incarnation: self.meta.jobs.get(job).map(|job| job.incarnation).unwrap_or_default(),
@@ -154,9 +159,11 @@ impl LeaderCore {
             models: run.in_flight.as_ref().map(|in_flight| in_flight.models.clone()).unwrap_or_default(),
             state_description: run.plan.state_description.clone(),
         });
+
         if let Some(in_flight) = run.in_flight.as_mut().filter(|in_flight| in_flight.epoch == epoch) {
             in_flight.phase = CheckpointPhase::Stores(manifest.clone());
         }
+
         run.unrecorded = epoch;
         self.out.push(LeaderEffect::Put { job: job.clone(), manifest });
     }
@@ -220,6 +227,7 @@ impl LeaderCore {
         run.manifest = in_flight.phase.manifest();
         run.idle.record_completion(in_flight.triggered_at_ms, now);
         run.trace(|traces| traces.checkpoint_passed(epoch, Traced::Record, now));
+
         let record = self.meta.jobs.get(job).and_then(|job| job.newest());
         if let Some(record) = record.filter(|record| record.epoch == epoch) {
             run.remember(CheckpointView {
@@ -232,21 +240,25 @@ impl LeaderCore {
                 result: Some(Ok(())),
             });
         }
+
         for id in in_flight.savepoints {
             self.propose(MetaCommand::SavepointEpoch { id, epoch });
         }
+
         let starts_change = self.starts_change(job, epoch, now);
         if starts_change {
             // Block further checkpoints until the failover regions are redeployed.
             let reason = "a part of the job is about to be redeployed".to_string();
             self.step_machine(job, Step::Restarting { subtasks: Vec::new(), reason }, now);
         }
+
         // A rescale or SQL change that starts from this checkpoint either proceeds now or first waits for the sinks to commit.
         let proceeds = starts_change && self.runs.get(job).is_some_and(|run| run.change == ChangePhase::Proceeds);
         self.step_machine(job, Step::ManifestPut { epoch }, now);
         if proceeds {
             self.propose(MetaCommand::Proceed { job: job.clone(), at_ms: now, epoch });
         }
+
         self.steer(job, now);
         self.publish_model_uses_of(job);
     }
@@ -260,10 +272,12 @@ impl LeaderCore {
         run.failed += 1;
         run.trace(|traces| traces.checkpoint_failed(epoch, &reason, now));
         run.remember(in_flight.view(now, Some(Err(reason.clone()))));
+
         let gives_up = run.change == ChangePhase::AwaitsCheckpoint(epoch);
         if gives_up {
             run.change = ChangePhase::None;
         }
+
         if !run.all_running() {
             // Failover regions are restarting, so savepoints and job changes that waited for this checkpoint must wait
             // for the next one.
@@ -274,10 +288,12 @@ impl LeaderCore {
             }
             return;
         }
+
         for id in in_flight.savepoints {
             let reason = format!("checkpoint {epoch} has failed: {reason}");
             self.propose(MetaCommand::SavepointFailed { id, at_ms: now, reason });
         }
+
         if gives_up {
             let reason = format!("checkpoint {epoch} has failed: {reason}");
             self.propose(MetaCommand::GiveUp { job: job.clone(), at_ms: now, reason });
@@ -292,6 +308,7 @@ impl LeaderCore {
         let sinks = sinks(&run.plan);
         let machine = CheckpointMachine::new(run.config.clone(), all, sinks, Some(run.machine.last()));
         run.machine = machine.retaining(meta.checkpoints.iter().map(|record| record.epoch)).paused();
+
         let failure = JobFailure::new(run.checkpoint_error, cause);
         let wanted = !run.savepoints.is_empty() || meta.pending.is_some();
         let regions: Vec<u32> = (0..run.tasks.regions).collect();

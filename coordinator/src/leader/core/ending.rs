@@ -46,6 +46,7 @@ impl LeaderCore {
         let may_resume = self.meta.is_saved(job) || failed || self.config.alone;
         let abandoned = meta.is_some_and(|meta| meta.abandoned) && !self.config.alone;
         self.broadcast(job, &if may_resume { rpc::AgentCommand::Cancel } else { rpc::AgentCommand::End });
+
         if let Some(run) = self.runs.get_mut(job) {
             let is_elsewhere = run.regions.iter().any(|region| region.deployment.is_none());
             run.end = JobEndPhase::Decided;
@@ -56,15 +57,18 @@ impl LeaderCore {
                 region.deployment = None;
                 region.workers.clear();
             }
+
             if abandoned && is_elsewhere {
                 // Notify all workers of the job's end: those without a task of the job may also store files for it.
                 self.welcome_all();
             }
         }
+
         self.publish_model_uses_of(job);
         self.savepoints_of_ended(job, now);
         // The freed slots may let other jobs start.
         self.schedule(now);
+
         let meta = &self.meta;
         self.runs.retain(|id, _| meta.jobs.contains_key(id));
     }

@@ -96,6 +96,7 @@ impl LeaderCore {
         let paces = run.map(|run| self.paces(job, run, now));
         let loads = paces.map(|paces| JobLoad::new(&plan, &tasks, paces));
         let (sites, at_sites) = self.job_sites(job, now);
+
         let mut graph = JobGraph {
             job: job.id.0.clone(),
             findings: self.findings(job, loads.as_ref(), at_sites, now),
@@ -106,6 +107,7 @@ impl LeaderCore {
             max_parallelism: plan.max_parallelism.into(),
             ..JobGraph::default()
         };
+
         let mut shares = BTreeMap::new();
         for task in &tasks.tasks {
             let load = loads.iter().flat_map(|loads| &loads.loads).find(|load| load.task.root == task.root);
@@ -119,6 +121,7 @@ impl LeaderCore {
                 skew: load.and_then(TaskLoad::skew).map(rounded),
             });
         }
+
         let busy_ms = |op: &PlanOperator| shares.get(&op.id).map(|share| (share.min(1.0) * 1000.0).round() as u32);
         graph.operators = plan.operators.iter().map(|op| show_operator(&plan, op, run, paces, busy_ms(op))).collect();
         Ok(graph)
@@ -145,6 +148,7 @@ impl LeaderCore {
         if job.state != JobState::Pending || job.is_held() {
             return BTreeMap::new();
         }
+
         let placed = self.placed();
         let known = self.workers.known.iter().take(REFUSALS_MAX).map(|(id, worker)| {
             let hello = &worker.hello;
@@ -172,11 +176,13 @@ impl LeaderCore {
         let task = tasks.of(op.id);
         let root = task.map_or(op.id, |task| task.root);
         let region = task.and_then(|task| job.regions.get(&task.region));
+
         let row = |index: u32| {
             let load = run.and_then(|run| run.loads.get(&SubtaskId { operator: op.id, index }));
             let count = |counter| load.map_or(0, |load| load.counts[counter]);
             let pace = paces.and_then(|paces| paces.get(op.id, index));
             let worker = region.and_then(|region| region.tasks.get(&SubtaskId { operator: root, index }));
+
             SubtaskRow {
                 index,
                 worker: worker.map(|worker| worker.0.clone()).unwrap_or_default(),

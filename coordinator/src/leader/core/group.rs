@@ -54,6 +54,7 @@ impl LeaderCore {
             LeaderRequest::Metadata => LeaderResponse::Metadata(Box::new(self.meta.clone())),
             other => unreachable!("{other:?} is not about the coordinators"),
         };
+
         self.reply(id, Ok(response));
         Ok(())
     }

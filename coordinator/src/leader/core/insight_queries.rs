@@ -64,6 +64,7 @@ impl LeaderCore {
             || Error::invalid(format!("operator `{}` has no table; only sources and sinks have rows to show", op.name));
         let (table, changelog) = op.kind.sampled().ok_or_else(without)?;
         let columns = op.schema.fields[..op.schema.len() - usize::from(changelog)].iter();
+
         let mut shown = TableRows {
             operator: operator.into(),
             table: table.into(),
@@ -73,16 +74,19 @@ impl LeaderCore {
             changelog,
             ..TableRows::default()
         };
+
         let id = job.id.clone();
         let Some(JobExecution { observed, loads, .. }) = self.runs.get_mut(&id) else { return Ok(shown) };
         let regions = &self.meta.jobs[&id].regions;
         let rows = observed.rows.entry(op.id).or_default();
         (shown.rows, shown.first, shown.skipped) = (rows.rows.iter().cloned().collect(), rows.first, rows.skipped);
+
         // Workers sample rows for the web UI only for a limited time after a request. Renew that request well before it
         // expires, but not on every query.
         if now < rows.asked_ms + self.config.heartbeat_interval_ms * u64::from(RowSample::HEARTBEATS) / 4 {
             return Ok(shown);
         }
+
         let root = plan.tasks().of(op.id).map_or(op.id, |task| task.root);
         let sampling = loads.values().filter(|load| load.subtask.operator == op.id && load.sample.is_some());
         let place = |load: &ef_proto::rpc::SubtaskLoad| {
@@ -91,6 +95,7 @@ impl LeaderCore {
         };
         let places: BTreeSet<_> = sampling.filter_map(place).collect();
         rows.asked_ms = if places.is_empty() { 0 } else { now };
+
         let command = AgentCommand::Sample { operator: op.id, rows: RowSample::ROWS.div_ceil(op.parallelism.max(1)) };
         for (worker, deployment) in places {
             self.send(&worker, CoordinatorMessageBody::Command { deployment, command: command.clone() });

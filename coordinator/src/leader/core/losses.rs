@@ -135,6 +135,7 @@ impl LeaderCore {
             let sites = told.clone().filter(|message| message.starts_with(AT_SITE)).count();
             let message =
                 if sites < SITE_EVENTS_MAX { format!("{AT_SITE}{site}`: {text}") } else { MORE_SITES.to_string() };
+
             // An earlier leader may have recorded this message already.
             if !told.any(|known| *known == message) {
                 let job = job.id.clone();
@@ -187,6 +188,7 @@ impl LeaderCore {
         kept[Counter::DroppedRows] += backlogs.map(|backlog| backlog.dropped_rows).sum::<u64>();
         let parts = self.parts_at_sites(job);
         parts.iter().filter_map(|(_, said)| (*said)?.losses.as_ref()).for_each(|losses| kept.add(&losses.counts()));
+
         let mut all = run.map(JobExecution::lost).unwrap_or_default();
         all.add(&kept);
         let said = job.events.iter().filter(|event| event.kind == LOSS).map(|event| event.message.clone());
@@ -207,6 +209,7 @@ pub(super) fn add_up(before: &[SiteJob], now: &mut [SiteJob]) {
     // These counts of lost rows survive restarts, so a decrease is not a counter reset. It means that a send buffer or
     // a child site was removed, whose lost rows are already in the total.
     let kept_since = |before: u64, now: u64| now.saturating_sub(before);
+
     for job in now {
         let old = before.iter().find(|old| old.job == job.job).cloned().unwrap_or_default();
         let Some(counted) = &job.counted else {

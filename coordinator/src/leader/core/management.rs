@@ -72,6 +72,7 @@ impl LeaderCore {
             }
             ManagementRequest::ChangeFleet(change) => MetaCommand::Fleet(change),
         };
+
         self.check_management()?;
         self.refused(&command).map_or(Ok(()), Err)?;
         self.propose_and_reply(command, id, LeaderResponse::Done);
@@ -84,6 +85,7 @@ impl LeaderCore {
         if now < self.sites.upgrade_due_ms {
             return;
         }
+
         let is_running = upgrade.state == upgrade_state::RUNNING;
         let sites = if is_running { self.list_sites(now).sites } else { Vec::new() };
         let connected: BTreeSet<&str> =
@@ -93,6 +95,7 @@ impl LeaderCore {
             release: self.sites.releases.get(name),
         };
         let progress = upgrade_waves::advance(upgrade, observe);
+
         // A second step must not be decided before the first one is applied.
         self.sites.upgrade_due_ms = if progress.is_some() { u64::MAX } else { now + UPGRADE_EVERY_MS };
         if let Some(progress) = progress {
@@ -107,6 +110,7 @@ impl LeaderCore {
         let Some((upgrade, stage)) = upgrade.and_then(|upgrade| Some((upgrade, upgrade.sites.get(name)?))) else {
             return reported.cloned();
         };
+
         let is_over =
             upgrade.state != upgrade_state::RUNNING && [stage::PENDING, stage::ADMITTED].contains(&stage.as_str());
         // A site that was restored from an old image runs the release of that time.
@@ -118,6 +122,7 @@ impl LeaderCore {
         if is_over || reported.is_some_and(|release| release.upgrade == upgrade.id) {
             return reported.cloned();
         }
+
         let known =
             if stage == stage::DONE { Some(&upgrade.version) } else { reported.map(|release| &release.version) };
         let target = upgrade.version.clone();
@@ -146,6 +151,7 @@ impl LeaderCore {
                 if self.config.alone { "`efctl run` runs only its own job" } else { "the token is for other jobs" };
             return Err(Error::new(ErrorCode::Denied, format!("cannot apply `{name}`: {why}")));
         }
+
         let job = self.meta.specified(name);
         let owned = self
             .meta

@@ -32,6 +32,7 @@ impl LeaderCore {
         if elapsed < 1000 {
             return;
         }
+
         let (rows_in, rows_out) = run.rows();
         let rate = |now: u64, before: u64| now.saturating_sub(before) * 1000 / elapsed;
         let (in_per_second, out_per_second) = match run.rates.at_ms {
@@ -62,6 +63,7 @@ impl LeaderCore {
             let (since_ms, late_rows) = absent.entry(key).or_insert((absence.since_ms, 0));
             (*since_ms, *late_rows) = (absence.since_ms.min(*since_ms), absence.late_rows.max(*late_rows));
         }
+
         let message = |((site, let_go, joined, _), (since_ms, late_rows)): ((&str, bool, bool, bool), (i64, u64))| {
             let since = losses::shown(since_ms - since_ms.rem_euclid(1000));
             match let_go {
@@ -84,6 +86,7 @@ impl LeaderCore {
                 ),
             }
         };
+
         let mut messages: BTreeSet<String> = absent.into_iter().map(message).compact_collect();
         messages.extend(run.slow_clocks().into_iter().map(|(site, time_ms)| slow_clock_message(site, time_ms)));
         let is_known = |message: &&String| job.events.iter().any(|event| event.message == **message);

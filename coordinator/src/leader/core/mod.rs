@@ -445,6 +445,7 @@ impl LeaderCore {
         if CLUSTER {
             self.observe_request(&event, now);
         }
+
         match event {
             LeaderEvent::Restored(meta) => self.meta = *meta,
             LeaderEvent::Full(is_full) => self.full_ms = is_full.then_some(now),
@@ -510,6 +511,7 @@ impl LeaderCore {
         if CLUSTER {
             self.register_shared_tokens(now);
         }
+
         let jobs: Vec<JobId> =
             self.meta.jobs.values().filter(|job| !job.state.has_ended()).map(|job| job.id.clone()).collect();
         for job in jobs {
@@ -519,6 +521,7 @@ impl LeaderCore {
             self.runs.entry(job.clone()).and_modify(|run| run.switch.is_torn = switched);
             self.repair_switch(&job, now);
         }
+
         self.adopt_savepoints(now);
         let ended = self.meta.jobs.values().filter(|job| job.state.has_ended());
         self.unswept = ended.map(|job| job.id.clone()).collect();
@@ -528,12 +531,14 @@ impl LeaderCore {
         if self.term.is_none() {
             return;
         }
+
         self.allow_for_sleep(now);
         self.lose_silent_workers(now);
         if CLUSTER {
             self.move_off_stopping_workers(now);
             self.advance_upgrade(now);
         }
+
         self.sweep_after_leaders(now);
         self.retry_copies(now);
         let jobs: Vec<JobId> = self.runs.keys().cloned().collect();
@@ -560,10 +565,12 @@ impl LeaderCore {
             let cause = format!("worker `{worker}` has not connected to run its tasks within {timeout} ms");
             self.region_failed(job, number, JobFailure::worker_lost(&worker, cause), now);
         }
+
         self.step_machine(job, ef_proto::machine::checkpoint::Event::Tick, now);
         if CLUSTER {
             self.advance_prefetch(job, now);
         }
+
         self.steer(job, now);
         self.end_publishing(job, now);
         self.end_trial(job, now);
@@ -608,6 +615,7 @@ impl LeaderCore {
         if self.term.is_none() {
             return; // the command is replayed at startup, or was decided under another leader
         }
+
         let changes = refused.is_none();
         if CLUSTER {
             self.out.extend(self.disposals.remove(&id));
@@ -615,6 +623,7 @@ impl LeaderCore {
         if let Some((request, response)) = self.replies.remove(&id) {
             self.reply(request, refused.map_or(Ok(response), Err));
         }
+
         if changes {
             let change = if CLUSTER { observe::TraceUpdate::of(&seen) } else { None };
             self.follow(seen, now);

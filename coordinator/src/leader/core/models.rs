@@ -130,6 +130,7 @@ impl LeaderCore {
         if !Feature::Learning.is_built() || current.is_empty() && switch.references.is_empty() && !switch.is_proposed {
             return true;
         }
+
         let restored = run.manifest.as_ref().map(|manifest| manifest.models.clone()).unwrap_or_default();
         let is_used = run.regions_with_models().iter().any(|region| job.regions.contains_key(region));
         let start = |reference: &ModelReference| {
@@ -142,6 +143,7 @@ impl LeaderCore {
             let champion = desired.map(|found| found.map(|served| ServedModel { candidate: None, share: 0, ..served }));
             restored.of(reference).filter(is_whole).or(had).cloned().map(Ok).or(champion)
         };
+
         let models: Option<Result<Vec<ServedModel>, String>> = switch.references.iter().map(start).collect();
         match models.filter(|_| !switch.is_proposed) {
             None => {}
@@ -205,6 +207,7 @@ impl LeaderCore {
         if !Feature::Learning.is_built() || scoring.current.is_empty() || switch.desired.is_empty() {
             return;
         }
+
         let is_ending = run.is_over() || run.machine.is_ending() || job.stopping.is_some();
         if is_ending
             || switch.is_proposed
@@ -214,6 +217,7 @@ impl LeaderCore {
         {
             return;
         }
+
         let wanted = |current: &ServedModel| switch.available(&current.reference, now).unwrap_or(current).clone();
         let models: Vec<ServedModel> = scoring.current.models.iter().map(wanted).collect();
         let next = match &scoring.next {
@@ -235,6 +239,7 @@ impl LeaderCore {
                 );
             }
         };
+
         let new: Vec<_> = run.deployments().filter(|(id, runs)| *runs && !switch.asked.contains_key(id)).collect();
         run.switch.asked.extend(new.iter().map(|(id, _)| (id.clone(), false)));
         let requests = run.is_prepared() && !std::mem::replace(&mut run.switch.is_requested, true);
@@ -244,6 +249,7 @@ impl LeaderCore {
                 CoordinatorMessageBody::Command { deployment, command: rpc::AgentCommand::Prepare(next.clone()) },
             );
         }
+
         if requests {
             self.request_checkpoint(id, now);
         }
@@ -265,6 +271,7 @@ impl LeaderCore {
             run.switch.asked.entry(by).and_modify(|is_ready| *is_ready = true);
             return self.steer(&id, now);
         };
+
         let is_final = matches!(error.code, ErrorCode::Invalid | ErrorCode::Corrupt);
         let (model, version) = match error.subject.as_deref() {
             Some(ErrorSubject::Model { name, version }) => (Some(name.as_str()), *version),
@@ -275,6 +282,7 @@ impl LeaderCore {
         } else {
             format!("worker `{}`: {}", by.1, super::workers::cut(&error.message))
         };
+
         // Reject only the models that the error names, so that the job's other models still switch.
         let new = || next.models.iter().filter(|served| !job.scoring.current.models.contains(served));
         let is_named = |served: &&ServedModel| {
@@ -285,11 +293,13 @@ impl LeaderCore {
                 None => reason.contains(&format!("of `{}`", it.model)),
             })
         };
+
         for served in new().filter(|served| is_named(served) || !new().any(|other| is_named(&other))) {
             let refusal = RejectedModelVersions { served: served.clone(), version, reason: reason.clone(), is_final };
             run.switch.refusals.retain(|(known, _)| known.served.reference != served.reference);
             run.switch.refusals.push((refusal, if is_final { u64::MAX } else { now + AGAIN_MS }));
         }
+
         // Forget that this worker was asked to load the new ML model versions, so that it is asked again unless the
         // switch is abandoned.
         run.switch.asked.remove(&by);
@@ -313,6 +323,7 @@ impl LeaderCore {
         let Some(run) = self.runs.get_mut(job).filter(|run| Feature::Learning.is_built() && run.switch.is_torn) else {
             return;
         };
+
         run.switch.is_torn = false;
         let regions = run.regions_with_models();
         let cause = "the checkpoint at which the job's models were to switch has not completed".to_string();
@@ -367,6 +378,7 @@ fn model_job(job: &JobRecord, run: &JobExecution) -> ModelJob {
     let counted = states.filter_map(|state| Tallies::decode(state.blob.strip_prefix(TALLIES)?).ok());
     let mut tallies: Vec<Tally> =
         counted.flat_map(|counted| counted.tallies.into_iter().chain(counted.shadow_tallies)).collect();
+
     // List every quality check (guard) on an ML model, even one that has not seen a row yet, so that the model's
     // rollout waits for it.
     for guard in kinds().filter_map(|kind| if let OperatorKind::Guard(guard) = kind { Some(guard) } else { None }) {
@@ -374,6 +386,7 @@ fn model_job(job: &JobRecord, run: &JobExecution) -> ModelJob {
             |name: &String| Tally { model: guard.reference.model.clone(), guard: name.clone(), ..Tally::default() };
         tallies.extend(guard.guards.iter().map(empty));
     }
+
     // Rows of preview jobs (trial runs) are not counted when deciding whether to roll out a model version.
     let counts = !job.id.is_preview();
     tallies.retain(|_| counts);

@@ -80,11 +80,13 @@ impl JobExecution {
         if load.counts[Counter::RowsIn] > 0 {
             traces.change_passed(TraceStep::FirstRow, now);
         }
+
         for (counter, sum) in load.counts.iter().filter(|(counter, _)| is_diagnosed(*counter)) {
             if self.loads.get(&load.subtask).is_none_or(|known| known.counts[counter] < sum) {
                 lost_at_ms.insert(counter, now);
             }
         }
+
         if let Some(sample) = load.sample.as_mut().map(std::mem::take).filter(|sample| *sample != Default::default()) {
             rows.entry(load.subtask.operator).or_default().add(sample, jobs, load.deployment.job.is_preview());
         }
@@ -118,6 +120,7 @@ impl LeaderCore {
             }
             _ => return,
         };
+
         if let Some((_, start_ms)) = self.asked.planning.iter().find(|(asked, _)| asked == id) {
             let steps = RecordedTrace::change(kind, self.caller.call.clone(), *start_ms, now);
             // Drop any leftover timing trace of an earlier change to this job that was planned but then rejected.

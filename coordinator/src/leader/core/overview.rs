@@ -40,6 +40,7 @@ impl LeaderCore {
         let mut all = Overview { cluster: Some(self.cluster()), tier, site, ..Overview::default() };
         let sites = self.list_sites(now).sites;
         let mut findings = self.machine_findings(&sites, now);
+
         for job in self.listed_jobs().filter(|job| !job.id.is_preview()) {
             let (row, found) = self.job_row(job, now);
             *all.jobs.entry(row.state.clone()).or_default() += 1;
@@ -48,6 +49,7 @@ impl LeaderCore {
             all.job_rows.push(row);
             findings.extend(found.into_iter().filter(|finding| self.is_news(job, finding, now)));
         }
+
         all.job_rows.sort_by(|a, b| (a.submitted_at_ms, &a.id).cmp(&(b.submitted_at_ms, &b.id)));
         let placed = self.placed();
         for (id, worker) in self.workers.known.iter().filter(|(_, worker)| worker.session.is_some()) {
@@ -55,6 +57,7 @@ impl LeaderCore {
             (all.workers_ready, all.slots, all.slots_free) =
                 (all.workers_ready + 1, all.slots + worker.hello.slots, all.slots_free + free);
         }
+
         Overview {
             workers: self.workers.known.len() as u32,
             sites: sites.len() as u32,
@@ -72,6 +75,7 @@ impl LeaderCore {
         let (rows_in, rows_out) = loads.as_ref().map(JobLoad::rows).unwrap_or_default();
         let widths = || run.into_iter().flat_map(|run| &run.tasks.tasks).map(|task| task.parallelism);
         let found = self.findings(job, loads.as_ref(), Vec::new(), now);
+
         let row = JobRow {
             id: job.id.0.clone(),
             name: job.name.clone(),
@@ -115,11 +119,13 @@ impl LeaderCore {
         if let Some(upgrade) = self.meta.fleet.as_ref().and_then(|fleet| fleet.upgrade.as_ref()) {
             found.extend(upgrades::list_findings(upgrade, sites));
         }
+
         let ready = self.workers.known.iter().filter(|(_, worker)| worker.session.is_some());
         let ready = ready.map(|(id, worker)| (FindingSubject::named("worker", &id.0), worker.hello.version.as_str()));
         let connected = sites.iter().filter(|site| site.is_connected());
         let connected = connected.map(|site| (FindingSubject::named("site", &site.name), site.version.as_str()));
         found.extend(cluster::versions(env!("CARGO_PKG_VERSION"), ready.chain(connected)));
+
         let members = self.meta.access.members.values().filter(|member| !member.revoked);
         found.extend(members.filter_map(|member| {
             let holder = FindingSubject::named(member.role.name(), &member.name);
@@ -133,12 +139,14 @@ impl LeaderCore {
         let mut all_in = 0.0;
         let mut all_out = 0.0;
         let mut running = 0u32;
+
         for job in self.meta.jobs.values().filter(|job| !job.state.has_ended() && !job.id.is_preview()) {
             let Some(run) = self.runs.get(&job.id) else { continue };
             let loads = self.loads(job, run, now);
             let (rows_in, rows_out) = loads.rows();
             let lag_ms = run.clocks.event_time_ms().map(|time_ms| (now as i64).saturating_sub(time_ms).max(0) as f64);
             let waiting: u64 = run.loads.values().map(|load| load.counts[Counter::WaitingRows]).sum();
+
             let point = [
                 rows_in,
                 rows_out,
@@ -149,10 +157,12 @@ impl LeaderCore {
                 job.newest().map(|last| last.completed_at_ms.saturating_sub(last.triggered_at_ms) as f64),
                 job.newest().map(|last| last.bytes as f64),
             ];
+
             points.push((format!("{}{}", history::JOB, job.id), values(&point)));
             (all_in, all_out) = (all_in + rows_in.unwrap_or_default(), all_out + rows_out.unwrap_or_default());
             running += u32::from(job.state == JobState::Running);
         }
+
         let sites = self.list_sites(now).sites;
         for site in &sites {
             let (backlog, _) = by_now(site, &site.jobs, now);
@@ -162,6 +172,7 @@ impl LeaderCore {
                 values(&point.map(|value| value.map(|value| value as f64))),
             ));
         }
+
         let ready = self.workers.known.values().filter(|worker| worker.session.is_some()).count();
         let connected = sites.iter().filter(|site| site.is_connected()).count();
         let point = [all_in, all_out, running.into(), ready as f64, connected as f64];

@@ -33,6 +33,7 @@ impl LeaderCore {
                 "the submit request is refused: only a site's own coordinator may set `part` in a submission",
             ));
         }
+
         let usable = |c: char| c.is_ascii_alphanumeric() || matches!(c, '-' | '_' | '.');
         if part.job.is_empty() || !part.job.chars().all(usable) {
             return Err(Error::invalid(format!(
@@ -40,6 +41,7 @@ impl LeaderCore {
                 part.job
             )));
         }
+
         let job = part_id(&part.job, &self.config.site);
         if self.meta.jobs.get(&job).is_some_and(|job| !job.state.has_ended()) {
             request.replace = job.0;
@@ -70,11 +72,13 @@ impl LeaderCore {
                 );
                 return Err(Error::invalid(message));
             }
+
             let site = self.config.site.clone();
             let labels = self.config.labels.clone();
             let continued = continued.iter().map(|(new, old)| (OperatorId(*new), OperatorId(*old))).collect();
             let names = |names: &String| names.split(' ').map(str::to_owned).collect();
             let columns = columns.iter().map(|(id, columns)| (OperatorId(*id), names(columns))).collect();
+
             return Ok(Some(JobPartSpec {
                 job: job.clone(),
                 tiers,
@@ -86,6 +90,7 @@ impl LeaderCore {
                 columns,
             }));
         }
+
         // Once a tier (such as gateway) has an edge site, that tier's operators run at sites rather than on this
         // cluster's workers. Operators that already run on such workers stay there.
         let kept = from.map(tiers_here).unwrap_or_default();
@@ -94,6 +99,7 @@ impl LeaderCore {
         let part = self.meta.jobs.get(job).and_then(|job| job.part.as_ref());
         tiers.extend(part.into_iter().flat_map(|part| &part.tiers));
         tiers.insert(here);
+
         let cut = JobPartSpec {
             job: part.map_or(job, |part| &part.job).0.clone(),
             tiers: tiers.into_iter().collect(),
@@ -173,6 +179,7 @@ impl LeaderCore {
         let Some(run) = self.runs.get(job).filter(|run| !run.is_over()) else {
             return Err(Error::new(ErrorCode::NotFound, format!("job `{job}` is not running")));
         };
+
         let regions = (0..run.tasks.regions).collect();
         let job = job.clone();
         let at_ms = now;
@@ -237,6 +244,7 @@ impl LeaderCore {
             let worker = region.tasks.get(&SubtaskId { operator: task.root, index: 0 })?;
             Some(&self.workers.known.get(worker)?.hello.data_address)
         };
+
         let waits =
             || Error::new(ErrorCode::Unavailable, format!("the source of stream `{stream}` is not deployed yet"));
         let address = deployed().ok_or_else(waits)?;

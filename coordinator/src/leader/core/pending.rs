@@ -31,6 +31,7 @@ impl LeaderCore {
         if run.machine.is_ending() {
             return; // the job is ending, so the change is dropped
         }
+
         let waits = |number: &u32| {
             let region = run.regions.get(*number as usize);
             region.is_some_and(|region| matches!(region.phase, RegionPhase::Waiting { .. }))
@@ -56,10 +57,12 @@ impl LeaderCore {
         if self.runs.get(id).is_some_and(|run| !run.is_over() && run.revision != job.revision) {
             return self.start_new_revision(id, now);
         }
+
         let Ok(plan) = Plan::decode(&job.plan) else { return };
         let deployed: Vec<u32> = job.regions.keys().copied().collect();
         let Some(run) = self.runs.get_mut(id).filter(|run| !run.is_over()) else { return };
         run.change = ChangePhase::None;
+
         let tasks = plan.tasks();
         let mut orders = Vec::new();
         let old = std::mem::take(&mut run.regions).into_iter();
@@ -74,24 +77,29 @@ impl LeaderCore {
                 RegionExecution { previous: region.previous, ..RegionExecution::waiting() }
             })
             .collect();
+
         let restarting: Vec<u32> =
             (0..).zip(&regions).filter(|(number, _)| !deployed.contains(number)).map(|(n, _)| n).collect();
         run.regions = regions;
         let gone: Vec<SubtaskId> = restarting.iter().flat_map(|region| run.subtasks(Some(*region))).collect();
+
         // Drop the counters of the cancelled subtasks, unless the parent coordinator has paused the job: then they
         // still show how many rows wait at this site.
         for subtask in gone.iter().filter(|_| !job.is_held()) {
             run.let_go(subtask);
         }
+
         for (worker, deployment) in orders {
             self.send(&worker, CoordinatorMessageBody::Command { deployment, command: rpc::AgentCommand::Cancel });
         }
+
         let reason = "redeployed".to_string();
         self.step_machine(id, Step::Restarting { subtasks: gone, reason }, now);
         if let Some(run) = self.runs.get_mut(id) {
             run.machine.rescale(subtasks(&plan, |_| true), sinks(&plan));
             (run.plan, run.tasks) = (Arc::new(plan), tasks);
         }
+
         // All failover regions may still be running, if the job's change was aborted in the meantime because the job is stopping.
         if self.runs.get(id).is_some_and(|run| run.tasks.regions > 0 && run.all_running()) {
             self.step_machine(id, Step::Running, now);

@@ -50,10 +50,12 @@ impl LeaderCore {
             let pool = pools.entry(name).or_insert_with(|| WorkerPool { name: name.into(), ..WorkerPool::default() });
             pool.slots += if view.cordoned { 0 } else { view.slots };
         }
+
         for (job, run) in self.runs.iter().filter_map(|(id, run)| Some((self.meta.jobs.get(id)?, run))) {
             if job.state.has_ended() || job.is_held() {
                 continue;
             }
+
             let mut wanted: BTreeMap<&str, (u32, u32)> = BTreeMap::new();
             let mut add = |view: Option<&'_ WorkerView>, slots: u32| {
                 if let Some((name, view)) = view.and_then(|view| Some((*pools.get_key_value(pool_of(view))?.0, view))) {
@@ -65,6 +67,7 @@ impl LeaderCore {
             let connected: Vec<_> =
                 placed.iter().filter_map(|(id, slots)| Some((view_of((*id).clone())?, **slots))).collect();
             connected.iter().for_each(|(view, slots)| add(Some(view), *slots));
+
             // The missing slots are wanted where the job already runs, or else from the first pool that matches.
             let all = run.sharing.wanted_slots(self.ticked_ms).max(slots_of(&run.tasks));
             let mut missing = all.saturating_sub(connected.iter().map(|(_, slots)| slots).sum());
@@ -75,6 +78,7 @@ impl LeaderCore {
                 add(candidates.find(|view| matches(view, constraint)), slots);
                 missing -= slots;
             }
+
             for (name, (slots, per_worker)) in wanted {
                 let slots = if run.scheduling.is_isolated { slots.next_multiple_of(per_worker.max(1)) } else { slots };
                 pools.entry(name).and_modify(|pool| pool.slots_wanted += slots);

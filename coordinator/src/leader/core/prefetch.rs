@@ -73,6 +73,7 @@ impl LeaderCore {
         if job.is_held() || run.sharing.preempted.is_some() || !manifest.files().any(StateFile::is_sst) {
             return false;
         }
+
         let encoded = pending.rescale.as_ref().map_or(&job.plan, |change| &change.plan);
         let Ok(plan) = Plan::decode(encoded) else { return false };
         let Some(planned) = self.future_placement(id, run, &plan, &pending.regions) else { return false };
@@ -80,6 +81,7 @@ impl LeaderCore {
         let state = job.state_root.clone();
         let epoch = manifest.epoch;
         let mut waiting = BTreeMap::new();
+
         for (worker, files) in files_by_worker(&manifest, &plan, &planned) {
             let known = self.workers.known.get(&worker).filter(|known| known.hello.prefetches);
             let Some(session) = known.and_then(|known| known.session) else { continue };
@@ -89,6 +91,7 @@ impl LeaderCore {
             self.send(&worker, CoordinatorMessageBody::Prefetch(Box::new(request)));
             waiting.insert(worker, session);
         }
+
         let Some(run) = self.runs.get_mut(id).filter(|_| !waiting.is_empty()) else { return false };
         (run.planned, run.prefetched) = (planned, Some(manifest));
         run.prefetch = Some(PrefetchRound { number, epoch, started_ms: now, waiting, since_ms });
@@ -134,6 +137,7 @@ impl LeaderCore {
             run.prefetch = Some(round);
             return;
         }
+
         let is_outdated = run.manifest.as_ref().is_some_and(|manifest| manifest.epoch > round.epoch);
         let repeats = may_wait && is_outdated && round.number < ROUNDS_MAX && now > round.started_ms + SHORT_ROUND_MS;
         if !(repeats && self.start_round(job, round.number + 1, round.since_ms, now)) {

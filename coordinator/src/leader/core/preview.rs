@@ -35,6 +35,7 @@ impl LeaderCore {
         let (Some(run), Some(job)) = (self.runs.get(id).filter(|run| !run.is_over()), self.meta.jobs.get(id)) else {
             return;
         };
+
         let mut sinks = run.plan.operators.iter().filter(|op| matches!(op.kind, OperatorKind::Sink(_)));
         let has_rows =
             |rows: &crate::insight::rows::SampledRows| rows.skipped > 0 || rows.rows.len() >= RowSample::ROWS as usize;

@@ -52,6 +52,7 @@ impl LeaderCore {
             let idle = IdleCheckpoints::new(&plan, config.checkpoints.idle_interval_ms.unwrap_or(default_ms));
             Ok((plan, checkpoints, RestartTracker::new(config.restart), config.scheduling, idle))
         });
+
         let (plan, config, restarts, scheduling, idle) = match parsed {
             Ok(parsed) => parsed,
             // The stored plan cannot be read. It was valid at submission, so a newer version of EdgeFlow must have written it.
@@ -66,10 +67,12 @@ impl LeaderCore {
                 return;
             }
         };
+
         let tasks = plan.tasks();
         let old = self.runs.remove(id);
         let ran = old.iter().flat_map(|old| &old.regions).flat_map(|region| region.previous.clone());
         let previous: BTreeMap<SubtaskId, WorkerId> = ran.compact_collect();
+
         // Workers connect to a new leader within seconds. Those that do not are given the heartbeat timeout.
         let by_ms = now + self.reconnect_timeout_ms();
         let regions = (0..tasks.regions).map(|number| match job.regions.get(&number) {
@@ -84,6 +87,7 @@ impl LeaderCore {
             // An earlier leader may have used every checkpoint id (epoch) that it reserved, so continue after the reserved range.
             None => job.reserved.max(newest),
         };
+
         let machine = CheckpointMachine::new(config.clone(), subtasks(&plan, |_| true), sinks(&plan), Some(last));
         let machine = machine.retaining(job.checkpoints.iter().map(|record| record.epoch)).paused();
         let recorded_totals = job.totals.as_deref().filter(|_| self.supports(1)).cloned().unwrap_or_default();
@@ -137,6 +141,7 @@ impl LeaderCore {
             autoscaler: Default::default(),
             idle,
         };
+
         let run = match old {
             None => run,
             Some(old) => JobExecution {
@@ -154,11 +159,13 @@ impl LeaderCore {
                 ..run
             },
         };
+
         let has_operators = !run.plan.operators.is_empty();
         self.runs.insert(id.clone(), run);
         if !has_operators {
             self.run_elsewhere(id, now);
         }
+
         self.begin_pending(id, now);
         self.publish_model_uses_of(id);
     }
@@ -172,6 +179,7 @@ impl LeaderCore {
         let mut lost = Vec::new();
         let mut again = Vec::new();
         let mut there = Vec::new();
+
         for (number, region) in (0..).zip(&run.regions) {
             let (Some(deployment), Some(assignment)) = (&region.deployment, region.workers.get(worker)) else {
                 continue;
@@ -184,12 +192,15 @@ impl LeaderCore {
                 None => lost.push((number, &restarted)),
             }
         }
+
         for number in again {
             self.send_deploy(job, number, worker);
         }
+
         for (_, deployment) in there {
             self.catch_up(job, worker, &deployment);
         }
+
         self.prepare_again(job, worker);
         for (number, cause) in lost {
             self.region_failed(job, number, JobFailure::worker_lost(worker, cause.clone()), now);
@@ -222,14 +233,17 @@ impl LeaderCore {
         let Some(region) = run.regions.get_mut(number as usize) else { return };
         let Some(assignment) = region.workers.get_mut(worker) else { return };
         (assignment.running, assignment.boot) = (true, boot);
+
         let all = region.workers.values().all(|assignment| assignment.running);
         if !all || region.phase == RegionPhase::Running {
             return;
         }
+
         region.phase = RegionPhase::Running;
         if !run.all_running() {
             return;
         }
+
         let Some(meta) = self.meta.jobs.get(job) else { return };
         let on_trial = meta.before.is_some();
         if meta.stopping.is_some() {
@@ -239,6 +253,7 @@ impl LeaderCore {
             let reason = String::new();
             self.propose(MetaCommand::State { job: job.clone(), at_ms: now, state, reason, detail: None });
         }
+
         // Request a checkpoint, unless the job's plan is about to change, or its SQL was just replaced and can still be
         // rolled back (`on_trial`). In that case `end_trial` requests the first checkpoint later.
         if !on_trial && self.runs.get(job).is_some_and(|run| !run.change.is_decided()) {
@@ -271,6 +286,7 @@ impl LeaderCore {
         let chance: f64 = self.chance.random();
         let on_trial = self.meta.jobs.get(job).is_some_and(|job| job.before.is_some());
         let Some(run) = self.runs.get_mut(job).filter(|run| !run.is_over()) else { return };
+
         // Do not roll back to the job's previous SQL while a checkpoint manifest is being written: that checkpoint may
         // complete and make the new SQL final.
         let back = blamed && on_trial && !run.change.is_decided() && !run.machine.is_publishing();
@@ -284,11 +300,13 @@ impl LeaderCore {
         if regions.is_empty() {
             return;
         }
+
         run.change = match run.change {
             _ if back => ChangePhase::Proceeds,
             ChangePhase::Publishes { .. } => ChangePhase::PublishesAfterRestart,
             other => other,
         };
+
         let delay = match why {
             _ if back => Some(0),
             RestartReason::After(delay_ms) => Some(delay_ms),
@@ -296,6 +314,7 @@ impl LeaderCore {
                 run.restarts.next(now, chance).map(|ms| ms.min(find_restart_delay_limit_ms(run)))
             }
         };
+
         let from_ms = delay.map_or(u64::MAX, |delay_ms| now + delay_ms);
         let mut leaving = Vec::new();
         let mut subtasks = Vec::new();
@@ -309,11 +328,13 @@ impl LeaderCore {
             let workers = std::mem::take(&mut region.workers).into_keys();
             leaving.extend(workers.filter_map(|worker| Some((worker, deployment.clone()?))));
         }
+
         if !self.config.skip_fence {
             for (worker, deployment) in leaving {
                 self.send(&worker, CoordinatorMessageBody::Command { deployment, command: rpc::AgentCommand::Cancel });
             }
         }
+
         self.step_machine(job, Step::Restarting { subtasks, reason: cause.message.clone() }, now);
         match delay {
             Some(delay_ms) => {

@@ -50,6 +50,7 @@ impl LeaderCore {
         if request.part.is_none() {
             self.check_own(job, "replace the SQL of")?;
         }
+
         let newest = job.newest().map(|record| record.epoch);
         if let Some(revision) = already(job, &request) {
             let response = SubmitResponse {
@@ -63,6 +64,7 @@ impl LeaderCore {
             self.reply(id, Ok(LeaderResponse::Submit(response)));
             return Ok(());
         }
+
         self.check_not_changing(job)?;
         let job = job.id.clone();
         let known = self.runs.get(&job).and_then(|run| run.manifest.clone());
@@ -93,6 +95,7 @@ impl LeaderCore {
                 Error::new(ErrorCode::Conflict, format!("the new revision would not fit on the workers: {reason}"))
             })?;
         }
+
         response.revision = revision;
         response.at_sites.iter_mut().for_each(|lost| lost.away = self.is_offline(&lost.site));
         response.notices.extend(self.idle_workers(change.text.as_ref().and_then(|text| text.part.as_ref())));
@@ -100,6 +103,7 @@ impl LeaderCore {
             self.reply(id, Ok(LeaderResponse::Submit(response)));
             return Ok(());
         }
+
         change.text.get_or_insert_default().revision = revision;
         let message = format!("revision {revision} takes the place of revision {old}");
         let pending = PendingJobChange { regions, rescale: Some(change), message };
@@ -134,6 +138,7 @@ impl LeaderCore {
         if CLUSTER && self.runs.get(job).is_some_and(|run| run.change == awaited) && self.postpones_change(job, now) {
             return false;
         }
+
         let will_wait = CLUSTER && self.will_wait_for_slots(job);
         let Some(run) = self.runs.get_mut(job).filter(|run| run.change == awaited) else { return false };
         let Some(meta) = self.meta.jobs.get(job) else { return false };
@@ -147,11 +152,13 @@ impl LeaderCore {
             run.change = phase(meta.parts == SitePartsMode::Held || will_wait);
             return true;
         };
+
         let plan = Plan::decode(&change.plan).and_then(|plan| match &run.manifest {
             Some(manifest) => replacement::check_state(manifest, &plan, text.lets_state_go).map(|()| plan),
             None => Ok(plan),
         });
         let manifest = run.manifest.clone();
+
         match plan {
             Ok(plan) => {
                 // Sinks that the job's new SQL removes must commit the rows of this checkpoint before their tasks end.
@@ -179,6 +186,7 @@ impl LeaderCore {
         let (Some(run), Some(job)) = (self.runs.get_mut(id), self.meta.jobs.get(id)) else { return };
         let is_due = now >= job.since_ms.max(run.trial_requested_ms) + TRIAL_MS;
         let runs = matches!(job.state, JobState::Running | JobState::Stopping);
+
         // A job needs its first checkpoint both to confirm new SQL and to become the owner of an earlier job's
         // operators at edge sites.
         let waits = job.before.is_some() || job.parts == SitePartsMode::Claimed;
@@ -200,6 +208,7 @@ impl LeaderCore {
             _ if run.machine.in_flight().is_some() => SuspendPhase::AwaitsCheckpoint,
             _ => SuspendPhase::Published,
         };
+
         if let ChangePhase::Publishes { epoch, .. } = run.change
             && epoch <= upto
         {
@@ -218,6 +227,7 @@ impl LeaderCore {
         if now < until_ms && !is_hurried {
             return;
         }
+
         run.change = ChangePhase::Proceeds;
         let is_held = self.meta.jobs.get(job).is_some_and(|job| job.parts == SitePartsMode::Held);
         let (which, then) = if is_held || is_move {
@@ -240,9 +250,11 @@ pub(super) fn plan_to_send(job: &JobRecord, meta: &ClusterMetadata) -> Vec<u8> {
     let Some(mut plan) = (on_trial || job.part.is_some()).then(|| Plan::decode(&job.plan).ok()).flatten() else {
         return job.plan.clone();
     };
+
     if on_trial {
         plan.config.insert(plan::ON_TRIAL.into(), "true".into());
     }
+
     for op in &mut plan.operators {
         if let OperatorKind::Source(source) = &mut op.kind
             && let SourceConnector::Bridge(bridge) = &mut source.connector
@@ -264,6 +276,7 @@ fn already(job: &JobRecord, request: &SubmitRequest) -> Option<u32> {
     };
     let as_wide = request.parallelism.is_none_or(|wanted| parallelism == Some(wanted) && overrides.is_empty());
     let models = request.models.iter().map(|(path, model)| (path.clone(), hex::encode(model)));
+
     // Another version of EdgeFlow may split the same SQL across tiers differently.
     let part = match &request.part {
         None => text.part.as_ref().is_none_or(|part| part.version == VERSION),

@@ -83,9 +83,11 @@ impl LeaderCore {
                     job if job.state.has_ended() && job.parts == SitePartsMode::Held => job,
                     _ => self.live(&request.job)?,
                 };
+
                 if !self.config.site.is_empty() && self.caller.name != PARENT {
                     self.check_own(job, "cancel")?;
                 }
+
                 let lost = self.unsent(job, false);
                 let job = job.id.clone();
                 let response = LeaderResponse::CancelJob(CancelJobResponse { job: job.0.clone(), lost: lost.clone() });
@@ -122,6 +124,7 @@ impl LeaderCore {
                     );
                     return Err(Error::new(ErrorCode::NotFound, message));
                 }
+
                 let place = DescribeTarget::Checkpoint(request, job.id.clone());
                 self.out.push(LeaderEffect::Describe { id, place });
                 return Ok(());
@@ -198,6 +201,7 @@ impl LeaderCore {
                 LeaderResponse::Logs { lines, upto: self.workers.log_number, ended }
             }
         };
+
         self.reply(id, Ok(response));
         Ok(())
     }
@@ -227,6 +231,7 @@ impl LeaderCore {
         if states.contains(&job.state) {
             return Ok(job);
         }
+
         let accepted: Vec<&str> = states.iter().map(|state| state.name()).collect();
         let why = if job.reason.is_empty() { String::new() } else { format!(" ({})", job.reason) };
         let message = format!(
@@ -329,6 +334,7 @@ impl LeaderCore {
         if !CLUSTER || self.caller.name == PARENT || submitted.job.is_preview() {
             return Ok(None);
         }
+
         let is_active = |job: &&JobRecord| !job.state.has_ended() && !job.id.is_preview() && job.id != submitted.job;
         let namesakes = || self.meta.jobs.values().filter(is_active).filter(|job| job.name == submitted.name);
         let from = submitted.restore.as_ref().map(|(from, _)| from);
@@ -342,6 +348,7 @@ impl LeaderCore {
             );
             return Err(Error::new(ErrorCode::Conflict, message));
         }
+
         Ok(namesakes().next().map(|JobRecord { id, name, .. }| {
             format!(
                 "job `{id}` is also named `{name}`, and both will run; to change its SQL instead, use --replace {id}"
@@ -377,6 +384,7 @@ impl LeaderCore {
             }
             _ => self.in_state(&request.job, &[JobState::Running], "stop")?,
         };
+
         let job = job.clone();
         if !self.config.site.is_empty() && self.caller.name != PARENT {
             self.check_own(&job, "stop")?;
@@ -384,9 +392,11 @@ impl LeaderCore {
         if request.savepoint.is_some() {
             self.check_runs_here(&job, "take a savepoint of")?;
         }
+
         // A repeated stop request with `--force` stops waiting for all edge sites, even connected ones.
         let alone = request.force && job.stopping.as_ref().is_some_and(|stopping| !stopping.waits);
         let mut lost = String::new();
+
         // A stop with a savepoint does not need the sites to be online, because they retain their unsent rows.
         if request.drain || request.savepoint.is_none() {
             match self.check_sites_are_there(&job) {
@@ -395,17 +405,20 @@ impl LeaderCore {
                 checked => checked?,
             }
         }
+
         let savepoint = request.savepoint.as_ref().map(|_| self.new_id());
         let response = StopJobResponse { job: job.id.0.clone(), savepoint: savepoint.clone().unwrap_or_default() };
         if request.dry_run {
             self.reply(id, Ok(LeaderResponse::StopJob(response)));
             return Ok(());
         }
+
         let stopping =
             StopParameters { drain: request.drain, savepoint: savepoint.clone(), waits: !request.force, alone };
         let place = savepoint.zip(request.savepoint);
         let path = place.map(|(name, directory)| self.savepoint_place(&job, &directory, &name));
         self.note_lost(&job.id, lost, now);
+
         let stop = MetaCommand::Stop { job: job.id, at_ms: now, stopping, path };
         self.propose_and_reply(stop, id, LeaderResponse::StopJob(response));
         Ok(())
@@ -418,6 +431,7 @@ impl LeaderCore {
         if request.parallelism.is_none() && request.operators.is_empty() {
             return Err(Error::invalid("cannot rescale the job: neither a parallelism nor an operator is given"));
         }
+
         // Resolve operator names to ids for the planner.
         let plan = Plan::decode(&job.plan)?;
         let mut operators = BTreeMap::new();
@@ -439,6 +453,7 @@ impl LeaderCore {
                 }
             }
         }
+
         request.operators = operators;
         let (job, cut) = (job.id.clone(), self.same_cut(job));
         self.out.push(LeaderEffect::Replan { id, job, request, cut });
@@ -454,6 +469,7 @@ impl LeaderCore {
                 format!("job `{}` is a preview, which cannot be changed", job.id),
             ));
         }
+
         let waits = job.pending.as_ref().filter(|pending| pending.rescale.is_some());
         let what = match waits {
             Some(pending) => format!(": {}", pending.message),
@@ -514,6 +530,7 @@ impl LeaderCore {
         };
         let mut regions: Vec<u32> =
             new.operators.iter().filter(changed).filter_map(|op| Some(tasks.of(op.id)?.region)).collect();
+
         // Also redeploy the failover regions of operators that exist only in the old plan. For example, a rescale may
         // remove a local pre-aggregation.
         let before = old.tasks();
@@ -521,12 +538,14 @@ impl LeaderCore {
         regions.extend(gone.filter_map(|op| Some(before.of(op.id)?.region)));
         regions.compact_sort();
         regions.dedup();
+
         let rescaled = new.operators.iter().map(|op| Rescaled {
             id: op.id.to_string(),
             name: op.name.clone(),
             old_parallelism: old.operator(op.id).map_or(0, |op| op.parallelism),
             new_parallelism: op.parallelism,
         });
+
         let subtasks = |restarting: bool| -> u32 {
             let here = tasks.tasks.iter().filter(|task| regions.contains(&task.region) == restarting);
             here.map(|task| task.parallelism).sum()
@@ -537,6 +556,7 @@ impl LeaderCore {
             restarting: subtasks(true),
             untouched: subtasks(false),
         };
+
         if regions.is_empty() || dry_run {
             if !regions.is_empty() {
                 self.check_fits(job_id, &tasks, &regions).map_err(|reason| Error::new(ErrorCode::Conflict, reason))?;
@@ -544,12 +564,15 @@ impl LeaderCore {
             self.reply(id, Ok(LeaderResponse::RescaleJob(response)));
             return Ok(());
         }
+
         if let Some(run) = self.runs.get_mut(job_id).filter(|_| CLUSTER) {
             run.sharing.want_slots(super::pools::slots_of(&tasks), now);
         }
+
         self.check_fits(job_id, &tasks, &regions).map_err(|reason| {
             Error::new(ErrorCode::Conflict, format!("the rescaled job would not fit on the workers: {reason}"))
         })?;
+
         let widest = |plan: &Plan| plan.operators.iter().map(|op| op.parallelism).max().unwrap_or(0);
         let message = format!("rescaled from parallelism {} to {}", widest(&old), widest(&new));
         let pending = PendingJobChange { regions, rescale: Some(change), message };
@@ -569,18 +592,21 @@ impl LeaderCore {
         if !worker.is_empty() {
             self.worker(worker)?;
         }
+
         let of = |line: &&(u64, WorkerId, ef_proto::rpc::LogLine)| {
             line.0 > after
                 // Lines without a job id may mention any job, so the caller needs access to all jobs.
                 && line.2.job.as_ref().map_or(self.caller.jobs.is_empty(), |of| *of == job.id.0)
                 && (worker.is_empty() || line.1.0 == worker)
         };
+
         let lines = self.workers.logs.iter().rev().filter(of).take(most).map(|(_, worker, line)| LogLine {
             at_ms: line.at_ms.max(0) as u64,
             worker: worker.0.clone(),
             level: line.level.clone(),
             message: line.message.clone(),
         });
+
         let mut lines: Vec<LogLine> = lines.collect();
         lines.reverse();
         Ok(lines)

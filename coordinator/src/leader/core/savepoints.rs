@@ -42,6 +42,7 @@ impl LeaderCore {
         self.check_runs_here(&job, "take a savepoint of")?;
         let name = self.new_id();
         let path = self.savepoint_place(&job, &request.directory, &name);
+
         let shown = ef_proto::wire::generated::control::Savepoint {
             id: if request.dry_run { String::new() } else { name.clone() },
             job: job.id.0.clone(),
@@ -51,10 +52,12 @@ impl LeaderCore {
             created_at_ms: now,
             ..Default::default()
         };
+
         if request.dry_run {
             self.reply(id, Ok(LeaderResponse::Savepoint(shown)));
             return Ok(());
         }
+
         let command = MetaCommand::CreateSavepoint { id: name, job: job.id, path, at_ms: now };
         self.propose_and_reply(command, id, LeaderResponse::Savepoint(shown));
         Ok(())
@@ -96,6 +99,7 @@ impl LeaderCore {
             }
             Err(error) => return Err(error),
         };
+
         if request.dry_run {
             self.reply(id, Ok(LeaderResponse::Savepoint(shown)));
         } else if self.supports(2) && !name.is_empty() {
@@ -118,6 +122,7 @@ impl LeaderCore {
             .filter(|savepoint| savepoint.state == SavepointState::InProgress)
             .map(|savepoint| (savepoint.id.clone(), savepoint.job.clone(), savepoint.epoch.is_some()))
             .collect();
+
         for (id, job, has_epoch) in unfinished {
             if has_epoch {
                 self.copy_savepoint(&id);
@@ -165,6 +170,7 @@ impl LeaderCore {
         let meta = job.as_ref().and_then(|job| self.meta.jobs.get(job));
         let stopped = meta.filter(|meta| meta.stopping.is_some() || meta.state.has_ended()).map(|meta| meta.id.clone());
         let first_ms = self.failed_copies.remove(&id).map_or(now, |failed| failed.first_ms);
+
         match (result, stopped) {
             (Ok(bytes), _) => self.propose(MetaCommand::SavepointDone { id, at_ms: now, bytes }),
             (Err(error), None) => self.propose(MetaCommand::SavepointFailed { id, at_ms: now, reason: error.message }),
@@ -182,6 +188,7 @@ impl LeaderCore {
                 })
             }
         };
+
         // The copied checkpoint may now be deleted if it is no longer retained.
         if let Some(job) = job {
             self.sweep_soon(&job);
@@ -192,6 +199,7 @@ impl LeaderCore {
         let Some(found) = self.meta.savepoints.get(&savepoint) else {
             return self.reply(id, result.map(|()| LeaderResponse::Savepoint(Default::default())));
         };
+
         match result {
             Ok(()) => {
                 let mut shown = super::view::savepoint(found);

@@ -31,12 +31,14 @@ impl LeaderCore {
             .filter(|(_, job)| !job.is_held())
             .map(|(priority, job)| (priority, job.submitted_at_ms, job.id.clone()))
             .collect();
+
         jobs.compact_sort();
         let mut views: Option<Vec<WorkerView>> = None;
         for (_, _, job) in jobs {
             if !self.may_deploy(&job, now) || !self.has_models(&job, now) || (CLUSTER && self.yields_slots(&job, now)) {
                 continue;
             }
+
             let all = views.get_or_insert_with(|| self.worker_views(None));
             let mut restricted = if CLUSTER { self.restricted_views(&job, all, now) } else { None };
             match self.place_job(&job, restricted.as_mut().unwrap_or(all), now) {
@@ -92,15 +94,18 @@ impl LeaderCore {
         let (Some(run), Some(job)) = (self.runs.get_mut(id), self.meta.jobs.get(id)) else {
             return Err(PlacementError("the job no longer exists".into()));
         };
+
         let mut taken = views.to_vec();
         let mut regions = BTreeMap::new();
         let mut slots: BTreeMap<WorkerId, u32> = BTreeMap::new();
         let restore = job.newest().map(|record| record.epoch);
+
         // Choose a deployment attempt number (incarnation) above any that workers report. Workers ignore lower ones,
         // and a coordinator restored from a backup may not know the latest.
         let held = self.workers.known.values().flat_map(|worker| &worker.hello.deployments);
         let held = held.filter(|held| held.deployment.job == *id).map(|held| held.deployment.incarnation).max();
         let mut incarnation = job.incarnation.max(held.unwrap_or_default());
+
         for (number, region) in (0..).zip(&run.regions) {
             if !matches!(region.phase, RegionPhase::Waiting { .. }) {
                 continue;
@@ -114,6 +119,7 @@ impl LeaderCore {
             }
             regions.insert(number, DeployedRegion { incarnation, tasks: placed.tasks, slots: placed.slots, restore });
         }
+
         views.clone_from_slice(&taken);
         run.deploying = Some(slots);
         Ok(MetaCommand::Deploy { job: id.clone(), at_ms: now, regions, restore })
@@ -140,9 +146,11 @@ impl LeaderCore {
         if run.change == ChangePhase::PublishesAfterRestart {
             run.change = ChangePhase::None; // stop waiting: a restarted sink commits its pending rows
         }
+
         run.reported_reason.clear();
         run.planned.clear();
         (run.prefetched, run.postponements, run.sharing.preempted) = (None, 0, None);
+
         // Give the workers a deadline to connect, because one may have been lost while the placement was being committed.
         let by_ms = now + self.config.heartbeat_timeout_ms;
         for (number, deployed) in &regions {
@@ -150,6 +158,7 @@ impl LeaderCore {
                 *region = RegionExecution::deployed(job, *number, deployed, by_ms);
             }
         }
+
         for (number, deployed) in regions {
             for worker in deployed.slots.keys() {
                 self.send_deploy(job, number, worker);
@@ -165,6 +174,7 @@ impl LeaderCore {
         let registry = self.runs.get(job).map(|run| self.registry(meta, run)).unwrap_or_default();
         let Some(run) = self.runs.get_mut(job) else { return };
         let Some(known) = self.workers.known.get(worker).filter(|known| known.session.is_some()) else { return };
+
         let restore = match deployed.restore {
             None => None,
             Some(epoch) => match &run.manifest {
@@ -173,6 +183,7 @@ impl LeaderCore {
                 _ => return,
             },
         };
+
         let address = |id: &WorkerId| {
             let address = self.workers.known.get(id).map(|known| known.hello.data_address.clone());
             (id.clone(), address.unwrap_or_default())
@@ -186,6 +197,7 @@ impl LeaderCore {
         let stop = stop.map(|order| matches!(order, rpc::AgentCommand::Stop { drain: true }));
         let plan = replace::plan_to_send(meta, &self.meta);
         let state = meta.state_root.clone();
+
         let deploy = rpc::DeployRequest {
             plan,
             placement,
@@ -196,6 +208,7 @@ impl LeaderCore {
             registry,
             models: meta.scoring.current.clone(),
         };
+
         let boot = Some(known.hello.boot);
         let Some(region) = run.regions.get_mut(number as usize) else { return };
         region.workers.insert(worker.clone(), WorkerDeployState { boot, running: false });

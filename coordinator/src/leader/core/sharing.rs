@@ -166,12 +166,14 @@ impl LeaderCore {
         if victims.is_empty() || !self.fits_without(job, (&run.tasks, &waiting), &victims) {
             return;
         }
+
         for spared in victims.clone() {
             let rest: Vec<&JobRecord> = victims.iter().copied().filter(|victim| victim.id != spared.id).collect();
             if self.fits_without(job, (&run.tasks, &waiting), &rest) {
                 victims = rest;
             }
         }
+
         let moves: Vec<(JobId, Vec<u32>)> =
             victims.iter().map(|it| (it.id.clone(), it.regions.keys().copied().collect())).collect();
         for (victim, regions) in moves {

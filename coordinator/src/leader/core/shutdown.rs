@@ -34,6 +34,7 @@ impl LeaderCore {
             let Some(shutdown) = self.workers.known.get_mut(&worker).and_then(|known| known.shutdown.as_mut()) else {
                 continue;
             };
+
             let mut moves: BTreeMap<JobId, Vec<u32>> = BTreeMap::new();
             for (job, region) in regions {
                 let incarnation = self.meta.jobs[&job].regions[&region].incarnation;
@@ -41,6 +42,7 @@ impl LeaderCore {
                     moves.entry(job).or_default().push(region);
                 }
             }
+
             for (job, regions) in moves {
                 let reason = format!("worker `{worker}` is shutting down");
                 self.propose(MetaCommand::Move { job, at_ms: now, regions, reason });

@@ -28,11 +28,13 @@ impl LeaderCore {
             let tiers: Vec<&str> = Tier::ALL.into_iter().filter(|tier| *tier < here).map(Tier::name).collect();
             return refused(format!("tier {:?} is not known; {} are accepted", hello.tier, tiers.join(", ")));
         };
+
         if tier >= here {
             return refused(format!(
                 "the site is in tier {tier}, and its parent in tier {here}; the parent's tier must be higher"
             ));
         }
+
         let own = &self.config.site;
         if !own.is_empty() && !name.strip_prefix(own.as_str()).is_some_and(|rest| rest.starts_with('/')) {
             return refused(format!("the site's parent is site `{own}`, so the site's name must begin with `{own}/`"));
@@ -40,6 +42,7 @@ impl LeaderCore {
         if hello.labels.len() > LABELS_MAX {
             return refused(format!("the site has {} labels; at most {LABELS_MAX} are accepted", hello.labels.len()));
         }
+
         let texts = hello.labels.iter().flat_map(|(key, value)| [key, value]).chain([&hello.version]);
         if let Some(long) = texts.into_iter().find(|text| text.chars().count() > TEXT_CHARS_MAX) {
             let shown: String = long.chars().take(TEXT_CHARS_MAX).collect();
@@ -47,6 +50,7 @@ impl LeaderCore {
                 "the site's version or a label is longer than {TEXT_CHARS_MAX} characters: {shown:?}…"
             ));
         }
+
         match self.meta.access.members.get(&member_id(MemberRole::Site, name)) {
             Some(member) if member.revoked => {
                 Err(Error::new(ErrorCode::Denied, format!("site `{name}` has been revoked")))

@@ -111,6 +111,7 @@ impl LeaderCore {
                 return Err(Error::new(ErrorCode::Internal, format!("the request {other:?} is not about sites")));
             }
         };
+
         self.reply(id, Ok(response));
         Ok(())
     }
@@ -121,6 +122,7 @@ impl LeaderCore {
         let jobs = jobs.clone().chain(jobs.filter(|job| job.offered().is_some()));
         let names = jobs.filter_map(|job| Some((&job.part.as_ref()?.job.0, &job.name)));
         let names: BTreeMap<&String, &String> = names.collect();
+
         let show = |(name, remembered): (&String, &meta::SiteRecord)| {
             let known = self.sites.known.get(name);
             let site = known.map_or(remembered, |known| &known.site);
@@ -131,11 +133,13 @@ impl LeaderCore {
                 let revision = if hold { 0 } else { revision };
                 jobs.entry(job.clone()).or_insert_with(|| SiteJob { job, ..SiteJob::default() }).wanted = revision;
             }
+
             let named = jobs.into_values().map(|job| SiteJob {
                 name: names.get(&job.job).map_or_else(|| job.name.clone(), |name| name.to_string()),
                 ..job
             });
             let is_cloned = |known: &KnownSite| known.refused_ms.is_some_and(|refused_ms| now < refused_ms + CLONE_MS);
+
             Site {
                 name: name.clone(),
                 state: match known {
@@ -162,6 +166,7 @@ impl LeaderCore {
                 clock_offset_ms: known.and_then(|known| known.state.as_ref()).map_or(0, |state| state.clock_offset_ms),
             }
         };
+
         let deleted = self.meta.all_deleted_sites().into_iter().cloned().collect();
         let with_descendants = |site: Site| {
             let descendants = self.descendants(&site);
@@ -183,6 +188,7 @@ impl LeaderCore {
             let message = format!("site `{name}` is a child of site `{}`: delete it there", site.parent);
             return Err(Error::new(ErrorCode::NotFound, message));
         }
+
         if site.state != "AWAY" {
             let message = format!(
                 "site `{name}` is connected; stop EdgeFlow there first. If you cannot reach the site and it \
@@ -190,6 +196,7 @@ impl LeaderCore {
             );
             return Err(Error::new(ErrorCode::Conflict, message));
         }
+
         let response = LeaderResponse::Site(Box::new(site));
         if dry_run {
             self.reply(id, Ok(response))

@@ -38,6 +38,7 @@ impl LeaderCore {
         let sites = self.reasons_at_sites(job, now);
         let mut holding = self.reasons_without_stream(id, now);
         holding.extend(sites.clone());
+
         let away = self.all_sites_offline(job, now);
         let unsent = self.sites_hold_rows(job, now);
         let Some(run) = self.runs.get_mut(id) else { return };
@@ -48,10 +49,12 @@ impl LeaderCore {
             let failure = (!job.cause.is_empty()).then(|| failure(&job.cause, job.failure_kind()));
             return run.watch.away(failure, now);
         }
+
         let mut clocks = std::mem::take(&mut run.clocks);
         let loads: Vec<&SubtaskLoad> = run.loads.values().filter(|load| run.counts(load)).collect();
         clocks.look(&run.plan, &loads, now);
         let interval_ms = run.config.interval_ms.unwrap_or_default();
+
         // A job continues without a camera, so that must not hide anything that stalls it.
         let mut met = obstacle(&run.plan, &loads, now);
         let camera = met.take_if(|reason| reason.kind == StallKind::Camera);
@@ -59,6 +62,7 @@ impl LeaderCore {
             run.last_blocked_ms = now;
             clocks.rest(now);
         }
+
         let here = || met.or_else(|| checkpoints(run, job, now));
         let found = match job.state {
             JobState::Running => here()
@@ -70,6 +74,7 @@ impl LeaderCore {
             // Ignore event time: the sources of a stopping job read no more rows.
             _ => here().or(unsent),
         };
+
         run.clocks = clocks;
         let Some(message) = run.watch.step(found, now) else { return };
         // An earlier leader may have recorded this event already.
@@ -117,11 +122,13 @@ impl LeaderCore {
         if self.sites_may_dial() || run.plan.operators.iter().any(reads_here) {
             return None;
         }
+
         let sites = self.parts_at_sites(job);
         let (first, _) = sites.first()?;
         if !sites.iter().all(|(name, _)| self.is_offline(name)) {
             return None;
         }
+
         let seen_ms = sites.iter().map(|(name, _)| self.seen_ms(name)).max()?;
         let since = (now.abs_diff(seen_ms) >= AGAIN_MS).then(|| since(seen_ms))?;
         let text = match sites.len() {
@@ -175,6 +182,7 @@ fn takes_long(run: &JobExecution, job: &JobRecord, now: u64) -> Option<StallReas
     if now.saturating_sub(run.last_blocked_ms.max(*triggered_at_ms)) < SLOW_MS.max(3 * usual_ms) {
         return None;
     }
+
     let missing: BTreeSet<OperatorId> = run.machine.missing().iter().map(|subtask| subtask.operator).compact_collect();
     let names = missing.iter().filter_map(|id| run.plan.operator(*id)).map(|op| format!("`{}`", op.name));
     let shown: Vec<String> = names.take(NAMES_MAX).collect();
@@ -186,6 +194,7 @@ fn takes_long(run: &JobExecution, job: &JobRecord, now: u64) -> Option<StallReas
         }
         CheckpointPhase::Collects => shown.join(", "),
     };
+
     let text = format!("checkpoint {epoch} waits for {waits_for} since {}", since(*triggered_at_ms));
     let cause =
         if matches!(phase, CheckpointPhase::Collects) { ErrorKind::Backpressure } else { ErrorKind::StateStore };

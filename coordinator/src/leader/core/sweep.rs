@@ -70,6 +70,7 @@ impl LeaderCore {
             Ok(deleted) => ended && *deleted > 0,
             Err(_) => true,
         };
+
         match self.runs.get_mut(&job) {
             Some(run) => {
                 run.sweep.in_progress = false;

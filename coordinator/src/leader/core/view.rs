@@ -155,6 +155,7 @@ impl LeaderCore {
         let (sites, sites_running) = self.sites_of(job);
         let (losses, kept_losses) = self.losses_of(job, run);
         let (reason, waits) = self.reason(job, run);
+
         Job {
             id: job.id.0.clone(),
             name: job.name.clone(),
@@ -200,6 +201,7 @@ impl LeaderCore {
             in_flight: run.is_some_and(|run| run.machine.in_flight().is_some()).into(),
         };
         let events = job.events.iter().rev().take(RECENT).rev().map(event).collect();
+
         Ok(JobDescription {
             job: Some(self.show_job(job)),
             plan: plan::text(&plan),
@@ -246,6 +248,7 @@ impl LeaderCore {
         let loads = || run.into_iter().flat_map(|run| run.loads_of(Some(op.id)));
         let runtimes: std::collections::BTreeSet<&String> =
             loads().map(|load| &load.runtime).filter(|it| !it.is_empty()).collect();
+
         OperatorStatus {
             runtimes: runtimes.into_iter().cloned().collect(),
             id: op.id.to_string(),
@@ -280,6 +283,7 @@ impl LeaderCore {
             path: job.checkpoint_path(record.epoch),
             reason: String::new(),
         };
+
         let mut shown: BTreeMap<u64, Checkpoint> =
             job.checkpoints.iter().map(|record| (record.epoch.0, retained(record))).collect();
         for view in self.runs.get(&job.id).into_iter().flat_map(|run| &run.history) {
@@ -316,6 +320,7 @@ impl LeaderCore {
         let Some(worker) = self.workers.known.get(id) else {
             return Worker { id: id.0.clone(), state: "LOST".into(), cordoned, ..Worker::default() };
         };
+
         let hello = &worker.hello;
         Worker {
             id: id.0.clone(),
@@ -376,6 +381,7 @@ fn show_checkpoint(view: &CheckpointView) -> Checkpoint {
         Some(Ok(())) => ("COMPLETED", String::new()),
         Some(Err(reason)) => ("FAILED", reason.clone()),
     };
+
     Checkpoint {
         epoch: view.epoch.0,
         state: state.into(),

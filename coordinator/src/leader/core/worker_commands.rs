@@ -22,6 +22,7 @@ impl LeaderCore {
                 deployment.flat_map(|id| region.workers.keys().map(|worker| (worker.clone(), id.clone())))
             })
             .collect();
+
         let replaced = if self.config.skip_fence { self.replaced(job) } else { Vec::new() };
         for (worker, deployment) in to.into_iter().chain(replaced) {
             self.send(&worker, CoordinatorMessageBody::Command { deployment, command: command.clone() });

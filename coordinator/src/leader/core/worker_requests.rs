@@ -49,11 +49,13 @@ impl LeaderCore {
         for (job, region) in self.regions_on(&worker) {
             moves.entry(job).or_default().push(region);
         }
+
         for (job, regions) in &moves {
             let Some(run) = self.runs.get(job) else { continue };
             let mut views = self.worker_views(Some((job, regions)));
             views.retain(|view| view.id != worker);
             self.exclude_workers(job, &mut views, |run| run.scheduling.is_isolated);
+
             for region in regions {
                 let tasks: Vec<_> = run.tasks.in_region(*region).collect();
                 if let Err(crate::scheduler::PlacementError(reason)) =
@@ -64,6 +66,7 @@ impl LeaderCore {
                 }
             }
         }
+
         let mut shown = self.show_worker(&worker);
         shown.cordoned = true;
         let jobs = moves.keys().map(|job| job.0.clone()).collect();
@@ -72,6 +75,7 @@ impl LeaderCore {
             self.reply(id, Ok(response));
             return Ok(());
         }
+
         self.propose_and_reply(MetaCommand::Cordon { worker: worker.clone(), cordoned: true }, id, response);
         for (job, regions) in moves {
             let reason = format!("worker `{worker}` is drained");
@@ -89,15 +93,18 @@ impl LeaderCore {
             let message = format!("worker `{worker}` is not lost; stop it, and wait for its heartbeat to time out");
             return Err(Error::new(ErrorCode::Conflict, message));
         }
+
         let response = LeaderResponse::Worker(self.show_worker(&worker));
         if request.dry_run {
             self.reply(id, Ok(response));
             return Ok(());
         }
+
         self.workers.known.remove(&worker);
         if let Some(member) = self.meta.access.members.get(&member_id(MemberRole::Worker, &worker.0)).cloned() {
             self.propose(MetaCommand::Access(Box::new(AccessChange::RevokeMember(member))));
         }
+
         self.propose_and_reply(MetaCommand::Cordon { worker, cordoned: false }, id, response);
         Ok(())
     }

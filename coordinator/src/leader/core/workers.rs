@@ -84,6 +84,7 @@ impl WorkerRegistry {
             job: None,
             message: format!("{lost} log lines were dropped because they did not fit into the worker's buffer"),
         });
+
         for line in lines.into_iter().chain(gap) {
             self.log_number += 1;
             if self.logs.len() == LOG_LINES_MAX {
@@ -108,9 +109,11 @@ impl LeaderCore {
                 }
             }
         }
+
         for (worker, slots) in self.runs.values().filter_map(|run| run.deploying.as_ref()).flatten() {
             *taken.entry(worker).or_default() += slots;
         }
+
         let there = self.workers.known.iter().filter(|(_, worker)| worker.session.is_some());
         let view = |(id, worker): (&WorkerId, &RegisteredWorker)| WorkerView {
             id: id.clone(),
@@ -136,6 +139,7 @@ impl LeaderCore {
         if let Err(error) = self.check_member(&hello) {
             return self.reject_worker(id, session, term, error);
         }
+
         if hello.term > term {
             // The worker has seen a higher leader term, so this coordinator was restored from a backup. Raise the term
             // above the worker's, which accepts it on reconnecting.
@@ -143,6 +147,7 @@ impl LeaderCore {
             self.out.push(LeaderEffect::Close { session });
             return;
         }
+
         if let Some(worker) = self.workers.known.get_mut(&id)
             && let Some(old) = worker.session
         {
@@ -157,10 +162,12 @@ impl LeaderCore {
             // The same worker process has opened a new control stream, so close its old one.
             self.out.push(LeaderEffect::Close { session: old });
         }
+
         let held = hello.deployments.clone();
         let boot = hello.boot;
         let load = WorkerLoad::default();
         let rows_in_per_second = 0;
+
         let worker = RegisteredWorker {
             hello,
             session: Some(session),
@@ -171,6 +178,7 @@ impl LeaderCore {
             loaded_ms: now,
             rows_in_per_second,
         };
+
         self.workers.known.insert(id.clone(), worker);
         self.welcome(&id);
         self.cancel_unwanted(&id, &held);
@@ -227,6 +235,7 @@ impl LeaderCore {
         if known.session != Some(session) {
             return; // the report is from an old stream of a worker that has reconnected
         }
+
         known.seen_ms = now;
         match report {
             // The Hello was already handled when the stream opened.
@@ -250,6 +259,7 @@ impl LeaderCore {
             |load: &WorkerLoad| load.subtasks.iter().filter(is_source).map(|s| s.counts[Counter::RowsIn]).sum::<u64>();
         let elapsed = now.saturating_sub(known.loaded_ms).max(1);
         known.rows_in_per_second = rows(&load).saturating_sub(rows(&known.load)) * 1000 / elapsed;
+
         let jobs = self.runs.len();
         for subtask in &mut load.subtasks {
             if let Some(run) = self.runs.get_mut(&subtask.deployment.job)
@@ -315,6 +325,7 @@ impl LeaderCore {
         let current = region.is_some_and(|region| {
             region.deployment.as_ref() == Some(deployment) && region.workers.contains_key(worker)
         });
+
         // Cancel the tasks of a superseded execution attempt, unless they have stopped already. A worker keeps failed
         // tasks until they are cancelled, and may have missed that command.
         let leaving = matches!(event, DeploymentReport::Stopped | DeploymentReport::Failed { .. });
@@ -378,6 +389,7 @@ impl LeaderCore {
             _ if error.message.contains(name) => format!("on worker `{worker}`: {text}"),
             _ => format!("{name} on worker `{worker}`: {text}"),
         };
+
         let kind = match error.kind {
             // A worker of release 0.1.0 sends no error kind, so derive it from the message.
             None => FailureDetail::from_legacy_message(&message).kind,
@@ -386,6 +398,7 @@ impl LeaderCore {
             }
             Some(kind) => kind,
         };
+
         let error = text.strip_prefix(&format!("in {name}: ")).unwrap_or(&text).to_string();
         let worker = if self.config.alone { String::new() } else { worker.to_string() };
         JobFailure { message, detail: FailureDetail { kind, worker, operator: name.into(), error } }

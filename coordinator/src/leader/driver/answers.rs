@@ -31,6 +31,7 @@ pub fn load(answer: &StoredAnswer) -> Option<LeaderResponse> {
     fn decoded<M: Message + Default>(answer: &StoredAnswer) -> Option<M> {
         M::decode(&answer.body[..]).ok()
     }
+
     Some(match answer.kind.as_str() {
         "submit" => LeaderResponse::Submit(decoded(answer)?),
         "stop" => LeaderResponse::StopJob(decoded(answer)?),

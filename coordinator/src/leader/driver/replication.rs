@@ -68,6 +68,7 @@ impl LeaderLoop {
                 view.group = Arc::new(meta.group.clone());
             }
         });
+
         if let (Some(term), Some(log), true) = (self.term, self.log.replicated(), is_new) {
             let [voters, learners] =
                 [CoordinatorRole::Voter, CoordinatorRole::Learner].map(|role| meta.group.nodes(role));
@@ -88,6 +89,7 @@ impl LeaderLoop {
         let (Some(term), Some(log)) = (self.term, log) else {
             return std::mem::take(&mut waiting.later).into_iter().for_each(|request| self.serve(request));
         };
+
         let waited_ms = now.saturating_sub(waiting.asked_ms);
         if waiting.asked.is_some() && waited_ms > CONFIRM_TIMEOUT_MS {
             tracing::warn!("the replicated log has not confirmed this coordinator's leadership for {waited_ms} ms");
@@ -112,10 +114,12 @@ impl LeaderLoop {
         let LeaderEvent::Request { id, request } = &event else { return self.step(event) };
         let id = *id;
         let key = self.replies.get(&id).map(|call| call.caller.idempotency_key.clone()).unwrap_or_default();
+
         // One call may make several requests, such as a lookup before its change.
         if key.is_empty() || self.term.is_none() || !is_change(request) {
             return self.step(event);
         }
+
         let is_twin = |(other, call): (&_, &super::PendingCall)| *other < id && call.caller.idempotency_key == key;
         let result = match self.core.meta().answers.get(&key).and_then(answers::load) {
             Some(response) => Ok(response),
@@ -134,6 +138,7 @@ impl LeaderLoop {
         if self.term.take().is_none() {
             return;
         }
+
         tracing::info!("this coordinator is no longer the leader");
         self.unproposed.clear();
         self.step(LeaderEvent::Follower);

@@ -55,6 +55,7 @@ impl RaftDatabase {
             Error::new(ErrorCode::Unavailable, format!("cannot use the raft log in `{}`: {e}", directory.display()))
         };
         ef_store::create_directory(directory).map_err(|e| failed(&e))?;
+
         let lock = FileLock::take_at_start(&directory.join("lock")).map_err(|e| failed(&e))?;
         let lock = lock.ok_or_else(|| {
             let message = format!(
@@ -63,10 +64,12 @@ impl RaftDatabase {
             );
             Error::new(ErrorCode::Conflict, message)
         })?;
+
         let log = directory.join("log");
         if !log.try_exists().map_err(|e| failed(&e))? {
             create(directory, &log, first).map_err(|e| failed(&e))?;
         }
+
         let db = match open_db(&log, DBRecoveryMode::TolerateCorruptedTailRecords, false) {
             Err(e) if e.kind() == ErrorKind::Corruption && is_whole_as_synced(&log) => {
                 tracing::warn!("the raft log in `{}` ends in writes that were never synced: {e}", directory.display());
@@ -74,6 +77,7 @@ impl RaftDatabase {
             }
             opened => opened,
         };
+
         let db = db.map_err(|e| match e.kind() {
             ErrorKind::IOError if !e.to_string().contains("No such file") => failed(&e),
             _ => damaged(directory, &e),
@@ -82,6 +86,7 @@ impl RaftDatabase {
         let note = note.map_err(|e| failed(&e))?;
         let mut synced = WriteOptions::default();
         synced.set_sync(true);
+
         let unsynced = WriteOptions::default();
         let disk = RaftDatabase { db, note, directory: directory.to_path_buf(), synced, unsynced, _lock: lock };
         disk.note_synced();
@@ -184,10 +189,12 @@ fn create(directory: &Path, log: &Path, first: &[(&[u8], Vec<u8>)]) -> Result<()
         // Remove the temporary database left by a crash during an earlier attempt to create the log.
         std::fs::remove_dir_all(&aside)?;
     }
+
     let db = open_db(&aside, DBRecoveryMode::TolerateCorruptedTailRecords, true)?;
     let mut batch = WriteBatch::default();
     let meta = db.cf_handle(META).expect("opened by name");
     first.iter().for_each(|(key, value)| batch.put_cf(meta, key, value));
+
     let mut synced = WriteOptions::default();
     synced.set_sync(true);
     db.write_opt(batch, &synced)?;

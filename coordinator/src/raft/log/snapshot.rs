@@ -44,6 +44,7 @@ fn parse(mut payload: &[u8]) -> Option<Snapshot> {
     if auto_leave > 1 {
         return None;
     }
+
     let auto_leave = auto_leave == 1;
     let conf_state = Some(ConfState { voters, learners, voters_outgoing, learners_next, auto_leave });
     Some(Snapshot { data: data.to_vec(), metadata: Some(SnapshotMetadata { conf_state, index, term }) })

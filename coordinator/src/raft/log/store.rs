@@ -87,14 +87,17 @@ impl RaftStorage {
                 (snapshot::KEY, snapshot::encode(start, &first.data)),
             ],
         )?;
+
         let found = format::decode(&disk.read(format::KEY)?).map_err(|e| disk.locate(e))?;
         if found != id {
             return Err(disk.locate(Error::invalid(format!("the log belongs to node {found}, not to node {id}"))));
         }
+
         let hard_state = hard_state::decode(&disk.read(hard_state::KEY)?).map_err(|e| disk.locate(e))?;
         let snapshot = snapshot::decode(&disk.read(snapshot::KEY)?).map_err(|e| disk.locate(e))?;
         let metadata = snapshot.metadata.expect("decoded with it");
         let terms = check_entries(&disk, &metadata, hard_state.term)?;
+
         if !(terms.start()..=terms.last()).contains(&hard_state.commit) {
             let start = terms.start();
             let last = terms.last();
@@ -103,6 +106,7 @@ impl RaftStorage {
                 disk.damaged(format!("entry {commit} is committed, but the log spans only indexes {start} to {last}"))
             );
         }
+
         let members = metadata.conf_state.unwrap_or_default();
         Ok(RaftStorage { id, disk, hard_state, members, later_members: BTreeMap::new(), terms, counters })
     }
@@ -122,6 +126,7 @@ impl RaftLogStorage for RaftStorage {
         let mut terms = self.terms.clone();
         let mut hard_state = change.hard_state.unwrap_or(&self.hard_state).clone();
         let mut members = None;
+
         if let Some(Snapshot { data, metadata }) = change.snapshot {
             let metadata = metadata.as_ref().expect("a snapshot that is not empty has an index");
             batch.put_cf(self.disk.meta(), snapshot::KEY, snapshot::encode(metadata, data));
@@ -130,13 +135,16 @@ impl RaftLogStorage for RaftStorage {
             hard_state.commit = hard_state.commit.max(metadata.index);
             members = metadata.conf_state.clone();
         }
+
         if let Some(first) = change.entries.first() {
             self.delete_entries(&mut batch, first.index, terms.last());
         }
+
         for entry in change.entries {
             batch.put_cf(self.disk.log(), entry::key(entry.index), entry::encode(entry));
             terms.append(entry.index, entry.term);
         }
+
         if change.entries.iter().any(|entry| entry.get_entry_type() != EntryType::EntryNormal) {
             batch.put_cf(self.disk.meta(), format::KEY, format::encode(format::GROUP, self.id));
         }
@@ -146,6 +154,7 @@ impl RaftLogStorage for RaftStorage {
         if batch.is_empty() {
             return Ok(());
         }
+
         self.write(batch, sync)?;
         (self.terms, self.hard_state) = (terms, hard_state);
         if let Some(members) = members {
@@ -174,10 +183,12 @@ impl RaftLogStorage for RaftStorage {
             tracing::debug!(index, start, "ignoring a snapshot that is not newer than the stored one");
             return Ok(());
         }
+
         assert!(
             index <= commit,
             "cannot store a raft snapshot as of index {index}: only entries up to {commit} are committed"
         );
+
         let term = self.terms.get(index).expect("committed entries are in the log");
         let members =
             self.later_members.range(..=index).next_back().map_or(&self.members, |(_, members)| members).clone();
@@ -227,6 +238,7 @@ impl RaftStorage {
             next += 1;
             Ok(true)
         })?;
+
         if entries.is_empty() && low < high {
             return Err(self.disk.damaged(format!("entry {low} is missing")));
         }
@@ -244,6 +256,7 @@ fn check_entries(disk: &RaftDatabase, snapshot: &SnapshotMetadata, own_term: u64
         if entry.index != expected {
             return Err(disk.damaged(format!("found entry {} where entry {expected} was expected", entry.index)));
         }
+
         if entry.term < term || entry.term > own_term {
             let index = entry.index;
             let found = entry.term;
@@ -251,6 +264,7 @@ fn check_entries(disk: &RaftDatabase, snapshot: &SnapshotMetadata, own_term: u64
                 "entry {index} has term {found}, which is outside the valid range of {term} to {own_term}"
             )));
         }
+
         term = entry.term;
         terms.append(entry.index, term);
         Ok(true)

@@ -39,6 +39,7 @@ pub fn of(rollout: &Rollout, champion: u32, guard: &str, evidence: RolloutEviden
     let mut strata = Vec::new();
     let mut across_sites = BTreeMap::<i64, Stratum>::new();
     let mut found = VersionComparison::default();
+
     for tallies in evidence.by_site {
         let periods = of_site(versions.map(|version| tally_during(rollout, version, guard, tallies)), bits);
         let runs_both = periods.values().filter(|stratum| has_both(stratum)).count() >= SHARED_PERIODS_MIN;
@@ -54,6 +55,7 @@ pub fn of(rollout: &Rollout, champion: u32, guard: &str, evidence: RolloutEviden
             }
         }
     }
+
     // Sites that run one version each may count at different moments, so the champion's next rows are a match too.
     let mut waiting = BadRowRate::default();
     for [new, old] in across_sites.into_values() {
@@ -62,6 +64,7 @@ pub fn of(rollout: &Rollout, champion: u32, guard: &str, evidence: RolloutEviden
             strata.push([std::mem::take(&mut waiting), old]);
         }
     }
+
     found.unmatched = found.unmatched.plus(waiting);
     [found.candidate, found.champion] = [0, 1].map(|version| weighted(&strata, version));
     Some(found)
@@ -97,9 +100,11 @@ fn weighted(strata: &[Stratum], version: usize) -> BadRowRate {
         shares += weight * stratum[version].share();
         variances += weight * weight / stratum[version].rows as f64;
     }
+
     if strata.is_empty() {
         return BadRowRate::default();
     }
+
     let rows = (weights * weights / variances).round();
     BadRowRate { rows: rows as u64, bad: (rows * shares / weights).round() as u64 }
 }

@@ -26,6 +26,7 @@ pub fn plan(options: &BTreeMap<String, String>) -> Result<RolloutPlan, String> {
     if let Some((name, _)) = options.iter().find(|(_, text)| text.len() > TEXT_BYTES_MAX) {
         return Err(format!("`{name}` of the rollout is longer than {TEXT_BYTES_MAX} bytes"));
     }
+
     let text = |name: &str, default: &'static str| options.get(name).map_or(default, |text| text.trim());
     let wrong =
         |name: &str, accepted: &str| format!("`{name}` of the rollout is `{}`; accepted: {accepted}", text(name, ""));
@@ -35,6 +36,7 @@ pub fn plan(options: &BTreeMap<String, String>) -> Result<RolloutPlan, String> {
         "shadow" if !options.contains_key("steps") => ("shadow", true),
         _ => return Err(wrong("mode", "canary, ab, or shadow without steps")),
     };
+
     let step = |step: &str| if step.trim() == "shadow" { Some(0) } else { share(step) };
     let steps: Option<Vec<u32>> = text("steps", default_steps).split(',').map(step).collect();
     let steps = steps.filter(|steps| steps.is_sorted_by(|a, b| a < b) && (holds || steps[..] != [0]));
@@ -47,20 +49,24 @@ pub fn plan(options: &BTreeMap<String, String>) -> Result<RolloutPlan, String> {
             "groups of sites in rollout order, each a percentage or a label selector, as in plant=a;50%",
         ));
     }
+
     // A rollout that ends in a promotion must end with a wave (a group of sites) that covers all sites.
     if waves.is_empty() || !holds && waves.last().is_some_and(|wave| share(wave) != Some(BUCKETS)) {
         waves.push("");
     }
+
     // The first wave of sites goes through all steps (growing shares of the keys); later waves use only the last step.
     let first = steps.iter().map(|share| (*share, waves[0]));
     let later = waves[1..].iter().map(|sites| (steps[steps.len() - 1], *sites));
     let guards: Vec<String> =
         text("guard", "").split(',').map(str::trim).filter(|guard| !guard.is_empty()).map(Into::into).collect();
     guards.iter().try_for_each(|guard| check_name("guard", guard))?;
+
     // Require a unit: a plain number would be parsed as milliseconds.
     let every = Some(text("every", "30 min")).filter(|every| every.ends_with(|c: char| c.is_ascii_alphabetic()));
     let min_rows = text("min-rows", "1000").parse().ok().filter(|rows| *rows > 0);
     let harm = share(text("harm", "2%")).map(|harm| f64::from(harm) / f64::from(BUCKETS));
+
     Ok(RolloutPlan {
         stages: first.chain(later).map(|(share, sites)| Stage { share, sites: sites.into() }).collect(),
         every_ms: every.and_then(parse_duration_ms).ok_or_else(|| wrong("every", "a duration, as in 30min"))?,

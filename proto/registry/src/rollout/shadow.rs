@@ -30,6 +30,7 @@ pub fn difference(rollout: &Rollout, champion: u32, evidence: RolloutEvidence<'_
             (new, old) = (new.plus(candidate), old.plus(champion));
         }
     }
+
     if is_far(new, old) {
         return Some(format!(
             "in shadow mode, guard `{}` counts {new} for the candidate, and {old} for the champion, version \
@@ -37,6 +38,7 @@ pub fn difference(rollout: &Rollout, champion: u32, evidence: RolloutEvidence<'_
             Score::ALERTS
         ));
     }
+
     // With two equally frequent classes, swapping them does not change the share of alerts.
     let differing = rate_during(rollout, rollout.candidate, Score::DISAGREES, evidence.tallies);
     let half = BadRowRate { bad: differing.rows / 2, ..differing };

@@ -157,6 +157,7 @@ impl Parser {
         if depth > DEPTH_MAX {
             return Err(format!("the schema nests deeper than {DEPTH_MAX} levels"));
         }
+
         match json {
             Value::String(name) => self.by_name(name, namespace),
             Value::Array(branches) => {
@@ -366,6 +367,7 @@ fn record(fields: &[Field], name: &str, legacy: bool) -> Value {
             }
         })
         .collect();
+
     let (namespace, name) = name.rsplit_once('.').unwrap_or(("", name));
     json!({"type": "record", "name": name, "namespace": namespace, "fields": fields})
 }

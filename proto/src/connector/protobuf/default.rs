@@ -39,6 +39,7 @@ fn unescape(text: &[u8]) -> Option<Vec<u8>> {
             out.push(*byte);
             continue;
         }
+
         let (letter, after) = rest.split_first()?;
         rest = after;
         match letter {

@@ -261,6 +261,7 @@ pub fn prune(bytes: &[u8], message: &str) -> Result<String, String> {
     let pool = DescriptorIndex::new(&set);
     let mut needed = BTreeSet::new();
     let mut open = vec![message.to_owned()];
+
     while let Some(name) = open.pop() {
         if needed.contains(&name) {
             continue;
@@ -275,12 +276,14 @@ pub fn prune(bytes: &[u8], message: &str) -> Result<String, String> {
         }
         needed.insert(name);
     }
+
     set.file.retain_mut(|file| {
         let package = file.package().to_owned();
         file.message_type.retain_mut(|message| keep(message, &package, &needed));
         file.enum_type.retain(|enumeration| needed.contains(&join(&package, enumeration.name())));
         !file.message_type.is_empty() || !file.enum_type.is_empty()
     });
+
     let pruned = set.encode_to_vec();
     if pruned.len() > DESCRIPTOR_BYTES_MAX {
         let length = pruned.len();

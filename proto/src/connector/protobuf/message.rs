@@ -34,6 +34,7 @@ impl ProtobufMessage {
         let of_rivals = rivals.iter().map(|(number, oneof)| (*number, FieldTarget::Rival(*oneof)));
         let mut sparse: Vec<(u32, FieldTarget)> = targets.chain(of_rivals).collect();
         sparse.sort_by_key(|(number, _)| *number);
+
         let most = sparse.iter().map(|(number, _)| *number).filter(|number| *number <= TABLE_MAX).max().unwrap_or(0);
         let mut table = vec![FieldTarget::Unknown; most as usize + 1];
         sparse.retain(|(number, target)| match table.get_mut(*number as usize) {
@@ -56,6 +57,7 @@ impl ProtobufMessage {
             *expected += 1;
             return FieldTarget::Field(found);
         }
+
         let target = match self.table.get(number as usize) {
             Some(target) => *target,
             None => {
@@ -63,6 +65,7 @@ impl ProtobufMessage {
                 at.map_or(FieldTarget::Unknown, |at| self.sparse[at].1)
             }
         };
+
         if let FieldTarget::Field(index) = target {
             *expected = index + 1;
         }

@@ -41,6 +41,7 @@ impl PatientHdfs {
                 self.last_error.hear(None);
                 return answer;
             };
+
             self.last_error.hear(Some(describe(error)));
             match pauses.next().filter(|_| Instant::now() < until) {
                 Some(pause) => sleep(pause).await,

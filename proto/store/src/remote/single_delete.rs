@@ -51,11 +51,13 @@ impl SingleDeleteS3 {
         *request.method_mut() = "DELETE".parse().expect("a method");
         *request.uri_mut() =
             url.as_str().parse().map_err(|_| failed("the signed URL is not a valid request URI".into()))?;
+
         let answer = self.http.execute(request).await.map_err(|error| failed(Box::new(error)))?;
         let status = answer.status();
         if status.is_success() || status.as_u16() == 404 {
             return Ok(());
         }
+
         let why = answer.into_body().bytes().await.map_err(|error| failed(Box::new(error)))?;
         Err(failed(format!("{status}: {}", String::from_utf8_lossy(&why)).into()))
     }

@@ -71,9 +71,11 @@ impl CoordinatorList {
         if learned == known.learned {
             return;
         }
+
         known.learned = learned;
         let text = serde_json::to_string_pretty(&*known).expect("plain data always serializes");
         let Some(path) = &self.path else { return };
+
         // A failure to create the directory shows as a failure to write.
         let _ = path.parent().map(ef_store::create_directory);
         if let Err(error) = write_private(path, &text) {

@@ -34,6 +34,7 @@ pub(super) async fn enrol(
         public_key: MemberKeyPair::from_pem(key)?.public(),
         token: token.into(),
     };
+
     let mut last = Error::new(ErrorCode::Unavailable, "no coordinator address is known");
     for url in urls {
         match ask(url, way, request.clone()).await {
@@ -104,6 +105,7 @@ impl Enrolment<'_> {
                  give this {kind} its own certificate with --tls-cert, --tls-key and --tls-ca"
             )));
         };
+
         // The coordinator identifies a machine by its key, not by its join token. Store a new key before using it: if
         // the response is lost, the retry sends the same key and does not use up the token again.
         if kept.is_member() {
@@ -139,6 +141,7 @@ impl Enrolment<'_> {
             site,
             ..kept.clone()
         };
+
         let member = member.with(self.role, self.name, key, enrolled)?;
         member.save(self.directory)?;
         *kept = member;

@@ -51,6 +51,7 @@ impl CoordinatorFlags<'_> {
         if ["ef1.", crate::token::SHARED_PREFIX].iter().any(|prefix| given.trim().starts_with(prefix)) {
             return AccessToken::parse(given).map(Some);
         }
+
         match std::fs::read_to_string(given) {
             Ok(text) => AccessToken::parse(&text).map(Some).map_err(|e| Error::invalid(format!("--join {given}: {e}"))),
             // The machine has already joined, so a missing token file is fine: it was only needed for the first start.
@@ -80,6 +81,7 @@ impl CoordinatorFlags<'_> {
         let uri: Uri = full.parse().map_err(|_| malformed())?;
         let authority = uri.authority().map_or("", |authority| authority.as_str());
         let host = uri.host().filter(|host| !host.is_empty()).ok_or_else(malformed)?;
+
         // `port_u16` is also `None` for an out-of-range port such as 70000.
         let port = match (authority.strip_prefix(host), uri.port_u16()) {
             (Some(""), _) => COORDINATOR_PORT,
@@ -89,6 +91,7 @@ impl CoordinatorFlags<'_> {
         if !matches!(uri.path(), "" | "/") || uri.query().is_some() {
             return Err(malformed());
         }
+
         match uri.scheme_str() {
             Some("https") if !known => Err(Error::invalid(format!(
                 "{flag} {text}: this {role} has no certificate to authenticate with; join the cluster with \

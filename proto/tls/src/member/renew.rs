@@ -111,6 +111,7 @@ impl CertificateRenewer {
                 let _ = timeout(Duration::from_millis(wait_ms.min(LOOK_MS)), signs.changed()).await;
                 continue;
             }
+
             pauses.begin(steady_ms);
             match self.act(due).await {
                 Ok(()) => {
@@ -135,12 +136,14 @@ impl CertificateRenewer {
                 true
             });
         }
+
         if self.kept.next_key.is_empty() {
             // Store the new key before sending it to a coordinator.
             let next = StoredIdentity { next_key: MemberKeyPair::new()?.pem(), ..self.kept.clone() };
             next.save(&self.directory)?;
             self.kept = next;
         }
+
         self.renew(&self.member.way(), self.kept.next_key.clone()).await?;
         self.member.sign(|signs| std::mem::take(&mut signs.old_key));
         Ok(())

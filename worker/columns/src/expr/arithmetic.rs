@@ -80,6 +80,7 @@ pub(crate) fn binary(op: BinaryOp, left: &DataType, right: &DataType, ty: &DataT
     if left != right || left != ty {
         return interval::binary(op, left, right, ty);
     }
+
     Some(match ty {
         DataType::Int8 => integer_op!(op, ty, Int8Type),
         DataType::Int16 => integer_op!(op, ty, Int16Type),

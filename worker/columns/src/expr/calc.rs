@@ -29,6 +29,7 @@ impl CompiledCalc {
                 format!("the projection has {} columns, but its schema has {}", calc.project.len(), output.len()),
             ));
         }
+
         let mut used = Vec::new();
         for (expr, field) in calc.project.iter().zip(&output.fields) {
             if expr.ty != field.ty {
@@ -39,6 +40,7 @@ impl CompiledCalc {
             }
             expr.visit_columns(&mut |index| used.push(index));
         }
+
         used.sort_unstable();
         used.dedup();
         let filter = calc.filter.as_ref().map(|filter| CompiledExpr::compile(filter, input)).transpose()?;
@@ -47,6 +49,7 @@ impl CompiledCalc {
         {
             return Err(Error::invalid(format!("a filter must be BOOLEAN, this one is {}", filter.ty())));
         }
+
         let project = calc.project.iter().map(|expr| CompiledExpr::compile(expr, input)).collect::<Result<_>>()?;
         Ok(CompiledCalc { filter, project, schema: output.to_arrow(), used })
     }
@@ -56,21 +59,26 @@ impl CompiledCalc {
         if batch.num_rows() == 0 {
             return Ok(None);
         }
+
         let Some(filter) = &mut self.filter else {
             return self.project(batch.columns(), batch.num_rows(), ctx).map(Some);
         };
+
         let passes = filter.passes(batch, ctx)?;
         if all_set(passes.values()) {
             return self.project(batch.columns(), batch.num_rows(), ctx).map(Some);
         }
+
         let rows = passes.values().count_set_bits();
         if rows == 0 {
             return Ok(None);
         }
+
         let mut filter = arrow_select::filter::FilterBuilder::new(&passes);
         if self.used.len() > 1 {
             filter = filter.optimize();
         }
+
         let filter = filter.build();
         let mut columns: Vec<ArrayRef> = batch.columns().to_vec();
         for index in &self.used {

@@ -213,6 +213,7 @@ fn comparator(lt: &DataType, rt: &DataType, left: ArrayRef, right: ArrayRef) -> 
             (l, r) => l.cmp(&r),
         })
     }
+
     match (lt, rt) {
         (DataType::Decimal { scale: a, .. }, DataType::Decimal { scale: b, .. }) => {
             let a = *a;
@@ -301,6 +302,7 @@ fn plain<T: Copy + PartialOrd>(
             _ => pack(values, |v| v >= literal),
         }
     }
+
     let l = values(left.array());
     let r = values(right.array());
     match (left.is_constant(), right.is_constant()) {
@@ -358,6 +360,7 @@ pub(crate) fn binary(op: BinaryOp, left: &DataType, right: &DataType) -> Option<
     if left != right && !decimals || !comparable(left) {
         return None;
     }
+
     let lt = left.clone();
     let rt = right.clone();
     if matches!(op, BinaryOp::IsDistinctFrom | BinaryOp::IsNotDistinctFrom) {

@@ -121,6 +121,7 @@ fn binary(expr: &Expr, op: BinaryOp, left: &Expr, right: &Expr) -> Result<ExprNo
             columns: columns(right),
         });
     }
+
     let mut types = (left.ty.clone(), right.ty.clone());
     if types.0 == DataType::Null {
         types.0 = if types.1 == DataType::Null { DataType::Boolean } else { types.1.clone() };
@@ -128,6 +129,7 @@ fn binary(expr: &Expr, op: BinaryOp, left: &Expr, right: &Expr) -> Result<ExprNo
     if types.1 == DataType::Null {
         types.1 = types.0.clone();
     }
+
     // An integer combined with a decimal is cast to a decimal of scale 0.
     let whole = |ty: &DataType| match ty {
         DataType::Int8 | DataType::Int16 | DataType::Int32 | DataType::Int64 => {
@@ -135,6 +137,7 @@ fn binary(expr: &Expr, op: BinaryOp, left: &Expr, right: &Expr) -> Result<ExprNo
         }
         _ => None,
     };
+
     let mut left = left.clone();
     let mut right = right.clone();
     match (&types.0, &types.1) {
@@ -152,6 +155,7 @@ fn binary(expr: &Expr, op: BinaryOp, left: &Expr, right: &Expr) -> Result<ExprNo
         }
         _ => {}
     }
+
     let comparison = op.is_comparison() || matches!(op, BinaryOp::IsDistinctFrom | BinaryOp::IsNotDistinctFrom);
     let kernel = if comparison {
         compare::operator(op, &types.0, &types.1)
@@ -160,6 +164,7 @@ fn binary(expr: &Expr, op: BinaryOp, left: &Expr, right: &Expr) -> Result<ExprNo
     } else {
         arithmetic::binary(op, &types.0, &types.1, &expr.ty)
     };
+
     let kernel = kernel.ok_or_else(|| {
         wrong(format!("{} {} {} is not defined with result {}", types.0, op.symbol(), types.1, expr.ty))
     })?;
@@ -200,6 +205,7 @@ fn case(expr: &Expr, branches: &[(Expr, Expr)], otherwise: Option<&Expr>) -> Res
             then_total: total(then) && then.ty == expr.ty,
         })
     };
+
     Ok(ExprNode::Case {
         branches: branches.iter().map(|(when, then)| branch(when, then)).collect::<Result<_>>()?,
         otherwise: Box::new(branch(&yes, otherwise.unwrap_or(&no))?),

@@ -40,6 +40,7 @@ fn divide_half_up(a: i256, b: i256) -> i256 {
         let quotient = ((dividend + divisor / 2) / divisor) as i128;
         return i256::from_i128(if a.is_negative() == b.is_negative() { quotient } else { -quotient });
     }
+
     let quotient = a.wrapping_div(b);
     let rest = a.wrapping_rem(b).wrapping_abs();
     // Round up if the remainder is at least half the divisor. Subtract instead of doubling the remainder, which could
@@ -104,10 +105,12 @@ pub(crate) fn write(out: &mut Vec<u8>, value: i128, scale: i8) {
     if value < 0 {
         out.push(b'-');
     }
+
     let scale = scale.max(0) as usize;
     if scale == 0 {
         return out.extend_from_slice(digits.as_bytes());
     }
+
     if digits.len() <= scale {
         out.extend_from_slice(b"0.");
         out.extend(std::iter::repeat_n(b'0', scale - digits.len()));
@@ -148,11 +151,13 @@ pub(crate) fn parse(text: &[u8], precision: u8, scale: i8) -> Option<i128> {
     if whole.is_empty() && fraction.is_empty() {
         return None;
     }
+
     // The number of leading digits that fit the decimal's scale. The next digit determines rounding, and the rest are
     // only validated.
     let wanted = (whole.len() as i64).saturating_add(exponent as i64).saturating_add(scale as i64);
     let mut value = 0i128;
     let mut seen = 0i64;
+
     for byte in whole.iter().chain(fraction) {
         let digit = byte.wrapping_sub(b'0');
         if digit > 9 {
@@ -165,6 +170,7 @@ pub(crate) fn parse(text: &[u8], precision: u8, scale: i8) -> Option<i128> {
         }
         seen += 1;
     }
+
     if value != 0 && seen < wanted {
         let up = usize::try_from(wanted - seen).ok().filter(|n| *n < POWERS.len())?;
         value = value.checked_mul(POWERS[up])?;
@@ -182,6 +188,7 @@ pub(crate) fn binary(op: BinaryOp, left: &DataType, right: &DataType, ty: &DataT
     else {
         return None;
     };
+
     let ls = *ls as i32;
     let rs = *rs as i32;
     let precision = *precision;
@@ -192,6 +199,7 @@ pub(crate) fn binary(op: BinaryOp, left: &DataType, right: &DataType, ty: &DataT
         Ok(value.to_i128().filter(|v| fits(*v, precision)).unwrap_or(TOO_LARGE))
     };
     let wide = i256::from_i128;
+
     // A checked operation on two unscaled decimals. It serves the common case of equal scales and a result within i128;
     // all other cases use 256 bits.
     type Exact = fn(i128, i128) -> Option<i128>;
@@ -202,6 +210,7 @@ pub(crate) fn binary(op: BinaryOp, left: &DataType, right: &DataType, ty: &DataT
         BinaryOp::Div | BinaryOp::Mod => (|_, _| None, common),
         _ => return None,
     };
+
     let same = at == scale && (op == BinaryOp::Mul || ls == rs);
     let slow = move |a: i128, b: i128| -> Result<i128, String> {
         match op {
@@ -217,6 +226,7 @@ pub(crate) fn binary(op: BinaryOp, left: &DataType, right: &DataType, ty: &DataT
                     let b = wide(b).checked_mul(power);
                     return finish(b.map_or(i256::ZERO, |b| divide_half_up(wide(a), b)), scale);
                 }
+
                 // If the dividend overflows 256 bits, no divisor can bring it back to 38 digits.
                 match wide(a).checked_mul(power) {
                     Some(a) => finish(divide_half_up(a, wide(b)), scale),
@@ -235,6 +245,7 @@ pub(crate) fn binary(op: BinaryOp, left: &DataType, right: &DataType, ty: &DataT
             }
         }
     };
+
     let f = move |a: i128, b: i128| -> Result<i128, String> {
         if same
             && let Some(value) = quick(a, b)
@@ -242,6 +253,7 @@ pub(crate) fn binary(op: BinaryOp, left: &DataType, right: &DataType, ty: &DataT
         {
             return Ok(value);
         }
+
         slow(a, b).map_err(|e| {
             let mut text = Vec::new();
             write(&mut text, a, ls as i8);
@@ -250,6 +262,7 @@ pub(crate) fn binary(op: BinaryOp, left: &DataType, right: &DataType, ty: &DataT
             format!("{}: {e}", String::from_utf8_lossy(&text))
         })
     };
+
     let ty = ty.clone();
     Some(Box::new(move |args, rows| {
         let array = try_zip::<Decimal128Type>(&args[0], &args[1], &ty, rows, f)?;

@@ -115,6 +115,7 @@ fn moved(from: DataType, to: DataType, time_at: usize, minus: bool) -> Kernel {
         let interval = by.cells::<IntervalMonthDayNanoArray>();
         let unit = unit_of(&to);
         let simple = by.is_constant() && from == to && from.is_timestamp() && by.array().is_valid(0);
+
         if simple {
             // Fast path for the common `ts - INTERVAL '5' SECOND`: one addition per row.
             let v = interval.get(0).unwrap_or_default();
@@ -131,6 +132,7 @@ fn moved(from: DataType, to: DataType, time_at: usize, minus: bool) -> Kernel {
                 };
             }
         }
+
         from_longs(rows, &to, |row| {
             let Some((t, v)) = time.get(row).zip(interval.get(row)) else { return Ok(None) };
             let v = if minus { negate(v) } else { v };

@@ -48,11 +48,13 @@ fn matcher(pattern: &str, escape: Option<char>) -> Result<Matcher, String> {
             }
             c => c,
         };
+
         match parts.last_mut() {
             Some(PatternToken::Text(text)) => text.push(literal),
             _ => parts.push(PatternToken::Text(literal.into())),
         }
     }
+
     Ok(match parts.as_slice() {
         [] => Matcher::Equal(String::new()),
         [PatternToken::Many] => Matcher::All,
@@ -97,6 +99,7 @@ fn general(parts: &[PatternToken], text: &str) -> bool {
             Some(PatternToken::One) => rest.chars().next().map(|c| c.len_utf8()),
             Some(PatternToken::Text(t)) => rest.starts_with(t.as_str()).then_some(t.len()),
         };
+
         match (step, &mut back) {
             (Some(length), _) => {
                 rest = &rest[length..];
@@ -136,11 +139,13 @@ pub(crate) fn kernel(
             }))
         }));
     }
+
     Ok(Box::new(move |args, rows| {
         let input = args[0].texts();
         let pattern = args[1].texts();
         let mut last: Option<(&str, Matcher)> = None;
         let mut out = BooleanArray::builder(rows);
+
         for row in 0..rows {
             let (Some(text), Some(now)) = (input.get(row), pattern.get(row)) else {
                 out.append_null();

@@ -104,6 +104,7 @@ pub(crate) fn in_list(
             Ok(Arc::new(array))
         }));
     }
+
     let equal =
         compare::binary(BinaryOp::Eq, ty, ty).ok_or_else(|| format!("values of type {ty} cannot be compared"))?;
     Ok(Box::new(move |args, rows| {
@@ -117,6 +118,7 @@ pub(crate) fn in_list(
             };
             found = combine(false, &found, same.as_boolean());
         }
+
         if negated {
             found = BooleanArray::new(!found.values(), found.nulls().cloned());
         }

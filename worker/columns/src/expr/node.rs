@@ -126,6 +126,7 @@ fn logical(
     if open == 0 {
         return Ok(ColumnOrConstant::Array(Arc::new(left.clone())));
     }
+
     let right = match right.evaluate(rows) {
         Ok(value) => value.to_array(rows.len),
         Err(error) if open == rows.len => return Err(error),
@@ -143,6 +144,7 @@ fn subset(node: &ExprNode, columns: &[usize], chosen: &BooleanBuffer, rows: &Eva
     if len == rows.len {
         return Ok(node.evaluate(rows)?.to_array(len));
     }
+
     let filter = BooleanArray::new(chosen.clone(), None);
     let mut narrowed = rows.columns.to_vec();
     for index in columns {
@@ -153,6 +155,7 @@ fn subset(node: &ExprNode, columns: &[usize], chosen: &BooleanBuffer, rows: &Eva
             )
         })?;
     }
+
     let rows = EvalInput { columns: &narrowed, len, now_ms: rows.now_ms, watermark_ms: rows.watermark_ms };
     Ok(node.evaluate(&rows)?.to_array(len))
 }
@@ -177,16 +180,19 @@ fn case(branches: &[CaseBranch], otherwise: &CaseBranch, ty: &DataType, rows: &E
     // For each result row: which branch's result array holds its value, and at which position.
     let mut places = vec![(0usize, 0usize); rows.len];
     let mut parts: Vec<ArrayRef> = Vec::new();
+
     for branch in branches.iter().chain([otherwise]) {
         if open.count_set_bits() == 0 {
             break;
         }
+
         let when = if branch.when_total {
             branch.when.evaluate(rows)?.to_array(rows.len)
         } else {
             subset(&branch.when, &branch.when_columns, &open, rows)?
         };
         let when = when.as_boolean();
+
         let taken = if when.len() == rows.len {
             &open & &logic::known_as(when, true)
         } else {
@@ -199,10 +205,12 @@ fn case(branches: &[CaseBranch], otherwise: &CaseBranch, ty: &DataType, rows: &E
                 when.is_valid(next - 1) && when.value(next - 1)
             })
         };
+
         let count = taken.count_set_bits();
         if count == 0 {
             continue;
         }
+
         let then = match branch.then.constant() {
             Some(constant) => ColumnOrConstant::Constant(constant.clone()),
             None if branch.then_total => branch.then.evaluate(rows)?,
@@ -211,16 +219,20 @@ fn case(branches: &[CaseBranch], otherwise: &CaseBranch, ty: &DataType, rows: &E
         if count == rows.len {
             return Ok(ColumnOrConstant::Array(then.to_array(count)));
         }
+
         for (next, row) in taken.set_indices().enumerate() {
             let at = if branch.then_total { row } else { next };
             places[row] = (parts.len(), if then.is_constant() { 0 } else { at });
         }
+
         parts.push(then.array().clone());
         open = &open & &!&taken;
     }
+
     if rows.len == 0 {
         return Ok(ColumnOrConstant::Array(super::value::nulls(ty, 0)));
     }
+
     let parts: Vec<&dyn Array> = parts.iter().map(|part| part.as_ref()).collect();
     crate::select::interleave(&parts, &places)
         .map(ColumnOrConstant::Array)

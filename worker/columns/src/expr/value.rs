@@ -101,6 +101,7 @@ pub(crate) fn zip<T: ArrowPrimitiveType>(
     if left.is_null_constant() || right.is_null_constant() {
         return nulls(ty, rows);
     }
+
     let array: PrimitiveArray<T> = match (left.is_constant(), right.is_constant()) {
         (false, true) => {
             let r = r.value(0);
@@ -131,6 +132,7 @@ pub(crate) fn try_zip<T: ArrowPrimitiveType>(
     if left.is_null_constant() || right.is_null_constant() {
         return Ok(nulls(ty, rows));
     }
+
     let array: PrimitiveArray<T> = match (left.is_constant(), right.is_constant()) {
         (false, true) => {
             let r = r.value(0);
@@ -186,6 +188,7 @@ pub(crate) fn build_texts(
     let mut offsets = Vec::with_capacity(rows + 1);
     let mut nulls = NullBufferBuilder::new(rows);
     offsets.push(0);
+
     for row in 0..rows {
         let start = bytes.len();
         let is_valid = write(row, &mut bytes)?;
@@ -195,6 +198,7 @@ pub(crate) fn build_texts(
         }
         offsets.push(i32::try_from(bytes.len()).map_err(|_| "the strings of one batch are longer than 2 GiB")?);
     }
+
     let strings = StringArray::try_new(OffsetBuffer::new(offsets.into()), bytes.into(), nulls.finish());
     Ok(Arc::new(strings.map_err(|_| "the bytes are not UTF-8, so they cannot form a string")?))
 }

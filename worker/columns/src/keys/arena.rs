@@ -50,6 +50,7 @@ impl KeyArena {
         if self.garbage > 4096 && self.garbage * 2 > self.bytes.len() {
             self.compact();
         }
+
         let start = u32::try_from(self.bytes.len())
             .ok()
             .filter(|start| start.checked_add(bytes.len() as u32).is_some())
@@ -58,10 +59,12 @@ impl KeyArena {
                     "the keys of one subtask are over 4 GiB: use more parallelism or the rocksdb state backend",
                 )
             })?;
+
         self.bytes.extend_from_slice(bytes);
         if self.spans.len() <= group as usize {
             self.spans.resize(group as usize + 1, (0, DEAD));
         }
+
         self.spans[group as usize] = (start, bytes.len() as u32);
         Ok(())
     }

@@ -19,6 +19,7 @@ pub fn as_i64<'a>(column: &'a ArrayRef, wide: &'a mut Vec<i64>) -> &'a [i64] {
         wide.extend(column.as_primitive::<T>().values().iter().map(|value| (*value).into()));
         wide
     }
+
     match column.data_type() {
         Arrow::Int64 => column.as_primitive::<Int64Type>().values(),
         Arrow::Timestamp(TimeUnit::Millisecond, _) => column.as_primitive::<TimestampMillisecondType>().values(),
@@ -43,6 +44,7 @@ pub fn from_i64(ty: &DataType, values: Vec<i64>, valid: Option<Vec<bool>>) -> Re
         let values: Vec<T::Native> = values.into_iter().map(|v| T::Native::try_from(v).unwrap_or_default()).collect();
         Arc::new(PrimitiveArray::<T>::new(values.into(), nulls).with_data_type(ty))
     }
+
     let nulls = valid.map(arrow_buffer::NullBuffer::from).filter(|nulls| nulls.null_count() > 0);
     let ty = ty.to_arrow();
     Ok(match &ty {
@@ -82,11 +84,13 @@ pub fn bytes_array<'a>(ty: &DataType, values: impl Iterator<Item = Option<&'a [u
         bytes.extend_from_slice(value.unwrap_or_default());
         offsets.push(i32::try_from(bytes.len()).map_err(|_| Error::invalid("one batch of keys is over 2 GiB"))?);
     }
+
     let nulls = Some(arrow_buffer::NullBuffer::from(valid)).filter(|nulls| nulls.null_count() > 0);
     let offsets = arrow_buffer::OffsetBuffer::new(offsets.into());
     if *ty == DataType::Bytes {
         return Ok(Arc::new(arrow_array::BinaryArray::new(offsets, bytes.into(), nulls)));
     }
+
     // SAFETY: the bytes are valid UTF-8: each value was copied from a STRING column, or was checked when its key was decoded.
     Ok(Arc::new(unsafe { arrow_array::StringArray::new_unchecked(offsets, bytes.into(), nulls) }))
 }

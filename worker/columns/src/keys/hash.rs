@@ -45,6 +45,7 @@ fn hash_column(column: &ArrayRef, first: bool, out: &mut Vec<u64>) -> Result<()>
         let values = column.as_primitive::<T>().values();
         fold_hashes(column.nulls(), column.len(), first, out, |i| hash_u64(values[i].into() as u64));
     }
+
     let nulls = column.nulls();
     let rows = column.len();
     match column.data_type() {

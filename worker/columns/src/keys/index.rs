@@ -40,6 +40,7 @@ impl KeyHashIndex {
         if self.slots.is_empty() {
             return None;
         }
+
         let mask = self.mask();
         let tag = hash as u32;
         let mut at = tag as usize & mask;
@@ -96,6 +97,7 @@ impl KeyHashIndex {
             assert!(self.slots[hole] != 0, "key number {group} is not in the hash index");
             hole = (hole + 1) & mask;
         }
+
         // Backward-shift deletion: fill the emptied hash table slot with following entries whose probe sequence includes it.
         let mut at = hole;
         loop {
@@ -110,6 +112,7 @@ impl KeyHashIndex {
                 hole = at;
             }
         }
+
         self.slots[hole] = 0;
         self.len -= 1;
     }

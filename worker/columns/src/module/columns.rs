@@ -66,6 +66,7 @@ pub fn write(columns: &[ArrayRef], rows: usize, memory: &mut [u8], start: u32) -
             *at += aligned(bytes.len());
             place
         };
+
         let (values, ends) = match column.data_type() {
             Arrow::Boolean => {
                 let values: Vec<u8> = column.as_boolean().values().iter().map(u8::from).collect();
@@ -87,12 +88,14 @@ pub fn write(columns: &[ArrayRef], rows: usize, memory: &mut [u8], start: u32) -
                 (put(bytes, &mut at), 0)
             }
         };
+
         let valid = match column.nulls().filter(|nulls| nulls.null_count() > 0) {
             Some(nulls) => put(&nulls.iter().map(u8::from).collect::<Vec<u8>>(), &mut at),
             None => 0,
         };
         head.extend([values, ends, valid].map(u32::to_le_bytes).concat());
     }
+
     memory[start as usize..][..head.len()].copy_from_slice(&head);
     Ok(at as u32)
 }
@@ -103,6 +106,7 @@ pub fn read(memory: &[u8], at: u32, rows: usize, ty: &DataType) -> Result<ArrayR
     let DataType::Row(fields) = item.as_ref() else {
         return Err(format!("a result of type {ty} is not supported for a user-defined function"));
     };
+
     let [count, columns] = numbers(memory, at as usize)?;
     if columns as usize != fields.len() + 1 {
         return Err(format!(
@@ -111,6 +115,7 @@ pub fn read(memory: &[u8], at: u32, rows: usize, ty: &DataType) -> Result<ArrayR
             fields.len()
         ));
     }
+
     let count = count as usize;
     let [_, ends, _] = numbers(memory, at as usize + 8)?;
     let ends = places(memory, ends, rows, count)?;
@@ -122,6 +127,7 @@ pub fn read(memory: &[u8], at: u32, rows: usize, ty: &DataType) -> Result<ArrayR
     let (Arrow::List(field), Arrow::Struct(of_rows)) = (ty.to_arrow(), item.to_arrow()) else {
         return Err(format!("a result of type {ty} is not supported for a user-defined function"));
     };
+
     let rows = StructArray::try_new(of_rows, columns, None).map_err(|error| error.to_string())?;
     let list = ListArray::try_new(field, ends, Arc::new(rows), None);
     Ok(Arc::new(list.map_err(|error| error.to_string())?))
@@ -134,6 +140,7 @@ fn column(memory: &[u8], at: usize, rows: usize, ty: &DataType) -> Result<ArrayR
         valid => Some(NullBuffer::new(booleans(part(memory, valid, rows)?))),
     };
     let failed = |error: arrow_schema::ArrowError| error.to_string();
+
     Ok(match ty {
         DataType::Boolean => Arc::new(BooleanArray::new(booleans(part(memory, values, rows)?), nulls)),
         DataType::String | DataType::Bytes => {

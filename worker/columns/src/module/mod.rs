@@ -63,6 +63,7 @@ impl LoadedModules {
                 }
                 None => Arc::new(Module::new(code)?),
             };
+
             known.insert(digest.clone(), Arc::downgrade(&module));
             held.push(module);
         }

@@ -47,6 +47,7 @@ pub(super) fn call(name: &str, columns: &[ArrayRef], rows: usize, ty: &DataType)
     drop(functions);
     let function = found.ok_or_else(|| format!("{name}: this binary was built without this function"))?;
     let result = function(columns, rows).map_err(|error| format!("{name}: {error}"))?;
+
     if result.len() == rows && *result.data_type() == ty.to_arrow() {
         Ok(result)
     } else {

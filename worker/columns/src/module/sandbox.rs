@@ -76,6 +76,7 @@ impl Sandbox {
         let module = wasmtime::Module::new(engine, code)
             .invalid(|| "cannot load a WebAssembly module of user-defined functions".into())?;
         let mut linker: Linker<MemoryLimiter> = Linker::new(engine);
+
         let fail = |mut caller: Caller<'_, MemoryLimiter>, at: u32, length: u32| -> wasmtime::Result<()> {
             let memory = caller.get_export("memory").and_then(Extern::into_memory);
             let text = memory.and_then(|memory| {
@@ -84,6 +85,7 @@ impl Sandbox {
             });
             Err(wasmtime::Error::msg(text.unwrap_or_else(|| "the function failed without a message".into())))
         };
+
         linker.func_wrap("edgeflow", "fail", fail).internal(|| "the sandbox".into())?;
         let allowed = |import: &wasmtime::ImportType<'_>| (import.module(), import.name()) == ("edgeflow", "fail");
         if let Some(import) = module.imports().find(|import| !allowed(import)) {
@@ -94,6 +96,7 @@ impl Sandbox {
                 import.name()
             )));
         }
+
         let ready = linker
             .instantiate_pre(&module)
             .invalid(|| "cannot load a WebAssembly module of user-defined functions".into())?;
@@ -166,6 +169,7 @@ impl Instance {
                  a multiple of 8"
             ));
         }
+
         let mut starts = [0; 2];
         for (start, list) in starts.iter_mut().zip(lists) {
             if let Some((columns, rows)) = list {
@@ -173,6 +177,7 @@ impl Instance {
                 at = columns::write(columns, rows, memory, at)?;
             }
         }
+
         let result = function.call(&mut self.store, (starts[0], starts[1])).map_err(|error| reason(&error))?;
         columns::read(self.memory.data(&self.store), result, rows, ty)
     }

@@ -137,12 +137,14 @@ fn date_at(text: &[u8], at: &mut usize) -> Option<i64> {
             return checked_date((century * 100 + rest) as i64, month, day);
         }
     }
+
     let negative = skip(text, at, b'-').is_some();
     let start = *at;
     year = number(text, at, 9)?;
     if *at - start < 4 {
         return None;
     }
+
     skip(text, at, b'-')?;
     let month = number(text, at, 2)?;
     skip(text, at, b'-')?;
@@ -171,9 +173,11 @@ fn time_at(text: &[u8], at: &mut usize) -> Option<(u32, u32)> {
         minute = number(text, at, 2)?;
         second = if skip(text, at, b':').is_some() { number(text, at, 2)? } else { 0 };
     }
+
     if hour > 23 || minute > 59 || second > 59 {
         return None;
     }
+
     let mut nanos = 0;
     if text.get(*at) == Some(&b'.') {
         *at += 1;
@@ -197,10 +201,12 @@ pub(super) fn offset_at(text: &[u8], at: &mut usize) -> Option<i64> {
         b'-' => -1,
         _ => return None,
     };
+
     *at += 1;
     if text.len() < *at + 2 {
         return None;
     }
+
     let hours = two(text, *at);
     *at += 2;
     let mut minutes = 0;
@@ -224,10 +230,12 @@ pub fn parse_timestamp(text: &[u8], unit: TimestampUnit) -> Option<i64> {
     let days = date_at(text, &mut at)?;
     let mut seconds = days * SECONDS_PER_DAY;
     let mut nanos = 0;
+
     if at < text.len() {
         if !matches!(text[at], b' ' | b'T' | b't') {
             return None;
         }
+
         at += 1;
         let (second_of_day, fraction) = time_at(text, &mut at)?;
         seconds += second_of_day as i64;
@@ -283,9 +291,11 @@ pub fn write_date(out: &mut Vec<u8>, days: i64) {
         out.extend_from_slice(&text);
         return;
     }
+
     if year < 0 {
         out.push(b'-');
     }
+
     let mut buffer = itoa::Buffer::new();
     let year = buffer.format(year.unsigned_abs()).as_bytes();
     out.extend(std::iter::repeat_n(b'0', 4usize.saturating_sub(year.len())));
@@ -300,6 +310,7 @@ fn write_clock(out: &mut Vec<u8>, second_of_day: u32, nanos: u32, unit: Timestam
     put_two(&mut text, 0, second_of_day / 3600);
     put_two(&mut text, 3, second_of_day / 60 % 60);
     put_two(&mut text, 6, second_of_day % 60);
+
     let wanted = match fraction {
         FractionDigits::Digits(n) => n.min(9) as usize,
         FractionDigits::Short if nanos == 0 => 0,
@@ -308,11 +319,13 @@ fn write_clock(out: &mut Vec<u8>, second_of_day: u32, nanos: u32, unit: Timestam
     if wanted == 0 {
         return out.extend_from_slice(&text[..8]);
     }
+
     let mut rest = if wanted <= 3 { nanos / 1_000_000 } else { nanos };
     for at in (9..if wanted <= 3 { 12 } else { 18 }).rev() {
         text[at] = b'0' + (rest % 10) as u8;
         rest /= 10;
     }
+
     let mut end = 9 + wanted;
     while fraction == FractionDigits::Short && text[end - 1] == b'0' {
         end -= 1;

@@ -69,10 +69,12 @@ pub fn parse(text: &[u8], order: Option<DateOrder>) -> Result<ParsedDateTime, Da
             return Ok(ParsedDateTime { days: None, clock: Some(clock), offset });
         }
     }
+
     scan.at = 0;
     scan.weekday();
     let (year, month, day) = scan.date(order)?;
     scan.skip(b",");
+
     let mut moment = ParsedDateTime::default();
     if scan.at < text.len() {
         // After a compact date such as `20260314`, the time may follow without a separator.
@@ -82,15 +84,18 @@ pub fn parse(text: &[u8], order: Option<DateOrder>) -> Result<ParsedDateTime, Da
         moment.clock = Some(scan.clock(true).ok_or(DateParseError::Form)?);
         moment.offset = scan.zone();
     }
+
     let year = match year {
         Some(year) => year,
         // `Sat Mar 14 07:00:00 2026`, as C and Unix write it.
         None if scan.skip(b" ") => scan.year().ok_or(DateParseError::Form)?,
         None => return Err(DateParseError::Form),
     };
+
     if scan.at < text.len() {
         return Err(DateParseError::Form);
     }
+
     moment.days = Some(checked_date(year, month, day).ok_or(DateParseError::Form)?);
     Ok(moment)
 }
@@ -189,6 +194,7 @@ impl Scan<'_> {
             self.at = behind;
             return Ok((None, month, day));
         }
+
         let start = self.at;
         let (first, digits) = self.number().ok_or(DateParseError::Form)?;
         if matches!(digits, 8 | 12 | 14) {
@@ -198,12 +204,14 @@ impl Scan<'_> {
             let day = self.pair(6 + start);
             return Ok((Some((self.pair(start) * 100 + self.pair(start + 2)) as i64), month, day));
         }
+
         self.ordinal();
         let separator = self.peek();
         let between = self.at;
         if !self.skip(BETWEEN) {
             return Err(DateParseError::Form);
         }
+
         // `14. 3. 2026` has spaces after the dots.
         let plain = self.at == between + 1
             || (separator == b'.' && self.text[between + 1..self.at].iter().all(|byte| *byte == b' '));
@@ -214,10 +222,12 @@ impl Scan<'_> {
             }
             return Ok((Some(self.year().ok_or(DateParseError::Form)?), month, first as u32));
         }
+
         let second = self.short().ok_or(DateParseError::Form)?;
         if !plain || self.peek() != separator || !matches!(separator, b'/' | b'.' | b'-') {
             return Err(DateParseError::Form);
         }
+
         self.at += 1;
         if separator == b'.' {
             self.skip(b" ");
@@ -225,14 +235,17 @@ impl Scan<'_> {
         if digits == 4 {
             return Ok((Some(first), second, self.short().ok_or(DateParseError::Form)?));
         }
+
         let (last, last_digits) = self.number().ok_or(DateParseError::Form)?;
         if digits > 2 || !matches!(last_digits, 2 | 4) {
             return Err(DateParseError::Form);
         }
+
         let year = if last_digits == 2 { short_year(last) } else { last };
         let first = first as u32;
         let days_first = checked_date(year, second, first);
         let months_first = checked_date(year, first, second);
+
         // Every locale that writes dates with dots puts the day first.
         let order = order.or((separator == b'.').then_some(DateOrder::DayFirst));
         let day_first = match order {
@@ -246,6 +259,7 @@ impl Scan<'_> {
             }
             None => days_first.is_some(),
         };
+
         match if day_first { (days_first, months_first) } else { (months_first, days_first) } {
             (Some(_), _) if day_first => Ok((Some(year), second, first)),
             (Some(_), _) => Ok((Some(year), first, second)),
@@ -276,6 +290,7 @@ impl Scan<'_> {
         let mut minute = 0;
         let mut second = 0;
         let mut whole = false;
+
         if behind_date && matches!(digits, 4 | 6) {
             (hour, minute) = (self.pair(start), self.pair(start + 2));
             second = if digits == 6 { self.pair(start + 4) } else { 0 };
@@ -291,6 +306,7 @@ impl Scan<'_> {
             }
             whole = true;
         }
+
         let mut nanos = 0;
         if whole && matches!(self.peek(), b'.' | b',') {
             self.at += 1;
@@ -306,12 +322,14 @@ impl Scan<'_> {
                 digits => nanos *= 10u32.pow(9u32.saturating_sub(digits as u32)),
             }
         }
+
         match self.afternoon() {
             Some(_) if !(1..=12).contains(&hour) => return None,
             Some(afternoon) => hour = hour % 12 + if afternoon { 12 } else { 0 },
             None if !whole => return None,
             None => {}
         }
+
         let ends_the_day = hour == 24 && minute == 0 && second == 0 && nanos == 0;
         let valid = (hour < 24 || ends_the_day) && minute < 60 && second < 60;
         valid.then_some((hour * 3600 + minute * 60 + second, nanos))
@@ -333,6 +351,7 @@ impl Scan<'_> {
                 return Some(first == b'p');
             }
         }
+
         self.at = start;
         None
     }
@@ -345,12 +364,14 @@ impl Scan<'_> {
         let (word, length) = self.word();
         let named = matches!(word.as_str(), "utc" | "gmt" | "z");
         self.at += if named { length } else { 0 };
+
         let mut offset = named.then_some(0);
         if word != "z" && matches!(self.peek(), b'+' | b'-') {
             let mut at = self.at;
             offset = civil::offset_at(self.text, &mut at);
             self.at = at;
         }
+
         if offset.is_none() {
             self.at = start;
         } else if self.peek() == b'['

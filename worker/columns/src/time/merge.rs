@@ -146,6 +146,7 @@ impl WatermarkMerger {
         c.settled &= watermark <= c.watermark;
         c.watermark = c.watermark.max(watermark);
         c.idle = false;
+
         let was_idle = std::mem::replace(&mut self.idle, false);
         match self.merged(channel) {
             // Notify downstream that the task is active again, even if its watermark is unchanged or does not exist yet.
@@ -218,6 +219,7 @@ impl WatermarkMerger {
             self.least = vec![END_OF_TIME; 2 * self.channels.len().next_power_of_two()];
             changed = 0..self.channels.len();
         }
+
         for channel in changed {
             let Channel { watermark, idle, closed, .. } = self.channels[channel];
             let mut node = self.least.len() / 2 + channel;
@@ -240,6 +242,7 @@ impl WatermarkMerger {
                 change => change,
             };
         }
+
         let open = || self.channels.iter().filter(|c| !c.closed);
         let unfinished = self.channels.iter().enumerate().filter(|(_, c)| !c.closed && c.watermark != END_OF_TIME);
         match unfinished.map(|(index, c)| c.watermark.min(self.least_follower(&|leader| leader == index))).max() {

@@ -248,9 +248,11 @@ impl bridge_server::Bridge for BridgeSourceService {
             let missing = || Status::unavailable(format!("no job publishes table '{}' here now", subscribe.stream));
             return Ok(Response::new(broadcast::updates(table.ok_or_else(missing)?.offer, subscribe, messages)));
         }
+
         let Some(Up { body: Some(Body::Hello(hello)) }) = &first else {
             return Err(Status::invalid_argument("the first message of a bridge call must be Hello"));
         };
+
         let hub = lock(&self.0).hubs.get(&hello.stream).cloned();
         let no_reader = || Status::unavailable(format!("no job reads stream '{}' here now", hello.stream));
         let hub = hub.ok_or_else(no_reader)?;

@@ -74,12 +74,14 @@ impl FairRateLimiter {
         if class.free_us > now_us {
             return Some((class.free_us - now_us).min(WAIT_US));
         }
+
         let place = (bridge.sent_bytes, id);
         let is_before =
             |(id, other): (&u64, &Bridge)| other.waits && other.urgent == urgent && (other.sent_bytes, *id) < place;
         if self.bridges.iter().any(is_before) {
             return Some(TURN_US);
         }
+
         class.sent_bytes = place.0;
         self.bridges.entry(id).and_modify(|bridge| (bridge.waits, bridge.sent_bytes) = (false, place.0 + bytes));
         let cost_us = bytes.saturating_mul(1_000_000) / limit;

@@ -65,6 +65,7 @@ pub fn read(schema: &SchemaRef, bytes: &[u8]) -> Result<RecordBatch> {
     if rows > ROWS_MAX {
         return Err(damaged());
     }
+
     let column = |field: &Arc<Field>| {
         let present = match input.byte()? {
             0 => None,
@@ -80,10 +81,12 @@ pub fn read(schema: &SchemaRef, bytes: &[u8]) -> Result<RecordBatch> {
         let places: UInt32Array = present.iter().map(place).collect();
         take(&values, &places, None).corrupt(|| "its rows".into())
     };
+
     let columns = schema.fields().iter().map(column).collect::<Result<_>>()?;
     if !input.bytes.is_empty() {
         return Err(damaged());
     }
+
     let options = RecordBatchOptions::new().with_row_count(Some(rows));
     RecordBatch::try_new_with_options(schema.clone(), columns, &options).corrupt(|| "its rows".into())
 }
@@ -109,6 +112,7 @@ fn write_values(column: &ArrayRef, into: &mut Vec<u8>) -> Result<()> {
     if column.is_empty() {
         return Ok(());
     }
+
     let column = cast(column, &kind(column.data_type()))?;
     match column.data_type() {
         DataType::Null => Ok(()),
@@ -137,6 +141,7 @@ fn read_values(ty: &DataType, count: usize, input: &mut Input<'_>) -> Result<Arr
     if count == 0 {
         return Ok(new_empty_array(ty));
     }
+
     let values: ArrayRef = match kind(ty) {
         DataType::Null => new_null_array(ty, count),
         DataType::Boolean => {
@@ -159,6 +164,7 @@ fn read_values(ty: &DataType, count: usize, input: &mut Input<'_>) -> Result<Arr
         DataType::Binary => read_strings(count, input)?,
         other => read_other(&other, input)?,
     };
+
     if values.len() != count {
         return Err(damaged());
     }
@@ -186,6 +192,7 @@ fn write_numbers<T: Number>(values: &[T], into: &mut Vec<u8>) -> Result<()> {
         // are distinct.
         return Ok(());
     }
+
     let pages = PagingSpec::Exact(vec![values.len()]);
     let config = ChunkConfig::default().with_compression_level(PCO_LEVEL).with_paging_spec(pages);
     let file = FileCompressor::default();
@@ -212,6 +219,7 @@ fn write_strings(strings: &BinaryArray, into: &mut Vec<u8>) -> Result<()> {
             break;
         }
     }
+
     let all = || strings.iter().flatten().collect();
     let (strings, which) = if which.len() < strings.len() { (all(), Vec::new()) } else { (different, which) };
     encode_varint(if which.is_empty() { 0 } else { strings.len() as u64 }, into);
@@ -229,12 +237,14 @@ fn read_strings(count: usize, input: &mut Input<'_>) -> Result<ArrayRef> {
         let end = end.and_then(|length| length.checked_add(*offsets.last()?)).ok_or_else(damaged)?;
         offsets.push(end);
     }
+
     let bytes = input.buffer(offsets.last().copied().unwrap_or_default() as usize)?;
     let offsets = arrow_buffer::OffsetBuffer::new(offsets.into());
     let strings: ArrayRef = Arc::new(BinaryArray::try_new(offsets, bytes, None).corrupt(|| "its strings".into())?);
     if different == 0 {
         return Ok(strings);
     }
+
     let which = input.numbers::<i64>(count)?.into_iter().map(|at| u32::try_from(at).ok());
     let which: Vec<u32> = which.collect::<Option<_>>().ok_or_else(damaged)?;
     let lengths = strings.as_binary::<i32>().offsets().inner();

@@ -54,6 +54,7 @@ impl DroppedRecords {
                 self.rows += end - next;
                 return;
             };
+
             let behind = first + u64::from(count);
             if rows::is_silent(count, body) {
                 match self.silent.last_mut() {

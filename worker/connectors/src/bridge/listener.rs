@@ -153,6 +153,7 @@ impl ReceiverHub {
             }
             Some(Body::Subscribe(_)) | None => return Err("the site has sent a message of an unknown kind".into()),
         };
+
         self.step(event);
         Ok(())
     }
@@ -176,6 +177,7 @@ impl BridgeListener {
             runtime.unavailable(|| "cannot start the async runtime that receives rows from child sites".into())?;
         let stop = Arc::new(Notify::new());
         let stopped = stop.clone();
+
         let run = move || {
             runtime.block_on(async {
                 tokio::select! {
@@ -186,6 +188,7 @@ impl BridgeListener {
             // Dropping the Tokio runtime closes the connections of all sites.
             drop(runtime);
         };
+
         let thread = std::thread::Builder::new().name("bridge-down".into()).spawn(run);
         Ok(BridgeListener { stop, thread: Some(thread.internal(|| "thread bridge-down".into())?) })
     }
@@ -209,12 +212,14 @@ async fn serve(at: SocketAddr, hub: SharedReceiverHub) -> Result<()> {
             }
         }
     };
+
     let Ok(incoming) = tokio::time::timeout(BIND, incoming).await else {
         return Err(Error::new(
             ErrorCode::Unavailable,
             format!("cannot listen on {at}: the port is in use by another process"),
         ));
     };
+
     let service = BridgeServer::new(Service { hub }).max_decoding_message_size(BRIDGE_MESSAGE_BYTES_MAX);
     let server = Server::builder()
         // Use a large HTTP/2 window: the receiver's own flow control already limits the unread data.
@@ -253,6 +258,7 @@ pub fn attend(hub: SharedReceiverHub, first: Option<Up>, mut messages: Streaming
         }
         session
     };
+
     let answers = BridgeAnswerStream { hub: hub.clone(), session };
     tokio::spawn(async move {
         let mut next = first;

@@ -19,6 +19,7 @@ pub fn go_back(
         Ok(DurableLog::open(directory, random_id(), size)?.0)
     };
     let mut journal = open().map_err(failed)?;
+
     if known.is_none() && journal.next() > journal.first() {
         let first = journal.first();
         let last = journal.next() - 1;
@@ -27,6 +28,7 @@ pub fn go_back(
          have not been sent"
         );
     }
+
     let is_there = known.is_none_or(|known| known == journal.id());
     if is_there && (journal.first()..=journal.next()).contains(&end) {
         match journal.rewind(end) {
@@ -35,12 +37,14 @@ pub fn go_back(
             rewound => return rewound.map_err(failed).map(|()| journal),
         }
     }
+
     if end > 0 {
         tracing::warn!(
             "{name}: this machine does not have the log that the checkpoint refers to; rows before {end} \
              that were not sent are missing, and the parent site reports how many"
         );
     }
+
     drop(journal);
     std::fs::remove_dir_all(log).unavailable(|| format!("{name}: cannot delete the sink's old log"))?;
     let mut journal = open().map_err(failed)?;

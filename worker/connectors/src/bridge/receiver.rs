@@ -305,6 +305,7 @@ impl BridgeReceiver {
                 why: "the site's Hello message is invalid: its history of job starts is empty",
             }];
         };
+
         let site = self.sites.entry(hello.site.clone()).or_insert_with(|| {
             // A site seen for the first time is read from the start of its log, or from its oldest remaining record if
             // the log has sent rows elsewhere before.
@@ -312,10 +313,12 @@ impl BridgeReceiver {
             let read = LogReadPosition { starts: vec![last], next };
             Site::new(SiteCursor { generation: 0, read, given_up: Vec::new(), lost: 0, rewrite: None })
         });
+
         let say = |answer| Action::Say { session, answer };
         let known = &mut site.cursor;
         let generation = hello.generation;
         let is_ours = follows(&hello.starts, &known.read.starts);
+
         // A lower generation (fencing token) means that an outdated copy of the site's log has connected. Only one copy may send.
         let is_old = generation > 0 && generation < known.generation && !is_ours;
         let other = site.session.as_ref().is_some_and(|other| other.id != session);
@@ -325,6 +328,7 @@ impl BridgeReceiver {
         if let Some(old) = site.session.take().filter(|old| old.id != session) {
             actions.push(Action::Close { session: old.id, why: "the site has connected again" });
         }
+
         let next = known.next_of(&hello.starts);
         // Detects a site whose disk has silently lost rows that were already read here, or an outdated copy of the log.
         let is_behind = generation == known.generation && (!is_ours || hello.end < next);
@@ -337,6 +341,7 @@ impl BridgeReceiver {
         known.generation =
             if renews { known.generation.max(self.generations) + 1 } else { known.generation.max(generation) };
         known.turn_to(hello.starts, if renews { hello.end } else { u64::MAX });
+
         let read = &mut known.read;
         let first = hello.first;
         let mut received = None;
@@ -355,10 +360,12 @@ impl BridgeReceiver {
                     (read.next, known.lost) = (first, known.lost + rows);
                 }
             }
+
             let resumes = first <= read.next;
             actions.push(say(if resumes { Answer::Resume(read.next) } else { Answer::Gap(read.next) }));
             received = resumes.then_some(read.next);
         }
+
         site.session = Some(Session {
             id: session,
             end: hello.end,
@@ -377,9 +384,11 @@ impl BridgeReceiver {
         let Some(Session { received: Some(received), queue, queued_bytes, taken_bytes, .. }) = of else {
             return close("the site has sent rows before it received its resume position");
         };
+
         if chunk.first > *received {
             return close("rows are missing between two chunks that the site has sent");
         }
+
         let bytes = chunk.bytes.len() as u64;
         if chunk.end > *received {
             *received = chunk.end;
@@ -388,6 +397,7 @@ impl BridgeReceiver {
         } else {
             *taken_bytes += bytes;
         }
+
         if *queued_bytes > WINDOW_BYTES + CHUNK_BYTES_MAX {
             close("the site has sent more than its flow-control window allows")
         } else {
@@ -417,15 +427,18 @@ impl Site {
                 self.kept.push_back(mark);
             }
         }
+
         while self.kept.len() > retained {
             self.kept.pop_front();
         }
+
         let Some(Session { id, received, acked, .. }) = &mut self.session else { return Vec::new() };
         let session = *id;
         let mut actions = Vec::new();
         if was_waiting && self.cursor.generation <= self.durable_generation && received.is_none() {
             actions.push(Action::Say { session, answer: Answer::Renew(self.cursor.generation) });
         }
+
         if self.kept.len() == retained
             && let Some(AckPosition { start, next, .. }) = self.kept.front().copied()
         {

@@ -85,9 +85,11 @@ impl RepeatedRowDropper {
                 *is_new = time(row).is_none_or(|time_ms| !filter.is_repeat(time_ms, hashes[row] as u32));
             }
         }
+
         let watermark = watermark.filter(|watermark| *watermark <= now_ms.saturating_add(AHEAD_MS));
         let passed_ms = watermark.map(|watermark| self.zone.passed(watermark.saturating_sub(1)));
         let until_ms = filter.pass(passed_ms);
+
         // Rows are nearly in time order, so only the last ones of a batch need hashes.
         let is_ahead = |row: &usize| is_new[*row] && time(*row) > until_ms;
         if let Some(first) = (0..is_new.len()).find(is_ahead) {
@@ -99,10 +101,12 @@ impl RepeatedRowDropper {
             let reach_ms = AHEAD_MS.max(self.time.slice_ms.unwrap_or(0));
             filter.remember(ahead, capacity, passed_ms.map(|passed_ms| passed_ms.saturating_add(reach_ms)));
         }
+
         let repeats = is_new.iter().filter(|is_new| !**is_new).count();
         if repeats == 0 {
             return Ok(batch);
         }
+
         self.dropped += repeats as u64;
         filter_record_batch(&batch, &BooleanArray::from(is_new))
             .internal(|| "cannot drop a site's repeated rows".into())

@@ -104,6 +104,7 @@ impl ChunkEncoder {
                 }
             }
         }
+
         time.write(&mut bytes);
         Ok(bytes)
     }
@@ -199,10 +200,12 @@ impl ChunkDecoder {
             let length = usize::try_from(length).ok().filter(|length| *length <= bytes.len());
             bytes.split_to(length.ok_or_else(damaged)?)
         };
+
         let time = SiteEventTime::read(&bytes).ok_or_else(damaged)?;
         if schema.is_empty() && body.is_empty() {
             return Ok((RecordBatch::new_empty(self.schema.clone()), time));
         }
+
         if self.known.as_ref().is_none_or(|(known, ..)| *known != schema) {
             let (theirs, origins) = if metadata.is_empty() {
                 let schema = zstd::bulk::decompress(&schema, SCHEMA_BYTES_MAX).corrupt(|| "its columns".into())?;
@@ -212,6 +215,7 @@ impl ChunkDecoder {
             };
             self.known = Some((schema, theirs, origins));
         }
+
         let Some((_, theirs, origins)) = &mut self.known else { return Err(damaged()) };
         let batch = if metadata.is_empty() {
             columns::read(theirs, &body)?
@@ -220,6 +224,7 @@ impl ChunkDecoder {
         };
         let batch = batch.slice(skip.min(batch.num_rows()), batch.num_rows().saturating_sub(skip));
         let rows = batch.num_rows();
+
         let column = |(field, origin): (&Arc<arrow_schema::Field>, &mut ChunkColumnOrigin)| -> Result<ArrayRef> {
             Ok(match origin {
                 ChunkColumnOrigin::Column(at) => batch.column(*at).clone(),
@@ -234,6 +239,7 @@ impl ChunkDecoder {
                 ChunkColumnOrigin::Site => Arc::new(StringArray::from_iter_values(std::iter::repeat_n(site, rows))),
             })
         };
+
         let columns = self.schema.fields().iter().zip(origins).map(column).collect::<Result<_>>()?;
         let options = RecordBatchOptions::new().with_row_count(Some(rows));
         let rows = RecordBatch::try_new_with_options(self.schema.clone(), columns, &options);
@@ -250,6 +256,7 @@ impl ChunkDecoder {
             } else {
                 theirs.fields.iter().position(|their| their.name == field.name)
             };
+
             origins.push(match found {
                 _ if self.source.metadata.iter().any(|(column, _)| *column == at) => ChunkColumnOrigin::Site,
                 Some(found) if theirs.fields[found].ty == field.ty => ChunkColumnOrigin::Column(found),

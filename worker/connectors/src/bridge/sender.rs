@@ -109,6 +109,7 @@ impl BridgeSender {
             // Ignore the completion of a send that began on a connection which has since been lost.
             (Event::Sent { .. }, Phase::Offline | Phase::Greeting) => {}
         }
+
         if let Phase::Sending { next, sent_bytes, taken_bytes, busy: busy @ false } = &mut self.phase
             && *next < self.end
             && sent_bytes.saturating_sub(*taken_bytes) < WINDOW_BYTES

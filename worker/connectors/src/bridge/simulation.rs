@@ -166,6 +166,7 @@ impl World {
         let site = &mut self.sites[at];
         site.rows.extend((self.next_row..self.next_row + rows).map(|row| row | silent));
         self.next_row += rows;
+
         let end = site.rows.len() as u64;
         site.ends.push(end);
         match self.bug {
@@ -214,6 +215,7 @@ impl World {
             // The checkpoint had completed before the crash, but the sink was not notified.
             self.record(at, end);
         }
+
         let older = self.rng.random_ratio(1, 4);
         let copies = self.rng.random_ratio(1, 4);
         let random_id = self.rng.random();
@@ -227,6 +229,7 @@ impl World {
         if older && site.completed.len() > 1 {
             site.completed.pop();
         }
+
         site.start(random_id);
         Ok(())
     }
@@ -256,6 +259,7 @@ impl World {
         if self.sites[at].link.is_some() {
             return Ok(());
         }
+
         // A fenced site's job fails, and restarts once the parent has noticed that its last connection is lost.
         if at + 1 == self.sites.len() && std::mem::take(&mut self.sites[at].fenced) {
             (1..=self.sessions).for_each(|session| drop(self.receiver.step(receiver::Event::Lost { session })));
@@ -264,10 +268,12 @@ impl World {
             site.stop(site.rows.len() as u64);
             site.start(random_id);
         }
+
         self.sessions += 1;
         let up = VecDeque::new();
         let down = VecDeque::new();
         self.sites[at].link = Some(SimulatedBridgeLink { session: self.sessions, up, down });
+
         let first = self.sites[at].first;
         self.notify_sender(at, sender::Event::Connected { first })
     }
@@ -276,6 +282,7 @@ impl World {
         if let (Bug::DedupsByTime, sender::Event::Answered(Answer::Resume(next))) = (self.bug, &mut event) {
             *next = self.sites[at].first;
         }
+
         let mut events = VecDeque::from([event]);
         while let Some(event) = events.pop_front() {
             for action in self.sites[at].sender.step(event) {
@@ -296,9 +303,11 @@ impl World {
                         if next < site.first {
                             return Err(format!("log record {next} is asked for, and deleted below {}", site.first));
                         }
+
                         let end = *site.ends.iter().find(|end| **end > next).expect("a chunk with this record");
                         let first = *site.ends.iter().rev().find(|end| **end <= next).expect("it begins somewhere");
                         let rows = &site.rows[first as usize..end as usize];
+
                         // A record number must always denote the same row, unless a later job start has rewritten that record.
                         for (record, row) in (first..).zip(rows) {
                             let Some(start) = site.start_of(record) else { continue };
@@ -309,6 +318,7 @@ impl World {
                                 ));
                             }
                         }
+
                         let bytes: Bytes = rows.iter().flat_map(|row| row.to_le_bytes()).collect();
                         events.push_back(sender::Event::Sent { end, bytes: bytes.len() as u64 });
                         if let Some(link) = &mut site.link {
@@ -336,6 +346,7 @@ impl World {
         let repeats = self.one_in(60);
         let up = self.rng.random_bool(0.5);
         let Some(link) = &mut self.sites[at].link else { return Ok(()) };
+
         if up {
             let Some(event) = link.up.pop_front() else { return Ok(()) };
             for _ in 0..if loses { 0 } else { 1 + u32::from(repeats) } {
@@ -357,6 +368,7 @@ impl World {
         {
             *generation = self.receiver.cursors().map(|(_, cursor)| cursor.generation).fold(*generation, u64::max);
         }
+
         if let (Bug::DedupsByTime, receiver::Event::Chunk { chunk, .. }) = (self.bug, &event) {
             for row in rows(chunk) {
                 let last = self.came.insert(row, self.steps);
@@ -365,6 +377,7 @@ impl World {
                 }
             }
         }
+
         let received = match &event {
             receiver::Event::Chunk { chunk, .. } if self.bug == Bug::AcknowledgesReceipt => Some(chunk.end),
             _ => None,
@@ -373,6 +386,7 @@ impl World {
         for lost in actions.extract_if(.., |action| matches!(action, Action::Lost { .. })) {
             self.lose(at, &lost)?;
         }
+
         self.answer(actions)?;
         if let (Some(next), Some(start)) = (received, self.sites[at].starts.last().copied()) {
             self.notify_sender(at, sender::Event::Answered(Answer::Acked(Acked { start: start.id, next })))?;
@@ -413,6 +427,7 @@ impl World {
             // Simulate rows that the receiving table rejects. Their site may reconnect before the receiver learns of
             // the rejection.
             self.answer(vec![action])?;
+
             if self.one_in(2) {
                 let last = self.sites.len() - 1;
                 self.sites[last].link = None;
@@ -421,6 +436,7 @@ impl World {
                     self.carry(last)?;
                 }
             }
+
             let session = match self.bug {
                 Bug::ForgetsRefused => self.sites.last().and_then(|site| site.link.as_ref()).map(|link| link.session),
                 _ => self.receiver.give_back("a"),
@@ -428,6 +444,7 @@ impl World {
             (self.state.lost, self.lost) = (lost, counted);
             return self.answer(session.map(|session| Action::Close { session, why: "refused" }).into_iter().collect());
         }
+
         let skipped =
             if self.bug == Bug::DedupsByTime { usize::MAX } else { from.saturating_sub(chunk.first) as usize };
         for row in rows(&chunk).skip(skipped) {
@@ -439,6 +456,7 @@ impl World {
                 Some(_) => self.state.rows.push(row),
             }
         }
+
         self.answer(vec![action])?;
         self.check_rows()
     }
@@ -459,15 +477,18 @@ impl World {
         if self.one_in(4) {
             self.snapshots.pop_front();
         }
+
         let Some((epoch, state)) = self.snapshots.pop_front() else { return Ok(()) };
         if let Some(cursor) = state.cursors.get("a") {
             let of = |site: &SimulatedBridgeSite| cursor.read.starts.iter().any(|start| site.starts.contains(start));
             self.accepted = self.sites.iter().rposition(of).unwrap_or(0).max(self.accepted);
         }
+
         self.kept.push_back(state);
         if self.kept.len() > 2 {
             self.kept.pop_front();
         }
+
         let actions = self.receiver.step(receiver::Event::Completed(epoch));
         self.answer(actions)
     }
@@ -482,10 +503,12 @@ impl World {
             // Restoring an older checkpoint also makes the parent forget that the child site's disk was replaced.
             self.accepted = 0;
         }
+
         self.state = self.kept.back().cloned().unwrap_or_default();
         if self.bug == Bug::ForgetsGivenUp {
             self.state.cursors.values_mut().for_each(|cursor| cursor.given_up.clear());
         }
+
         self.receiver = BridgeReceiver::new(self.state.cursors.clone(), on_gap(self.drops), self.incarnation);
         self.snapshots.clear();
         self.generation = 0;

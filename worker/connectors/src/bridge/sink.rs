@@ -139,6 +139,7 @@ impl BridgeSink {
                  no durable storage; start the process with --state-dir set to a directory"
             )));
         };
+
         let position = restore.blobs.iter().find(|blob| !blob.is_empty());
         let position: Option<Position> = position
             .map(|blob| serde_json::from_slice(blob).corrupt(|| format!("{name}: its position")))
@@ -146,12 +147,14 @@ impl BridgeSink {
         if let Some(position) = &position {
             crate::check_version("a bridge's sink", position.version, VERSION)?;
         }
+
         ef_store::create_directory(directory).unavailable(|| name.clone())?;
         let log = directory.join("log");
         let own = StreamIdentity::read(directory)?;
         if let Some(own) = &own {
             own.check(options).map_err(|error| error.with_message(format!("{name}: {error}")))?;
         }
+
         // Ignore the restored log position if the savepoint was taken at another site: the unsent rows stay with that site.
         let position = position.filter(|position| own.is_some() || position.identity.check(options).is_ok());
         let above = match options.address.as_str() {
@@ -171,10 +174,12 @@ impl BridgeSink {
             );
             return Err(Error::new(ErrorCode::Conflict, what));
         }
+
         let (known, end) = position.as_ref().map_or((None, 0), |position| (Some(position.log), position.end));
         let (released, since_ms) = position.as_ref().map_or((0, 0), |position| (position.released, position.since_ms));
         let released = released.min(end);
         let sent_rows = position.as_ref().map(|position| position.sent_rows.clone()).unwrap_or_default();
+
         // Whether the job has meanwhile run on another machine and continued its log of outgoing rows there, which
         // makes the local log outdated.
         let continued_elsewhere = |own: &StreamIdentity, position: &Position| {
@@ -191,12 +196,14 @@ impl BridgeSink {
         let size = JournalLimits { limit: options.log_bytes, file_bytes: place.room.file_bytes(options.log_bytes) };
         let journal = go_back(&name, &log, size, known, end)?;
         begin(&mut identity.starts, random_id(), end);
+
         // Store the log's identity, which lists this job start, before any record number is reused for other rows.
         identity.write(directory)?;
         let sender =
             BridgeSender::new(&options.stream, &options.site, identity.generation, identity.starts.clone(), end);
         let dropped = DroppedRecords::read(directory, end)?;
         let progress = Arc::new(SharedProgress::new(end, released, journal.first(), dropped.silent(), identity));
+
         // Use the newer column-wise encoding only within one job that is split across sites, where both ends run
         // compatible versions. A receiver at a user-set address may be older.
         let form = if options.address.is_empty() { ChunkEncoding::Columns } else { ChunkEncoding::Message };
@@ -207,6 +214,7 @@ impl BridgeSink {
             let since_ms = if since_ms == 0 { now_ms } else { since_ms };
             unacknowledged.written(first, end - first, journal.bytes(), since_ms);
         }
+
         let uplink = BridgeUplink {
             name: name.clone(),
             above,
@@ -217,6 +225,7 @@ impl BridgeSink {
             reader: JournalReader::new(log),
             directory: directory.clone(),
         };
+
         let held_bytes = journal.bytes();
         Ok(BridgeSink {
             name,
@@ -267,6 +276,7 @@ impl BridgeSink {
         let pieces = self.waiting_bytes.div_ceil(self.chunk_bytes()).clamp(1, rows.num_rows());
         let pieces = pieces.max(rows.num_rows().div_ceil(ROWS_MAX));
         (self.waiting, self.waiting_bytes) = (Vec::new(), 0);
+
         let most = rows.num_rows().div_ceil(pieces);
         for from in (0..rows.num_rows()).step_by(most) {
             let piece = rows.slice(from, most.min(rows.num_rows() - from));
@@ -277,6 +287,7 @@ impl BridgeSink {
             }
             self.append(piece.num_rows() as u32, piece.num_rows() as u64, &body)?;
         }
+
         self.sealed = self.time;
         Ok(())
     }
@@ -321,6 +332,7 @@ impl BridgeSink {
                 self.name
             );
         }
+
         // Log only when the count of dropped rows has doubled, not for each deleted file.
         if dropped.rows >= (2 * before).max(1) {
             tracing::warn!(
@@ -329,10 +341,12 @@ impl BridgeSink {
                 dropped.rows
             );
         }
+
         self.progress.drops(end, dropped.silent());
         self.journal
             .floor(end)
             .unavailable(|| format!("{}: the oldest file of the sink's log cannot be deleted", self.name))?;
+
         self.floor(end);
         Ok(())
     }
@@ -364,10 +378,12 @@ impl BridgeSink {
                 body.len()
             )));
         }
+
         let first = self.journal.next();
         let chunk = seal(first, count, body);
         let bytes = chunk.len() as u64;
         let mut takes_kept = false;
+
         loop {
             let lack = if !takes_kept && self.room.left(DiskUse::Uplink, self.held_bytes) < bytes {
                 ExhaustedSpace::Share
@@ -386,12 +402,14 @@ impl BridgeSink {
                     }
                 }
             };
+
             let released = self.progress.released();
             let held_bytes = self.held_bytes;
             self.floor(released);
             if self.held_bytes < held_bytes {
                 continue;
             }
+
             match self.remedy(lack, bytes, released) {
                 ShortageRemedy::DropOldest => self.drop_oldest()?,
                 ShortageRemedy::TakeKept => {
@@ -413,6 +431,7 @@ impl BridgeSink {
                 }
             }
         }
+
         self.shortage.clear();
         self.bytes += bytes;
         self.fresh_bytes += bytes;
@@ -446,12 +465,14 @@ impl BridgeSink {
                 self.name
             );
         }
+
         if rows > 0 {
             tracing::warn!("{}: the job is cancelled; {rows} rows that were not sent are deleted", self.name);
         }
         if let Err(error) = std::fs::remove_dir_all(&self.directory) {
             tracing::warn!("{}: `{}` cannot be deleted: {error}", self.name, self.directory.display());
         }
+
         // Removes the job's directory, unless another operator has files in it.
         let _ = self.directory.parent().map(std::fs::remove_dir);
     }
@@ -498,6 +519,7 @@ impl Sink for BridgeSink {
         self.at_barrier = true;
         self.flush_with_time()?;
         self.at_barrier = false;
+
         let end = self.journal.sync().unavailable(|| format!("{}: its log", self.name))?;
         self.prepared.push_back((epoch, end));
         (self.fresh_bytes, self.asked) = (0, false);
@@ -550,6 +572,7 @@ impl Sink for BridgeSink {
                 self.drop_oldest()?;
                 self.free_bytes = self.room.left(DiskUse::Uplink, self.held_bytes);
             }
+
             self.fresh_bytes_max = self.room.between_checkpoints().min(self.limit_bytes / 4);
             let (_, hourly) = self.rate.per_hour(self.now_ms);
             let free = u128::from(self.limit_bytes.saturating_sub(self.held_bytes));
@@ -557,6 +580,7 @@ impl Sink for BridgeSink {
                 self.room.log_lasts(ms as u64);
             }
         }
+
         self.floor(self.progress.released());
         self.progress.check()
     }
@@ -578,6 +602,7 @@ impl Sink for BridgeSink {
                 self.shortage.clear();
                 return Ok(false);
             };
+
             let released = self.progress.released();
             let waits = match self.remedy(lack, next_bytes, released) {
                 ShortageRemedy::DropOldest => {
@@ -593,6 +618,7 @@ impl Sink for BridgeSink {
                 // early checkpoint.
                 ShortageRemedy::TakeKept | ShortageRemedy::Fail => self.fresh_bytes > self.fresh_bytes_max,
             };
+
             if !waits {
                 self.shortage.clear();
             }

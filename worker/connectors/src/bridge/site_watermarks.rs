@@ -117,12 +117,14 @@ impl SitePartition {
         if !self.returns {
             return;
         }
+
         self.passed_ms = self.passed_ms.max(passed_ms);
         let is_there = !self.kept.behind && self.kept.watermark >= self.passed_ms;
         // Do not report a new site's first rows as late if they bring the site up to the job's current event time.
         if !is_there || !self.is_new {
             self.overdue += rows;
         }
+
         self.is_new = false;
         if is_there {
             (self.returns, self.passed_ms) = (false, None);
@@ -182,6 +184,7 @@ impl SiteWatermarks {
         let kept =
             kept.unwrap_or_else(|| awaited.iter().map(|site| (site.clone(), SiteTimeSnapshot::default())).collect());
         let away = kept.iter().filter_map(|(site, kept)| Some((site.clone(), kept.away?))).collect();
+
         let mut partitions = SiteWatermarks {
             partitions: BTreeMap::new(),
             hears,
@@ -193,6 +196,7 @@ impl SiteWatermarks {
             apart: kept.values().any(|kept| kept.apart),
             past_limit: PastTimeLimit::new(None),
         };
+
         for (site, mut kept) in kept {
             let joined_ms = (kept.behind && kept.watermark.is_none()).then_some(now_ms);
             kept.behind &= !kept.joins;
@@ -201,6 +205,7 @@ impl SiteWatermarks {
                 partitions.open(&site);
             }
         }
+
         // Emit watermarks only after all partitions are open, so that event time does not pass the slowest partition.
         let sites: Vec<String> = partitions.partitions.keys().cloned().collect();
         sites.iter().for_each(|site| partitions.report(site));
@@ -305,6 +310,7 @@ impl SiteWatermarks {
         if let Some(watermark) = time.watermark.filter(|_| self.hears) {
             self.check_clock(site, watermark, has_backlog, now_ms, reached.max(self.reached.lead()).max(others_ms));
         }
+
         let returns =
             self.partitions.get(site).is_some_and(|partition| partition.kept.behind || partition.joined_ms.is_some());
         let holds = |(name, partition): (&String, &SitePartition)| {
@@ -315,6 +321,7 @@ impl SiteWatermarks {
         else {
             return;
         };
+
         partition.returns |= returns;
         (partition.kept.watermark, partition.kept.idle) = (partition.kept.watermark.max(time.watermark), time.idle);
         partition.is_read = !has_backlog;
@@ -324,6 +331,7 @@ impl SiteWatermarks {
             if partition.joined_ms.take().is_some() && !is_near {
                 (partition.kept.behind, partition.late) = (true, reached.map(|reached| (now_ms, reached)));
             }
+
             let (since_ms, before_ms) = *partition.lag.get_or_insert((now_ms, lag_ms));
             let is_time = now_ms.saturating_sub(since_ms) >= LONG_MS;
             // Detects a site whose event time will never catch up with the other sites, because its clock is wrong or
@@ -332,6 +340,7 @@ impl SiteWatermarks {
             if is_time {
                 partition.lag = Some((now_ms, lag_ms));
             }
+
             partition.kept.behind &= !is_near && !stays;
             self.apart |= returns && is_alone && !partition.kept.behind && partition.is_old(others_ms);
             // If this source was idle or catching up, event time advanced without it, so its rows are late relative to
@@ -339,6 +348,7 @@ impl SiteWatermarks {
             let rested = self.apart || is_alone && partition.passed_ms.is_none();
             partition.count(if rested { reached.max(others_ms) } else { reached }, now_ms);
         }
+
         let is_near = partition.counts() && partition.lag_ms(others_ms).is_some_and(|lag_ms| lag_ms <= NEAR_MS);
         self.catch_up(is_near, others_ms);
         self.report(site);
@@ -355,9 +365,11 @@ impl SiteWatermarks {
         {
             return;
         }
+
         if Some(watermark) > partition.kept.watermark {
             partition.age_ms = now_ms.saturating_sub(watermark).max(0).unsigned_abs();
         }
+
         let is_left = lead_ms.is_some_and(|lead_ms| self.past_limit.is_left_behind(watermark, lead_ms, now_ms));
         // One checkpoint of the site may send several chunks. Only the last shows its present event time.
         if !is_left {
@@ -365,6 +377,7 @@ impl SiteWatermarks {
         } else if !has_backlog && partition.pace.advance(watermark, now_ms) {
             partition.kept.slow_clock.get_or_insert(watermark);
         }
+
         if !self.past_limit.is_exceeded(watermark, now_ms) && partition.kept.slow_clock.take().is_some() {
             // The clock was set. Like a site that has timed out, this one counts again when it is near the others.
             (partition.kept.behind, partition.lag) = (true, None);
@@ -380,6 +393,7 @@ impl SiteWatermarks {
         if !self.apart || !is_near && !is_read() {
             return;
         }
+
         self.apart = false;
         let counted = self.partitions.iter().filter(|(_, partition)| partition.counts());
         for site in counted.map(|(site, _)| site.clone()).collect::<Vec<_>>() {
@@ -399,12 +413,14 @@ impl SiteWatermarks {
         if !self.absences.is_due(now_ms) {
             return;
         }
+
         let open: Vec<(String, SiteLinkStatus)> = self
             .partitions
             .iter()
             .filter(|(_, partition)| partition.number.is_some())
             .map(|(site, _)| (site.clone(), link(site)))
             .collect();
+
         self.absences.step(now_ms, open.iter().map(|(site, link)| (site, link.is_connected)), others_connected);
         for (site, link) in &open {
             let Some(partition) = self.partitions.get_mut(site) else { continue };
@@ -415,6 +431,7 @@ impl SiteWatermarks {
             partition.is_read = link.is_connected && !link.has_backlog;
             if link.is_gone { self.end(site) } else { self.report(site) }
         }
+
         for partition in
             self.partitions.values_mut().filter(|partition| partition.is_read || partition.number.is_none())
         {
@@ -423,6 +440,7 @@ impl SiteWatermarks {
                 partition.report_late(now_ms);
             }
         }
+
         self.catch_up(false, None);
         if self.hears && !self.rests && self.partitions.values().all(|partition| partition.number.is_none()) {
             // If all known child sites were deleted, end the startup period in which event time waits for more sites to connect.
@@ -440,17 +458,20 @@ impl SiteWatermarks {
         let Some(partition) = self.partitions.get_mut(site).filter(|_| self.hears) else { return };
         let Some(number) = partition.number else { return };
         let SiteTimeSnapshot { watermark, idle, behind, slow_clock, .. } = partition.kept;
+
         // The watermark of a site with a slow clock is still reported, so that windows over its rows alone fire.
         let rests = behind || slow_clock.is_some() || idle && partition.is_read;
         let is = (watermark.filter(|_| !behind), rests);
         if std::mem::replace(&mut partition.reported, is) == is {
             return;
         }
+
         if is.0.is_some() || !rests {
             let watermark = is.0.unwrap_or(i64::MIN);
             self.said.push_back(PollResult::Watermark(number, watermark));
             self.reached.advance(number, watermark);
         }
+
         if rests {
             self.said.push_back(PollResult::Quiet(number));
             self.reached.idle(number);
@@ -493,6 +514,7 @@ impl SiteWatermarks {
                 let site = site.clone();
                 return Some(SiteAbsence { site, since_ms, let_go: true, slow_clock: true, ..SiteAbsence::default() });
             }
+
             let let_go = partition.kept.behind;
             let joined = partition.late.filter(|(at_ms, _)| is_recent(*at_ms, now_ms));
             let away = self.absences.of(site).filter(|away| let_go || away.waited_ms >= LONG_MS as u64);
@@ -505,6 +527,7 @@ impl SiteWatermarks {
                 ..SiteAbsence::default()
             })
         };
+
         let came_late = |(site, partition): (&String, &SitePartition)| {
             let (since_ms, late_rows) = partition.came_late.filter(|(at_ms, _)| is_recent(*at_ms, now_ms))?;
             Some(SiteAbsence { site: site.clone(), since_ms, late_rows, ..SiteAbsence::default() })

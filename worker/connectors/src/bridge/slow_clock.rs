@@ -61,6 +61,7 @@ impl EventTimePace {
         if self.last.replace(watermark) == Some(watermark) {
             return false;
         }
+
         if let Some((first, first_ms)) = self.first {
             let advanced_ms = watermark.saturating_sub(first);
             let passed_ms = now_ms.saturating_sub(first_ms);
@@ -69,6 +70,7 @@ impl EventTimePace {
                 return passed_ms >= STEADY_MS && self.steady >= STEADY_WATERMARKS;
             }
         }
+
         *self = EventTimePace { first: Some((watermark, now_ms)), steady: 0, ..*self };
         false
     }

@@ -102,12 +102,14 @@ impl BridgeSource {
         let mut settled_ms = None;
         let mut replays = BTreeMap::new();
         let mut positions = BTreeMap::new();
+
         for blob in restored.iter().filter(|_| place.index == 0) {
             let position: Position = serde_json::from_slice(blob).corrupt(|| {
                 "cannot encode or decode the checkpointed state of the source that receives rows from child sites"
                     .into()
             })?;
             check_version("a bridge", position.version, VERSION)?;
+
             if position.stream != options.stream && options.listen.is_empty() {
                 // The savepoint belongs to another job, whose senders no longer run at the child sites, so ignore its
                 // read positions.
@@ -118,6 +120,7 @@ impl BridgeSource {
                 );
                 continue;
             }
+
             if position.stream != options.stream {
                 let was = position.stream;
                 let is = &options.stream;
@@ -126,6 +129,7 @@ impl BridgeSource {
                      the option's previous value"
                 )));
             }
+
             settled_ms = position.settled_ms;
             let unmet = || options.sites.iter().map(|site| (site.clone(), SiteTimeSnapshot::default())).collect();
             let partitions = kept.get_or_insert_with(BTreeMap::new);
@@ -137,6 +141,7 @@ impl BridgeSource {
                 cursors.insert(site, cursor);
             }
         }
+
         let receiver = BridgeReceiver::new(cursors, options.on_gap, place.incarnation).retaining(place.retained);
         let hub = ReceiverHub::new(receiver, options);
         let hub = Arc::new(Mutex::new(hub));
@@ -151,6 +156,7 @@ impl BridgeSource {
         if let Some(settled_ms) = settled_ms {
             partitions.settle_at(settled_ms, now_ms);
         }
+
         Ok(BridgeSource {
             table: source.table.clone(),
             stream: options.stream.clone(),
@@ -203,6 +209,7 @@ impl BridgeSource {
                 SitePosition { cursor: cursor.clone(), lane, replay, arrived: self.positions.get(site).cloned() },
             )
         };
+
         let sites = receiver.cursors().map(site).collect();
         let settled_ms = self.partitions.settles_ms((self.clock)());
         let position =
@@ -260,6 +267,7 @@ impl Source for BridgeSource {
         if let Some(error) = hub.failed.take() {
             return Err(error);
         }
+
         self.meet(&hub.receiver);
         let now_ms = (self.clock)();
         self.note_rewrites(&mut hub.receiver, now_ms);
@@ -268,9 +276,11 @@ impl Source for BridgeSource {
             has_backlog: hub.receiver.has_backlog(site),
             is_gone: hub.is_gone(site),
         });
+
         if let Some(event) = self.partitions.next_event() {
             return Ok(event);
         }
+
         let site = read_order::next(&hub.receiver, &self.partitions, watermarks, &self.last).cloned();
         let Some(site) = site else { return Ok(PollResult::Wait(WAIT_MS)) };
         self.last.clone_from(&site);
@@ -279,16 +289,19 @@ impl Source for BridgeSource {
             self.partitions.meet(&site, now_ms);
             return Ok(self.partitions.next_event().unwrap_or(PollResult::Wait(WAIT_MS)));
         };
+
         let Some((chunk, from, taken)) = hub.receiver.take(&site) else { return Ok(PollResult::Wait(WAIT_MS)) };
         hub.carry_out([taken]);
         let has_backlog = hub.receiver.has_backlog(&site);
         drop(hub);
+
         let bytes = chunk.bytes.len() as u64;
         let body = chunk.bytes.slice(CHUNK_HEAD..);
         if body.is_empty() {
             self.partitions.end(&site);
             return Ok(self.partitions.next_event().unwrap_or(PollResult::Wait(WAIT_MS)));
         }
+
         let skip = from.saturating_sub(chunk.first) as usize;
         let (batch, mut time) = match self.rows.unpack(&site, body, skip) {
             Ok(read) => read,
@@ -297,9 +310,11 @@ impl Source for BridgeSource {
                 return Ok(PollResult::Wait(WAIT_MS));
             }
         };
+
         if self.follows_clock {
             time.watermark = time.watermark.and_then(|watermark| limit_clock_watermark(watermark, has_backlog, now_ms));
         }
+
         let batch = match &mut self.repeats {
             Some(repeats) => {
                 let sites = self.replays.len();
@@ -316,6 +331,7 @@ impl Source for BridgeSource {
                 batch
             }
         };
+
         self.partitions.read(&site, batch.num_rows() as u64);
         self.partitions.hear(&site, time, has_backlog, now_ms, self.others_ms());
         Ok(PollResult::Batch(SourceBatch {

@@ -203,6 +203,7 @@ impl BridgeUplink {
             let Err(ended) = self.talk(&url, &mut resumed).await;
             self.sender.step(Event::Lost);
             self.share.rest();
+
             let why = match &ended {
                 DisconnectReason::ForNow(why) | DisconnectReason::Refused(why) => why,
                 DisconnectReason::Forever(error) => return self.progress.fail(error.clone()),
@@ -211,14 +212,17 @@ impl BridgeUplink {
             if is_refused {
                 self.server.meets(SubtaskStallKind::Server, format!("the parent site refuses this sink's rows: {why}"));
             }
+
             // Each connection error is logged only once; forget the logged ones when the connection has worked again.
             if (resumed && !is_refused) || logged.len() == REASONS {
                 logged.clear();
             }
+
             let what = if is_refused { "refused by" } else { "not connected with" };
             if logged.insert(format!("{url}: {why}")) {
                 tracing::warn!("{}: {what} {url}: {why}; the sink's rows wait on the disk", self.name);
             }
+
             pause = match resumed {
                 _ if is_refused => PAUSE_MAX,
                 true => PAUSE_MIN,
@@ -244,20 +248,25 @@ impl BridgeUplink {
             }
             None => DisconnectReason::ForNow(status.message().to_owned()),
         };
+
         // The sender state machine limits the data in flight, so a channel of two messages is enough to keep the connection busy.
         let (up, messages) = mpsc::channel(2);
         let (mut first, mut committed) = self.progress.holds();
+
         // Update the committed position first, so that the handshake (Hello) reports the current backlog.
         let mut actions = VecDeque::from(self.sender.step(Event::Committed(committed)));
         actions.extend(self.sender.step(Event::Connected { first }));
+
         // Queue the Hello message first: the parent site uses it to route the gRPC call to the right source.
         if let Some(Action::Say(hello)) = actions.pop_front_if(|action| matches!(action, Action::Say(_))) {
             up.try_send(self.hello(hello)).internal(|| "a new call".into())?;
         }
+
         let call = BridgeClient::new(connection).link(ReceiverStream::new(messages)).await;
         let mut answers = call.map_err(refused)?.into_inner();
         // A chunk that waits for the rate limit, and its end position.
         let mut waits: Option<(u64, Vec<u8>)> = None;
+
         loop {
             while let Some(action) = actions.pop_front() {
                 match action {
@@ -319,6 +328,7 @@ impl BridgeUplink {
                     }
                 }
             }
+
             let now = self.progress.holds();
             if (first, committed) != now {
                 (first, committed) = now;
@@ -326,6 +336,7 @@ impl BridgeUplink {
                 actions.extend(self.sender.step(Event::Committed(committed)));
                 continue;
             }
+
             let bytes = waits.as_ref().map_or(0, |(_, chunk)| chunk.len() as u64);
             tokio::select! {
                 () = self.share.turn(bytes), if waits.is_some() => {

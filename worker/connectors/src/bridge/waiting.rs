@@ -43,6 +43,7 @@ impl BacklogTracker {
             }
             self.moments.push_back(BacklogSample { at_ms, first, rows: self.rows, bytes: self.bytes });
         }
+
         self.chunks = (self.chunks + 1) % (1 << self.doubled);
         (self.rows, self.bytes) = (self.rows + rows, self.bytes + bytes);
     }

@@ -30,9 +30,11 @@ impl RevealedAddress {
         if CameraKind::of(&url)? != camera.kind {
             return Err("a secret must not be the whole address; write it like 'rtsp://host/${secret:name}'".into());
         }
+
         let Some((scheme, rest)) = url.split_once("://").filter(|_| camera.kind != CameraKind::File) else {
             return Ok(RevealedAddress { url: url.strip_prefix("file://").unwrap_or(&url).into(), host: None, hidden });
         };
+
         let (authority, path) = rest.split_at(rest.find(['/', '?', '#']).unwrap_or(rest.len()));
         let (host, port) = match authority.rsplit_once(':').filter(|_| !authority.ends_with(']')) {
             Some((host, port)) => (host, port.parse().map_err(|_| "the port of the address is not a number")?),
@@ -41,11 +43,13 @@ impl RevealedAddress {
                 [("rtsp", 554), ("rtsps", 322), ("http", 80)].iter().find(|it| it.0 == scheme).map_or(443, |it| it.1),
             ),
         };
+
         let found = (host.trim_matches(['[', ']']), port).to_socket_addrs();
         let mut found: Vec<IpAddr> =
             found.map_err(|_| format!("the host '{host}' is not known"))?.map(|it| it.ip()).collect();
         found.iter().try_for_each(|address| guard.admit(host, *address))?;
         found.sort();
+
         let is_name =
             host.parse::<IpAddr>().is_err() && host.chars().all(|it| it.is_ascii_alphanumeric() || ".-_".contains(it));
         let host_header = (scheme == "http" && is_name).then(|| authority.to_owned());

@@ -27,12 +27,14 @@ impl StreamClock {
             (self.burst_since_ms, self.offsets) = (Some(arrival_ms), [(arrival_ms, arrival_ms - stream_ms)].into());
             return None;
         };
+
         let streamed_ms = stream_ms - previous_stream_ms;
         let waited_ms = arrival_ms - previous_arrival_ms;
         // A jump forward needs no rule, because it gives the least offset.
         if streamed_ms <= 0 || waited_ms < 0 {
             self.offsets.clear();
         }
+
         while self.offsets.pop_front_if(|(at_ms, _)| arrival_ms - *at_ms > WINDOW_MS).is_some() {}
         while self.offsets.pop_back_if(|(_, offset)| *offset >= arrival_ms - stream_ms).is_some() {}
         self.offsets.push_back((arrival_ms, arrival_ms - stream_ms));

@@ -96,6 +96,7 @@ impl CameraFeeds {
             if now_ms.saturating_sub(feed.heard_ms) > self.timeout_ms as i64 {
                 feed.failure.get_or_insert_with(|| format!("no frame has arrived for {} s", self.timeout_ms / 1000));
             }
+
             let row = match feed.frames.pop_front() {
                 Some((time_ms, ppm)) => Some((time_ms, Some(ppm))),
                 None if feed.failure.is_some() && now_ms >= feed.passed_ms + OFFLINE_ROW_MS => Some((now_ms, None)),
@@ -108,6 +109,7 @@ impl CameraFeeds {
             }
             self.turn = (camera + 1) % self.cameras.len();
         }
+
         rows.sort_by_key(|row| row.time_ms);
         rows
     }

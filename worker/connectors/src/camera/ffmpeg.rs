@@ -213,11 +213,13 @@ impl FrameDecoder {
         let length = ppm.len() + bytes.ok_or_else(invalid)?;
         let ahead = self.unread[0].len().min(length - ppm.len());
         ppm.extend(self.unread[0].drain(..ahead));
+
         let mut filled = ppm.len();
         ppm.resize(length, 0);
         while filled < length {
             filled += self.read(0, &mut ppm[filled..], limit)?;
         }
+
         loop {
             // After its comments, `framecrc` writes the stream, the decoding time, the presentation time and more.
             let line = self.line(1, limit)?;
@@ -333,6 +335,7 @@ fn input(command: &mut Command, kind: CameraKind, url: &str, timeout_ms: u64, se
             ("pipe,http,https,tcp,tls", "concat,mpjpeg,mjpeg,jpeg_pipe", "option use_wallclock_as_timestamps 1\n")
         }
     };
+
     command.args(["-protocol_whitelist", protocols, "-format_whitelist", formats]);
     command.args("-analyzeduration 500000 -fpsprobesize 0 -safe 0 -f concat -i pipe:0".split(' '));
     let quoted = url.replace('\'', r"'\''");

@@ -70,6 +70,7 @@ impl LiveCameras {
             fatal: Mutex::default(),
             is_closed: AtomicBool::new(false),
         });
+
         let problem = place.stall_reasons.reporter();
         let lost_ms = lost_ms.unwrap_or(0).max(0) as u64;
         let mut cameras = LiveCameras { shared, threads: Vec::new(), problem, reported_ms: now_ms, lost_ms };
@@ -103,6 +104,7 @@ impl SharedCameras {
             if failures == 0 {
                 tracing::warn!("camera `{name}` is offline: {error}");
             }
+
             self.step(camera, Event::Failed(error.message));
             failures += 1;
             std::thread::park_timeout(Duration::from_secs(failures.min(RETRY_SECONDS_MAX)));
@@ -150,6 +152,7 @@ impl FrameSupply for LiveCameras {
         if let Some(error) = lock(&self.shared.fatal).take() {
             return Err(error);
         }
+
         let (feeds, clock) = &mut *lock(&self.shared.feeds);
         let now_ms = clock();
         let frames = feeds.take(most, now_ms);

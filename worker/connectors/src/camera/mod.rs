@@ -69,6 +69,7 @@ impl Connector for CameraConnector {
             let what = "a camera needs one BYTES column that may be NULL; all others must be METADATA or computed";
             return Err(given.error("connector", what.into()));
         }
+
         let names: Vec<&str> = options.cameras.iter().map(|camera| camera.name.as_str()).collect();
         // Positions are stored by name, so cameras may be added, removed and moved.
         let identity = if options.is_live() { "live cameras" } else { "video files" }.into();
@@ -104,6 +105,7 @@ impl Connector for CameraConnector {
         let positions = source::restored(restored)?;
         options.cameras =
             options.cameras.into_iter().skip(place.index as usize).step_by(place.parallelism as usize).collect();
+
         let frames: Box<dyn source::FrameSupply> = if is_live {
             Box::new(live::LiveCameras::open(&options, place, &positions, clock)?)
         } else {

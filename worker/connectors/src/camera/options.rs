@@ -106,6 +106,7 @@ impl CameraOptions {
             URL.template(options)?.map(|url| (URL.name.to_owned(), UNNAMED.to_owned(), url.as_str().to_owned()));
         let named = options.with_prefix("url.").into_iter().map(|(name, url)| (format!("url.{name}"), name, url));
         let mut cameras: Vec<CameraAddress> = Vec::new();
+
         for (key, name, url) in unnamed.into_iter().chain(named) {
             let wrong = |what: String| options.error(&key, format!("option '{key}': {what}"));
             let kind = CameraKind::of(&url).map_err(wrong)?;
@@ -115,21 +116,25 @@ impl CameraOptions {
             if name.is_empty() || cameras.len() == CAMERAS_MAX || cameras.iter().any(|camera| camera.name == name) {
                 return Err(wrong(format!("a table takes at most {CAMERAS_MAX} cameras, each with a name of its own")));
             }
+
             cameras.push(CameraAddress {
                 name,
                 kind,
                 url: SecretTemplate::parse(&url).map_err(|error| wrong(error.to_string()))?,
             });
         }
+
         if cameras.is_empty() {
             return Err(URL.missing(options));
         }
+
         cameras.sort_by(|a, b| a.name.cmp(&b.name));
         let username = USERNAME.template(options)?;
         let password = PASSWORD.secret(options)?;
         if password.is_some() && username.is_none() {
             return Err(USERNAME.missing(options));
         }
+
         let rate = |text: &str| text.trim().parse().ok().filter(|rate| (0.01..=1000.0).contains(rate));
         let decoders = ["none", "auto", "cuda", "vaapi", "qsv", "drm", "rkmpp", "videotoolbox"];
         Ok(CameraOptions {
@@ -162,6 +167,7 @@ impl CameraKind {
                 "the address is empty or contains a line end or another control character; accepted: {ADDRESS}"
             ));
         }
+
         let Some((scheme, rest)) = url.split_once("://") else {
             return Ok(if url.starts_with("/dev/video") || url.starts_with("/dev/v4l/") {
                 CameraKind::Device
@@ -169,12 +175,14 @@ impl CameraKind {
                 CameraKind::File
             });
         };
+
         let kind = match scheme {
             "file" => return Ok(CameraKind::File),
             "rtsp" | "rtsps" => CameraKind::Rtsp,
             "http" | "https" => CameraKind::Mjpeg,
             _ => return Err(format!("the address has an unknown scheme; accepted: {ADDRESS}")),
         };
+
         // A password may contain a slash, so an `@` counts anywhere before the query.
         if rest.split('?').next().is_some_and(|front| front.contains('@')) {
             Err("the address contains a user or password; use 'username' and 'password' = '${secret:name}', and \

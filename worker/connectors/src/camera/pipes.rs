@@ -52,16 +52,19 @@ impl PipedChild {
             };
             if is_ready { Ok(()) } else { Err(io::Error::last_os_error()) }
         };
+
         // In its own process group, the child does not get the terminal's Ctrl-C, which would look like a broken video.
         command.stdin(Stdio::piped()).stdout(first_end).stderr(stderr_end).process_group(0);
         // SAFETY: `prepare` allocates nothing and takes no lock.
         let child = unsafe { command.pre_exec(prepare) }.spawn()?;
+
         // A larger pipe saves context switches. A failure only costs those.
         #[cfg(target_os = "linux")]
         // SAFETY: the descriptor is open.
         unsafe {
             libc::fcntl(first.as_raw_fd(), libc::F_SETPIPE_SZ, 256 << 10)
         };
+
         let mut piped = PipedChild { child, outputs: [first, second], stderr: Some(stderr), errors: Vec::new() };
         // A child that has ended early reports why on standard error.
         let _ = piped.child.stdin.take().map(|mut stdin| stdin.write_all(input.as_bytes()));

@@ -140,6 +140,7 @@ impl CameraSource {
                 columns.push(Arc::new(images.finish()));
                 continue;
             };
+
             let mut column = DecoderColumn::new(field)?;
             for frame in frames {
                 match key.as_str() {
@@ -154,6 +155,7 @@ impl CameraSource {
             }
             columns.push(column.finish()?);
         }
+
         let batch = RecordBatch::try_new(self.schema.to_arrow(), columns).internal(|| "the rows of a camera".into())?;
         Ok(SourceBatch { lane: 0, batch, errors: None, field_errors: 0, field_error: None, bytes: bytes as u64 })
     }
@@ -168,6 +170,7 @@ impl Source for CameraSource {
         if let Some(event) = self.opening.pop() {
             return Ok(event);
         }
+
         Ok(match self.frames.take(self.rows_max)? {
             None if std::mem::replace(&mut self.has_ended, true) => PollResult::End,
             None => PollResult::Closed(0),

@@ -66,6 +66,7 @@ impl VideoFiles {
                 next: None,
                 position: restored.get(&camera.name).cloned(),
             };
+
             if file.position.as_ref().is_none_or(|position| !position.has_ended) {
                 // Together the files decode one batch ahead.
                 let (events, receiver) = sync_channel(batch_images() / options.cameras.len());
@@ -138,9 +139,11 @@ impl FrameSupply for VideoFiles {
             else {
                 return Ok((!frames.is_empty()).then_some((frames, i64::MAX)));
             };
+
             if !self.is_due(video_ms) {
                 break;
             }
+
             let VideoFrame { position, path, ppm } = self.files[camera].next.take().expect("it has the least time");
             self.files[camera].position = Some(position);
             frames.push(CameraFrame {

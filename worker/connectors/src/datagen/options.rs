@@ -87,6 +87,7 @@ pub fn parse_options(options: &mut TableOptions, physical: &Schema) -> Result<Da
     let mut number_of_rows = NUMBER_OF_ROWS.read(options, units::parse_number)?;
     let seed = SEED.number(options)?;
     let fields: Vec<_> = physical.fields.iter().map(|field| parse_field(options, field)).collect::<Result<_, _>>()?;
+
     // As in Flink, a `datagen` source ends when its shortest sequence column ends. Store that as the row limit now,
     // so that the limit remains if the planner prunes the column.
     for field in &fields {
@@ -103,6 +104,7 @@ fn parse_field(options: &mut TableOptions, field: &Field) -> Result<DatagenField
     if own(KIND).choice(options, [("random", false), ("sequence", true)])? {
         return sequence(options, field);
     }
+
     if field.ty.is_timestamp() {
         let start = own(TIME_START);
         let step = own(TIME_STEP);
@@ -118,6 +120,7 @@ fn parse_field(options: &mut TableOptions, field: &Field) -> Result<DatagenField
             return Ok(DatagenField::EventTime { start_ms, step_us, disorder_ms });
         }
     }
+
     let of_nulls = own(NULL_RATE);
     let null_rate =
         of_nulls.get(options, |text| units::parse_number(text).filter(|rate| (0.0..=1.0).contains(rate)))?;
@@ -126,6 +129,7 @@ fn parse_field(options: &mut TableOptions, field: &Field) -> Result<DatagenField
             format!("option '{}': column `{}` is NOT NULL, so its null rate must be 0", of_nulls.name, field.name);
         return Err(of_nulls.error(options, what));
     }
+
     let min = own(MIN);
     let max = own(MAX);
     Ok(match &field.ty {
@@ -148,6 +152,7 @@ fn parse_field(options: &mut TableOptions, field: &Field) -> Result<DatagenField
                 }
                 _ => (f64::MIN, f64::MAX),
             };
+
             let fits =
                 |text: &str| text.trim().parse().ok().filter(|n: &f64| n.is_finite() && (low..=high).contains(n));
             let expected = format!("a number of type {}", field.ty);
@@ -195,6 +200,7 @@ fn sequence(options: &mut TableOptions, field: &Field) -> Result<DatagenField, O
             return Err(kind.error(options, what));
         }
     };
+
     let expected = format!("an integer from {low} to {high}");
     let mut bound = |option: &OptionSpec<String>| {
         let text = options.require(option.key(), &expected)?;

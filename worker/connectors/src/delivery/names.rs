@@ -47,6 +47,7 @@ impl Piece {
             (None, Some(at)) => return Ok(Piece::Column(at)),
             (pattern, _) => pattern.unwrap_or_default(),
         };
+
         // An empty pattern has the same meaning as in Flink.
         let default = match ty {
             DataType::Date => "yyyy_MM_dd",
@@ -55,6 +56,7 @@ impl Piece {
             DataType::TimestampLtz(_) => "yyyy_MM_dd_HH_mm_ssX",
             _ => return Err(format!("column `{name}` is {ty}, expected a TIMESTAMP, DATE or TIME before '|'")),
         };
+
         let pattern = DateTimePattern::compile(if pattern.is_empty() { default } else { pattern })?;
         Ok(match at {
             Some(at) => Piece::Time(at, pattern),
@@ -85,6 +87,7 @@ impl NameTemplate {
             pieces.push(Piece::placeholder(inside, table.columns).map_err(wrong)?);
             rest = behind;
         }
+
         pieces.push(Piece::Text(rest.to_owned()));
         Ok(NameTemplate { pieces, zone, now_ms: 0 })
     }

@@ -114,6 +114,7 @@ impl WebSinkOptions {
         let off = |text: &str, most: u64| (names.limits_turn_off && matches!(text.trim(), "0" | "-1")).then_some(most);
         let size = |text: &str| parse_memory_bytes(text).filter(|bytes| (1..=BYTES_MAX).contains(bytes));
         let bytes = names.bytes.get(options, |text| off(text, BYTES_MAX).or(size(text)))?;
+
         // Reject a timeout of 0, which would leave no time for a response.
         let timeout = |options: &mut TableOptions, opt: &OptionSpec| {
             opt.get(options, |text| parse_duration_ms(text).filter(|ms| *ms > 0))
@@ -124,6 +125,7 @@ impl WebSinkOptions {
             let what = format!("option 'tls.ca.pem' is set, but '{}' has no TLS, expected 'https://…'", url.name);
             return Err(CA.error(options, what));
         }
+
         Ok(WebSinkOptions {
             url: address,
             ca,
@@ -160,6 +162,7 @@ fn address(options: &mut TableOptions, opt: &OptionSpec) -> Result<SecretTemplat
     let url = opt.template(options)?.ok_or_else(|| opt.missing(options))?;
     let text = url.as_str();
     let rest = text.strip_prefix("https://").or(text.strip_prefix("http://"));
+
     // The part before an `@` may be a password, so the error does not quote it.
     if rest.unwrap_or(text).split('/').next().is_some_and(|authority| authority.contains('@')) {
         let what = format!(
@@ -168,11 +171,13 @@ fn address(options: &mut TableOptions, opt: &OptionSpec) -> Result<SecretTemplat
         );
         return Err(opt.error(options, what));
     }
+
     let gap = |c: char| c.is_whitespace() || c.is_control() || matches!(c, '?' | '#' | ';' | ',');
     let whole = rest.is_some_and(|rest| !rest.is_empty() && !rest.contains(gap));
     if !whole && !url.is_only_reference() {
         return Err(opt.unaccepted(options, text));
     }
+
     let text = text.trim_end_matches('/');
     SecretTemplate::parse(text).map_err(|error| opt.error(options, format!("option '{}': {error}", opt.name)))
 }

@@ -85,6 +85,7 @@ pub(crate) fn start<C: DeliveryClient>(
         server: place.stall_reasons.reporter(),
         name: format!("table `{}`, subtask {}", place.table, place.index),
     };
+
     let thread = std::thread::Builder::new().name(format!("{what}/{}", place.index));
     thread.spawn(move || courier.run()).unavailable(|| format!("cannot start a thread for {what}"))?;
     Ok(DeliveryQueue { shared })
@@ -196,6 +197,7 @@ impl<C: DeliveryClient> DeliveryThread<C> {
                 self.shared.delivered.notify_all();
                 return;
             }
+
             self.server.clear();
             let mut state = lock(&self.shared.state);
             state.last_error = None;
@@ -245,6 +247,7 @@ impl<C: DeliveryClient> DeliveryThread<C> {
                 DeliveryOutcome::Failed(error) => return Err(error),
                 DeliveryOutcome::Retry { why, after_ms } => (why, after_ms),
             };
+
             self.server.meets(SubtaskStallKind::Server, why.as_str());
             lock(&self.shared.state).last_error = Some(why.clone());
             let wait_ms = attempts.failed(after_ms, self.jitter.random());
@@ -253,6 +256,7 @@ impl<C: DeliveryClient> DeliveryThread<C> {
                 let what = format!("{why}; giving up after {failures} attempts ('sink.max-retries')");
                 return Err(Error::new(ErrorCode::Unavailable, what));
             };
+
             if attempts.should_log() {
                 tracing::warn!("{}: {why}; {failures} attempts have failed, the next is in {wait_ms} ms", self.name);
             }

@@ -66,6 +66,7 @@ impl EncodedRows {
             }
             start = end;
         }
+
         self.bytes.truncate(bytes);
         self.ends.truncate(kept);
     }
@@ -170,10 +171,12 @@ impl<E: RequestRowEncoder> PayloadBuilder for EncodedRowBuffer<E> {
             if let Err(why) = self.push(&prepared, row) {
                 self.rejected.reject_as_json(&self.schema, batch, row, &why)?;
             }
+
             // A row that does not fit starts the next request.
             if self.is_overfull() && self.separable > 0 {
                 self.take_first(self.separable).map_or(Ok(()), &mut *send)?;
             }
+
             if !is_replaced {
                 self.separable = self.rows.ends.len();
                 if self.is_full() {

@@ -118,6 +118,7 @@ pub fn open<E: RequestRowEncoder + 'static>(
     let parse = |text: String| SecretTemplate::parse(&text).map_err(|error| Error::invalid(error.to_string()));
     let header =
         authorization.map(|value| parse(value).map(|value| ("Authorization".to_owned(), value))).transpose()?;
+
     let target = WebTarget {
         method: Method::POST,
         url: parse(format!("{}{path}", common.url))?,
@@ -129,6 +130,7 @@ pub fn open<E: RequestRowEncoder + 'static>(
         request_ms: common.request_ms,
         retry_delay_ms: common.retry_delay_ms,
     };
+
     let rejected = RejectedRows::new(common.on_refusal, place);
     let web = WebClient::new(service, target, rejected.clone(), place, AddressGuard::of_process())?;
     let outbox = start(web, RetryPolicy { retries_max: common.retries_max }, place, "web")?;
@@ -171,6 +173,7 @@ impl<S: WebService> WebClient<S> {
             progress: None,
             failures: 0,
         };
+
         web.reveal()?;
         Ok(web)
     }
@@ -197,6 +200,7 @@ impl<S: WebService> WebClient<S> {
         let url = http::address(revealed.expose(), self.guard).map_err(|what| wrong(&what))?;
         let mut headers = HeaderMap::new();
         headers.insert(CONTENT_TYPE, HeaderValue::from_static(content));
+
         let mut secrets: Vec<String> = Vec::new();
         if given.is_reference() {
             // Mask the address as given and as written in a request, each secret by itself, and each part of the
@@ -210,6 +214,7 @@ impl<S: WebService> WebClient<S> {
             // Longest first, because a secret may contain a shorter one.
             secrets.sort_by_key(|secret| std::cmp::Reverse(secret.len()));
         }
+
         if let Some((user, password)) = login {
             let password = self.secrets.reveal(password)?;
             let encoded = BASE64_STANDARD.encode(format!("{user}:{}", password.expose()));
@@ -218,6 +223,7 @@ impl<S: WebService> WebClient<S> {
             headers.insert(AUTHORIZATION, value);
             secrets.extend([encoded, password.expose().to_owned()]);
         }
+
         secrets.extend(request::add_headers(&mut headers, others, &self.secrets, wrong)?);
         Ok((url, headers, SecretMasks::new(secrets)))
     }
@@ -233,6 +239,7 @@ impl<S: WebService> WebClient<S> {
             let reached = reached.unwrap_or_else(|late| Err(late.into()));
             return Err(reached.map_or_else(|error| again(unreached(error)), |()| DeliveryOutcome::Delivered));
         }
+
         let body = self.service.body(parcel, rows, &mut headers);
         let sent = self.client.0.request(self.target.method.clone(), url).headers(headers).body(body).send().await;
         let response = sent.map_err(|error| {
@@ -279,6 +286,7 @@ impl<S: WebService> WebClient<S> {
             ))),
             StatusClass::Delivered | StatusClass::Again | StatusClass::Refused => Ok(()),
         };
+
         match verdict {
             ResponseVerdict::Whole(StatusClass::Again, words) => return Ok(Some(words)),
             ResponseVerdict::Whole(StatusClass::Refused, words) => {

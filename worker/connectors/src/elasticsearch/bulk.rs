@@ -87,12 +87,15 @@ impl WebService for Bulk {
             class if class == StatusClass::of(answer.status) => return answer.by_status(),
             class => return ResponseVerdict::Whole(class, explanation(&parsed_body, answer)),
         }
+
         if parsed_body["errors"] == Value::Bool(false) {
             return ResponseVerdict::Whole(StatusClass::Delivered, String::new());
         }
+
         let Some(items) = parsed_body["items"].as_array().filter(|items| items.len() == rows.len()) else {
             return ResponseVerdict::Whole(StatusClass::Again, "the server's answer is not a bulk response".into());
         };
+
         let status = |(item, row): (&Value, &usize)| match self.verdict(item) {
             StatusClass::Delivered => (StatusClass::Delivered, String::new()),
             class => {

@@ -76,6 +76,7 @@ fn write_local_time(out: &mut Vec<u8>, (seconds, nanos): (i64, u32)) {
     let minute = seconds / 60 % 60;
     let second = seconds % 60;
     write!(out, "{hour:02}:{minute:02}:{second:02}.{nanos:09}").expect("writing to memory cannot fail");
+
     let length = match nanos {
         0 if second == 0 => 5,
         0 => 8,

@@ -172,6 +172,7 @@ pub fn parse(table: &TableDeclaration<'_>, options: &mut TableOptions) -> Result
     if api_key.is_some() && common.login.is_some() {
         return Err(API_KEY.error(options, "found 'api-key' and 'username', expected one of them"));
     }
+
     FORMAT.get(options, |text| (text == "json").then_some(()))?;
     let timestamps = TIMESTAMPS.get(options, |text| match text {
         "SQL" => Some(TimestampFormat::Sql),
@@ -180,6 +181,7 @@ pub fn parse(table: &TableDeclaration<'_>, options: &mut TableOptions) -> Result
     })?;
     let is_keyed = !table.primary_key.is_empty();
     check_options_without_effect(is_keyed && !index.reads_clock(), options)?;
+
     Ok(ElasticsearchOptions {
         path_prefix: PATH_PREFIX.read(options, path_prefix)?.unwrap_or_default(),
         creates: OP_TYPE.one_of(options, [("index", false), ("create", true)])?.unwrap_or(!is_keyed),
@@ -226,9 +228,11 @@ fn check_options_without_effect(is_idempotent: bool, options: &mut TableOptions)
         "exactly-once" => is_idempotent.then_some(()),
         _ => None,
     })?;
+
     STRATEGY.read(options, |text| {
         ["disabled", "none", "constant", "exponential"].contains(&word(text).as_str()).then_some(())
     })?;
+
     FLUSH_ON_CHECKPOINT.read(options, |text| word(text).parse::<bool>().ok())?;
     POOL_TIMEOUT.read(options, parse_duration_ms)?;
     for option in [CONFLICTS, BUFFERED, IN_FLIGHT] {

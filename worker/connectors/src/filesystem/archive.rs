@@ -20,6 +20,7 @@ impl FilesystemSource {
         let filled = reader.fill()?;
         let behind = reader.catch_up();
         *skipped_bytes += reader.offset - from;
+
         match filled {
             BufferFillResult::Cut(error) => self.cut(index, error).map(|()| false),
             // Reading was to continue in a compressed copy of a monitored file, but the copy ends before the read
@@ -58,6 +59,7 @@ impl FilesystemSource {
         if self.monitor.is_some() {
             input.remember()?;
         }
+
         let partition = input.partition.as_mut().expect("only open partitions are read");
         let seen = partition.reader.take().map_or(0, |reader| reader.raw_bytes());
         if self.monitor.is_some() {
@@ -68,12 +70,14 @@ impl FilesystemSource {
             partition.quiet_since = Some(now);
             return Ok(());
         }
+
         if self.options.keep_truncated != Some(true) {
             return Err(Error::invalid(format!(
                 "{error}; 'source.on-truncated-archive' = 'keep-rows' keeps the rows before the truncation \
                  and continues"
             )));
         }
+
         tracing::warn!("table \"{}\": {error}; the rows before the truncation are kept", self.table);
         input.chunks.clear();
         input.handle = None;

@@ -85,6 +85,7 @@ impl GzipMembersReader {
                     }
                 },
             }
+
             self.0 = self.0.take().map(|member| match member {
                 Member::Inside(decoder) => Member::Between(decoder.into_inner()),
                 Member::Between(packed) => Member::Inside(Box::new(GzDecoder::new(packed))),

@@ -89,6 +89,7 @@ pub(super) fn first_row(file: &ListedFile, top: &FilePreamble) -> Option<u32> {
     let Ok(mut input) = DecompressingReader::open(Arc::new(handle), true, file.codec, 0) else {
         return Some(UNREADABLE);
     };
+
     let mut text = Vec::new();
     loop {
         let before = text.len();
@@ -101,6 +102,7 @@ pub(super) fn first_row(file: &ListedFile, top: &FilePreamble) -> Option<u32> {
         if text.len() >= ROW_BYTES {
             return Some(crc32fast::hash(&text[..ROW_BYTES]));
         }
+
         match read {
             // A plain file may still grow. Compressed data has a known end, so its last row needs no newline.
             Ok(0) if file.codec == FileCodec::Plain => return None,

@@ -192,6 +192,7 @@ impl FilesystemSource {
         if found.iter().any(|found| found.file.id == input.file.id) {
             input.close();
         }
+
         if let Some(meta) = input.handle.as_ref().and_then(|handle| handle.metadata().ok()) {
             if meta.len() > input.file.size {
                 (input.file.size, input.grown_at) = (meta.len(), now);
@@ -246,6 +247,7 @@ impl FilesystemSource {
                 _ => {}
             }
         }
+
         let mut errors = Vec::new();
         for cut in self.inputs.iter_mut().filter_map(|input| input.cut.as_mut()) {
             if !cut.reported && now - cut.since >= CUT_OFF_MS {
@@ -270,9 +272,11 @@ impl FilesystemSource {
             more &= size.saturating_sub(input.seen) > input.seen / 8
                 || monitor.survey.unchanged_ms(&input.file.path, now) >= monitor.interval_ms;
         }
+
         if more && input.file.codec != FileCodec::Plain {
             input.chunks[0].end = OPEN_END;
         }
+
         let is_lost = !is_there && input.handle.is_none();
         let was_announced = std::mem::take(&mut input.is_announced);
         match &mut input.partition {
@@ -300,12 +304,14 @@ impl FilesystemSource {
             if now - input.grown_at < MOVED_OUT_MS && (input.away || has_name(input)) {
                 return true;
             }
+
             // A deleted file occupies its disk space until it is closed.
             input.close();
             if is_gone && input.read_to() > 0 {
                 gone.push(input.missing);
                 return true;
             }
+
             if !is_gone && input.unread() > 0 {
                 monitor.lost_bytes += input.unread();
                 let path = &input.file.path;
@@ -317,6 +323,7 @@ impl FilesystemSource {
             }
             false
         });
+
         if gone.len() > GONE_MAX {
             gone.sort_unstable();
             // Deleted files that disappeared at the same time, perhaps with their disk, are all remembered or all forgotten.
@@ -331,6 +338,7 @@ impl FilesystemSource {
         if files.iter().any(|file| file.path == self.options.path) {
             self.gone = MissingFilePolicy::Anywhere;
         }
+
         let now = (self.clock)();
         for old in files {
             if let Ok(here) = ListedFile::look(&old.path, self.options.compression)
@@ -338,6 +346,7 @@ impl FilesystemSource {
             {
                 old.check(&here)?;
             }
+
             let codec = old.codec.unwrap_or_else(|| FileCodec::of(&old.path, self.options.compression));
             // Use the file's checkpointed size, so that the next directory scan notices what was appended since.
             let file = ListedFile {
@@ -348,10 +357,12 @@ impl FilesystemSource {
                 codec,
                 path: old.path,
             };
+
             let mut input = InputFile::new(file, old.head, old.chunks);
             (input.row, input.tail, input.grown_at) = (old.row, old.tail, now);
             self.inputs.push(input);
         }
+
         if let Some(monitor) = &mut self.monitor {
             monitor.restored = true;
         }

@@ -150,6 +150,7 @@ impl World {
         } else {
             ("zst", zstd::encode_all(&*text, 1).unwrap())
         };
+
         let to = format!("{name}.{ending}");
         self.log_step(format!("{name} => {to}"));
         let path = self.path(&to);
@@ -169,6 +170,7 @@ impl World {
             self.day += 1;
             return format!("{log}-202612{:02}", self.day);
         }
+
         for number in (1..5).rev() {
             for ending in ["", ".gz", ".zst"] {
                 let from = format!("{log}.{number}{ending}");
@@ -201,6 +203,7 @@ impl World {
         } else {
             self.rename(log, &to);
         }
+
         self.pause();
         if self.rng.random_bool(0.4) {
             self.pack(&to);
@@ -215,6 +218,7 @@ impl World {
         let more = self.lines();
         let text = [&text, more.as_bytes()].concat();
         let path = self.path(log);
+
         if in_place {
             let half = self.rng.random_range(0..text.len());
             fs::write(&path, &text[..half]).unwrap();
@@ -226,6 +230,7 @@ impl World {
             let hidden = self.path(".new");
             fs::write(&hidden, &text).unwrap();
             self.touch(&hidden);
+
             // Let the source read the file before it is copied: it recognises a copy only by enough equal bytes.
             self.scan();
             if text.len() > 200 && self.rng.random_bool(0.5) {

@@ -131,6 +131,7 @@ pub(super) fn decide(
         by_id.entry(it.file.id).or_default().push(f);
         by_row.entry(it.row).or_default().push(f);
     }
+
     let mut places: Vec<Option<usize>> = vec![None; known.len()];
     let mut taken: HashSet<usize> = HashSet::new();
     let mut place = |rule: &mut dyn FnMut(usize, &KnownFile, &HashSet<usize>) -> Option<usize>| {
@@ -141,6 +142,7 @@ pub(super) fn decide(
             }
         }
     };
+
     let at_home = |it: &KnownFile| {
         let home = *by_path.get(it.path)?;
         let file = &found[home].file;
@@ -148,6 +150,7 @@ pub(super) fn decide(
         let again = it.left.is_some_and(|(size, time)| time != 0 && size == file.size && time != file.modified_ms);
         (!again).then_some(home)
     };
+
     let replaced = replacements(known, found, content);
     place(&mut |k, _, taken| replaced.get(&k).copied().filter(|f| !taken.contains(f)));
     place(&mut |k, it, taken| {
@@ -155,6 +158,7 @@ pub(super) fn decide(
         let likely = found[home].file.id == it.id || it.read >= DISTINCTIVE_BYTES;
         (likely && content(k, home) == ContentMatch::Continues).then_some(home)
     });
+
     // A matching inode is weak evidence if the file was missing for a while and little of it was read: the inode may
     // have been reused.
     let is_weak = |it: &KnownFile| it.left.is_some() && it.read < DISTINCTIVE_BYTES;
@@ -166,15 +170,18 @@ pub(super) fn decide(
         let mut others = names.filter(|f| !taken.contains(f) && found[*f].file.path != it.path);
         others.find(|f| content(k, *f) == ContentMatch::Continues)
     });
+
     place(&mut |k, it, taken| {
         let home = at_home(it).filter(|f| !taken.contains(f) && !it.has_name)?;
         (content(k, home) == ContentMatch::Continues).then_some(home)
     });
+
     place(&mut |k, it, taken| {
         let emptied = by_id.contains_key(&it.id);
         if it.read == 0 || (it.has_name && !emptied) || is_weak(it) {
             return None;
         }
+
         let alike = match it.row {
             Some(_) => by_row.get(&it.row).cloned().unwrap_or_default(),
             // Checkpoints of older versions have no checksum of a file's first row, so every scanned file is a candidate.
@@ -182,16 +189,20 @@ pub(super) fn decide(
         };
         let others = alike.into_iter().filter(|f| !taken.contains(f) && found[*f].file.path != it.path);
         let copies = others.filter(|f| names::is_successor(&found[*f].file.path, it.path));
+
         // Prefer an uncompressed copy, in which reading can resume immediately.
         copies.filter(|f| content(k, *f) == ContentMatch::Continues).min_by_key(|f| (found[*f].length().is_none(), *f))
     });
+
     let fate = |(k, it): (usize, &KnownFile)| {
         if let Some(f) = places[k] {
             return KnownFileOutcome::ContinuesIn(f);
         }
+
         let Some(home) = by_path.get(it.path).copied().filter(|f| !taken.contains(f)) else {
             return KnownFileOutcome::Gone;
         };
+
         match content(k, home) {
             ContentMatch::Shorter { .. } if !found[home].settled => KnownFileOutcome::Waits,
             _ if it.left.is_some() || it.read == 0 => KnownFileOutcome::Gone,
@@ -202,6 +213,7 @@ pub(super) fn decide(
             ContentMatch::Continues | ContentMatch::Other => KnownFileOutcome::Gone,
         }
     };
+
     let fates: Vec<KnownFileOutcome> = known.iter().enumerate().map(fate).collect();
     ScanDecisions { kinds: kinds(known, found, &fates, content), fates }
 }
@@ -218,6 +230,7 @@ fn replacements(
     let known_paths: HashSet<&str> = present().map(|it| it.path).collect();
     let is_known = |file: &ListedFile| known_files.contains(&file.id) || known_paths.contains(file.path.as_str());
     let mut replaced = HashMap::new();
+
     for (f, it) in found.iter().enumerate().filter(|(_, it)| it.followed && !is_known(&it.file)) {
         let is_original = |k: &usize| {
             let backup = &known[*k];
@@ -242,6 +255,7 @@ fn kinds(
     let mut ids = HashSet::new();
     let mut waiting = HashSet::new();
     let mut by_row: HashMap<Option<u32>, Vec<usize>> = HashMap::new();
+
     for (k, fate) in fates.iter().enumerate() {
         by_row.entry(known[k].row).or_default().push(k);
         match fate {
@@ -253,6 +267,7 @@ fn kinds(
             KnownFileOutcome::Refused(_) | KnownFileOutcome::Replaced(_) | KnownFileOutcome::Gone => {}
         }
     }
+
     let is_open = |f: &usize| {
         let it = &found[*f];
         kinds[*f] != ScannedFileKind::Known
@@ -260,10 +275,12 @@ fn kinds(
             && it.row.is_some()
             && !waiting.contains(it.file.path.as_str())
     };
+
     let mut open: Vec<usize> = (0..found.len()).filter(is_open).collect();
     // Sort originals before their copies.
     open.sort_by_key(|f| (found[*f].length().is_none(), found[*f].file.path.len()));
     let mut new_by_row: HashMap<Option<u32>, Vec<usize>> = HashMap::new();
+
     for f in open {
         let it = &found[f];
         let path = it.file.path.as_str();
@@ -271,6 +288,7 @@ fn kinds(
             kinds[f] = ScannedFileKind::Link;
             continue;
         }
+
         let mut copy = None;
         for k in [it.row, None].iter().filter_map(|row| by_row.get(row)).flatten().copied() {
             let original = match fates[k] {
@@ -282,6 +300,7 @@ fn kinds(
             if !is_named {
                 continue;
             }
+
             let more =
                 original.and_then(ScannedFile::length).zip(it.length()).is_some_and(|(original, copy)| copy > original);
             copy = match content(k, f) {
@@ -292,10 +311,12 @@ fn kinds(
                 ContentMatch::Continues | ContentMatch::Shorter { .. } => Some(ScannedFileKind::Copy(k)),
                 ContentMatch::Changed { .. } | ContentMatch::Other => None,
             };
+
             if copy.is_some() {
                 break;
             }
         }
+
         let new = new_by_row.entry(it.row).or_default();
         let may_be_copy = || new.iter().any(|other| names::is_copy(path, &found[*other].file.path));
         kinds[f] = match copy {
@@ -308,11 +329,13 @@ fn kinds(
             }
         };
     }
+
     for (it, fate) in known.iter().zip(fates).filter(|(it, _)| it.resumed) {
         let KnownFileOutcome::ContinuesIn(g) = *fate else { continue };
         if found[g].followed || found[g].file.path == it.path {
             continue;
         }
+
         for (f, kind) in kinds.iter_mut().enumerate() {
             let later = &found[f];
             let is_unread = *kind == ScannedFileKind::Later && !later.followed && later.row.is_some();

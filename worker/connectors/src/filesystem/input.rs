@@ -83,6 +83,7 @@ impl InputFile {
             _ if chunks[0].end != OPEN_END => file.size,
             _ => 0,
         };
+
         InputFile {
             file,
             head,
@@ -148,6 +149,7 @@ impl InputFile {
         {
             self.tail = reader.last_read().or(self.tail);
         }
+
         let length = self.read_bytes().min(HEAD_BYTES);
         if length > self.head.0
             && self.file.regular
@@ -201,10 +203,12 @@ impl InputFile {
         if is_same && (file.size, file.modified_ms) == (self.file.size, self.file.modified_ms) {
             return ContentMatch::Continues;
         }
+
         match (self.row, found.row) {
             (Some(mine), row) if row != Some(mine) => return ContentMatch::Other,
             _ => {}
         }
+
         let Ok(handle) = listing::open(&file.path) else { return ContentMatch::Other };
         let ends = || self.tail.is_none_or(|tail| tail.is_in(&handle));
         match (self.file.codec, file.codec) {
@@ -257,6 +261,7 @@ impl InputFile {
         if (file.id, file.size) != (self.file.id, self.file.size) {
             self.grown_at = now;
         }
+
         self.row = self.row.or(found.row);
         (self.missing, self.away) = (0, !found.followed);
         // Compare the compression too: a compressed copy may have reused the inode of its deleted original.
@@ -265,11 +270,13 @@ impl InputFile {
             self.file = file.clone();
             return;
         }
+
         let at = self.read_to();
         let length = if file.codec == FileCodec::Plain { at } else { file.size };
         // If the file was deleted meanwhile, the next scan looks for it again.
         let Ok(head) = file.head(Some(length.min(HEAD_BYTES))) else { return };
         self.close();
+
         let is_whole = file.codec != FileCodec::Plain && content::has_content_length(file, at);
         (self.seen, self.chunks[0].end) = match file.codec {
             FileCodec::Plain => (at, OPEN_END),

@@ -145,10 +145,12 @@ pub(super) fn list(path: &str, compression: FileCompression, gone: MissingFilePo
     } else {
         walk(Path::new(path), gone, gone == MissingFilePolicy::Anywhere, &mut paths)?;
     }
+
     if paths.is_empty() && gone == MissingFilePolicy::Refused {
         let what = if is_glob { "no file matches" } else { "the directory holds no files" };
         return Err(Error::invalid(format!("path \"{path}\": {what}")));
     }
+
     paths.sort_unstable();
     paths.dedup();
     let mut files = Vec::with_capacity(paths.len());
@@ -175,10 +177,12 @@ fn walk(path: &Path, gone: MissingFilePolicy, may_go: bool, into: &mut Vec<Strin
         into.push(text.to_string());
         return Ok(());
     }
+
     let entries = match fs::read_dir(path) {
         Err(error) if missing(&error) => return Ok(()),
         entries => entries.invalid(shown)?,
     };
+
     for entry in entries {
         let entry = entry.invalid(shown)?;
         let name = entry.file_name();

@@ -105,6 +105,7 @@ impl FilesystemOptions {
                 .accepting("a local file, directory or glob (object stores need 'format' = 'parquet')")
                 .unaccepted(options, &path));
         }
+
         let monitor_interval_ms =
             MONITOR_INTERVAL.read(options, |text| units::parse_duration_ms(text).filter(|ms| *ms > 0))?;
         let compression = COMPRESSION.get(options, |text| {
@@ -116,11 +117,13 @@ impl FilesystemOptions {
                 _ => return None,
             })
         })?;
+
         let size = |text: &str| units::parse_memory_bytes(text).filter(|bytes| *bytes >= 1 << 10);
         let keep_truncated = ON_TRUNCATED.read(options, word_in_any_case([("fail", false), ("keep-rows", true)]))?;
         let split_bytes = SPLIT_SIZE.get(options, size)?;
         let rolling_bytes = ROLLING_SIZE.get(options, size)?;
         let rolling_interval_ms = ROLLING_INTERVAL.duration_ms(options)?;
+
         Ok(FilesystemOptions {
             source: FilesystemSourceOptions {
                 path: local.clone(),

@@ -102,6 +102,7 @@ impl PendingFile {
         let mut buffer = vec![0; 64 << 10];
         let mut crc = crc32fast::Hasher::new();
         let mut bytes = 0;
+
         loop {
             let read = file.read(&mut buffer).map_err(|e| cannot("read", &path, &e))?;
             if read == 0 {
@@ -110,10 +111,12 @@ impl PendingFile {
             crc.update(&buffer[..read]);
             bytes += read as u64;
         }
+
         let crc32 = crc.finalize();
         if (bytes, crc32) == (self.bytes, self.crc32) {
             return Ok(());
         }
+
         Err(Error::corrupt(format!(
             "pending file `{}` has {bytes} bytes with crc {crc32:08x}, the checkpoint of epoch {} expects {} with {:08x}",
             path.display(),

@@ -45,6 +45,7 @@ impl FilePosition {
             let what = format!("file \"{}\" is not a regular file and cannot be read again", self.path);
             return Err(Error::invalid(what));
         }
+
         let other = match file.size < self.size {
             true => "",
             false if file.head(Some(self.head.0))? != self.head => ", and begins differently",
@@ -85,11 +86,13 @@ pub(super) fn union(blobs: &[Vec<u8>], monitoring: bool) -> Result<Vec<FilePosit
                  the option as it was before",
             ));
         }
+
         for file in position.files {
             if monitoring {
                 followed.push(file);
                 continue;
             }
+
             let key = file.path.clone();
             match files.get_mut(&key) {
                 None => drop(files.insert(key, file)),
@@ -103,6 +106,7 @@ pub(super) fn union(blobs: &[Vec<u8>], monitoring: bool) -> Result<Vec<FilePosit
             }
         }
     }
+
     let mut files: Vec<_> = files.into_values().chain(followed).collect();
     files.iter_mut().for_each(|file| file.chunks.sort_by_key(|chunk| chunk.start));
     Ok(files)

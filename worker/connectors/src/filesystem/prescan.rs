@@ -88,6 +88,7 @@ impl FilePrescanner {
                 }
             }
         };
+
         let Some(found) = found else { return Ok(None) };
         self.source.end_prescan(file);
         self.scan = None;
@@ -102,10 +103,12 @@ impl FilePrescanner {
         if self.source.inputs[file].file.codec != FileCodec::Plain {
             return false;
         }
+
         let places = places(chunks);
         let count = places.len();
         let mut rows = Vec::new();
         self.source.begin_prescan(file, places, Some(PLACE_BYTES as usize * 4));
+
         loop {
             match self.source.next_prescan_batch(file) {
                 Ok(Some(batch)) => match times.of(&batch) {
@@ -116,15 +119,18 @@ impl FilePrescanner {
                 Err(_) => return false,
             }
         }
+
         // A CSV file with a second header holds another table, and counts as unordered: that table's event times
         // usually start over.
         if !self.source.decoder.agrees() || self.source.has_tables(file) {
             return false;
         }
+
         let splits = |form: &Arc<DetectedFileFormat>| form.splits();
         if !self.source.inputs[file].form.as_ref().is_some_and(splits) {
             return false;
         }
+
         // The file counts as ordered if the samples yielded enough rows (long rows may not fit into one) and those are
         // in order. Disorder between neighbouring samples is tolerated, because the watermark lags further than that.
         rows.len() * 8 >= count && in_order(&rows, rows.len() / count.max(1), times.delay_ms())
@@ -236,6 +242,7 @@ impl FullPrescan {
             self.parts.push(FileChunk { least: Some(i64::MAX), ..chunk });
             self.inside = true;
         }
+
         let least = match source.next_prescan_batch(file) {
             Ok(None) => {
                 self.inside = false;
@@ -244,10 +251,12 @@ impl FullPrescan {
             Ok(Some(batch)) => least(&batch, times),
             Err(_) => None,
         };
+
         let Some(least) = least else {
             // This batch is invalid, so the job will fail when it really reads it. Stop scanning: later rows do not matter.
             return Ok(Some(self.found(false)));
         };
+
         let part = self.parts.last_mut().expect("begun above");
         part.least = part.least.min(Some(least));
         if let Some((behind, behind_line)) = source.prescan_position(file)
@@ -293,12 +302,14 @@ impl FullPrescan {
             parts.compact_sort_by_key(|part| part.least);
             return PrescanResult::Parts(parts);
         }
+
         let mut least = i64::MAX;
         let mut from: Vec<(u64, i64)> = Vec::with_capacity(parts.len());
         for part in parts.iter().rev() {
             least = least.min(part.least.unwrap_or(i64::MIN));
             from.push((part.at.unwrap_or(part.start), least));
         }
+
         from.reverse();
         PrescanResult::Least(from)
     }

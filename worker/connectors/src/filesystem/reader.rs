@@ -80,6 +80,7 @@ impl FileChunkReader {
             discarded: None,
             from,
         };
+
         if chunk.at.is_none() {
             if chunk.start > 0 {
                 reader.find_first_line()?;
@@ -210,15 +211,18 @@ impl FileChunkReader {
             self.buffer.copy_within(consumed..self.tail, 0);
             (self.head, self.tail) = (self.head - consumed, self.tail - consumed);
         }
+
         if self.tail == self.buffer.len() {
             if self.tail - self.head > LINE_BYTES {
                 return Ok(BufferFillResult::TooLong);
             }
             self.buffer.resize((self.tail * 2).min(self.head + LINE_BYTES + 1), 0);
         }
+
         let before = self.tail;
         let part = self.tail - self.head;
         self.ended = false;
+
         // Read enough to grow the buffered bytes by half: an incomplete row is parsed again after each call, and this
         // keeps a long row linear in time.
         while self.tail < self.buffer.len() && (self.tail == before || (self.tail - before) * 2 < part) {
@@ -226,6 +230,7 @@ impl FileChunkReader {
                 Some(error) => Err(error),
                 None => self.input.read(&mut self.buffer[self.tail..]),
             };
+
             match read {
                 Ok(0) => {
                     self.ended = true;
@@ -241,6 +246,7 @@ impl FileChunkReader {
                 Err(error) => return self.broken(&error),
             }
         }
+
         Ok(match self.tail > before {
             true => BufferFillResult::More,
             false if self.ended => BufferFillResult::End,
@@ -259,6 +265,7 @@ impl FileChunkReader {
             FileCodec::Gzip => "gzip",
             FileCodec::Zstd => "zstd",
         };
+
         if self.codec == FileCodec::Zstd && error.to_string().contains("too much memory") {
             return Err(Error::invalid(format!(
                 "file \"{}\" was made by zstd --long with a window of more than {} MiB, a quarter of this \
@@ -267,6 +274,7 @@ impl FileChunkReader {
                 (1u64 << window_log_max()) >> 20
             )));
         }
+
         let cut = error.kind() == ErrorKind::UnexpectedEof;
         let what = if cut { "is cut off".to_string() } else { format!("is damaged ({error})") };
         let error = Error::invalid(format!(
@@ -325,6 +333,7 @@ pub(super) fn head(file: &ListedFile, handle: Arc<fs::File>, length: usize) -> (
             Err(_) => break,
         }
     }
+
     bytes.truncate(have);
     (bytes, whole)
 }

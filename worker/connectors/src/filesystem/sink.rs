@@ -106,6 +106,7 @@ impl FileSink {
             );
             return Err(Error::invalid(what));
         }
+
         create(&directory)?;
         let ending = match format {
             TableFormat::Json(_)
@@ -128,6 +129,7 @@ impl FileSink {
                 return Err(Error::invalid(what));
             }
         };
+
         let compressed = match options.compression {
             FileCompression::Auto | FileCompression::None => "",
             FileCompression::Gzip => ".gz",
@@ -141,6 +143,7 @@ impl FileSink {
             counter: 0,
             extension: format!("{ending}{compressed}"),
         };
+
         let mut restored = Vec::new();
         let mut moved_from = None;
         for blob in blobs.iter().filter(|blob| !blob.is_empty()) {
@@ -148,10 +151,12 @@ impl FileSink {
             moved_from = moved_from.or(blob.path.filter(|path| *path != options.path));
             restored.extend(blob.pending);
         }
+
         // After a rescale, all pending files of one old subtask go to the same new subtask, because one marker file
         // records which of them were published.
         let mine = |subtask: u32| subtask % place.parallelism.max(1) == place.index;
         clean(&directory, &names, &restored, mine)?;
+
         let mut sink = FileSink {
             path: options.path.clone(),
             directory,
@@ -169,12 +174,15 @@ impl FileSink {
             now_ms: place.now_ms,
             bytes_written: 0,
         };
+
         for file in &sink.pending {
             file.verify(sink.directory_of(file))?;
         }
+
         if let Some(permit) = permit {
             sink.commit(permit)?;
         }
+
         sink.markers(&sink.directory).rewind(permit.map(|permit| permit.epoch().0), mine)?;
         Ok(sink)
     }
@@ -248,6 +256,7 @@ impl FileSink {
             let moved_from = self.moved_from.as_deref().filter(|_| writer.0 == self.directory);
             file.publish(writer.0, &PublishHistory { published, moved_from })?;
         }
+
         let directories: BTreeSet<&Path> = writers.keys().map(|(directory, _)| *directory).compact_collect();
         directories.into_iter().try_for_each(sync_directory)?;
         for ((directory, writer), published) in writers {
@@ -255,6 +264,7 @@ impl FileSink {
                 self.markers(directory).write(writer, epoch.0)?;
             }
         }
+
         self.pending.retain(|file| file.epoch > epoch.0);
         Ok(())
     }

@@ -122,6 +122,7 @@ impl FilesystemSource {
                 "unknown metadata '{key}', a filesystem source has 'file.path', 'file.name', 'file.size' and 'file.modification-time'"
             )));
         }
+
         let monitor = options.monitor_interval_ms.map(|interval| {
             let interval_ms = interval.clamp(1, i64::MAX as u64) as i64;
             let survey = FileScanCache::new(options.compression, FilePreamble::new(format, &source.physical.fields));
@@ -135,17 +136,20 @@ impl FilesystemSource {
                 lost_bytes: 0,
             }
         });
+
         let table = (source.table.clone(), source.physical.to_arrow(), metadata);
         let format = (format.clone(), decoded);
         let mut this = FilesystemSource::of(table, format, options, place, clock)?;
         this.gone = if monitor.is_some() { MissingFilePolicy::Below } else { MissingFilePolicy::Refused };
         this.monitor = monitor;
+
         let monitoring = this.monitor.is_some();
         if !restored.is_empty() {
             this.resume(position::union(restored, monitoring)?)?;
         } else if !monitoring {
             this.start()?;
         }
+
         if monitoring {
             this.scan()?;
             if let Some(monitor) = &mut this.monitor {
@@ -246,6 +250,7 @@ impl FilesystemSource {
         if self.monitor.is_some() {
             return self.resume_followed(files);
         }
+
         let SubtaskContext { index, parallelism, .. } = self.place;
         let dealt = splits::deal(files.iter().map(|file| file.chunks.clone()).collect(), index, parallelism);
         for (old, chunks) in files.into_iter().zip(dealt) {
@@ -256,6 +261,7 @@ impl FilesystemSource {
                 self.inputs.push(InputFile { reached: old.reached, ..InputFile::new(file, old.head, chunks) });
             }
         }
+
         // The checkpoint stores the minimum event time of each byte range but not their reading order, which must be restored.
         let known = self.inputs.iter_mut().filter(|input| input.least_ahead().is_some());
         known.for_each(|input| input.chunks.make_contiguous().compact_sort_by_key(|chunk| chunk.least));
@@ -320,10 +326,12 @@ impl Source for FilesystemSource {
             if let Some(error) = self.failed.take() {
                 return Err(error);
             }
+
             self.polls += 1;
             if self.polls.is_multiple_of(REST_POLLS) {
                 self.end_rests();
             }
+
             if self.monitor.is_some() {
                 let now = (self.clock)();
                 if self.monitor.as_ref().is_some_and(|monitor| now >= monitor.next_scan) {
@@ -333,6 +341,7 @@ impl Source for FilesystemSource {
                     }
                 }
             }
+
             let Some(index) = self.furthest_behind(watermarks) else {
                 if self.end_rests() {
                     return Ok(PollResult::Wait(WAIT_MS as u64));
@@ -342,6 +351,7 @@ impl Source for FilesystemSource {
                 let wait = (next_scan - (self.clock)()).clamp(1, WAIT_MS);
                 return Ok(PollResult::Wait(wait as u64));
             };
+
             let mut bytes = 0;
             self.last_read = (index, self.inputs[index].next_offset());
             let result = self.read(index, &mut bytes);
@@ -351,10 +361,12 @@ impl Source for FilesystemSource {
             if partition.done {
                 self.close_partition(index);
             }
+
             self.failed = result.err();
             if self.decoder.rows() == 0 && self.errors.is_empty() {
                 continue;
             }
+
             let batch = self.take_batch(index)?;
             return Ok(PollResult::Batch(SourceBatch {
                 lane: number,

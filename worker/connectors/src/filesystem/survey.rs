@@ -48,6 +48,7 @@ impl FileScanCache {
         let scan = self.scans;
         let known = self.looks.get_mut(&file.path).filter(|look| look.state == state);
         let paused = known.as_ref().is_some_and(|look| look.scan < scan);
+
         let look = match known {
             Some(look) => {
                 look.scan = scan;
@@ -63,6 +64,7 @@ impl FileScanCache {
                 self.looks.entry(file.path.clone()).insert_entry(look).into_mut()
             }
         };
+
         let settled = now - look.since >= SETTLED_MS;
         ScannedFile { file: ListedFile { codec: look.codec, ..file }, followed, row: look.row, paused, settled }
     }
@@ -74,6 +76,7 @@ impl FileScanCache {
         for file in missing {
             directories.entry(Path::new(&file.path).parent().unwrap_or(Path::new(""))).or_default().push(file);
         }
+
         let mut found = Vec::new();
         for (directory, missing) in directories {
             let here = if directory.as_os_str().is_empty() { Path::new(".") } else { directory };

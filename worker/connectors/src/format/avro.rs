@@ -129,6 +129,7 @@ impl AvroDatumReader {
             AvroValueReader::TimestampString => return append_timestamp(wire.bytes()?, column),
             _ => {}
         }
+
         match (node, &mut column.values) {
             (AvroValueReader::Whole, ValueBuffers::Int64(values)) => values.push(wire.long()?),
             (AvroValueReader::Whole, ValueBuffers::Int32(values)) => values.push(wire.int()?),
@@ -198,6 +199,7 @@ impl AvroDatumReader {
             }
             _ => return Err(problem(format!("the Avro value cannot be read into a column of type {}", column.ty))),
         }
+
         column.valid();
         Ok(())
     }
@@ -222,10 +224,12 @@ impl AvroDatumReader {
                 self.entry(key, node, wire, keys, values)?;
             }
         }
+
         let last = last_of_each(&entries, |(key, _)| *key);
         if last.len() == entries.len() {
             return Ok(());
         }
+
         let end = wire.at;
         wire.items_left = items_left;
         keys.truncate(before);
@@ -234,6 +238,7 @@ impl AvroDatumReader {
             wire.at = at;
             self.entry(key, node, wire, keys, values)?;
         }
+
         wire.at = end;
         Ok(())
     }

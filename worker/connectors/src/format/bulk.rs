@@ -88,6 +88,7 @@ impl LineBlockSplitter {
                 (self.pause, self.last_pause) = (1, 0);
             }
         }
+
         self.last_run = lines;
         #[cfg(test)]
         {

@@ -49,6 +49,7 @@ pub fn detect(bytes: &[u8], charset: TextCharset) -> std::result::Result<Detecte
         [0xfe, 0xff, ..] => return marked(TextEncoding::Utf16 { big_endian: true }, 2),
         _ => {}
     }
+
     marked(
         match charset {
             TextCharset::Utf8 => TextEncoding::Utf8,
@@ -88,6 +89,7 @@ fn utf16(bytes: &[u8]) -> Option<TextEncoding> {
     if sample.len() < 4 || memchr::memchr(0, sample).is_none() {
         return None;
     }
+
     [false, true]
         .into_iter()
         .find(|big_endian| {
@@ -114,11 +116,13 @@ pub fn detect_bytes(text: &[u8]) -> TextEncoding {
     {
         return TextEncoding::Carriage;
     }
+
     let Err(error) = std::str::from_utf8(text) else { return TextEncoding::Utf8 };
     // The sample may end in the middle of a character.
     if error.error_len().is_none() {
         return TextEncoding::Utf8;
     }
+
     let signs = (0..text.len()).filter(|at| text[*at] >= 0x80).all(|at| sign(text, at).is_some());
     if signs { TextEncoding::WindowsSigns } else { TextEncoding::Utf8 }
 }

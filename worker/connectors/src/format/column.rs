@@ -213,10 +213,12 @@ impl DecoderColumn {
                 values: Box::new(DecoderColumn::with("value", value, true)?),
             },
         };
+
         let arrow = Arc::new(ArrowField::new(name, ty.to_arrow(), nullable));
         let spelling = ValueNotation::default();
         let name = name.into();
         let ty = ty.clone();
+
         Ok(DecoderColumn {
             width: measure_width(&ty),
             had_values: false,
@@ -289,6 +291,7 @@ impl DecoderColumn {
         if self.validity.len == 0 {
             self.validity.extend(true, self.len);
         }
+
         self.validity.extend(false, count);
         let len = self.len + count;
         match &mut self.values {
@@ -316,6 +319,7 @@ impl DecoderColumn {
         if self.validity.len != 0 {
             self.validity.truncate(len);
         }
+
         let len = len.min(self.len);
         match &mut self.values {
             ValueBuffers::Null => {}
@@ -356,6 +360,7 @@ impl DecoderColumn {
             _ => Some(NullBuffer::new(self.validity.take())),
         };
         self.had_values |= nulls.as_ref().map_or(0, NullBuffer::null_count) < len;
+
         Ok(match &mut self.values {
             ValueBuffers::Null => Arc::new(NullArray::new(len)),
             ValueBuffers::Boolean(v) => Arc::new(BooleanArray::new(v.take(), nulls)),

@@ -95,6 +95,7 @@ impl CsvDecoder {
                 )));
             }
         }
+
         Ok(CsvDecoder {
             options: options.clone(),
             fields: schema.fields.clone(),
@@ -139,6 +140,7 @@ impl CsvDecoder {
             None => nulled = Some((1, problem)),
         };
         let found = self.record.fields.len();
+
         if found != self.layout.fields
             && let Some(problem) = wrong_number(&self.record, &self.layout)
         {
@@ -147,12 +149,14 @@ impl CsvDecoder {
             }
             (0..found.abs_diff(self.layout.fields)).for_each(|_| null(problem.clone()));
         }
+
         let mut certain = None;
         let mut nulls = 0;
         let CsvLayout { places, decimal, mixed, padded, .. } = &self.layout;
         let comma = *decimal == Some(DecimalMark::Comma);
         let null_literal = self.marks.null_literal.as_deref();
         let is_plain = !comma && !padded && null_literal.is_none();
+
         for (index, column) in self.columns.iter_mut().enumerate() {
             let place = places.as_ref().map_or(index, |places| places[index]);
             // Fast path: most fields are in the standard notation of their type.
@@ -162,6 +166,7 @@ impl CsvDecoder {
                     continue;
                 }
             }
+
             if place >= found {
                 if place == ABSENT {
                     let problem = headers::absent(&column.name, &self.layout);
@@ -176,17 +181,20 @@ impl CsvDecoder {
                 column.nulls(1);
                 continue;
             }
+
             let (mut text, piece) = self.record.field(place);
             let is_text = matches!(column.values, ValueBuffers::String(_));
             if *padded && is_text && !piece.quoted {
                 text = text.strip_prefix(b" ").unwrap_or(text);
             }
+
             let is_nested = matches!(column.values, ValueBuffers::Array { .. } | ValueBuffers::Row { .. });
             // Quotes keep a string from being read as NULL. Quotes and spaces around other values are ignored.
             let is_null = piece.null
                 || null_literal.is_some_and(|null| {
                     if is_text { *padded && !piece.quoted && text == null } else { text.trim_ascii() == null }
                 });
+
             let cell = if is_nested && !is_null {
                 if parts(column, text, self.options.items.unwrap_or(b';')) {
                     CsvCellResult::Read
@@ -203,6 +211,7 @@ impl CsvDecoder {
                 }
                 other_cell(column, text, *decimal, &self.options)
             };
+
             match cell {
                 CsvCellResult::Read => {}
                 CsvCellResult::Null => {
@@ -229,12 +238,14 @@ impl CsvDecoder {
                 }
             }
         }
+
         if let (Some(mark), Some(form)) = (certain, &self.form) {
             // This number revealed the decimal separator. Remember it for the whole file or, below a header in the
             // middle of the file, only for that header's rows.
             self.layout.decimal = Some(if self.is_later { mark } else { *form.decimal.get_or_init(|| mark) });
             self.is_new |= self.is_later;
         }
+
         self.is_blank = self.typed > 0 && nulls >= self.typed;
         Ok(nulled)
     }
@@ -319,10 +330,12 @@ impl RowDecoder for CsvDecoder {
         let mut at = 0;
         let mut nulled = NulledFieldErrors::default();
         let first = std::mem::take(&mut self.first);
+
         // A batch must not end at a CSV title or header line, which can only be recognised together with the lines after it.
         let mut heading_to = usize::MAX;
         // The offset of the last record that follows blank lines or comments.
         let mut apart = if std::mem::take(&mut self.apart) { 0 } else { usize::MAX };
+
         // CSV files with quoting or escapes are never split among subtasks, so only for them does the end of the input
         // mean the end of the file.
         let file_ends = last && (self.marks.quote.is_some() || self.marks.escape.is_some());
@@ -330,15 +343,18 @@ impl RowDecoder for CsvDecoder {
             if at == input.len() {
                 break DecodeStopReason::Input;
             }
+
             let is_full = self.rows >= BATCH_ROWS || self.bytes + at >= BATCH_BYTES;
             if is_full && at != heading_to && !self.is_whole {
                 break DecodeStopReason::Full;
             }
+
             let rest = &input[at..];
             if !is_full && self.runs.splitter.is_due() {
                 at += self.decode_run(rest, self.bytes + at);
                 continue;
             }
+
             // Empty lines and comments are not records.
             let blank = if rest[0] <= b' ' || rest[0] == self.marks.delimiter {
                 self.empty_line(rest, last)
@@ -351,11 +367,13 @@ impl RowDecoder for CsvDecoder {
             } else {
                 None
             };
+
             if let Some(length) = blank {
                 at += length;
                 apart = at;
                 continue;
             }
+
             let rows = self.rows;
             let (length, result) = match self.record.split(&self.marks, rest, last) {
                 CsvSplitResult::Part => break DecodeStopReason::Input,
@@ -368,6 +386,7 @@ impl RowDecoder for CsvDecoder {
                 at += length;
                 continue;
             }
+
             let record = &rest[..length];
             let start = at;
             let behind = CsvRecordContext { input: &rest[length..], last, file_ends, apart: start == apart };
@@ -384,6 +403,7 @@ impl RowDecoder for CsvDecoder {
                     break DecodeStopReason::Input;
                 }
             }
+
             self.agrees &= self.record.fields.len() == self.layout.fields;
             let explain = |reason| if first && start == 0 { self.explain_first(reason) } else { reason };
             let line = || line_ends(&input[..start]);
@@ -400,6 +420,7 @@ impl RowDecoder for CsvDecoder {
                 }
             }
         };
+
         (self.first, self.apart) = (first && at == 0, apart == at);
         self.bytes += at;
         DecodeProgress { consumed: at, lines: line_ends(&input[..at]), stop, nulled }
@@ -433,6 +454,7 @@ impl RowDecoder for CsvDecoder {
                 result = self.message(payload);
             }
         }
+
         match result {
             Ok(row) => {
                 if let Some((fields, (column, reason))) = row {

@@ -117,6 +117,7 @@ impl ValueNotation {
             Some(EpochUnit::Millis) => (i64::MIN, u64::MAX),
             Some(_) => (0, 0),
         };
+
         ValueNotation {
             format,
             order: options.date_order,
@@ -157,6 +158,7 @@ impl ValueNotation {
             "io.debezium.time.NanoTime" => (Some(EpochUnit::Nanos), ConnectLogicalType::None),
             _ => return self,
         };
+
         let options = connector::TimeParseOptions { date_order: self.order, epoch_unit: unit };
         let spelling = ValueNotation { debezium: self.debezium, logical, ..ValueNotation::new(self.format, options) };
         // A column that counts days must not take the fast path for milliseconds.
@@ -214,6 +216,7 @@ impl ValueNotation {
         if let Some(number) = scalar::integer(text).filter(|_| self.unit.is_some() || self.debezium) {
             return self.time_of_number(number);
         }
+
         match lenient::parse(text, self.order)? {
             ParsedDateTime { days: None, clock: Some((second, nanos)), offset: None | Some(0) }
                 if second < SECONDS_PER_DAY as u32 =>
@@ -235,6 +238,7 @@ impl ValueNotation {
             None if (day * 1_000..day * 1_000_000).contains(&number) => EpochUnit::Nanos,
             None => return Err(TimeRejection::Unit),
         };
+
         let millis = match unit {
             EpochUnit::Seconds => number.checked_mul(1_000).ok_or(TimeRejection::Form)?,
             EpochUnit::Millis => number,
@@ -252,6 +256,7 @@ impl ValueNotation {
         {
             return Ok((days.checked_mul(SECONDS_PER_DAY).ok_or(TimeRejection::Form)?, 0));
         }
+
         if self.unit == Some(EpochUnit::SpreadsheetDays) {
             let millis = serial_date_ms(text).map(|ms| ms - SHEET_EPOCH_DAYS * civil::MILLIS_PER_DAY);
             return millis.map_or_else(
@@ -259,6 +264,7 @@ impl ValueNotation {
                 |ms| Ok((ms.div_euclid(1_000), ms.rem_euclid(1_000) as u32 * 1_000_000)),
             );
         }
+
         let Some(scaled) = scalar::decimal(text, 38, 9) else { return self.moment(text) };
         let unit = match self.unit {
             Some(unit) => unit,
@@ -267,12 +273,14 @@ impl ValueNotation {
             None if self.debezium => unit_of_column(scaled).ok_or(TimeRejection::Unit)?,
             None => unit_of(scaled, text).ok_or(TimeRejection::Unit)?,
         };
+
         let per_second = match unit {
             EpochUnit::Seconds => 1,
             EpochUnit::Millis => 1_000,
             EpochUnit::Micros => 1_000_000,
             EpochUnit::Nanos | EpochUnit::SpreadsheetDays => 1_000_000_000,
         };
+
         let nanos = scaled.div_euclid(per_second);
         let seconds = i64::try_from(nanos.div_euclid(1_000_000_000)).map_err(|_| TimeRejection::Form)?;
         Ok((seconds, nanos.rem_euclid(1_000_000_000) as u32))
@@ -361,6 +369,7 @@ fn unit_of(scaled: i128, text: &[u8]) -> Option<EpochUnit> {
         // Numbers like `20260314`, `2026031407` and `202603140700` are more likely dates than epoch times.
         return None;
     }
+
     Some(match number {
         // A small number with a fraction is not taken as an epoch time: it is a spreadsheet's date, or comes from a
         // clock that was never set.

@@ -101,6 +101,7 @@ fn message(
     scratch.slots.resize(base + layout.fields.len(), LastFieldValue::Nothing);
     let mut wire = ProtobufWireReader::new(input);
     let mut expected = 0;
+
     while !wire.is_empty() {
         let (number, wire_type) = wire.tag()?;
         match layout.find(number, &mut expected) {
@@ -116,10 +117,12 @@ fn message(
             FieldTarget::Unknown => wire.skip(number, wire_type)?,
         }
     }
+
     if scratch.entries.len() > entries {
         // Group the protobuf map entries by their map field, keeping their order.
         scratch.entries[entries..].sort_by_key(|(field, ..)| *field);
     }
+
     let mut next = entries;
     for (index, (field, column)) in layout.fields.iter().zip(columns.iter_mut()).enumerate() {
         let slot = scratch.slots[base + index];
@@ -130,6 +133,7 @@ fn message(
         }
         write_field(field, column, slot, input, first..next, scratch).map_err(|problem| problem.within(&field.name))?;
     }
+
     scratch.slots.truncate(base);
     scratch.entries.truncate(entries);
     Ok(())
@@ -169,6 +173,7 @@ fn read(
             let ValueBuffers::Array { offsets, items } = &mut column.values else {
                 return Err(problem("not an ARRAY"));
             };
+
             let from = offsets[offsets.len() - 1] as usize;
             let width = wire::type_of(kind);
             // A repeated numeric field may be packed into one length-delimited value.
@@ -182,6 +187,7 @@ fn read(
                 }
                 return Ok(());
             }
+
             check_items(items)?;
             let slot = one(kind, wire_type, wire)?;
             let index = items.len - from;
@@ -326,6 +332,7 @@ fn map(
         }
         found.push(pair);
     }
+
     let same = |(slot, _): &(LastFieldValue, LastFieldValue)| -> (u64, &[u8]) {
         match *slot {
             LastFieldValue::Number(number) => (normal(key, number), &[]),
@@ -333,6 +340,7 @@ fn map(
             LastFieldValue::Nothing | LastFieldValue::Merged(_) => (0, &[]),
         }
     };
+
     for (key_slot, value_slot) in last_of_each(&found, same) {
         match key_slot {
             LastFieldValue::Nothing => write_default(key, keys, &ProtobufDefault::Zero, scratch),
@@ -391,6 +399,7 @@ fn write_span(
         (ProtobufType::Wrapper(kind), _) => return write_wrapped(kind, column, bytes, scratch),
         _ => return Err(problem(format!("the protobuf value cannot be read into a column of type {}", column.ty))),
     }
+
     column.valid();
     Ok(())
 }
@@ -479,6 +488,7 @@ fn timestamp(bytes: &[u8], unit: TimestampUnit) -> FieldParseResult<i64> {
             (number, wire_type) => wire.skip(number, wire_type)?,
         }
     }
+
     let shown = || problem(format!("{seconds} s and {nanos} ns are not a valid timestamp"));
     let nanos = u32::try_from(nanos).ok().filter(|nanos| *nanos < 1_000_000_000).ok_or_else(shown)?;
     civil::ticks(seconds, nanos, unit).ok_or_else(shown)

@@ -70,6 +70,7 @@ impl RawParser {
                         });
                     }
                 }
+
                 column.valid();
                 Ok(())
             }
@@ -108,6 +109,7 @@ impl RawParser {
                 $values.push(if self.big_endian { <$ty>::from_be_bytes(bytes) } else { <$ty>::from_le_bytes(bytes) });
             }};
         }
+
         match &mut column.values {
             ValueBuffers::Boolean(bits) => match payload {
                 [byte] => bits.push(*byte != 0),
@@ -121,6 +123,7 @@ impl RawParser {
             ValueBuffers::Float64(values) => number!(values, f64),
             _ => return Err(problem(format!("format 'raw' cannot hold {}", column.ty))),
         }
+
         column.valid();
         Ok(())
     }
@@ -139,9 +142,11 @@ fn text(column: &mut DecoderColumn, payload: &[u8]) -> FieldParseResult<()> {
         column.valid();
         return Ok(());
     }
+
     if scalar::append(column, text) {
         return Ok(());
     }
+
     let binary = if is_plain(text) { "" } else { "; 'raw.encoding' = 'binary' reads binary numbers" };
     Err(problem(format!("expected {} as text, found {}{binary}", scalar::expected(&column.ty), shown(payload))))
 }
@@ -188,6 +193,7 @@ fn misread(column: &DecoderColumn, payload: &[u8]) -> Option<String> {
         ValueBuffers::Float64(values) => values.last()?.to_string(),
         _ => return None,
     };
+
     Some(format!(
         "column \"{}\": the payload {} looks like text and is read as the binary value {read}, because \
          format 'raw' is binary here; 'raw.encoding' = 'text' reads it as it is written, 'raw.encoding' = \

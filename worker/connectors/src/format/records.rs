@@ -186,6 +186,7 @@ impl<R: RecordParser> RowDecoder for RecordDecoder<R> {
             if self.rows >= BATCH_ROWS || self.meter.is_full(self.bytes + at, &self.columns) {
                 break DecodeStopReason::Full;
             }
+
             let rest = &input[at..];
             let (payload, end) = match memchr::memchr(b'\n', rest) {
                 Some(end) => (&rest[..end], end + 1),
@@ -197,15 +198,18 @@ impl<R: RecordParser> RowDecoder for RecordDecoder<R> {
             let line = lines;
             at += end;
             lines += (rest[end - 1] == b'\n') as u64;
+
             let mut fields = NulledFields::default();
             if let Err(problem) = self.append(payload, &mut fields) {
                 break DecodeStopReason::Bad(problem.of_row(start, line, payload));
             }
+
             nulled.fields += fields.fields;
             if nulled.first.is_none() {
                 nulled.first = fields.first.map(|problem| problem.of_row(start, line, payload));
             }
         };
+
         self.bytes += at;
         DecodeProgress { consumed: at, lines, stop, nulled }
     }

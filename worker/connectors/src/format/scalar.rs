@@ -49,6 +49,7 @@ pub(crate) fn append(column: &mut DecoderColumn, text: &[u8]) -> bool {
         }
         _ => return append_scalar(column, text.trim_ascii()),
     }
+
     column.valid();
     true
 }
@@ -57,6 +58,7 @@ fn append_scalar(column: &mut DecoderColumn, text: &[u8]) -> bool {
     fn keep<T>(into: &mut Vec<T>, value: Option<T>) -> bool {
         value.map(|value| into.push(value)).is_some()
     }
+
     let integer = || integer(text);
     let spelling = &column.spelling;
     let kept = match &mut column.values {
@@ -75,6 +77,7 @@ fn append_scalar(column: &mut DecoderColumn, text: &[u8]) -> bool {
         }
         _ => false,
     };
+
     if kept {
         column.valid();
     }
@@ -111,6 +114,7 @@ fn parts(text: &[u8]) -> Option<Parts> {
     let mut digits = 0usize;
     let mut at = 0usize;
     let mut point = false;
+
     while at < rest.len() {
         match rest[at] {
             byte @ b'0'..=b'9' => {
@@ -176,6 +180,7 @@ fn decimal_parts(parts: Parts, scale: i64, exact: bool) -> Option<i128> {
         }
         quotient + (divisor != 0 && rest >= divisor / 2) as u128
     };
+
     let magnitude = i128::try_from(magnitude).ok()?;
     Some(if parts.negative { -magnitude } else { magnitude })
 }

@@ -82,6 +82,7 @@ impl<D: RowDecoder> TranscodingDecoder<D> {
                 nulled: NulledFieldErrors::default(),
             };
         }
+
         let (before, rows) = input.split_at(skip.min(input.len()));
         let lines = if before.len() == skip {
             std::mem::take(&mut self.preamble_lines)
@@ -89,12 +90,14 @@ impl<D: RowDecoder> TranscodingDecoder<D> {
             memchr::memchr_iter(b'\n', before).count() as u64
         };
         self.preamble -= before.len() as u64;
+
         let mut decoded = match self.coding {
             TextEncoding::Utf8 => self.decoder.decode(rows, last),
             coding => self.transcode(coding, rows, last),
         };
         decoded.consumed += before.len();
         decoded.lines += lines;
+
         let bad = if let DecodeStopReason::Bad(error) = &mut decoded.stop { Some(error) } else { None };
         for error in bad.into_iter().chain(&mut decoded.nulled.first) {
             error.offset += before.len();
@@ -112,6 +115,7 @@ impl<D: RowDecoder> TranscodingDecoder<D> {
         for error in bad.into_iter().chain(&mut decoded.nulled.first) {
             error.offset = bytes_of(error.offset);
         }
+
         decoded.consumed = if last && decoded.consumed == self.text.len() {
             // An incomplete character at the end of a file is not a row.
             input.len()
@@ -152,11 +156,13 @@ impl<D: RowDecoder> RowDecoder for TranscodingDecoder<D> {
         if let Some(what) = super::signature::binary_file(head.bytes) {
             return Err(Box::new(DecodeError { fatal: true, ..DecodeError::new(0, 0, None, what.into(), b"") }));
         }
+
         let DetectedEncoding { mut coding, mark } = self.detect(head.bytes)?;
         let bytes = &head.bytes[mark..];
         if coding == TextEncoding::Utf8 && mark == 0 && self.charset == TextCharset::Auto {
             coding = charset::detect_bytes(bytes);
         }
+
         let mut text = Vec::new();
         let text = match coding {
             TextEncoding::Utf8 => bytes,
@@ -165,6 +171,7 @@ impl<D: RowDecoder> RowDecoder for TranscodingDecoder<D> {
                 &text
             }
         };
+
         let Some(mut form) = self.decoder.examine(FileHead { bytes: text, ..head })? else { return Ok(None) };
         form.preamble = (mark + coding.bytes_of(&text[..form.preamble as usize])) as u64;
         form.coding = coding;

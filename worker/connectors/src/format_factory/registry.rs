@@ -64,6 +64,7 @@ impl HttpSchemaRegistry {
         let in_table =
             |code, what: String| Error::new(code, format!("table `{table}`: schema registry {}: {what}", options.url));
         http::address(&options.url, guard).map_err(|what| in_table(ErrorCode::Invalid, what))?;
+
         let auth = match &options.auth {
             SchemaRegistryAuth::None => None,
             SchemaRegistryAuth::Basic(user) => Some((secrets.reveal(user)?, false)),
@@ -75,6 +76,7 @@ impl HttpSchemaRegistry {
             let what = "the schema registry's 'basic-auth.user-info' is not of the form user:password";
             return Err(in_table(ErrorCode::Invalid, what.into()));
         }
+
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
         let runtime = runtime.map_err(|e| in_table(ErrorCode::Internal, e.to_string()))?;
         let mut http = HttpSchemaRegistry {
@@ -88,6 +90,7 @@ impl HttpSchemaRegistry {
             waited: None,
             pause: std::thread::sleep,
         };
+
         match http.ask(Method::GET, "schemas/types", None) {
             Err(error) => Err(in_table(error.code, error.message)),
             Ok((status @ (StatusCode::UNAUTHORIZED | StatusCode::FORBIDDEN), _)) => {
@@ -119,6 +122,7 @@ impl HttpSchemaRegistry {
                 tokio::time::sleep(Duration::from_millis(wait_ms)).await;
             }
         };
+
         // Run the request on a new thread: the caller's thread may belong to a Tokio runtime, and cannot block on a
         // second runtime.
         let answer = std::thread::scope(|scope| scope.spawn(|| registry.runtime.block_on(work)).join());
@@ -136,10 +140,12 @@ impl HttpSchemaRegistry {
                 request = request.basic_auth(user, Some(password));
             }
         }
+
         if let Some(body) = body {
             let content = "application/vnd.schemaregistry.v1+json";
             request = request.header("content-type", content).body(body.to_string());
         }
+
         let response = request.send().await.map_err(http::failed)?;
         let status = response.status();
         let too_long = || Error::invalid(format!("the registry's response has more than {ANSWER_BYTES_MAX} bytes"));
@@ -189,6 +195,7 @@ impl SchemaRegistry for HttpSchemaRegistry {
         {
             return Err(RegistryError::Refused(what.clone()));
         }
+
         let (status, body) = self.ask_for(id, now).map_err(|e| RegistryError::Unavailable(e.message))?;
         match status {
             status if http::body_of(status) == http::ResponseBodyKind::Whole => {}
@@ -205,6 +212,7 @@ impl SchemaRegistry for HttpSchemaRegistry {
                 )));
             }
         }
+
         let answer: Value = serde_json::from_slice(&body)
             .map_err(|e| RegistryError::Unavailable(format!("the registry's response is not JSON: {e}")))?;
         let kind = answer.get("schemaType").and_then(Value::as_str).unwrap_or("AVRO");
@@ -214,6 +222,7 @@ impl SchemaRegistry for HttpSchemaRegistry {
         if answer.get("references").and_then(Value::as_array).is_some_and(|references| !references.is_empty()) {
             return Err(self.refuse(id, now, "the schema refers to other schemas, which is not supported".into()));
         }
+
         match answer.get("schema").and_then(Value::as_str) {
             Some(schema) => Ok(schema.to_owned()),
             None => Err(RegistryError::Unavailable("the registry's response has no `schema`".into())),

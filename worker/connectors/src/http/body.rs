@@ -95,11 +95,13 @@ impl HttpBodyBuilder {
             // No separator is needed: a `Row` body holds a single row, and in a `Lines` body each row is followed by a newline.
             HttpBody::Lines | HttpBody::Row => {}
         }
+
         self.rows.push(self.body.len()..self.body.len() + row.len());
         self.body.extend_from_slice(row);
         if self.kind == HttpBody::Lines {
             self.body.push(b'\n');
         }
+
         let full =
             self.rows.len() as u64 >= self.rows_max || self.bytes() >= self.bytes_max || self.kind == HttpBody::Row;
         [before, if full { self.take() } else { None }]

@@ -54,6 +54,7 @@ pub(super) fn driver(
     let [connect, request] = [options.connect_timeout_ms, options.request_timeout_ms].map(Duration::from_millis);
     let mut headers = HeaderMap::new();
     headers.insert(ACCEPT, HeaderValue::from_static("application/json"));
+
     let wrong = |what: &str| Error::invalid(format!("table `{}`: {what}", place.table));
     request::add_headers(&mut headers, &options.headers, &place.secrets, wrong)?;
     let ca = options.ca.as_ref().map(|ca| place.secrets.reveal(ca)).transpose()?;
@@ -75,6 +76,7 @@ pub(super) fn driver(
         in_flight_max,
         shared: driver.shared.clone(),
     });
+
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
     let runtime = runtime.unavailable(|| format!("cannot start lookups of table `{}`", place.table))?;
     Ok(Box::new(move || {
@@ -123,6 +125,7 @@ impl Address {
         let mut pieces = Vec::new();
         let mut in_path = true;
         let mut placed = Vec::new();
+
         for piece in url_pieces(options.url.as_str()).invalid(wrong)? {
             pieces.push(match piece {
                 UrlPiece::Text(text) => {
@@ -137,6 +140,7 @@ impl Address {
                 }
             });
         }
+
         let query = spec.keys.iter().enumerate().filter(|(key, _)| !placed.contains(key));
         let query = query.map(|(at, key)| (key.field.name.clone(), at)).collect();
         let address = Address { pieces, query, guard };
@@ -160,6 +164,7 @@ impl Address {
                 }
             }
         }
+
         let mut url = http::address(&text, self.guard)?;
         if !self.query.is_empty() {
             url.query_pairs_mut().extend_pairs(self.query.iter().map(|(name, at)| (name.as_str(), key[*at].as_str())));
@@ -229,14 +234,17 @@ impl Http {
                     }
                     Err(failure) => failure,
                 };
+
                 if passes {
                     self.shared.server.meets(SubtaskStallKind::Server, error.message.as_str());
                 }
+
                 let wait_ms = attempts.failed(after_ms, lock(&self.jitter).random());
                 let Some(wait_ms) = wait_ms.filter(|_| passes) else { return Err(final_error(&attempts, error)) };
                 tokio::time::sleep(Duration::from_millis(wait_ms)).await;
             }
         };
+
         let waiting = tokio::time::timeout(Duration::from_millis(self.options.timeout_ms), attempts).await;
         let late = || Error::new(ErrorCode::Unavailable, format!("no answer in {} ms", self.options.timeout_ms));
         waiting.unwrap_or_else(|_| Err(late()))
@@ -247,6 +255,7 @@ impl Http {
         let sent = self.client.get(url.clone()).headers(self.headers.clone()).send().await;
         let response = sent.map_err(|error| lost(http::failed(error)))?;
         let status = response.status();
+
         match http::body_of(status) {
             ResponseBodyKind::Whole => {}
             ResponseBodyKind::Empty => return Ok(RawLookupValue::Missing),
@@ -260,6 +269,7 @@ impl Http {
                     _ if status.is_redirection() => "; redirects are not followed",
                     _ => "",
                 };
+
                 let what = format!("http: the service answers {status}{why}");
                 let passes = body == ResponseBodyKind::Later || http::passes(status);
                 let code = if passes { ErrorCode::Unavailable } else { ErrorCode::Invalid };
@@ -267,6 +277,7 @@ impl Http {
                 return Err(Failure { after_ms, ..Error::new(code, what).into() });
             }
         }
+
         let body = http::body(response, self.response_bytes_max).await.map_err(lost)?;
         let too_long = || {
             let limit = self.response_bytes_max;

@@ -17,6 +17,7 @@ pub fn parse_lookup_options(options: &mut TableOptions, physical: &Schema) -> Re
         Ok(pieces) => pieces,
         Err(what) => return fail(options, what),
     };
+
     // Allow `{column}` only after the host name, so that row data cannot choose the server.
     let path_starts = |text: &str| text.split_once("://").is_some_and(|(_, rest)| rest.contains(['/', '?']));
     match pieces.as_slice() {
@@ -25,6 +26,7 @@ pub fn parse_lookup_options(options: &mut TableOptions, physical: &Schema) -> Re
         }
         _ => {}
     }
+
     for piece in &pieces {
         let UrlPiece::Column(name) = piece else { continue };
         match physical.index_of(name).map(|at| &physical.fields[at]) {
@@ -38,6 +40,7 @@ pub fn parse_lookup_options(options: &mut TableOptions, physical: &Schema) -> Re
             Some(_) => {}
         }
     }
+
     let headers = http::headers(options)?;
     let response_bytes_max = RESPONSE_BYTES.limit(options, units::parse_memory_bytes)?;
     Ok(HttpLookupOptions {

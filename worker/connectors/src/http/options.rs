@@ -70,6 +70,7 @@ pub(super) fn url(options: &mut TableOptions, option: &OptionSpec) -> Result<Sec
     let url = option.template(options)?.ok_or_else(|| option.missing(options))?;
     let text = url.as_str();
     let rest = text.strip_prefix("https://").or(text.strip_prefix("http://"));
+
     // The URL's text before an `@` may be a password, so the error message does not repeat it.
     let authority = rest.map_or(text, |rest| rest.split(['/', '?', '#']).next().unwrap_or(rest));
     if authority.contains('@') {
@@ -77,6 +78,7 @@ pub(super) fn url(options: &mut TableOptions, option: &OptionSpec) -> Result<Sec
                     'headers.Authorization' as a '${secret:name}', not in the URL";
         return Err(option.error(options, what));
     }
+
     let gap = |c: char| c.is_whitespace() || c.is_control();
     let outside = |(at, part): (usize, &str)| match part.split_once('}') {
         Some((_, behind)) if at > 0 => behind.contains(gap),

@@ -39,6 +39,7 @@ pub fn poster(
         idempotency_header: name.and_then(|name| HeaderName::from_bytes(name.as_bytes()).ok()),
         conflicts: (String::new(), 0),
     };
+
     let target = WebTarget {
         method: match options.method {
             HttpMethod::Post => Method::POST,

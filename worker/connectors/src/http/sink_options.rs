@@ -59,6 +59,7 @@ pub(super) fn parse_sink_options(
         "" => Some(None),
         name => http::is_header(name).then(|| Some(name.to_owned())),
     })?;
+
     let sink = HttpSinkOptions {
         ca: http::ca(options, &url)?,
         url,
@@ -74,6 +75,7 @@ pub(super) fn parse_sink_options(
         connect_timeout_ms: http::CONNECT.timeout_ms(options)?,
         request_timeout_ms: http::REQUEST.timeout_ms(options)?,
     };
+
     // Ignore the `lookup.` options here: the same table may also serve lookup joins, and that parser checks them.
     options.with_prefix("lookup.");
     Ok((sink, format))

@@ -38,6 +38,7 @@ impl LineProtocolEncoder {
             key.push(b'=');
             key
         };
+
         let mut tags: Vec<(usize, Vec<u8>)> = tags.iter().map(|at| (*at, [b",".to_vec(), key(*at)].concat())).collect();
         // InfluxDB prefers tags sorted by name.
         tags.sort_by(|a, b| a.1.cmp(&b.1));
@@ -74,6 +75,7 @@ impl RequestRowEncoder for LineProtocolEncoder {
             format!("column `{}`: {value:?} {what}", names[column])
         };
         plain.clear();
+
         let null = |column| wrong(column, "cannot be part of a measurement name");
         measurement.write(texts, views, row, plain).map_err(null)?;
         if plain.is_empty() || plain[0] == b'#' {
@@ -82,6 +84,7 @@ impl RequestRowEncoder for LineProtocolEncoder {
                 String::from_utf8_lossy(plain)
             ));
         }
+
         // InfluxDB unescapes this name more than once: the point would get another name, or no query would find it.
         if *server == Some(LineProtocolDialect::InfluxDb) && plain.contains(&b'\\') {
             let name = String::from_utf8_lossy(plain);
@@ -90,6 +93,7 @@ impl RequestRowEncoder for LineProtocolEncoder {
              measurement name"
             ));
         }
+
         write_plain(plain, b", ", *server, out).map_err(|what| format!("'measurement' {what}"))?;
         for (column, key) in tags {
             plain.clear();
@@ -100,6 +104,7 @@ impl RequestRowEncoder for LineProtocolEncoder {
                 write_plain(plain, b",= ", *server, out).map_err(|what| wrong(*column, what))?;
             }
         }
+
         let mut before = b' ';
         for (column, key) in fields.iter().filter(|(column, _)| !views[*column].is_null(row)) {
             out.push(std::mem::replace(&mut before, b','));
@@ -123,15 +128,19 @@ impl RequestRowEncoder for LineProtocolEncoder {
                 }
             }
         }
+
         if before == b' ' {
             return Err("a row whose fields are all NULL is not a valid InfluxDB point".into());
         }
+
         let TypedValuesView::Timestamp(ticks, ..) = &views[*time].values else {
             unreachable!("the planner has checked the type of the time column")
         };
+
         if views[*time].is_null(row) {
             return Err(wrong(*time, "is not a valid timestamp for an InfluxDB point"));
         }
+
         out.push(b' ');
         view::write_integer(out, ticks[row]);
         out.push(b'\n');

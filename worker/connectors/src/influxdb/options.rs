@@ -103,10 +103,12 @@ pub fn parse(table: &TableDeclaration<'_>, options: &mut TableOptions) -> Result
     if fields.len() <= tags.len() + 1 {
         return Err(TAGS.error(options, "a point needs a column that is neither a tag nor the time"));
     }
+
     for (at, field) in fields.iter().enumerate().filter(|(at, _)| *at != time) {
         check(&field.name, &field.ty, tags.contains(&at))
             .map_err(|what| options.error("connector", format!("column `{}`: {what}", field.name)))?;
     }
+
     let precision = match fields[time].ty {
         DataType::Timestamp(unit) | DataType::TimestampLtz(unit) => unit,
         _ => unreachable!("the time column has been checked to be a TIMESTAMP"),
@@ -144,6 +146,7 @@ fn tags(table: &TableDeclaration<'_>, time: usize, options: &mut TableOptions) -
         let names = text.split(',').map(str::trim).filter(|name| !name.is_empty());
         names.map(|name| table.columns.index_of(name).filter(|at| *at != time)).collect::<Option<Vec<_>>>()
     })?;
+
     match given {
         Some(tags) => Ok(tags),
         None if table.primary_key.is_empty() => {
@@ -172,6 +175,7 @@ fn path(
     if org.is_some() && bucket.is_none() {
         return Err(BUCKET.missing(options));
     }
+
     let (path, words) = match bucket {
         Some(_) => ("/api/v2/write", ["ms", "us", "ns"]),
         None => ("/write", ["ms", "u", "n"]),

@@ -58,6 +58,7 @@ impl WebService for Points {
         if !matches!(class, StatusClass::Refused | StatusClass::Again) {
             return answer.by_status();
         }
+
         let message = message(&answer.body);
         match class_of_message(&message) {
             Some(class) => answer.whole(class),
@@ -94,6 +95,7 @@ fn class_of_message(message: &str) -> Option<StatusClass> {
         "invalid character in database",
         "cannot write to ",
     ];
+
     let message = message.strip_prefix("write buffer error: ").unwrap_or(message);
     // InfluxDB 3 answers 400 while it shuts down, or while its write buffer is full.
     if message.starts_with("error from wal") {

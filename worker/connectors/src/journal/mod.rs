@@ -121,6 +121,7 @@ impl<D: JournalStorage> DurableLog<D> {
             }
             actions = self.index.step(event);
         }
+
         match self.append(&actions, chunk, owner) {
             Ok(None) => JournalWriteResult::Full,
             Ok(Some(bytes)) => {
@@ -155,6 +156,7 @@ impl<D: JournalStorage> DurableLog<D> {
                     unreachable!("{action:?} is not an action that writes a chunk to the log")
                 }
             };
+
             let bytes = front.as_deref().unwrap_or(chunk);
             self.disk.append(bytes)?;
             written += bytes.len() as u64;
@@ -217,11 +219,13 @@ impl<D: JournalStorage> DurableLog<D> {
             let what = format!("the log has records {} to {}; cannot rewind to {to}", self.first(), self.next());
             return Err(Error::corrupt(what));
         }
+
         let Some(segment) = self.index.holder(to) else { return self.delete_behind(None).unavailable(failed) };
         let at = self.place(segment, to)?;
         for action in self.index.step(Event::Rewind { to, at }) {
             self.shorten(action).unavailable(failed)?;
         }
+
         self.index.step(Event::Rewound { to, at });
         Ok(())
     }
@@ -232,6 +236,7 @@ impl<D: JournalStorage> DurableLog<D> {
         let failed = || format!("log, file `{name}`");
         let mut at = segment::head(&self.disk, segment)?.1;
         let mut next = segment;
+
         while next < to {
             let head = ChunkHeader::read(&self.disk.read(&name, at, CHUNK_HEAD).unavailable(failed)?);
             let Some(head) = head.filter(|head| head.first == next && head.end() <= to) else {

@@ -44,6 +44,7 @@ pub fn open<D: JournalStorage>(
     let mut firsts = numbers(disk).unavailable(failed)?;
     let mut cut = 0;
     let mut heads: Vec<(SegmentHead, u64)> = Vec::with_capacity(firsts.len());
+
     for (at, first) in firsts.iter().copied().enumerate() {
         match segment::head(disk, first) {
             Ok(head) => heads.push(head),
@@ -55,16 +56,19 @@ pub fn open<D: JournalStorage>(
             Err(error) => return Err(error),
         }
     }
+
     firsts.truncate(heads.len());
     if let Some(other) = heads.windows(2).find(|pair| pair[0].0.log != pair[1].0.log) {
         let name = name_of(other[1].0.first);
         return Err(Error::corrupt(format!("log: file `{name}` belongs to another log than the files before it")));
     }
+
     let mut segments = Vec::with_capacity(heads.len());
     for (at, first) in firsts.iter().copied().enumerate() {
         let length = disk.length(&name_of(first)).unavailable(failed)?;
         segments.push(JournalSegment { first, end: firsts.get(at + 1).copied().unwrap_or(first), bytes: length });
     }
+
     if let (Some(last), Some((head, start))) = (segments.last_mut(), heads.last()) {
         found(RecoveredItem::Head(&head.owner));
         let length = last.bytes;
@@ -74,6 +78,7 @@ pub fn open<D: JournalStorage>(
         // become durable.
         disk.cut(&name_of(last.first), last.bytes).unavailable(failed)?;
     }
+
     let id = heads.first().map(|(head, _)| head.log);
     Ok((segments, id, JournalOpenReport { cut, files: heads.len() }))
 }
@@ -95,6 +100,7 @@ fn scan<D: JournalStorage>(
             Some(head) => disk.read(&name, at, head.bytes).unavailable(failed)?,
             None => Vec::new(),
         };
+
         let Some(head) = head.filter(|_| chunk::is_whole(&chunk)) else {
             let rest = disk.read(&name, at, (length - at) as usize).unavailable(failed)?;
             let Some(durable) = durable_in(&rest, last.end, syncs) else { break };
@@ -106,11 +112,13 @@ fn scan<D: JournalStorage>(
                 durable - 1
             )));
         };
+
         if head.count > 0 {
             found(RecoveredItem::Chunk(&chunk));
         }
         (at, last.end) = (at + chunk.len() as u64, head.end());
     }
+
     last.bytes = at;
     Ok(())
 }

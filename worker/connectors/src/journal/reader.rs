@@ -39,6 +39,7 @@ impl JournalReader {
                 return Ok(chunk);
             }
         }
+
         let place = self.directory.display();
         Err(Error::corrupt(format!("log `{place}`: record {next} was synced to disk but is not in its file")))
     }
@@ -56,12 +57,14 @@ impl JournalReader {
         let Some(first) = first else {
             return Err(Error::corrupt(format!("{}: no file holds record {next}", shown())));
         };
+
         let name = name_of(first);
         let file = File::open(self.directory.join(&name)).unavailable(shown)?;
         let front = disk::read(&file, 0, SEGMENT_FRONT).unavailable(shown)?;
         let Some((_, at)) = SegmentHead::read(&front) else {
             return Err(Error::corrupt(format!("{}: the header of file `{name}` is damaged", shown())));
         };
+
         self.open = Some((file, name, at, first));
         Ok(())
     }
@@ -74,9 +77,11 @@ impl JournalReader {
             let Some(head) = ChunkHeader::read(&disk::read(file, *at, CHUNK_HEAD).unavailable(failed)?) else {
                 return Ok(None);
             };
+
             if head.first != *first {
                 return Ok(None);
             }
+
             if head.end() > next {
                 let chunk = disk::read(file, *at, head.bytes).unavailable(failed)?;
                 if !chunk::is_whole(&chunk) {
@@ -86,6 +91,7 @@ impl JournalReader {
                 *first = head.end();
                 return Ok(Some(chunk));
             }
+
             *at += head.bytes as u64;
             *first = head.end();
         }

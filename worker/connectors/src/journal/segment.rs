@@ -37,6 +37,7 @@ impl SegmentHead {
             length.is_multiple_of(2) && length <= OWNER_MAX,
             "{length} bytes of connector state do not fit into the header of a log file"
         );
+
         let mut out = Vec::with_capacity(FIXED + length + 4);
         out.extend_from_slice(MAGIC);
         out.extend_from_slice(&VERSION.to_le_bytes());
@@ -44,6 +45,7 @@ impl SegmentHead {
         out.extend_from_slice(&self.first.to_le_bytes());
         out.extend_from_slice(&(length as u32 / 2).to_le_bytes());
         out.extend_from_slice(&self.owner);
+
         let crc = crc32fast::hash(&out);
         out.extend_from_slice(&crc.to_le_bytes());
         out
@@ -56,12 +58,14 @@ impl SegmentHead {
         if !head.starts_with(MAGIC) || head[4..6] != VERSION.to_le_bytes() {
             return None;
         }
+
         let pairs = u32::from_le_bytes(head[22..26].try_into().ok()?) as usize;
         let end = FIXED.checked_add(pairs.checked_mul(2)?)?;
         let crc = u32::from_le_bytes(front.get(end..end.checked_add(4)?)?.try_into().ok()?);
         if crc != crc32fast::hash(&front[..end]) {
             return None;
         }
+
         let log = u64::from_le_bytes(head[6..14].try_into().ok()?);
         let first = u64::from_le_bytes(head[14..22].try_into().ok()?);
         Some((SegmentHead { log, first, owner: front[FIXED..end].to_vec() }, end as u64 + 4))
@@ -86,6 +90,7 @@ pub fn id_of(directory: &Path) -> Result<Option<u64>> {
         }
         Err(error) => return Err(error).unavailable(shown),
     };
+
     let Some(first) = names.iter().filter_map(|name| first_of(name)).min() else { return Ok(None) };
     let file = match File::open(directory.join(name_of(first))) {
         // The log was deleted, or taken over by another job.

@@ -182,9 +182,11 @@ impl SegmentIndex {
                 _ => vec![Action::Write],
             };
         }
+
         if !is_synced {
             return vec![Action::Sync];
         }
+
         self.replaced = self.segments.pop_back_if(|last| last.first == self.next);
         self.segments.push_back(JournalSegment { first: self.next, end: self.next, bytes: 0 });
         (self.open, self.durable_bytes) = (true, 0);
@@ -201,6 +203,7 @@ impl SegmentIndex {
             (last.end, last.bytes) = (self.durable, self.durable_bytes);
             return vec![Action::Cut { segment: last.first, bytes: last.bytes }];
         }
+
         // The failed file has no durable record. An empty file that it was to replace still preserves the record
         // numbering, until the next new file replaces it.
         let first = last.first;

@@ -198,6 +198,7 @@ impl JournalStorage for SimDisk {
             platter.files.insert(name.clone(), file);
             platter.poisoned.remove(&name);
         }
+
         let lies = platter.lying || platter.poisoned.contains(&name);
         let file = platter.files.get_mut(&name).ok_or(io::ErrorKind::NotFound)?;
         if !lies {

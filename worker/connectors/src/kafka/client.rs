@@ -28,10 +28,12 @@ pub fn config(client: &KafkaClientOptions, of: KafkaClientKind, secrets: &Secret
     config.set_log_level(RDKafkaLogLevel::Warning);
     config.set("bootstrap.servers", &client.bootstrap);
     config.set("client.id", "edgeflow");
+
     // Do not log closed idle connections, do not create topics, and do not push metrics to the brokers.
     config.set("log.connection.close", "false");
     config.set("allow.auto.create.topics", "false");
     config.set("enable.metrics.push", "false");
+
     for (name, value) in select_properties(client, of) {
         let named = |error: Error| error.with_message(format!("'properties.{name}': {}", error.message));
         let value = secrets.reveal(value).map_err(named)?;

@@ -38,12 +38,14 @@ pub fn connect(
     config.set("enable.auto.commit", "false");
     config.set("enable.auto.offset.store", "false");
     config.set("enable.partition.eof", "true");
+
     let reset = match options.reset {
         None => "error",
         Some(KafkaOffsetReset::Earliest) => "earliest",
         Some(KafkaOffsetReset::Latest) => "latest",
     };
     config.set("auto.offset.reset", reset);
+
     let partitions = partitions.max(1);
     let queue_bytes = (BUFFER_BYTES / 2 / partitions).max(QUEUE_BYTES_MIN);
     let records = (BUFFER_RECORDS / partitions).max(QUEUE_RECORDS_MIN);
@@ -62,6 +64,7 @@ pub fn connect(
             config.set(name, default);
         }
     }
+
     let context = KafkaClientContext::new(name.to_owned(), now_ms);
     config.create_with_context(context).map(Arc::new).map_err(|error| client::not_created(&error))
 }

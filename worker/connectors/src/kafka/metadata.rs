@@ -45,6 +45,7 @@ impl KafkaMetadataColumn {
                 return Err(Error::invalid(format!("unknown metadata '{key}', a Kafka source has '{known}'")));
             }
         };
+
         if let Some(accepted) = metadata_refused(key, field) {
             return Err(Error::invalid(format!(
                 "metadata '{key}' cannot be of type {} (column \"{}\"), accepted: {accepted}",

@@ -51,6 +51,7 @@ impl<'a> KafkaMetadataClient<'a> {
         if let Some(group) = &options.group {
             config.set("group.id", group);
         }
+
         let isolation = config.get("isolation.level").unwrap_or("read_committed").to_owned();
         config.set("isolation.level", isolation);
         config.set("enable.auto.commit", "false");
@@ -80,6 +81,7 @@ impl<'a> KafkaMetadataClient<'a> {
                 }
                 Err(error) => error,
             };
+
             // Drain the event queue, which holds the causes of errors.
             while self.client.poll(Duration::ZERO).is_some() {}
             let last = self.client.context().last();
@@ -91,6 +93,7 @@ impl<'a> KafkaMetadataClient<'a> {
             if Instant::now() >= deadline || hopeless || !may_pass(&error) {
                 return Err(explained);
             }
+
             // Wait briefly, so that a call that fails at once is not retried in a busy loop.
             self.client.poll(QUICK);
         }
@@ -120,11 +123,13 @@ impl<'a> KafkaMetadataClient<'a> {
         if of.is_empty() {
             return Ok(Vec::new());
         }
+
         let what = format!("topic \"{}\"", of[0].topic);
         // Kafka's protocol requests the beginning and the end as special timestamps, which equal the numeric values of
         // these `Offset`s.
         let list = self.patiently(&what, |slice| self.client.offsets_for_times(list(of, at)?, slice))?;
         let mut offsets = Vec::with_capacity(of.len());
+
         for of in of {
             let element = list.find_partition(&of.topic, of.number);
             let offset = element.map(|element| element.error().map(|()| element.offset()));
@@ -137,6 +142,7 @@ impl<'a> KafkaMetadataClient<'a> {
                 }
             });
         }
+
         let late: Vec<KafkaTopicPartition> =
             of.iter().zip(&offsets).filter(|(_, offset)| offset.is_none()).map(|(of, _)| of.clone()).collect();
         let mut ends = match (late.is_empty(), at) {

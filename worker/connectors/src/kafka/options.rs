@@ -299,6 +299,7 @@ pub fn parse_client_options(options: &mut TableOptions) -> Result<KafkaClientOpt
         if OF_SOURCES.iter().any(|option| option.name.strip_prefix(PREFIX) == Some(&name)) {
             continue;
         }
+
         for (to, value) in translate(options, &name, &text)? {
             if properties.iter().any(|(known, _)| *known == to) {
                 let what = format!(
@@ -310,6 +311,7 @@ pub fn parse_client_options(options: &mut TableOptions) -> Result<KafkaClientOpt
             properties.push((to, value));
         }
     }
+
     if !properties.iter().any(|(name, _)| name == METADATA_REFRESH)
         && let Some((name, age)) = properties.iter_mut().find(|(name, _)| name == METADATA_AGE)
     {
@@ -317,6 +319,7 @@ pub fn parse_client_options(options: &mut TableOptions) -> Result<KafkaClientOpt
         *name = METADATA_REFRESH.to_owned();
         *age = SecretTemplate::parse(&refresh.to_string()).expect("it names no secret");
     }
+
     properties.sort_by(|(a, _), (b, _)| a.cmp(b));
     let client = KafkaClientOptions { bootstrap, properties };
     check_security(&client, options)?;
@@ -354,6 +357,7 @@ fn check_security(client: &KafkaClientOptions, options: &TableOptions) -> Result
     if sasl && client.get("sasl.mechanism").is_none() {
         return missing("sasl.mechanism", &format!("'{PREFIX}security.protocol' is '{protocol}'"));
     }
+
     let jaas = client.get("sasl.jaas.config").is_some();
     if sasl && !jaas {
         for name in ["sasl.username", "sasl.password"] {
@@ -362,12 +366,14 @@ fn check_security(client: &KafkaClientOptions, options: &TableOptions) -> Result
             }
         }
     }
+
     let stray = client.properties.iter().find(|(name, _)| {
         let of_sasl = name.starts_with("sasl.") && !sasl;
         let of_ssl =
             (name.starts_with("ssl.") || name == "enable.ssl.certificate.verification") && !protocol.ends_with("ssl");
         of_sasl || of_ssl
     });
+
     if let Some((name, _)) = stray {
         // Reject Kafka credentials or certificates that the chosen `security.protocol` does not use, because that
         // option is then probably wrong.
@@ -402,6 +408,7 @@ fn translate(options: &TableOptions, name: &str, text: &str) -> Result<Vec<(Stri
     let Some(property) = PROPERTIES.iter().find(|property| property.name == name) else {
         return if IGNORED_PROPERTIES.contains(&name) { Ok(Vec::new()) } else { Err(unknown(options, name, &key)) };
     };
+
     let template =
         SecretTemplate::parse(text).map_err(|error| options.error(&key, format!("option '{key}': {error}")))?;
     let one = |text: &str| Ok(vec![(property.to.to_owned(), SecretTemplate::parse(text).expect("it names no secret"))]);
@@ -447,6 +454,7 @@ fn jaas_templates(
         // The whole JAAS configuration is one secret reference, so only the worker can parse it.
         return Ok(vec![("sasl.jaas.config".into(), template)]);
     }
+
     let login = parse_jaas(template.as_str());
     // Do not echo the value in the error: it may contain a password.
     let (username, password) = login.map_err(|what| options.error(key, format!("option '{key}': {what}")))?;
@@ -471,6 +479,7 @@ pub fn parse_jaas(text: &str) -> Result<(String, String), String> {
     if !["PlainLoginModule", "ScramLoginModule"].contains(&module.rsplit('.').next().unwrap_or(module)) {
         return Err(EXPECTED.into());
     }
+
     let mut rest = rest.trim_start().strip_prefix("required").ok_or(EXPECTED)?.trim_start();
     let mut username = None;
     let mut password = None;
@@ -481,6 +490,7 @@ pub fn parse_jaas(text: &str) -> Result<(String, String), String> {
         let mut value = String::new();
         let mut end = None;
         let mut chars = behind.char_indices().skip(1);
+
         while let Some((at, c)) = chars.next() {
             match c {
                 '\\' => value.extend(chars.next().map(|(_, c)| c)),
@@ -491,6 +501,7 @@ pub fn parse_jaas(text: &str) -> Result<(String, String), String> {
                 c => value.push(c),
             }
         }
+
         match name.trim() {
             "username" => username = Some(value),
             "password" => password = Some(value),
@@ -505,12 +516,14 @@ fn unknown(options: &TableOptions, name: &str, key: &str) -> OptionError {
     if let Some((_, instead)) = REFUSED.iter().find(|(refused, _)| *refused == name) {
         return options.error(key, format!("option '{key}' is not accepted: {instead}"));
     }
+
     let mut near: Vec<(usize, &str)> = PROPERTIES
         .iter()
         .map(|property| (distance(name, property.name), property.name))
         .filter(|(far, _)| *far <= 2.max(name.len() / 3))
         .collect();
     near.sort();
+
     let names: Vec<String> = near.iter().take(3).map(|(_, name)| format!("'{PREFIX}{name}'")).collect();
     let hint = if names.is_empty() {
         "this property is not among the client properties that a table may set".into()

@@ -55,6 +55,7 @@ pub fn choose<'a>(assigned: impl Iterator<Item = PartitionCandidate<'a>>, now_ms
     let mut wait = WAIT_MS;
     // The lowest watermark of a partition whose records are being fetched.
     let mut missed = i64::MAX;
+
     for PartitionCandidate { split, pace, ready, watermark } in assigned {
         if ready == 0 {
             let since = *pace.dry_since.get_or_insert(now_ms);
@@ -63,17 +64,20 @@ pub fn choose<'a>(assigned: impl Iterator<Item = PartitionCandidate<'a>>, now_ms
             }
             continue;
         }
+
         pace.dry_since = None;
         let rests = PAUSE_MS - (now_ms - pace.read_at);
         if ready < RUSH && rests > 0 {
             wait = wait.min(rests);
             continue;
         }
+
         let candidate = (watermark, pace.turn, split);
         if best.is_none_or(|best| candidate < best) {
             best = Some(candidate);
         }
     }
+
     match best {
         Some((watermark, _, split)) if watermark <= missed => PartitionChoice::Read(split),
         Some(_) => PartitionChoice::Wait(1),

@@ -102,6 +102,7 @@ impl PartitionDiscovery {
                 return;
             }
         };
+
         let interval = self.options.discovery_ms.map(Duration::from_millis);
         loop {
             let are_unreachable = self.server.is_met();
@@ -112,6 +113,7 @@ impl PartitionDiscovery {
             if woken == Err(RecvTimeoutError::Disconnected) {
                 return;
             }
+
             let has_error = are_unreachable || woken.is_ok();
             if has_error && !self.finds_brokers() {
                 continue;
@@ -119,6 +121,7 @@ impl PartitionDiscovery {
             if interval.is_none() {
                 continue;
             }
+
             match self.again(&mut known) {
                 Ok([found, recreated]) => {
                     for (of, progress) in &found {
@@ -130,6 +133,7 @@ impl PartitionDiscovery {
                             progress.next
                         );
                     }
+
                     known.extend(with_topics(&found));
                     if !found.is_empty() && answers.send(DiscoveryResult::Found(found)).is_err() {
                         return;
@@ -192,6 +196,7 @@ impl PartitionDiscovery {
                 )
             }
         }
+
         let listed: BTreeSet<KafkaTopicPartition> = self.listed(&ask, &topics, Some(gone))?.into_iter().collect();
         let unbounded = self.options.bounded == KafkaBoundedMode::Unbounded;
         let mut initial = Vec::new();
@@ -203,11 +208,13 @@ impl PartitionDiscovery {
                 new.push(of.clone());
             }
         }
+
         let starts = self.starts(&ask, &initial)?;
         found.extend(initial.into_iter().zip(starts).map(|(of, next)| (of, PartitionOffsets::at(next))));
         let starts = ask.offsets(&new, Offset::Beginning)?;
         found.extend(new.into_iter().zip(starts).map(|(of, next)| (of, PartitionOffsets::at(next))));
         self.recognise(&ask, &listed, &mut found)?;
+
         if unbounded {
             found.values_mut().for_each(|progress| progress.end = None);
         } else {
@@ -238,6 +245,7 @@ impl PartitionDiscovery {
         found.extend(
             known.iter().map(|(of, topic)| (of.clone(), PartitionOffsets { topic: *topic, ..PartitionOffsets::at(0) })),
         );
+
         let recreated = self.recognise(&ask, &listed, &mut found)?;
         known.iter_mut().for_each(|(of, topic)| *topic = found.get(of).and_then(|progress| progress.topic));
         let recreated = recreated.into_iter().filter_map(|of| found.remove_entry(&of)).collect();
@@ -262,6 +270,7 @@ impl PartitionDiscovery {
                 recreated.push(of.clone());
             }
         }
+
         let Some(first) = recreated.first() else { return Ok(recreated) };
         let Some(reset) = self.options.reset else {
             let what = format!(
@@ -271,6 +280,7 @@ impl PartitionDiscovery {
             );
             return Err(Error::new(ErrorCode::Conflict, what));
         };
+
         tracing::warn!("{}: topic {} has been deleted and recreated; its offsets are reset", self.name, first.topic);
         // A recreated topic may have fewer partitions than before.
         let (there, gone): (Vec<_>, Vec<_>) = recreated.into_iter().partition(|of| listed.contains(of));
@@ -306,6 +316,7 @@ impl PartitionDiscovery {
                             .map(|partition| KafkaTopicPartition::new(topic.name(), partition.id())),
                     );
                 }
+
                 if all.is_empty() && first.is_some() && self.options.discovery_ms.is_none() {
                     let KafkaTopics::Pattern(pattern) = &self.options.topics else {
                         unreachable!("only a topic pattern can match no topic")
@@ -353,6 +364,7 @@ impl PartitionDiscovery {
             if !partitions.is_empty() {
                 return Ok(partitions);
             }
+
             let code = found.and_then(|found| found.error()).map_or(RDKafkaErrorCode::UnknownTopic, Into::into);
             tries += 1;
             let waits = !matches!(code, RDKafkaErrorCode::TopicAuthorizationFailed | RDKafkaErrorCode::InvalidTopic);
@@ -420,11 +432,13 @@ impl PartitionDiscovery {
         if of.is_empty() {
             return Ok(Vec::new());
         }
+
         let group = self.options.group.as_deref().unwrap_or_default();
         let what = format!("group \"{group}\"");
         let list = ask.patiently(&what, |slice| ask.client.committed_offsets(list(of, Offset::Invalid)?, slice))?;
         let mut offsets = Vec::with_capacity(of.len());
         let mut none = Vec::new();
+
         for (at, of) in of.iter().enumerate() {
             let element = list.find_partition(&of.topic, of.number);
             if let Some(Err(error)) = element.as_ref().map(|element| element.error()) {
@@ -438,6 +452,7 @@ impl PartitionDiscovery {
                 }
             }
         }
+
         let missing: Vec<KafkaTopicPartition> = none.iter().map(|at| of[*at].clone()).collect();
         let Some(first) = missing.first() else { return Ok(offsets) };
         let Some(reset) = reset else {
@@ -447,6 +462,7 @@ impl PartitionDiscovery {
                 first.topic, first.number
             )));
         };
+
         for (at, offset) in none.into_iter().zip(ask.offsets(&missing, at(reset))?) {
             offsets[at] = offset;
         }

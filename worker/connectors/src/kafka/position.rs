@@ -125,6 +125,7 @@ impl RestoredKafkaState {
             } else {
                 restored.origin.waiting.insert(Owners::from([(blob.index, blob.parallelism)]));
             }
+
             restored.origin.waiting.extend(blob.waiting);
             for Entry { of, progress } in blob.partitions {
                 // Only one subtask should have saved each partition. If two did, the lower offset wins, so that no row is lost.

@@ -209,6 +209,7 @@ impl<'a> KafkaConsumerRecord<'a> {
             if none != RDKafkaRespErr::RD_KAFKA_RESP_ERR_NO_ERROR {
                 return;
             }
+
             let mut name = null();
             let mut value = null();
             let mut size = 0;

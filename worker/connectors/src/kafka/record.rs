@@ -211,15 +211,18 @@ impl KafkaRecordDecoder {
                 return Ok(());
             }
         };
+
         if !self.value.has_rest() {
             self.bytes += payload.len() as u64;
         }
+
         let before = self.value.format.rows();
         let nulled = self.nulled.fields;
         let decoded = self.value.decode_part(payload, &mut self.nulled);
         if self.nulled.fields != nulled {
             self.note_nulled(topic, partition, record);
         }
+
         let rows = match decoded {
             Ok(rows) => rows,
             Err(error) => return self.bad(topic, partition, record, *error, self.value.format.on_error()),
@@ -227,6 +230,7 @@ impl KafkaRecordDecoder {
         if self.key.is_some() && !self.push_key(topic, partition, record, before, rows)? {
             return Ok(());
         }
+
         for column in &mut self.metadata {
             for _ in 0..rows {
                 column.push(topic, partition, record);
@@ -245,6 +249,7 @@ impl KafkaRecordDecoder {
             self.tombstones += 1;
             return Ok(());
         };
+
         self.bytes += key.len() as u64;
         let at = gone.decoder.format.rows();
         let nulled = self.nulled.fields;
@@ -259,6 +264,7 @@ impl KafkaRecordDecoder {
         if self.nulled.fields != nulled {
             self.note_nulled(topic, partition, record);
         }
+
         match decoded {
             Ok(()) => self.metadata.iter_mut().for_each(|column| column.push(topic, partition, record)),
             Err(error) => self.bad(topic, partition, record, *error, on_error)?,
@@ -284,6 +290,7 @@ impl KafkaRecordDecoder {
         if self.nulled.fields != nulled {
             self.note_nulled(topic, partition, record);
         }
+
         let Err(error) = decoded else { return Ok(true) };
         self.dropped.extend((before..before + rows).map(|row| row as u32));
         self.bad(topic, partition, record, *error, on_error)?;
@@ -326,6 +333,7 @@ impl KafkaRecordDecoder {
         let value = self.value.take()?;
         let value = if self.null_rows.is_empty() { value } else { with_nulls(&value, &self.null_rows)? };
         self.null_rows.clear();
+
         let keep = std::mem::take(&mut self.dropped);
         let keep = (!keep.is_empty()).then(|| {
             let mut dropped = keep.into_iter().peekable();
@@ -337,6 +345,7 @@ impl KafkaRecordDecoder {
         let metadata: Vec<ArrayRef> =
             self.metadata.iter_mut().map(KafkaMetadataColumn::finish).collect::<Result<_>>()?;
         let mut columns = Vec::with_capacity(self.columns.len());
+
         for from in &self.columns {
             columns.push(match *from {
                 RecordPart::Value(at) => match &keep {
@@ -349,6 +358,7 @@ impl KafkaRecordDecoder {
                 RecordPart::Metadata(at) => metadata[at].clone(),
             });
         }
+
         let gone = match &mut self.gone {
             Some(gone) => gone.take(rows, &self.columns, &mut columns)?,
             None => 0,
@@ -356,6 +366,7 @@ impl KafkaRecordDecoder {
         let options = RecordBatchOptions::new().with_row_count(Some(rows + gone));
         let batch = RecordBatch::try_new_with_options(self.schema.clone(), columns, &options)
             .internal(|| "cannot combine the columns of value, key and metadata".into())?;
+
         Ok(SourceBatch {
             lane,
             batch,
@@ -406,6 +417,7 @@ impl TombstoneRows {
         if rows.is_empty() {
             return Ok(0);
         }
+
         let mut places = Vec::with_capacity(others + rows.len());
         let mut next = 0;
         for (before, key) in &rows {
@@ -413,6 +425,7 @@ impl TombstoneRows {
             places.push((1, *key));
             next = *before;
         }
+
         places.extend((next..others).map(|row| (0, row)));
         let plain: UInt32Array = places.iter().map(|(of, row)| (*of == 0).then_some(*row as u32)).collect();
         for (at, column) in columns.iter_mut().enumerate() {
@@ -460,9 +473,11 @@ impl KafkaKeyDecoder {
                 }
             }
         };
+
         if rows == 1 && at == Some(before as u32) && self.rows.is_none() {
             return Ok(());
         }
+
         let of_rows = self.rows.get_or_insert_with(|| (0..before as u32).map(Some).collect());
         of_rows.extend(std::iter::repeat_n(at, rows));
         Ok(())

@@ -64,11 +64,13 @@ pub(super) fn parse_sink_options(
         let option = TOPIC.accepting("the name of one topic (for a table that is written)");
         return Err(option.unaccepted(options, &topic));
     }
+
     let client = parse_client_options(options)?;
     let key_prefix = KEY_PREFIX.take(options).unwrap_or_default();
     let listed = KEY_FIELDS.take(options);
     let fields =
         |text: &str| text.split(';').map(str::trim).filter(|name| !name.is_empty()).map(String::from).collect();
+
     let key_fields: Vec<String> = match (&listed, upsert) {
         (Some(_), true) => {
             let what = "option 'key.fields' is given, but 'upsert-kafka' takes its key from the PRIMARY KEY; remove \
@@ -84,21 +86,25 @@ pub(super) fn parse_sink_options(
         (Some(text), false) => fields(text),
         (None, false) => Vec::new(),
     };
+
     if let Some(unknown) = key_fields.iter().find(|name| schema.index_of(name).is_none()) {
         let names: Vec<String> = schema.fields.iter().map(|field| format!("'{}'", field.name)).collect();
         let expected = format!("columns of the table: {}", names.join(", "));
         return Err(options.unaccepted(KEY_FIELDS.name, unknown, &expected));
     }
+
     if let Some(bare) = key_fields.iter().find(|name| !name.starts_with(&key_prefix)) {
         let what =
             format!("option 'key.fields': column '{bare}' does not begin with 'key.fields-prefix' '{key_prefix}'");
         return Err(KEY_FIELDS.error(options, what));
     }
+
     let value_has_key = VALUE_FIELDS.get(options, word_in_any_case([("ALL", true), ("EXCEPT_KEY", false)]))?;
     if !key_prefix.is_empty() && value_has_key {
         let what = "option 'key.fields-prefix' is given, which requires 'value.fields-include' = 'EXCEPT_KEY'";
         return Err(KEY_PREFIX.error(options, what));
     }
+
     let of = |names: &dyn Fn(&String) -> bool| {
         Schema::new(schema.fields.iter().filter(|field| names(&field.name)).cloned().collect())
     };
@@ -107,6 +113,7 @@ pub(super) fn parse_sink_options(
         // The declared schema names the fields as they are written: without the prefix.
         key_schema.fields.iter_mut().for_each(|field| field.name.replace_range(..key_prefix.len(), ""));
     }
+
     let key_format = if KEY_FORMAT.peek(options).is_some() {
         let format = side(options, "key.", &key_schema, false, format!("{topic}-key"))?;
         if format.writes_changelog() {
@@ -118,6 +125,7 @@ pub(super) fn parse_sink_options(
     } else {
         None
     };
+
     match (&key_format, key_fields.is_empty()) {
         (None, false) => {
             let what = if upsert { "PRIMARY KEY" } else { "'key.fields'" };
@@ -131,6 +139,7 @@ pub(super) fn parse_sink_options(
         }
         _ => {}
     }
+
     let value_schema = of(&|name| value_has_key || !key_fields.contains(name));
     let in_value = changelog && !upsert;
     let subject = format!("{topic}-value");
@@ -145,6 +154,7 @@ pub(super) fn parse_sink_options(
         "none" => Some(DeliveryGuarantee::None),
         _ => None,
     })?;
+
     let partitioner = PARTITIONER.choice(
         options,
         [
@@ -153,15 +163,18 @@ pub(super) fn parse_sink_options(
             ("round-robin", SinkPartitioner::RoundRobin),
         ],
     )?;
+
     if upsert && partitioner != SinkPartitioner::Default {
         let what = "option 'sink.partitioner': upserts require all rows with the same key to go to the same \
          partition; use 'default'";
         return Err(PARTITIONER.error(options, what));
     }
+
     let id_prefix = ID_PREFIX.get(options, |text| {
         let plain = |c: char| c.is_ascii_alphanumeric() || matches!(c, '.' | '-' | '_');
         (!text.is_empty() && text.len() <= 100 && text.chars().all(plain)).then(|| text.to_owned())
     })?;
+
     let marker_lost = MARKER_LOST.choice(
         options,
         [
@@ -170,6 +183,7 @@ pub(super) fn parse_sink_options(
             ("assume-lost", MarkerLostPolicy::AssumeLost),
         ],
     )?;
+
     Ok(KafkaSinkOptions {
         topic,
         client,

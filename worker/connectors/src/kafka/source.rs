@@ -128,10 +128,12 @@ impl KafkaSourceReader {
             .filter(|(of, _)| mine(of) && topics.contains(&of.topic))
             .map(|(of, progress)| (of.clone(), *progress))
             .collect();
+
         let origin = restored.origin.clone();
         // Validate the properties now, so that errors are reported before the job runs.
         client::config(&options.client, KafkaClientKind::Consumer, &place.secrets)?;
         let now_ms = clock();
+
         let finder = PartitionDiscovery {
             options: options.clone(),
             secrets: place.secrets.clone(),
@@ -142,12 +144,14 @@ impl KafkaSourceReader {
             now_ms,
             server: place.stall_reasons.reporter(),
         };
+
         let (answer, answers) = sync_channel(1);
         let (errors_to_finder, gone) = sync_channel(1);
         std::thread::Builder::new()
             .name("kafka-finder".into())
             .spawn(move || finder.run(&answer, &gone))
             .unavailable(|| "cannot start a thread for Kafka".into())?;
+
         Ok(KafkaSourceReader {
             name,
             options: options.clone(),
@@ -180,17 +184,20 @@ impl KafkaSourceReader {
         self.waiting.clear();
         let partitions = found.len();
         let assigned_before = self.assigned.len();
+
         for (of, progress) in found {
             let done = progress.end.is_some_and(|end| progress.next >= end);
             let mut queue = None;
             // Partitions are numbered in the order of opening. No number is reused: an unbounded source never closes a
             // partition, and a bounded source gets no new ones.
             let number = self.assigned.iter().filter(|split| split.number != usize::MAX).count();
+
             if !done {
                 if self.client.is_none() {
                     let client = consumer::connect(&self.options, &self.place, &self.name, partitions, now_ms)?;
                     self.client = Some(client);
                 }
+
                 let client = self.client.as_ref().expect("made above");
                 queue = PartitionQueue::of(client, &of.topic, of.number);
                 if queue.is_none() {
@@ -201,11 +208,13 @@ impl KafkaSourceReader {
                 }
                 self.events.push_back(PollResult::Opened(number));
             }
+
             let number = if done { usize::MAX } else { number };
             let is_confirmed = progress.end == Some(progress.next);
             let split = AssignedPartition { of, progress, number, queue, pace: PartitionPace::default(), is_confirmed };
             self.assigned.push(split);
         }
+
         let begun = self.assigned[assigned_before..].iter().filter(|split| split.queue.is_some());
         let begun: Vec<_> = begun.map(|split| (&split.of, split.progress)).collect();
         if !begun.is_empty() {
@@ -235,6 +244,7 @@ impl KafkaSourceReader {
             }
             split.progress.topic = begin.topic;
         }
+
         match &self.client {
             Some(client) if !changed.is_empty() => consumer::seek(client, &changed),
             _ => Ok(()),
@@ -248,6 +258,7 @@ impl KafkaSourceReader {
         if now_ms == self.served_at {
             return Ok(());
         }
+
         self.served_at = now_ms;
         client.context().at(now_ms);
         while let Some(event) = client.poll(Duration::ZERO) {
@@ -274,6 +285,7 @@ impl KafkaSourceReader {
                 Err(_) => {}
             }
         }
+
         let errors = client.context().errors();
         if std::mem::replace(&mut self.errors, errors) != errors {
             // If the channel is full, the discovery thread already has a pending signal.
@@ -306,10 +318,12 @@ impl KafkaSourceReader {
         let Some(queue) = &mut split.queue else { return };
         let PartitionOffsets { next, end, topic, leader_epoch } = &mut split.progress;
         let end = end.unwrap_or(i64::MAX);
+
         // Only with a reset policy may librdkafka continue at another offset by itself.
         let may_go_back = self.options.reset.is_some();
         let mut partition_error = None;
         let is_confirmed = &mut split.is_confirmed;
+
         while !self.rows.is_full() && *next < end {
             let Some(record) = queue.pop() else { break };
             match record.error() {
@@ -321,6 +335,7 @@ impl KafkaSourceReader {
                         // find its new id.
                         *topic = None;
                     }
+
                     let pushed = self.rows.push(&split.of.topic, split.of.number, &record);
                     if pushed.is_ok() && self.rows.has_rest() {
                         let kept = record.into();
@@ -328,6 +343,7 @@ impl KafkaSourceReader {
                         self.unfinished = Some(index);
                         continue;
                     }
+
                     self.unfinished = None;
                     *leader_epoch = record.leader_epoch();
                     *next = record.offset() + 1;
@@ -350,6 +366,7 @@ impl KafkaSourceReader {
                 }
             }
         }
+
         if *next >= end {
             self.close(index);
         }
@@ -379,6 +396,7 @@ impl KafkaSourceReader {
         let split = &self.assigned[index];
         let what = format!("topic {} partition {}", split.of.topic, split.of.number);
         let client = self.client.as_ref().expect("its queue had an event");
+
         match code {
             E::AutoOffsetReset | E::OffsetOutOfRange => {
                 let wanted = if offset >= 0 { offset } else { split.progress.next };
@@ -398,6 +416,7 @@ impl KafkaSourceReader {
                     }
                     Err(_) => format!("offset {wanted} is out of range, {reason}"),
                 };
+
                 Err(Error::invalid(format!(
                     "{what}: {why}; to continue at another offset, set 'properties.auto.offset.reset' to \
                      'earliest' or 'latest'"
@@ -483,15 +502,18 @@ impl Source for KafkaSourceReader {
         while self.snapshots.front().is_some_and(|(of, _)| *of <= epoch) {
             last = self.snapshots.pop_front();
         }
+
         let (Some((_, offsets)), Some(client)) = (last, &self.client) else { return Ok(()) };
         if offsets.is_empty() {
             return Ok(());
         }
+
         let mut list = TopicPartitionList::with_capacity(offsets.len());
         for (of, next) in offsets {
             list.add_partition_offset(&of.topic, of.number, Offset::Offset(next))
                 .internal(|| format!("topic {} partition {}", of.topic, of.number))?;
         }
+
         if let Err(error) = client.commit(&list, CommitMode::Async) {
             client.context().commit_failed(&error);
         }

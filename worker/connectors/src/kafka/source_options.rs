@@ -134,6 +134,7 @@ pub(super) fn parse_source_options(
         (STARTUP.mode, matches!(startup, KafkaStartupMode::Group)),
         (BOUNDED.mode, matches!(bounded, KafkaBoundedMode::Group)),
     ];
+
     if let Some((mode, _)) = needs_group.iter().find(|(_, needs)| *needs && group.is_none()) {
         let default = if mode.default == Some("group-offsets") { " (the default)" } else { "" };
         let what = format!(
@@ -143,6 +144,7 @@ pub(super) fn parse_source_options(
         );
         return Err(mode.error(options, what));
     }
+
     let several = !matches!(&topics, KafkaTopics::Names(names) if names.len() == 1);
     for (offsets, specific) in [
         (STARTUP.offsets, matches!(startup, KafkaStartupMode::Offsets(_))),
@@ -157,10 +159,12 @@ pub(super) fn parse_source_options(
             return Err(offsets.error(options, what));
         }
     }
+
     let discovery_ms = Some(DISCOVERY.duration_ms(options)?).filter(|ms| *ms > 0);
     // As in Flink, a bounded source does not discover new partitions, or it might never end.
     let discovery_ms = discovery_ms.filter(|_| bounded == KafkaBoundedMode::Unbounded);
     let (key, value_has_key, value) = formats(options, physical, upsert)?;
+
     // Skip the `sink.` options: the table may also be written, and the sink's parser checks them.
     options.with_prefix("sink.");
     Ok((KafkaSourceOptions { client, topics, group, reset, startup, bounded, discovery_ms, key, value_has_key }, value))
@@ -173,10 +177,12 @@ fn topics(options: &mut TableOptions) -> Result<KafkaTopics, OptionError> {
         let what = format!("option 'topic' is missing, expected {expected}; or set 'topic-pattern' instead");
         return pattern.map(KafkaTopics::Pattern).ok_or_else(|| TOPIC.error(options, what));
     };
+
     if pattern.is_some() {
         let what = "options 'topic' and 'topic-pattern' are both given, expected one of them";
         return Err(PATTERN.error(options, what));
     }
+
     let legal = |name: &&str| {
         let plain = |c: char| c.is_ascii_alphanumeric() || matches!(c, '.' | '_' | '-');
         !name.is_empty() && name.len() <= 249 && *name != "." && *name != ".." && name.chars().all(plain)
@@ -186,6 +192,7 @@ fn topics(options: &mut TableOptions) -> Result<KafkaTopics, OptionError> {
         let what = format!("option 'topic': a topic cannot be called '{wrong}', expected {expected}");
         return Err(TOPIC.error(options, what));
     }
+
     list.sort();
     list.dedup();
     Ok(KafkaTopics::Names(list.into_iter().map(str::to_owned).collect()))
@@ -236,6 +243,7 @@ impl OffsetOptionGroup {
                 format!("option '{key}' is missing, expected {}, because '{mode_key}' is '{of}'", option.accepts);
             return option.peek(options).map(|_| true).ok_or_else(|| option.error(options, what));
         }
+
         match option.take(options) {
             Some(_) => {
                 let what = format!(
@@ -259,6 +267,7 @@ impl OffsetOptionGroup {
         if !self.belongs(options, &self.offsets, mode, "specific-offsets")? {
             return Ok(None);
         }
+
         self.offsets.read(options, |text| {
             let mut offsets = BTreeMap::new();
             for pair in text.split(';').map(str::trim).filter(|pair| !pair.is_empty()) {
@@ -281,11 +290,13 @@ fn upsert_key(options: &mut TableOptions, primary_key: &[String]) -> Result<Stri
             "connector 'upsert-kafka' needs PRIMARY KEY (…) NOT ENFORCED to identify the row that an update replaces";
         return Err(options.error("connector", what.into()));
     }
+
     if KEY_FIELDS.take(options).is_some() {
         let what =
             "option 'key.fields' is given, but 'upsert-kafka' takes its key from the PRIMARY KEY; remove the option";
         return Err(KEY_FIELDS.error(options, what));
     }
+
     if KEY_FORMAT.peek(options).is_none() {
         let what = "option 'key.format' is missing, expected a format for the columns of PRIMARY KEY";
         return Err(KEY_FORMAT.error(options, what));
@@ -306,6 +317,7 @@ fn formats(
     let has_key = KEY_FORMAT.peek(options).is_some();
     let prefix = KEY_PREFIX.take(options).unwrap_or_default();
     let except = VALUE_FIELDS.choice(options, [("ALL", false), ("EXCEPT_KEY", true)])?;
+
     let names = match (has_key, names) {
         (true, None) => {
             let what = "option 'key.fields' is missing, expected the columns of the key like 'device;line', because \
@@ -318,12 +330,14 @@ fn formats(
         }
         (_, names) => names,
     };
+
     if !prefix.is_empty() && !except {
         // A key prefix requires `'value.fields-include' = 'EXCEPT_KEY'`. Otherwise a key column would also be in the
         // record's value, where it is unclear whether its name has the prefix.
         let what = "option 'key.fields-prefix' is given, which requires 'value.fields-include' = 'EXCEPT_KEY'";
         return Err(KEY_PREFIX.error(options, what));
     }
+
     let mut columns: Vec<usize> = Vec::new();
     for name in names.iter().flat_map(|names| names.split(';')).map(str::trim) {
         let Some(column) = physical.index_of(name) else {
@@ -334,16 +348,19 @@ fn formats(
             );
             return Err(KEY_FIELDS.error(options, what));
         };
+
         if !name.starts_with(&prefix) {
             let what =
                 format!("option 'key.fields': column '{name}' does not begin with 'key.fields-prefix' '{prefix}'");
             return Err(KEY_FIELDS.error(options, what));
         }
+
         if columns.contains(&column) {
             return Err(KEY_FIELDS.error(options, format!("option 'key.fields': column '{name}' is named twice")));
         }
         columns.push(column);
     }
+
     let of_key = |column: &usize| columns.contains(column);
     let key = if has_key {
         let fields = columns.iter().map(|column| {
@@ -361,6 +378,7 @@ fn formats(
     } else {
         None
     };
+
     let in_value = (0..physical.len()).filter(|column| !except || !of_key(column));
     let value = Schema::new(in_value.map(|column| physical.fields[column].clone()).collect());
     let mut format = match (VALUE_FORMAT.peek(options).is_some(), FORMAT.peek(options).is_some()) {
@@ -371,16 +389,19 @@ fn formats(
         (true, false) => options.scoped("value.", |options| format::source(options, &value))?,
         (false, _) => format::source(options, &value)?,
     };
+
     if upsert.is_some() && format.reads_changelog() {
         let what = "option 'value.format': 'upsert-kafka' replaces rows by key and cannot read a changelog format; use \
          an insert-only format like 'json'";
         return Err(VALUE_FORMAT.error(options, what));
     }
+
     let mut key = key.map(|format| KafkaKeyOptions { format, columns, prefix });
     if ERROR_TABLE.peek(options).is_some() {
         format.skip_errors();
         key.iter_mut().for_each(|key| key.format.skip_errors());
     }
+
     // As in Flink, columns that are in both key and value are read from the value.
     let value_has_key = key.is_some() && !except;
     Ok((key, value_has_key, format))

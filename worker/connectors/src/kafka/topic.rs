@@ -58,6 +58,7 @@ pub fn ids(
     let mut pointers: Vec<*const c_char> = names.iter().map(|name| name.as_ptr()).collect();
     let timeout_ms = timeout.as_millis() as i32;
     let mut found = BTreeMap::new();
+
     // SAFETY: the client is alive. Every object created here is destroyed here, the event only after the pointers into
     // it were read. A response that arrives later finds the queue closed, which librdkafka allows.
     unsafe {
@@ -67,6 +68,7 @@ pub fn ids(
             sys::rd_kafka_AdminOptions_new(handle, sys::rd_kafka_admin_op_t::RD_KAFKA_ADMIN_OP_DESCRIBETOPICS);
         sys::rd_kafka_AdminOptions_set_request_timeout(options, timeout_ms, null_mut(), 0);
         sys::rd_kafka_AdminOptions_set_broker(options, broker, null_mut(), 0);
+
         let wanted = sys::rd_kafka_TopicCollection_of_topic_names(pointers.as_mut_ptr(), pointers.len());
         sys::rd_kafka_DescribeTopics(handle, wanted, options, queue);
         let event = sys::rd_kafka_queue_poll(queue, timeout_ms);
@@ -75,6 +77,7 @@ pub fn ids(
         } else {
             sys::rd_kafka_event_error(event)
         };
+
         if error == RDKafkaRespErr::RD_KAFKA_RESP_ERR_NO_ERROR {
             let mut count = 0;
             let result = sys::rd_kafka_event_DescribeTopics_result(event);
@@ -91,9 +94,11 @@ pub fn ids(
                 }
             }
         }
+
         if !event.is_null() {
             sys::rd_kafka_event_destroy(event);
         }
+
         sys::rd_kafka_TopicCollection_destroy(wanted);
         sys::rd_kafka_AdminOptions_destroy(options);
         sys::rd_kafka_queue_destroy(queue);

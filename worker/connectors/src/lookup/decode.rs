@@ -76,6 +76,7 @@ impl LookupDecoder {
                     }
                     counts.push((documents.rows - before) as u32);
                 }
+
                 let rows = documents.finish(&self.schema).map_err(|error| (0, error))?;
                 Ok((rows, counts))
             }
@@ -95,6 +96,7 @@ impl LookupDecoder {
             };
             let texts: Vec<Option<&[u8]>> = found.iter().map(text).collect();
             let column = parse_column(field, &texts).map_err(|error| (0, error))?;
+
             columns.push(column.map_err(|at| {
                 let what = match texts[at] {
                     None => format!("column `{}` is NOT NULL and has no value", field.name),
@@ -162,12 +164,14 @@ impl Documents<'_> {
         if self.batches.is_empty() {
             return Ok(last);
         }
+
         self.batches.push(last);
         if schema.fields().is_empty() {
             let options = RecordBatchOptions::new().with_row_count(Some(self.rows));
             return RecordBatch::try_new_with_options(schema.clone(), vec![], &options)
                 .internal(|| "cannot build the result rows of a lookup".into());
         }
+
         let rows =
             concat_batches(schema, &self.batches).internal(|| "cannot build the result rows of a lookup".into())?;
         if rows.num_rows() != self.rows {
@@ -188,11 +192,13 @@ fn items(array: &[u8]) -> Option<Vec<std::ops::Range<usize>>> {
     let mut start = 1;
     let mut in_string = false;
     let mut escaped = false;
+
     for (at, b) in inside.iter().enumerate().map(|(at, b)| (at + 1, *b)) {
         if in_string {
             (in_string, escaped) = (escaped || b != b'"', !escaped && b == b'\\');
             continue;
         }
+
         match b {
             b'"' => in_string = true,
             b'{' | b'[' => depth += 1,
@@ -203,10 +209,12 @@ fn items(array: &[u8]) -> Option<Vec<std::ops::Range<usize>>> {
             }
             _ => {}
         }
+
         if depth < 0 {
             return None;
         }
     }
+
     let last = start..array.len() - 1;
     if !items.is_empty() || !array[last.clone()].trim_ascii().is_empty() {
         items.push(last);

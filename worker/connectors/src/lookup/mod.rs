@@ -127,6 +127,7 @@ pub fn lookup(spec: &LookupJoin, place: &SubtaskContext, clock: ProcessingClock)
         left: AtomicBool::new(false),
         server: place.stall_reasons.reporter(),
     });
+
     let (requests, from_task) = mpsc::channel(REQUESTS_MAX);
     // The queue holds one response for each request that may be open, so it is never full.
     let (answers, from_server) = sync_channel(REQUESTS_MAX);

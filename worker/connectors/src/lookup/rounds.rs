@@ -52,6 +52,7 @@ pub(crate) fn run(
         clock,
         shared: driver.shared.clone(),
     };
+
     Box::new(move || {
         while let Some(first) = driver.requests.blocking_recv() {
             let mut keys = first.keys.len();
@@ -62,6 +63,7 @@ pub(crate) fn run(
                 keys += next.keys.len();
                 waiting.push(next);
             }
+
             for answered in rounds.answer(waiting) {
                 // Sending fails only if the task has ended.
                 if driver.answers.try_send(answered).is_err() {
@@ -78,6 +80,7 @@ impl<S: BatchLookupServer> Rounds<S> {
         let mut found = Vec::with_capacity(keys.len());
         let mut failure: Option<Error> = None;
         let held = LookupByteCount::default();
+
         for chunk in keys.chunks(self.capacity) {
             match self.fetch_again(chunk, &held) {
                 Ok(raw) => found.extend(raw),
@@ -87,6 +90,7 @@ impl<S: BatchLookupServer> Rounds<S> {
                 }
             }
         }
+
         let mut found = found.into_iter();
         let mut raw = |asked: &LookupKeys| match &failure {
             Some(error) => Err(error.clone()),
@@ -123,9 +127,11 @@ impl<S: BatchLookupServer> Rounds<S> {
                 }
                 Err(attempt_error) => attempt_error,
             };
+
             if let AttemptError::Later(why) = &attempt_error {
                 self.shared.server.meets(SubtaskStallKind::Server, why.as_str());
             }
+
             let wait_ms = attempts.failed(None, self.jitter.random());
             let (why, wait_ms) = match (attempt_error, wait_ms) {
                 (AttemptError::Later(why), Some(wait_ms)) => (why, wait_ms),
@@ -134,6 +140,7 @@ impl<S: BatchLookupServer> Rounds<S> {
                 }
                 (AttemptError::Never(error), _) => return Err(final_error(&attempts, error)),
             };
+
             let spent_ms = (self.clock)().saturating_sub(began_ms).max(0) as u64;
             if spent_ms + wait_ms >= self.options.timeout_ms {
                 let what = format!("no answer in {} ms, the last error was: {why}", self.options.timeout_ms);

@@ -101,6 +101,7 @@ impl StallReporter {
         let what = tidy(&self.stall_reasons.0.hidden.hide(&what.into()));
         let mut known = lock(&self.stall_reasons.0.known);
         self.is_met.store(true, Ordering::Relaxed);
+
         let same = known.met.get_mut(&self.number).filter(|met| {
             let lasts = met.gone_ms.is_none_or(|gone_ms| now_ms.saturating_sub(gone_ms) < GONE_MS);
             met.obstacle.kind == kind && lasts
@@ -110,6 +111,7 @@ impl StallReporter {
             known.met.insert(self.number, ReportedStall { obstacle, gone_ms: None });
             return;
         };
+
         met.gone_ms = None;
         if without_digits(&met.obstacle.what).ne(without_digits(&what)) {
             met.obstacle.what = what;
@@ -149,6 +151,7 @@ fn tidy(what: &str) -> String {
     for noise in NOISE {
         text = text.replace(noise, "");
     }
+
     for aside in ASIDES {
         while let Some(from) = text.find(aside) {
             let mut open = 0;
@@ -160,6 +163,7 @@ fn tidy(what: &str) -> String {
             text.replace_range(from..to, "");
         }
     }
+
     let last = text.char_indices().nth(TEXT_MAX - 1);
     match last.filter(|(at, last)| at + last.len_utf8() < text.len()) {
         Some((at, _)) => format!("{}…", &text[..at]),

@@ -112,18 +112,22 @@ impl SampleTap {
             *heartbeats = heartbeats.saturating_sub(1);
             self.is_open.store(*heartbeats > 0, Ordering::Relaxed);
         }
+
         let passed = std::mem::take(&mut table.passed);
         if passed == 0 {
             return Some(RowSample::default());
         }
+
         let batches = table.drain();
         let mut encoder = lines(&table.schema, table.changelog);
         #[cfg(feature = "vision")]
         let images = table.shows_images.map(|shows_images| (table.schema.clone(), shows_images));
+
         // Release the lock, so that the task does not wait for the encoding.
         drop(guard);
         let mut rows = Vec::new();
         let mut bytes_left = bytes_max;
+
         for row in batches.iter().flat_map(|batch| (0..batch.num_rows()).map(|row| batch.slice(row, 1))) {
             #[cfg(feature = "vision")]
             let row = images

@@ -145,6 +145,7 @@ impl Times {
             }
             (checkpoint.passed, checkpoint.at) = (Some(part), now);
         }
+
         checkpoint.parts[part] = took_ms;
         if checkpoint.passed == Some(Counter::Snapshot) {
             self.parts = checkpoint.parts;

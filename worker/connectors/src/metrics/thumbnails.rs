@@ -21,6 +21,7 @@ pub fn with_thumbnails(row: &RecordBatch, schema: &Schema, shows_images: bool) -
         objects.iter().for_each(|object| canvas.object(object));
         Some(canvas.finish().encode(ImageKind::Jpeg, QUALITY))
     };
+
     let replaced = |column: &ArrayRef| -> ArrayRef {
         let Some(bytes) = column.as_binary_opt::<i32>().filter(|bytes| bytes.is_valid(0)) else {
             return column.clone();

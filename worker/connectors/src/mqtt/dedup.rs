@@ -65,6 +65,7 @@ impl MqttDeduplicator {
             }
             self.order.pop_front();
         }
+
         if self.order.len() > 2 * self.seen.len() + 64 {
             self.order.retain(|(number, _, key)| self.seen.get(key) == Some(number));
         }

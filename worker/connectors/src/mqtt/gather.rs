@@ -69,6 +69,7 @@ impl AdaptiveReadPause {
         let is_as_long = owed > 0 && bytes <= self.most_bytes && bytes + bytes / owed > self.most_bytes;
         let at_limit = owed > 0 && (owed == self.most_owed || is_as_long);
         (self.most_owed, self.most_bytes) = (self.most_owed.max(owed), self.most_bytes.max(bytes));
+
         let may_be_narrow = owed > 0 && self.most_owed < WIDE;
         let is_blind = self.is_far && may_be_narrow;
         self.pause = if waited >= SILENCE || at < self.resumes_at || is_blind || bytes >= 2 * ENOUGH_BYTES {

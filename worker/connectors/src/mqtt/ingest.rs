@@ -118,6 +118,7 @@ impl MqttIngest {
         let spawn = |what: &str, run: Box<dyn FnOnce() + Send>| {
             std::thread::Builder::new().name(what.into()).spawn(run).internal(|| format!("thread {what}"))
         };
+
         if let Some((log, room)) = log {
             let (work, queue) = sync_channel(2);
             ingest.work = Some(work);
@@ -127,11 +128,13 @@ impl MqttIngest {
             let run = Box::new(move || writer::run(&name, (log, room), &queue, &sender, &shared, &disk));
             ingest.threads.push(spawn("mqtt-log", run)?);
         }
+
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
         let runtime = runtime.internal(|| "mqtt runtime".into())?;
         let inflight = dialler.connection.inflight;
         let window = if dialler.connection.version == MqttVersion::V311 { inflight.min(V311_WINDOW) } else { inflight };
         let interval_ms = subscription.sync_interval_ms.filter(|_| ingest.work.is_some());
+
         let connection = Connection {
             name: name.to_owned(),
             dialler,
@@ -158,12 +161,14 @@ impl MqttIngest {
             welcome: false,
             sheds: false,
         };
+
         let run = Box::new(move || {
             connection.shared.connection.get_or_init(std::thread::current);
             runtime.block_on(connection.run());
             // Does not wait for a running DNS query.
             runtime.shutdown_background();
         });
+
         ingest.threads.push(spawn("mqtt-source", run)?);
         Ok(ingest)
     }
@@ -241,12 +246,14 @@ impl Connection {
         let mut jitter = SmallRng::seed_from_u64(RandomState::new().hash_one(0));
         let mut attempt = 0;
         let mut failures = 0u32;
+
         while !self.shared.stopped.get() {
             let shared = self.shared.clone();
             let dialled = tokio::select! {
                 dialled = self.dialler.dial(attempt, false) => dialled,
                 () = stopped(&shared) => return,
             };
+
             let link_error = match dialled {
                 Err(link_error) => link_error,
                 Ok(link) => {
@@ -261,19 +268,23 @@ impl Connection {
                     link_error
                 }
             };
+
             self.shared.link_errors.fetch_add(1, Ordering::Relaxed);
             if let (MqttConnectionError::Lasting(words), false) = (&link_error, self.welcome) {
                 self.shared.fail(Error::invalid(format!("{}: {words}", self.name)));
                 return;
             }
+
             self.server.meets(SubtaskStallKind::Server, self.dialler.describe_error(attempt, &link_error));
             failures = failures.saturating_add(1);
             let wait_ms = backoff::wait_ms(failures, jitter.random());
             let next = u64::from(failures) + 1;
+
             // Logged more and more rarely, because an outage may last for days.
             if failures.is_power_of_two() {
                 tracing::warn!("{}: {}; connection attempt {next} in {wait_ms} ms", self.name, link_error.words());
             }
+
             attempt += 1;
             if self.pause(Duration::from_millis(wait_ms)).await {
                 return;
@@ -304,10 +315,12 @@ impl Connection {
         self.skip = 0;
         let mut subscribe = self.greet(&link.ack);
         let mut leave_by = None;
+
         // Pausing between reads is disabled if messages stay unacknowledged until a checkpoint or a PUBREL: they fill
         // the broker's in-flight window, so a pause could throttle it unnoticed.
         let pauses = self.acks != IngestAckMode::Checkpoint && self.subscription.qos < 2;
         let mut rest = ReadPauseTimer::new(link.round_trip, pauses.then_some(self.subscription.pause_max));
+
         loop {
             let before = self.inbox.next();
             self.parse(&mut link.input)?;
@@ -315,6 +328,7 @@ impl Connection {
             while self.is_open() && !rest.is_on() && link.read_ready().await.map_err(|why| self.lost(&why))? {
                 self.parse(&mut link.input)?;
             }
+
             self.shared.subscribed.set(self.welcome);
             let owed = self.inbox.owed();
             let bytes = self.chunk.len();
@@ -323,15 +337,18 @@ impl Connection {
             } else if self.inbox.next() > before {
                 rest.after_read();
             }
+
             // Acknowledge even if no new record was stored: an acknowledgement that was lost may have to be resent.
             self.acknowledge(self.safe(), &mut link.out);
             if !self.inbox.hold() {
                 link.out.extend(subscribe.take().into_iter().flatten());
             }
+
             self.shed_old_filters(&mut link.out);
             if ef_proto::features::Feature::Telemetry.is_built() && subscribe.is_none() {
                 self.send_requests(&mut link.out);
             }
+
             if self.shared.stopped.get() {
                 // Received messages are written and acknowledged first: otherwise the broker would send them again.
                 let by = *leave_by.get_or_insert_with(|| Instant::now() + LEAVE);
@@ -340,6 +357,7 @@ impl Connection {
                     return Ok(());
                 }
             }
+
             if link.is_sent() && rest.park() {
                 if let Ok(report) = self.reports.try_recv() {
                     rest.after_sync();
@@ -347,10 +365,12 @@ impl Connection {
                 }
                 continue;
             }
+
             let open = self.is_open() && !rest.is_on();
             let wake = self.shared.clone();
             let is_collecting = self.group.is_some() && !self.chunk.is_empty() && !self.writing;
             let write_by = is_collecting.then(|| Instant::now() + self.find_group_wait().unwrap_or_default());
+
             tokio::select! {
                 // Poll in order, so that the last branch's timer is not even set when the acknowledgements can be sent at once.
                 biased;
@@ -429,11 +449,13 @@ impl Connection {
         if self.chunk.is_empty() || self.writing {
             return false;
         }
+
         let end = self.chunk.end();
         let full = std::mem::replace(&mut self.chunk, IngestChunk::new(end, 0));
         // Allocate a little more for the next chunk than this one needed, so that the buffer shrinks again after a burst.
         let like_it = (full.len() + full.len() / 4).next_multiple_of(4 << 10).min(CHUNK_BYTES + (16 << 10));
         self.capacity = like_it.max(self.capacity / 2);
+
         let first = full.first();
         let sealed = full.seal();
         match &self.work {
@@ -488,10 +510,12 @@ impl Connection {
                         self.name
                     );
                 }
+
                 self.shared.lost.fetch_add(lost, Ordering::Relaxed);
                 self.chunk = IngestChunk::new(next, 0);
                 self.published = (next, CHUNK_HEAD);
                 self.group.iter_mut().for_each(SyncGroup::forget_deliveries);
+
                 if self.shared.end() > next {
                     // The task has rows that the log has lost, and their numbers would be used again.
                     self.shared.fail(Error::new(
@@ -500,6 +524,7 @@ impl Connection {
                     ));
                     self.shared.stop(false);
                 }
+
                 self.inbox.step(Event::Rewound { next, outstanding });
                 Err(MqttConnectionError::Passing("the ingest log cannot be written".into()))
             }

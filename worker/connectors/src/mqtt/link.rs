@@ -81,6 +81,7 @@ impl BrokerLink {
             self.out.clear();
             self.sent = 0;
         }
+
         let unsent = &self.out[self.sent..];
         tokio::select! {
             read = read_some(&mut self.reading, &mut self.input), if reads => {
@@ -198,6 +199,7 @@ impl MqttDialler {
         if !Feature::Tls.is_built() {
             return Err(Feature::Tls.missing());
         }
+
         let pem = |key: &str, what: &str| Error::invalid(format!("option '{key}': {what}, expected PEM text"));
         let certificates = |key: &str, template: &SecretTemplate| -> Result<Vec<CertificateDer<'static>>> {
             let text = self.secrets.reveal(template)?;
@@ -206,6 +208,7 @@ impl MqttDialler {
             let found = found.map_err(|error| pem(key, &error.to_string()))?;
             if found.is_empty() { Err(pem(key, "found no certificate")) } else { Ok(found) }
         };
+
         let mut roots = RootCertStore::empty();
         match &self.connection.ca {
             Some(template) => {
@@ -221,6 +224,7 @@ impl MqttDialler {
                 }
             }
         }
+
         let provider = Arc::new(rustls::crypto::ring::default_provider());
         let config = ClientConfig::builder_with_provider(provider).with_safe_default_protocol_versions();
         let config = config.map_err(|error| Error::new(ErrorCode::Internal, format!("TLS: {error}")))?;
@@ -228,6 +232,7 @@ impl MqttDialler {
         let (Some(certificate), Some(key)) = (&self.connection.certificate, &self.connection.key) else {
             return Ok(config.with_no_client_auth());
         };
+
         let chain = certificates("tls.cert.pem", certificate)?;
         let text = self.secrets.reveal(key)?;
         let key = PrivateKeyDer::from_pem_slice(text.expose().as_bytes())
@@ -271,11 +276,13 @@ impl MqttDialler {
         let socket = TcpStream::connect((host, port)).await.map_err(passing)?;
         let handshake = dialled.elapsed();
         socket.set_nodelay(true).map_err(passing)?;
+
         let mut stream: Box<dyn BrokerStream> = match config {
             Some(config) => encrypt(config, host, socket).await?,
             None => Box::new(socket),
         };
         let connection = &self.connection;
+
         let hello = MqttConnect {
             version: connection.version,
             client_id: &self.client_id,
@@ -286,10 +293,12 @@ impl MqttDialler {
             username: username.as_ref().map(SecretString::expose),
             password: password.as_ref().map(SecretString::expose),
         };
+
         let greeted = Instant::now();
         stream.write_all(&hello.write()).await.map_err(passing)?;
         stream.flush().await.map_err(passing)?;
         let mut input = BytesMut::with_capacity(READ_BYTES);
+
         let ack = loop {
             if let Some(frame) = FixedHeader::of(&input)?.filter(|frame| input.len() >= frame.bytes()) {
                 let packet = packet::read(connection.version, frame, &input[frame.head..frame.bytes()])?;
@@ -301,11 +310,13 @@ impl MqttDialler {
                 input.advance(frame.bytes());
                 break ack;
             }
+
             if input.len() > PACKET_BYTES {
                 return Err(MqttConnectionError::Passing(
                     "the server's answer is not a CONNACK; is it an MQTT broker?".into(),
                 ));
             }
+
             if stream.read_buf(&mut input).await.map_err(passing)? == 0 {
                 // Some brokers close the connection when they do not support the version, others when they do not
                 // accept the client id.
@@ -318,6 +329,7 @@ impl MqttDialler {
                 )));
             }
         };
+
         if ack.reason != 0 {
             let mut words = format!("refused the connection: {}", reason::meaning(connection.version, ack.reason));
             if let Some(text) = &ack.text {
@@ -326,12 +338,14 @@ impl MqttDialler {
             let passes = reason::may_pass(connection.version, ack.reason);
             return Err(if passes { MqttConnectionError::Passing(words) } else { MqttConnectionError::Lasting(words) });
         }
+
         let seconds = ack.keep_alive.map(u64::from).unwrap_or(connection.keep_alive_ms / 1_000);
         let keep_alive = Duration::from_secs(if seconds == 0 { 65_535 } else { seconds });
         let (reading, writing) = tokio::io::split(stream);
         let heard = Instant::now();
         let mut pings = interval_at(heard + keep_alive / 2, keep_alive / 2);
         pings.set_missed_tick_behavior(MissedTickBehavior::Delay);
+
         let round_trip = handshake.min(heard - greeted);
         Ok(BrokerLink {
             reading,

@@ -52,6 +52,7 @@ impl MqttMetadataColumns {
             };
             made.push((*at, kind, DecoderColumn::new(field)?));
         }
+
         let properties = made.iter().any(|(_, kind, _)| {
             matches!(kind, Kind::ContentType | Kind::ResponseTopic | Kind::Correlation | Kind::Expiry | Kind::User)
         });
@@ -65,6 +66,7 @@ impl MqttMetadataColumns {
         let mut correlation = None;
         let mut expiry = None;
         let mut user = Vec::new();
+
         if self.properties {
             let mut properties = MqttProperties(record.properties);
             while let Ok(Some((id, value))) = properties.read() {
@@ -78,6 +80,7 @@ impl MqttMetadataColumns {
                 }
             }
         }
+
         for (_, kind, column) in &mut self.columns {
             match kind {
                 Kind::Topic => text(column, Some(record.topic)),

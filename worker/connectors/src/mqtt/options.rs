@@ -251,6 +251,7 @@ impl MqttCommonOptions {
             let what = "option 'password': MQTT 3.1.1 allows no password without a user name; set 'username' too";
             return Err(PASSWORD.error(options, what));
         }
+
         let ca = CA.template(options)?;
         let certificate = CERTIFICATE.template(options)?;
         let key = KEY.secret(options)?;
@@ -260,16 +261,19 @@ impl MqttCommonOptions {
             let what = format!("option '{name}' is missing; 'tls.cert.pem' and 'tls.key.pem' must be given together");
             return Err(missing.error(options, what));
         }
+
         if (ca.is_some() || key.is_some()) && !brokers.iter().any(|broker| broker.tls) {
             let what = "option 'url': no broker address uses TLS, but a 'tls.…' option is given; use 'mqtts://…'";
             return Err(URL.error(options, what));
         }
+
         let seconds = |text: &str, most: u64| units::parse_duration_ms(text).filter(|ms| (1_000..=most).contains(ms));
         let session_expiry_ms = SESSION_EXPIRY.get(options, |text| seconds(text, u64::from(u32::MAX) * 1_000))?;
         let keep_alive_ms = KEEP_ALIVE.get(options, |text| seconds(text, 64_800_000))?;
         let inflight = INFLIGHT.get(options, |text| units::parse_number(text).filter(|n: &u16| *n > 0))?;
         let topic = TOPIC.text(options)?;
         let qos = QOS.get(options, |text| units::parse_number(text).filter(|qos| *qos <= 2))?;
+
         let connection = MqttConnectionOptions {
             brokers,
             version,
@@ -295,10 +299,12 @@ impl MqttCommonOptions {
             }
             filters.push(filter.to_owned());
         }
+
         let filters = topic::without_covered(filters);
         if filters.is_empty() {
             return Err(TOPIC.accepting("filters like 'plants/+/temperature;alerts/#'").unaccepted(options, &topic));
         }
+
         let (group, dedup, ack, log_bytes, on_gap) = ingest(options, Some(physical))?;
         let least = 2 * KEYS_PART * connection.redelivered() * REDELIVERED_BYTES;
         if dedup.is_some() && log_bytes < least {
@@ -311,6 +317,7 @@ impl MqttCommonOptions {
             );
             return Err(LOG_SIZE.error(options, what));
         }
+
         writing(options)?;
         Ok(MqttSourceOptions {
             connection,
@@ -331,6 +338,7 @@ impl MqttCommonOptions {
         let option = TOPIC.accepting("the name of a topic without + and #; '{column}' stands for a column's value");
         let pieces = MqttSinkOptions::pieces(&topic).filter(|pieces| !pieces.is_empty());
         let Some(pieces) = pieces else { return Err(option.unaccepted(options, &topic)) };
+
         for piece in pieces {
             match piece {
                 TopicPiece::Text(text) if text.contains(['+', '#', '\0', ';']) => {
@@ -351,9 +359,11 @@ impl MqttCommonOptions {
                 }
             }
         }
+
         if topic.len() > TEXT_BYTES {
             return Err(option.unaccepted(options, "a text of more than 65535 bytes"));
         }
+
         let (retain, message_expiry_ms, content_type, user_properties, flush_timeout_ms) = writing(options)?;
         if connection.version == MqttVersion::V311 {
             let used = [
@@ -368,10 +378,12 @@ impl MqttCommonOptions {
                 return Err(option.error(options, what));
             }
         }
+
         ingest(options, None)?;
         parse_sync_interval(options)?;
         linger(options)?;
         on_error(options)?;
+
         Ok(MqttSinkOptions {
             connection,
             topic,
@@ -428,6 +440,7 @@ fn ingest(options: &mut TableOptions, physical: Option<&Schema>) -> Result<Inges
     let window_ms = DEDUP_WINDOW.duration_ms(options)?;
     let bytes = DEDUP_SIZE.get(options, size(DEDUP_BYTES_MIN))?;
     let key = DEDUP_KEY.take(options);
+
     let dedup = match (key, physical) {
         (Some(key), Some(physical)) => {
             let key = dedup_key(options, &key, physical)?;

@@ -34,6 +34,7 @@ pub fn directory() -> io::Result<PathBuf> {
         Err(error) if error.kind() != io::ErrorKind::AlreadyExists => return Err(error),
         _ => {}
     }
+
     let found = std::fs::symlink_metadata(&directory)?;
     if !found.is_dir() || found.uid() != user || found.mode() & 0o777 != MODE {
         return Err(io::Error::other(format!(

@@ -116,6 +116,7 @@ impl PublishQueue {
                 self.requeue();
                 self.again.clear();
                 let mut actions = Vec::new();
+
                 for (order, sent) in &mut self.sent {
                     sent.received &= session;
                     if sent.received {
@@ -124,6 +125,7 @@ impl PublishQueue {
                         self.again.push_back(*order);
                     }
                 }
+
                 actions.extend(self.send());
                 actions
             }
@@ -182,6 +184,7 @@ impl PublishQueue {
         let mut actions = Vec::new();
         let has_suspects = self.sent.first_key_value().is_some_and(|(order, _)| *order < self.suspects_end);
         let max = if has_suspects { 1 } else { usize::from(self.max) };
+
         // The new connection may have a lower limit than the last one.
         while self.sent.len() < max + self.again.len() {
             let Some(order) = self.again.pop_front() else { break };
@@ -189,16 +192,19 @@ impl PublishQueue {
                 actions.push(Action::Send { message: message.clone(), pkid: *pkid, dup: self.dup });
             }
         }
+
         while self.qos == 0 || self.sent.len() < max {
             if self.max == 0 || !self.declined.is_empty() {
                 break;
             }
+
             let Some(message) = self.waiting.pop_front() else { break };
             if self.qos == 0 {
                 self.bytes -= message.len();
                 actions.push(Action::Send { message, pkid: 0, dup: false });
                 continue;
             }
+
             let pkid = self.free_id();
             self.by_id.insert(pkid, self.order);
             self.sent.insert(self.order, Sent { pkid, message: message.clone(), received: false });

@@ -193,6 +193,7 @@ impl<'a> MqttProperties<'a> {
         if bytes.0.is_empty() {
             return Ok(None);
         }
+
         let id = bytes.byte()?;
         let value = match id {
             1 | 23 | 25 | 36 | 37 | 40 | 41 | 42 => MqttPropertyValue::Number(bytes.byte()?.into()),
@@ -206,6 +207,7 @@ impl<'a> MqttProperties<'a> {
             }
             _ => return Err(MalformedPacket("a property that MQTT 5 does not have")),
         };
+
         self.0 = bytes.0;
         Ok(Some((id, value)))
     }
@@ -262,6 +264,7 @@ fn connack(bytes: &mut Bytes, five: bool) -> ParseResult<ConnAck> {
     if !five || bytes.0.is_empty() {
         return Ok(ack);
     }
+
     let mut properties = bytes.properties()?;
     while let Some((id, value)) = properties.read()? {
         match (id, value) {
@@ -293,6 +296,7 @@ pub fn publish(version: MqttVersion, first: u8, body: &[u8]) -> ParseResult<Mqtt
     if topic.is_empty() || std::str::from_utf8(topic).is_err() {
         return Err(MalformedPacket("a message whose topic is empty or not UTF-8"));
     }
+
     let pkid = if qos == 0 { 0 } else { bytes.pkid()? };
     let properties = if version == MqttVersion::V5 { bytes.properties()?.0 } else { &[] };
     let dup = first & 8 != 0;
@@ -360,11 +364,13 @@ impl MqttConnect<'_> {
         let mut body = Vec::new();
         put_sized(&mut body, b"MQTT");
         body.push(if five { 5 } else { 4 });
+
         let flag = |set: bool, flag: u8| if set { flag } else { 0 };
         let flags =
             flag(self.clean_start, 2) | flag(self.password.is_some(), 0x40) | flag(self.username.is_some(), 0x80);
         body.push(flags);
         body.extend_from_slice(&self.keep_alive_s.to_be_bytes());
+
         if five {
             let mut properties = vec![property::SESSION_EXPIRY];
             properties.extend_from_slice(&self.session_expiry_s.to_be_bytes());
@@ -373,6 +379,7 @@ impl MqttConnect<'_> {
             varint::write(&mut body, properties.len() as u64);
             body.extend_from_slice(&properties);
         }
+
         put_sized(&mut body, self.client_id.as_bytes());
         for text in [self.username, self.password].into_iter().flatten() {
             put_sized(&mut body, text.as_bytes());
@@ -393,6 +400,7 @@ pub fn subscribe(version: MqttVersion, pkid: u16, filters: &[String], qos: u8, i
         varint::write(&mut body, properties.len() as u64);
         body.extend_from_slice(&properties);
     }
+
     for filter in filters {
         put_sized(&mut body, filter.as_bytes());
         // Retained messages are sent for new subscriptions only, not after every reconnect. Shared subscriptions never
@@ -421,12 +429,14 @@ pub fn write_publish(version: MqttVersion, publish: &MqttPublish, out: &mut Vec<
         varint::write(&mut length, publish.properties.len() as u64);
         body += length.len() + publish.properties.len();
     }
+
     out.push(0x30 | flag(publish.dup, 8) | publish.qos << 1 | flag(publish.retain, 1));
     varint::write(out, body as u64);
     put_sized(out, publish.topic);
     if publish.qos > 0 {
         out.extend_from_slice(&publish.pkid.to_be_bytes());
     }
+
     out.extend_from_slice(&length);
     if version == MqttVersion::V5 {
         out.extend_from_slice(publish.properties);
@@ -445,6 +455,7 @@ pub fn properties(expiry_s: Option<u32>, content_type: Option<&str>, user: &[(St
         out.push(property::CONTENT_TYPE);
         put_sized(&mut out, text.as_bytes());
     }
+
     for (name, value) in user {
         out.push(property::USER);
         put_sized(&mut out, name.as_bytes());

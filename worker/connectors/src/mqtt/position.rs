@@ -94,11 +94,13 @@ pub fn read(blobs: &[Vec<u8>], ack: MqttAckMode) -> Result<RestoredMqttState> {
                  previous value",
             ));
         }
+
         for filter in position.filters {
             if !restored.filters.contains(&filter) {
                 restored.filters.push(filter);
             }
         }
+
         restored.job = position.job.or(restored.job);
         restored.decoder = position.decoder.or(restored.decoder);
         restored.slots.extend(position.slots.into_iter().map(|slot| (slot.slot, slot)));

@@ -85,15 +85,18 @@ impl SharedPublishState {
             if let Some(error) = &state.failed {
                 return Err(error.clone());
             }
+
             if state.left {
                 return Err(Error::new(
                     ErrorCode::Unavailable,
                     "the task was cancelled while messages waited for the broker",
                 ));
             }
+
             if until(&state) {
                 return Ok(Ok(state));
             }
+
             let taken = state.taken;
             let still = |state: &mut PublishState| {
                 state.taken == taken && state.failed.is_none() && !state.left && !until(state)

@@ -47,6 +47,7 @@ pub fn start(
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
     let runtime = runtime.internal(|| "mqtt runtime".into())?;
     let pieces = MqttSinkOptions::pieces(&options.topic).unwrap_or_default();
+
     let publisher = Publisher {
         name: name.to_owned(),
         dialler,
@@ -63,6 +64,7 @@ pub fn start(
         again_at: None,
         welcome: false,
     };
+
     let run = move || {
         runtime.block_on(publisher.run());
         runtime.shutdown_background();
@@ -99,12 +101,14 @@ impl Publisher {
         let mut attempt = 0;
         let mut failures = 0u32;
         let outgoing = self.outgoing.clone();
+
         while !outgoing.is_stopped() {
             self.dialler.client_id = self.identity.client_id();
             let dialled = tokio::select! {
                 dialled = self.dialler.dial(attempt, self.identity.clean_start()) => dialled,
                 () = stopped(&outgoing) => return,
             };
+
             let link_error = match dialled {
                 Err(link_error) => {
                     self.identity.failed(matches!(link_error, MqttConnectionError::Lasting(_)));
@@ -130,18 +134,22 @@ impl Publisher {
                     link_error
                 }
             };
+
             if let (MqttConnectionError::Lasting(words), false) = (&link_error, self.welcome) {
                 outgoing.fail(Error::invalid(format!("{}: {words}", self.name)));
                 return;
             }
+
             lock(&outgoing.state).link_error = Some(link_error.words().to_owned());
             self.server.meets(SubtaskStallKind::Server, self.dialler.describe_error(attempt, &link_error));
             failures = failures.saturating_add(1);
             let wait_ms = backoff::wait_ms(failures, jitter.random());
+
             // Logged more and more rarely, because an outage may last for days.
             if failures.is_power_of_two() {
                 tracing::warn!("{}: {}; next attempt in {wait_ms} ms", self.name, link_error.words());
             }
+
             attempt += 1;
             tokio::select! {
                 () = tokio::time::sleep(Duration::from_millis(wait_ms)) => {}
@@ -175,28 +183,33 @@ impl Publisher {
                 self.qos
             )));
         }
+
         if self.retain && !ack.retain_available {
             return Err(MqttConnectionError::Lasting(
                 "the broker retains no messages, but 'sink.retain' is 'true'".into(),
             ));
         }
+
         self.welcome = true;
         lock(&self.outgoing.state).link_error = None;
         self.server.clear();
         self.outgoing.changed.notify_all();
         self.packet_max = ack.max_packet.map_or(usize::MAX, |max| max as usize);
+
         let max = ack.receive_max.unwrap_or(u16::MAX).min(self.dialler.connection.inflight);
         tracing::info!("{}: connected", self.name);
         self.again_at = None;
         let connected = self.outbox.step(Event::Connected { session: ack.session_present, max });
         self.carry_out(connected, &mut link.out);
         self.update_counts();
+
         let outgoing = self.outgoing.clone();
         loop {
             self.parse(&mut link.input, &mut link.out)?;
             if link.unsent().len() < OUT_BYTES {
                 self.take(&mut link.out);
             }
+
             tokio::select! {
                 () = outgoing.wake.notified() => {
                     if outgoing.is_stopped() {
@@ -233,9 +246,11 @@ impl Publisher {
                 state.outbox.1 += messages.iter().map(|message| message.len()).sum::<usize>();
                 messages
             };
+
             if messages.is_empty() {
                 return;
             }
+
             for message in messages {
                 let actions = self.outbox.step(Event::Push(message));
                 self.carry_out(actions, out);
@@ -272,11 +287,13 @@ impl Publisher {
                         actions.extend(self.outbox.step(Event::Taken { pkid }));
                         continue;
                     }
+
                     let at = out.len();
                     out.extend_from_slice(&message);
                     if dup {
                         out[at] |= 8;
                     }
+
                     // The packet id follows the fixed header and the topic.
                     if let (1.., Ok(Some(frame))) = (pkid, FixedHeader::of(&message)) {
                         let topic = usize::from(u16::from_be_bytes([message[frame.head], message[frame.head + 1]]));
@@ -298,6 +315,7 @@ impl Publisher {
             if input.len() < frame.bytes() {
                 break;
             }
+
             let event = match packet::read(version, frame, &input[frame.head..frame.bytes()])? {
                 MqttPacket::PubAck { pkid, reason } | MqttPacket::PubRec { pkid, reason } if reason >= 0x80 => {
                     Some(self.refused(pkid, reason))
@@ -339,6 +357,7 @@ impl Publisher {
                     )));
                 }
             };
+
             input.advance(frame.bytes());
             if let Some(event) = event {
                 let actions = self.outbox.step(event);
@@ -346,6 +365,7 @@ impl Publisher {
                 any = true;
             }
         }
+
         if any {
             self.update_counts();
         }
@@ -391,10 +411,12 @@ impl Publisher {
             }
             return Event::Taken { pkid };
         }
+
         if !reason::may_be_taken_later(reason) {
             self.outgoing.fail(Error::invalid(format!("{}: {what}", self.name)));
             return Event::Taken { pkid };
         }
+
         if self.again_at.is_none() {
             self.refusals = self.refusals.saturating_add(1);
             let wait_ms = backoff::wait_ms(self.refusals, 1.0);

@@ -125,15 +125,18 @@ impl SharedSlotState {
         if is_on_disk && std::mem::replace(&mut state.synced, chunk.end) < self.wanted_sync() {
             self.synced.notify_all();
         }
+
         if chunk.end > state.readable {
             state.readable = chunk.end;
             state.ring_bytes += chunk.bytes.capacity();
             state.ring.push_back(chunk);
         }
+
         while state.ring_bytes > COPIES_BYTES && state.ring.front().is_some_and(|oldest| oldest.end <= state.synced) {
             let Some(gone) = state.ring.pop_front() else { break };
             state.ring_bytes -= gone.bytes.capacity();
         }
+
         drop(state);
         self.task.get().into_iter().for_each(Waker::wake_by_ref);
     }
@@ -193,6 +196,7 @@ impl SharedSlotState {
                 None => Ok(NextChunk::Nothing),
             };
         }
+
         // The connection waits for the task only when the in-memory chunk buffer is full.
         let was_full = state.ring_bytes >= RING_BYTES;
         while let Some(front) = state.ring.front() {

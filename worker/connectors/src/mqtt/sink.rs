@@ -63,12 +63,14 @@ impl MqttSinkWriter {
         let identity = SinkClientId::new(client_id.clone(), options.connection.client_id.is_some());
         let dialler = MqttDialler { connection: options.connection.clone(), client_id, secrets: place.secrets.clone() };
         dialler.check().map_err(in_table)?;
+
         let expiry = options.message_expiry_ms.map(|ms| u32::try_from(ms / 1_000).unwrap_or(u32::MAX));
         let properties = packet::properties(expiry, options.content_type.as_deref(), &options.user_properties);
         let name = format!("table \"{}\": mqtt client `{}`", place.table, dialler.client_id);
         let rejected = RejectedRows::new(OnClientError::Fail, place);
         let server = place.stall_reasons.reporter();
         let (outgoing, thread) = publisher::start(&name, dialler, identity, options, server, rejected.clone())?;
+
         Ok(MqttSinkWriter {
             name,
             options: options.clone(),
@@ -125,9 +127,11 @@ impl MqttSinkWriter {
                     .map_err(|what| format!("column `{name}`, part of the topic, {what}"))?,
             }
         }
+
         if self.text.is_empty() || self.text.len() > 65_535 {
             return Err(format!("a row's topic has {} bytes, 1 to 65535 are accepted", self.text.len()));
         }
+
         // The packet id is set when the message is sent.
         let pkid = u16::from(self.options.qos > 0);
         let publish = MqttPublish {
@@ -139,6 +143,7 @@ impl MqttSinkWriter {
             properties: &self.properties,
             payload: &self.payload,
         };
+
         let mut out = Vec::with_capacity(self.text.len() + self.properties.len() + self.payload.len() + 16);
         packet::write_publish(self.options.connection.version, &publish, &mut out);
         if out.len() > PROTOCOL_BYTES_MAX {
@@ -170,6 +175,7 @@ fn append(column: &dyn Array, row: usize, out: &mut Vec<u8>) -> std::result::Res
     if column.is_null(row) {
         return Err("is NULL".into());
     }
+
     let text = match column.data_type() {
         Arrow::Utf8 => column.as_string::<i32>().value(row).to_owned(),
         Arrow::Boolean => column.as_boolean().value(row).to_string(),
@@ -179,9 +185,11 @@ fn append(column: &dyn Array, row: usize, out: &mut Vec<u8>) -> std::result::Res
         Arrow::Int64 => column.as_primitive::<Int64Type>().value(row).to_string(),
         other => return Err(format!("is of type {other}")),
     };
+
     if text.contains(['+', '#', '\0']) {
         return Err(format!("is {}, and a topic cannot have '+', '#' or a zero byte", quoted(&text)));
     }
+
     out.extend_from_slice(text.as_bytes());
     Ok(())
 }

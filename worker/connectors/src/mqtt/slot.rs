@@ -93,6 +93,7 @@ impl MqttSessionSlot {
         if is_last && !named && options.group.is_some() && has_default_expiry(&connection) {
             connection.session_expiry_ms = ORPHAN_MS;
         }
+
         let acks = match options.ack {
             MqttAckMode::Log => IngestAckMode::Log,
             MqttAckMode::Checkpoint if is_last && !named => IngestAckMode::Receipt,
@@ -101,6 +102,7 @@ impl MqttSessionSlot {
         if lane == 0 && place.index == 0 {
             warn(&name, options, acks);
         }
+
         let dialler = MqttDialler { connection, client_id: client_id.clone(), secrets: place.secrets.clone() };
         dialler.check()?;
         let position = old.map_or(0, |old| old.next);
@@ -110,6 +112,7 @@ impl MqttSessionSlot {
         let mut keep = position;
         let mut start = (position, old.map(SlotPosition::outstanding).unwrap_or_default());
         let mut emit_from = position;
+
         if let Some(directory) = directory {
             let opened = open_log(&name, &directory, options, place, old)?;
             let journal = &opened.journal;
@@ -124,6 +127,7 @@ impl MqttSessionSlot {
             kept_in = Some(directory);
             log = Some(opened);
         }
+
         let id = log.as_ref().map(|log| log.journal.id());
         let outstanding = if id.is_none() { start.1.clone() } else { UnreleasedPacketIds::new() };
         let inflight = options.connection.redelivered() as u16;
@@ -132,6 +136,7 @@ impl MqttSessionSlot {
         let log = log.map(|log| (log, place.room.clone()));
         let ingest =
             MqttIngest::start(&name, dialler, subscription, (acks, log), start, clock.clone(), &place.stall_reasons)?;
+
         Ok(MqttSessionSlot {
             number,
             name,
@@ -192,6 +197,7 @@ impl MqttSessionSlot {
         if let Some(open) = self.chunk.take() {
             return Ok(Some(open));
         }
+
         let chunk = loop {
             let failed = match (self.ingest.shared.take(self.next)?, &mut self.reader) {
                 (NextChunk::Nothing, _) => return Ok(None),
@@ -209,6 +215,7 @@ impl MqttSessionSlot {
             };
             self.leap(failed)?;
         };
+
         let first = ChunkHeader::read(&chunk).map_or(self.next, |head| head.first);
         self.count_span(first, chunk.len() as u64);
         let mut at = CHUNK_HEAD;
@@ -233,6 +240,7 @@ impl MqttSessionSlot {
             );
             return Ok(());
         }
+
         match (error.code, self.on_gap, behind) {
             (ErrorCode::Corrupt, MqttGapPolicy::Continue, Some(to)) => {
                 self.next = to;
@@ -289,6 +297,7 @@ fn open_log(
     let is_new = !directory.exists();
     let disk = JournalDirectory::open(directory).unavailable(shown)?;
     let in_log = |error: Error| error.with_message(format!("{}: {}", shown(), error.message));
+
     // A log that was still empty at the checkpoint has no file that stores its id, so take the id from the checkpoint.
     let known = old.filter(|old| old.next == 0 && !is_new).and_then(|old| old.log);
     // Derive a new log's id from the restored checkpoint, so that the job still recognises the log if it is killed
@@ -303,10 +312,12 @@ fn open_log(
     if opened.cut > 0 {
         tracing::warn!("{}: {} bytes at the end of the log were not synced, and are cut off", shown(), opened.cut);
     }
+
     let Some(old) = old else { return Ok(log) };
     let is_successor = opened.files > 0 && log.journal.id() == begun;
     // If the log was created after the checkpoint, all its messages are unread.
     let next = if is_successor { 0 } else { old.next };
+
     let gap = if opened.files == 0 && (old.unread == Some(0) || (old.next == 0 && !is_new)) {
         // No message is missing: the source had read everything when it was stopped, or had never received a message.
         None
@@ -342,6 +353,7 @@ fn open_log(
         }
         None
     };
+
     match (gap, options.on_gap) {
         (None, _) => Ok(log),
         (Some(gap), MqttGapPolicy::Continue) => {
@@ -367,6 +379,7 @@ fn warn(name: &str, options: &Options, acks: IngestAckMode) {
              max_queued_messages)"
         );
     }
+
     if options.group.is_some() && options.connection.version == MqttVersion::V311 {
         tracing::warn!(
             "{name}: MQTT 3.1.1 has no shared subscriptions ('shared.group'); a broker without this extension accepts the \
@@ -385,6 +398,7 @@ fn orphan(options: &Options, place: &SubtaskContext, slot: u32) -> Option<orphan
         connection.brokers, options.filters, connection.username, place.operator
     );
     let taken = orphan::directory().and_then(|directory| orphan::take(&directory, &query));
+
     taken
         .inspect_err(|error| {
             tracing::warn!(
@@ -417,11 +431,13 @@ fn session(
         );
         return Err(Error::new(ErrorCode::Conflict, what));
     }
+
     match (&options.connection.client_id, slot) {
         (Some(given), 0) => return Ok(given.clone()),
         (Some(given), slot) => return Ok(format!("{given}-{slot}")),
         (None, _) => {}
     }
+
     let own = format!("edgeflow-{}-{}-{slot}", place.job, place.operator);
     let Some(old) = old else { return Ok(own) };
     let is_ours = restored.job.as_deref().is_none_or(|job| job == place.job);

@@ -130,12 +130,14 @@ impl MqttSourceReader {
                 })?)
             }
         };
+
         let mut format = format.clone();
         if Feature::Telemetry.is_built()
             && let TableFormat::Telemetry(telemetry) = &mut format
         {
             telemetry.sparkplug.is_partial = !covers_sparkplug_nodes(&options.filters);
         }
+
         let mut decoder = crate::format_factory::decoder(&format, &decoded, place)?;
         // A process without durable storage cannot keep a log of messages across runs of the job.
         let options = &Options {
@@ -144,15 +146,18 @@ impl MqttSourceReader {
         };
         let restored = position::read(restored, options.ack)?;
         restored.decoder.iter().filter(|_| place.index == 0).try_for_each(|state| decoder.format.restore(state))?;
+
         let clock: SharedClock = Arc::new(Mutex::new(clock));
         let current = filters(options);
         let old_filters: Vec<String> = restored.filters.iter().filter(|old| !current.contains(old)).cloned().collect();
+
         // A topic filter counts as added only if the job was restored from a checkpoint that lacks it.
         let is_new = |filter: &&String| !restored.filters.is_empty() && !restored.filters.contains(filter);
         let new_filters: Vec<String> = current.iter().filter(is_new).cloned().collect();
         let overlapping = has_overlap(options).then(|| Arc::new(options.clone()));
         let pause_max = std::time::Duration::from_millis(options.linger_ms.unwrap_or(Options::LINGER_MS));
         let mut slots = Vec::new();
+
         for number in position::deal(&restored, options.group.is_some(), place.index, place.parallelism) {
             // Without a shared subscription every session would get all messages, so only the first subscribes. The
             // others may still hold messages from an earlier shared subscription.
@@ -163,6 +168,7 @@ impl MqttSourceReader {
             };
             let overlapping = overlapping.clone().filter(|_| !filters.is_empty());
             let new_filters = if filters.is_empty() { Vec::new() } else { new_filters.clone() };
+
             let subscription = MqttSubscription {
                 filters,
                 old_filters: others,
@@ -174,11 +180,13 @@ impl MqttSourceReader {
             };
             slots.push(MqttSessionSlot::open(number, slots.len(), options, place, &restored, subscription, &clock)?);
         }
+
         let mut events: VecDeque<_> = slots.iter().map(|slot| PollResult::Opened(slot.lane)).collect();
         if slots.is_empty() {
             // This subtask is idle, because another one has the only connection to the broker.
             events.push_back(PollResult::Idle);
         }
+
         Ok(MqttSourceReader {
             table: source.table.clone(),
             job: place.job.clone(),
@@ -216,6 +224,7 @@ impl MqttSourceReader {
         let is_full = |rows: usize, bytes: u64, errors: usize, decoder: &MessageDecoder| {
             rows >= self.rows_max || bytes >= BATCH_BYTES as u64 || errors >= ERRORS_MAX || decoder.is_full()
         };
+
         while !is_full(self.rows.len(), *bytes, self.odd.rows.len(), &self.decoder) {
             let Some((chunk, mut from)) = slot.take_chunk()? else { break };
             any = true;
@@ -228,10 +237,12 @@ impl MqttSourceReader {
                 if is_full(self.rows.len(), *bytes, self.odd.rows.len(), &self.decoder) {
                     break;
                 }
+
                 let is_first_part = !self.decoder.has_rest();
                 if self.ack == MqttAckMode::Checkpoint && is_first_part {
                     record.apply(&mut slot.outstanding);
                 }
+
                 let number = slot.next;
                 let emit = slot.next >= slot.emit_from;
                 if record.kind == IngestRecordKind::Message {
@@ -240,12 +251,14 @@ impl MqttSourceReader {
                             .is_some_and(|key| !dedup.is_new(key, number, record.received_ms)),
                         _ => false,
                     };
+
                     if known {
                         self.duplicates += u64::from(emit);
                     } else if emit || matches!(self.key, DedupKeySource::Column(_)) {
                         if is_first_part {
                             *bytes += record.payload.len() as u64;
                         }
+
                         let decoded = decode(
                             &mut self.decoder,
                             &mut self.metadata,
@@ -254,6 +267,7 @@ impl MqttSourceReader {
                             &record,
                             number,
                         );
+
                         let origin = MessageOrigin { table: &self.table, slot: (at, &slot.name), number };
                         match decoded {
                             Ok(0) if emit && record.payload.is_empty() => self.odd.take_empty(&origin, &record),
@@ -269,6 +283,7 @@ impl MqttSourceReader {
                             }
                             Err(error) => self.odd.take(&origin, &record, &error, self.decoder.format.on_error()),
                         }
+
                         if self.decoder.has_rest() {
                             continue;
                         }
@@ -278,6 +293,7 @@ impl MqttSourceReader {
                         }
                     }
                 }
+
                 slot.next += 1;
                 from = behind;
             }
@@ -294,12 +310,14 @@ impl MqttSourceReader {
         for (position, column) in self.metadata.finish()? {
             columns.insert(position, column);
         }
+
         let options = RecordBatchOptions::new().with_row_count(Some(batch.num_rows()));
         let batch = RecordBatch::try_new_with_options(self.schema.clone(), columns, &options);
         let batch = batch.internal(|| "metadata columns".into())?;
         let rows = std::mem::take(&mut self.rows);
         let slot = &mut self.slots[at];
         let mut kept = Vec::with_capacity(rows.len());
+
         if let (DedupKeySource::Column(column), Some(dedup)) = (&self.key, &mut slot.dedup) {
             let column = batch.column(*column);
             for (row, (number, received_ms)) in rows.iter().enumerate() {
@@ -310,6 +328,7 @@ impl MqttSourceReader {
                 kept.push(emit && new);
             }
         }
+
         let evicted = slot.dedup.as_mut().map_or(0, MqttDeduplicator::take_evicted);
         if evicted > 0 {
             tracing::warn!(
@@ -319,11 +338,13 @@ impl MqttSourceReader {
                 slot.name
             );
         }
+
         self.rows = rows;
         self.rows.clear();
         if kept.iter().all(|kept| *kept) {
             return Ok(batch);
         }
+
         let kept = arrow_select::filter::filter_record_batch(&batch, &BooleanArray::from(kept));
         kept.internal(|| "new rows".into())
     }
@@ -419,12 +440,14 @@ impl Source for MqttSourceReader {
         if let Some(error) = self.failed.take() {
             return Err(error);
         }
+
         if let Some(refused) = &self.odd.refused
             && !self.decoder.has_rest()
         {
             let passed = self.slots[refused.slot].ingest.shared.covered() > refused.number;
             return if passed { Err(refused.error.clone()) } else { Ok(PollResult::Wait(WAIT_MS)) };
         }
+
         for _ in 0..self.slots.len() {
             let at = self.turn % self.slots.len();
             self.turn = at + 1;
@@ -498,6 +521,7 @@ impl Source for MqttSourceReader {
         if self.odd.refused.is_some() {
             return !std::mem::replace(&mut self.asked, true);
         }
+
         // Request a checkpoint for a full message log only if that would allow more records to be deleted.
         let is_short = |slot: &MqttSessionSlot| {
             let shortened = slot.floors.len() == self.retained && slot.floors.front() == Some(&slot.floor());
@@ -506,6 +530,7 @@ impl Source for MqttSourceReader {
         if self.slots.iter().any(is_short) {
             return !std::mem::replace(&mut self.asked, true);
         }
+
         let owed = self.slots.iter().map(MqttSessionSlot::owed).max().unwrap_or_default();
         let now_ms = lock(&self.clock)();
         owed > 0 && self.pressure.wants(owed, now_ms)
@@ -516,6 +541,7 @@ impl Source for MqttSourceReader {
         // An undecodable message fails the job only once a checkpoint includes it. The one just completed may not, so
         // allow another request.
         self.asked = false;
+
         for slot in &mut self.slots {
             while let Some((_, position, floor)) = slot.snapshots.pop_front_if(|(of, ..)| *of <= epoch) {
                 if slot.snapshots.front().is_some_and(|(of, ..)| *of <= epoch) {
@@ -524,9 +550,11 @@ impl Source for MqttSourceReader {
                 slot.cover(position);
                 slot.floors.push_back(floor);
             }
+
             while slot.floors.len() > self.retained {
                 slot.floors.pop_front();
             }
+
             if slot.floors.len() == self.retained
                 && let Some(floor) = slot.floors.front()
             {

@@ -56,6 +56,7 @@ impl UndecodableMessages {
         if record.payload.is_empty() && !record.cut {
             return self.take_empty(origin, record);
         }
+
         if on_error == OnError::Fail && self.refused.is_none() {
             let what = format!(
                 "{name}: message {number} on topic `{topic}`, {}, is not a valid row: {error}; 'on-error' is \
@@ -66,6 +67,7 @@ impl UndecodableMessages {
             self.refused = Some(FatalMessage { slot, number, error: Error::invalid(what) });
             return;
         }
+
         self.rows.push(table, Some(&topic), Some(number), error);
         if !self.kept && !std::mem::replace(&mut self.logged, true) {
             tracing::warn!(
@@ -86,6 +88,7 @@ impl UndecodableMessages {
             let error = DecodeError::new(0, 0, None, reason.into(), b"");
             return self.rows.push(table, Some(&topic), Some(number), &error);
         }
+
         self.tombstones += 1;
         if !std::mem::replace(&mut self.logged_tombstone, true) {
             tracing::warn!(

@@ -64,6 +64,7 @@ pub fn run<D: JournalStorage>(
                         if std::mem::take(&mut broken) {
                             tracing::warn!("{name}: the ingest log can be written again");
                         }
+
                         room.changed(&mut held, log.journal.bytes());
                         shared.short.set(false);
                         disk.clear();
@@ -72,6 +73,7 @@ pub fn run<D: JournalStorage>(
                         if reports.blocking_send(LogWriterReport::Durable(end)).is_err() {
                             return;
                         }
+
                         shared.reported();
                         break;
                     }
@@ -95,6 +97,7 @@ pub fn run<D: JournalStorage>(
                     }
                 }
             };
+
             disk.meets(kind, lack.as_str());
             if !shared.short.get() {
                 shared.short.set(true);
@@ -107,10 +110,12 @@ pub fn run<D: JournalStorage>(
                     );
                 }
             }
+
             shared.wait_for_space(floor);
             if shared.stopped.get() {
                 return;
             }
+
             trim(name, &mut log, shared);
             room.changed(&mut held, log.journal.bytes());
         }

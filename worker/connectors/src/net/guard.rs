@@ -52,6 +52,7 @@ impl AddressGuard {
         if a == 0 || v4.is_multicast() || v4.is_broadcast() || a >= 240 {
             return Err("not a unicast address");
         }
+
         let shared = a == 100 && b & 0xc0 == 64;
         let special = (a == 192 && b == 0 && c == 0) || (a == 198 && b & 0xfe == 18);
         if self.denies_private && (v4.is_loopback() || v4.is_private() || shared || special) {

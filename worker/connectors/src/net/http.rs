@@ -30,6 +30,7 @@ pub fn client(
         .connect_timeout(connect)
         .timeout(request)
         .dns_resolver(Arc::new(GuardedResolver(guard)));
+
     if let Some(pem) = ca {
         let wrong = |what| Error::invalid(format!("table `{table}`: option 'tls.ca.pem': {what}, expected PEM text"));
         client = client.use_preconfigured_tls(trust::client_config(pem).map_err(wrong)?);

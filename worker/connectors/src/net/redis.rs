@@ -67,6 +67,7 @@ impl RedisDialler {
         for address in &found {
             self.guard.admit(host, address.ip()).map_err(|why| self.never(ErrorCode::Invalid, why))?;
         }
+
         let mut identity = RedisConnectionInfo::default().set_db((*database).into());
         if let Some(username) = &username {
             identity = identity.set_username(username.expose());
@@ -74,6 +75,7 @@ impl RedisDialler {
         if let Some(password) = &password {
             identity = identity.set_password(password.expose());
         }
+
         let targets: Vec<ConnectionAddr> = if *tls {
             provide_crypto();
             // Connect by name, which the certificate must match. The library resolves the name again, but a host that
@@ -82,6 +84,7 @@ impl RedisDialler {
         } else {
             found.iter().map(|address| ConnectionAddr::Tcp(address.ip().to_string(), *port)).collect()
         };
+
         let mut last = self.later("the host name has no address");
         for target in targets {
             match self.open(target, identity.clone()) {

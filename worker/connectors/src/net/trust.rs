@@ -49,6 +49,7 @@ impl ServerCertVerifier for GivenCertificates {
         if is_out_of_date || !self.given.iter().any(|given| given.as_ref() == certificate.as_ref()) {
             return verified;
         }
+
         // A given certificate needs no chain. If it lists no names, it identifies the server by itself.
         match verify_server_name(&ParsedCertificate::try_from(certificate)?, host) {
             Err(Error::InvalidCertificate(NotValidForNameContext { presented, .. })) if presented.is_empty() => {}

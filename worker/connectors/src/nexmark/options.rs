@@ -32,6 +32,7 @@ pub(super) fn parse_options(options: &mut TableOptions, physical: &Schema) -> Re
         options,
         [("person", NexmarkTable::Person), ("auction", NexmarkTable::Auction), ("bid", NexmarkTable::Bid)],
     )?;
+
     let nexmark = NexmarkOptions {
         table,
         events: EVENTS.read(options, units::parse_number)?,
@@ -41,6 +42,7 @@ pub(super) fn parse_options(options: &mut TableOptions, physical: &Schema) -> Re
         base_time_ms: BASE_TIME.get(options, units::parse_instant_ms)?,
         disorder_ms: MAX_DISORDER.duration_ms(options)?,
     };
+
     let model = list_columns(table);
     for field in &physical.fields {
         check(&model, field).map_err(|what| options.error("connector", what))?;
@@ -56,6 +58,7 @@ pub fn list_columns(table: Option<NexmarkTable>) -> Vec<Field> {
     let number = DataType::Int64;
     let text = DataType::String;
     let time = DataType::Timestamp(TimestampUnit::Milli);
+
     match table {
         Some(NexmarkTable::Person) => columns(&[
             ("id", number),

@@ -59,6 +59,7 @@ impl Connector for PostgresConnector {
         let settings = PostgresSettings::parse(table, options)?;
         options.with_prefix("lookup.");
         settings.check_scan_column(table, options)?;
+
         // The identity is stored with the job, so it names the first key column even if the source chooses another one.
         let column = settings.scan.column.as_ref().or(table.primary_key.first()).map_or("", String::as_str);
         let bounded = settings.scan.interval_ms.is_none();
@@ -82,6 +83,7 @@ impl Connector for PostgresConnector {
             text += &format!(", marks in {}", settings.sink.marks);
             identity = settings.identity();
         }
+
         let guarantee = match (settings.sink.exactly_once, keyed) {
             (true, _) => SinkGuarantee::ExactlyOnce,
             (false, true) => SinkGuarantee::Idempotent,

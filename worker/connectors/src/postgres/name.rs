@@ -58,6 +58,7 @@ fn part(text: &str) -> Option<(String, &str)> {
         let end = text.find('.').unwrap_or(text.len());
         return (end > 0 && !text[..end].contains('"')).then(|| (text[..end].to_owned(), &text[end..]));
     };
+
     let mut name = String::new();
     loop {
         let end = rest.find('"')?;

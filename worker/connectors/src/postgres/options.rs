@@ -238,6 +238,7 @@ impl PostgresSettings {
         for option in &IGNORED {
             option.take(options);
         }
+
         let time = |text: &str| parse_duration_ms(text).filter(|ms| *ms > 0);
         let sink = SinkSettings {
             flush_rows: Some(FLUSH_ROWS.number(options)?).filter(|rows| *rows > 0).unwrap_or(usize::MAX),
@@ -252,11 +253,13 @@ impl PostgresSettings {
             max_retries: RETRIES.read(options, |text| text.trim().parse().ok())?,
             on_client_error: OnClientError::parse(options)?,
         };
+
         let is_snapshot = SCAN_MODE.choice(options, [("append", false), ("snapshot", true)])?;
         if is_snapshot && table.primary_key.is_empty() {
             let what = "option 'scan.mode' is 'snapshot', which compares rows by key, and the table has no PRIMARY KEY";
             return Err(SCAN_MODE.error(options, what));
         }
+
         let scan = ScanSettings {
             is_snapshot,
             column: SCAN_COLUMN.read(options, |text| Some(text.to_owned()))?,
@@ -269,6 +272,7 @@ impl PostgresSettings {
             )?,
             range: range(options)?,
         };
+
         if let Some(field) = table.columns.fields.iter().find(|field| !has_counterpart(&field.ty)) {
             let what = format!("column `{}` is {}, which PostgreSQL has no type for", field.name, field.ty);
             return Err(options.error("connector", what));
@@ -335,6 +339,7 @@ impl PostgresServerOptions {
              '${secret:name}'";
             return Err(options.error(URL.name, what.into()));
         }
+
         let parsed = PostgresUrl::parse(&url).map_err(|expected| options.unaccepted(URL.name, &url, &expected))?;
         let ca = CA.template(options)?;
         let implied = if ca.is_some() { PostgresSslMode::VerifyFull } else { PostgresSslMode::Prefer };
@@ -343,6 +348,7 @@ impl PostgresServerOptions {
             let what = "option 'tls.ca.pem' is given, and 'url' has no '?sslmode=verify-full'";
             return Err(options.error(CA.name, what.into()));
         }
+
         let user = parsed.user.map(|user| SecretTemplate::parse(&user)).transpose();
         let user = user.map_err(|error| URL.error(options, format!("option 'url': {error}")))?;
         // An option takes precedence over the URL's parameter, and that over the option's default.
@@ -351,6 +357,7 @@ impl PostgresServerOptions {
             let own = option.get(options, |text| parse_duration_ms(text).filter(|ms| *ms > 0));
             own.map(|own| in_url.unwrap_or(own))
         };
+
         Ok(PostgresServerOptions {
             host: parsed.host,
             port: parsed.port,

@@ -85,6 +85,7 @@ impl PostgresUrl {
             Ok(seconds) => Ok((seconds > 0).then_some(u64::from(seconds) * 1000)),
             Err(_) => Err(expected("a number of seconds")),
         };
+
         match name {
             "sslmode" => {
                 self.ssl_mode = Some(match value.as_str() {

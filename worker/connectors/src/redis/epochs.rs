@@ -50,6 +50,7 @@ impl UncommittedRedisBatches {
         if self.held.is_empty() {
             return Ok(Vec::new());
         }
+
         let mut plain = Vec::with_capacity(self.bytes() + 64);
         for (_, batch) in &self.held {
             for number in [batch.count as u64, batch.rows, batch.commands.len() as u64] {
@@ -57,6 +58,7 @@ impl UncommittedRedisBatches {
             }
             plain.extend_from_slice(&batch.commands);
         }
+
         let packed =
             zstd::stream::encode_all(&plain[..], 1).internal(|| "a checkpoint's rows cannot be compressed".into())?;
         if packed.len() > BLOB_BYTES_MAX {
@@ -72,6 +74,7 @@ impl UncommittedRedisBatches {
         if *version != VERSION {
             return Err(damaged());
         }
+
         let mut plain = Vec::new();
         let unpacked = zstd::stream::read::Decoder::new(packed).map_err(|_| damaged())?;
         // Several epochs may be held, each of at most `HELD_BYTES_MAX`.
@@ -80,6 +83,7 @@ impl UncommittedRedisBatches {
         if read as u64 > limit {
             return Err(damaged());
         }
+
         let mut rest = &plain[..];
         let mut batches = Vec::new();
         while !rest.is_empty() {

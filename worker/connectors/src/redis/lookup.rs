@@ -67,6 +67,7 @@ impl Redis {
             None => self.dialler.connect()?,
         };
         let found = self.fetch(&mut connection, names).map_err(|error| self.dialler.sort(&error))?;
+
         if self.options.mode == RedisLookupMode::String && found.contains(&RawLookupValue::Missing) {
             self.incomplete = self.incomplete.saturating_add(1);
             if self.incomplete.is_power_of_two() {
@@ -75,6 +76,7 @@ impl Redis {
                 self.check_types(&mut connection, missing.take(TYPES_MAX).collect())?;
             }
         }
+
         self.connection = Some(connection);
         Ok(found)
     }
@@ -84,12 +86,14 @@ impl Redis {
         for name in &names {
             pipe.cmd("TYPE").arg(name);
         }
+
         let types: Vec<String> = match pipe.query(connection) {
             Ok(types) => types,
             // The Redis user may lack permission for the `TYPE` command; then skip the check of the keys' types.
             Err(error) if matches!(error.kind(), ErrorKind::Server(_) | ErrorKind::Extension) => return Ok(()),
             Err(error) => return Err(self.dialler.sort(&error)),
         };
+
         match names.into_iter().zip(types).find(|(_, found)| !matches!(found.as_str(), "none" | "string")) {
             None => Ok(()),
             Some((name, found)) => {
@@ -114,17 +118,21 @@ impl Redis {
                 if !self.fields.is_empty() {
                     pipe.atomic();
                 }
+
                 for name in names {
                     pipe.cmd("EXISTS").arg(name);
                 }
+
                 if self.fields.is_empty() {
                     let there: Vec<bool> = pipe.query(connection)?;
                     let raw = |there| if there { RawLookupValue::Fields(vec![]) } else { RawLookupValue::Missing };
                     return Ok(there.into_iter().map(raw).collect());
                 }
+
                 for name in names {
                     pipe.cmd("HMGET").arg(name).arg(&self.fields);
                 }
+
                 let mut answers: Vec<redis::Value> = pipe.query(connection)?;
                 let fields = answers.split_off(names.len().min(answers.len()));
                 let pair = |(there, fields): (redis::Value, redis::Value)| {

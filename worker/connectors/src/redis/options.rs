@@ -64,15 +64,18 @@ pub(super) fn parse_server_options(options: &mut TableOptions) -> Result<RedisSe
                     'password' = '${secret:name}', not in the URL";
         return Err(URL.error(options, what));
     }
+
     let Some((tls, host, port, database)) = address(&url) else {
         return Err(URL.unaccepted(options, &url));
     };
+
     let username = USERNAME.template(options)?;
     let password = PASSWORD.secret(options)?;
     if username.is_some() && password.is_none() {
         let what = "option 'username' is set and 'password' is missing; add 'password' = '${secret:name}'";
         return Err(PASSWORD.error(options, what));
     }
+
     let connect_timeout_ms = CONNECT.timeout_ms(options)?;
     let request_timeout_ms = REQUEST.timeout_ms(options)?;
     let command_timeout_ms = COMMAND.given(options, parse_duration_ms)?.filter(|ms| *ms > 0);

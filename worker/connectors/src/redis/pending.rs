@@ -62,6 +62,7 @@ impl RedisCommandBuffer {
             self.entries.push(Entry { hash: 0, key: 0..0, commands, count });
             return;
         }
+
         let hash = hash_bytes(key);
         let RedisCommandBuffer { keys, entries, index, .. } = self;
         if let Some(at) = index.find(hash, |at| keys[entries[*at].key.clone()] == *key) {
@@ -72,6 +73,7 @@ impl RedisCommandBuffer {
             }
             return;
         }
+
         let begin = keys.len();
         keys.extend_from_slice(key);
         entries.push(Entry { hash, key: begin..keys.len(), commands, count });

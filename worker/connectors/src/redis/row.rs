@@ -77,6 +77,7 @@ impl RedisRowEncoder {
                 columns: keys.to_vec(),
             },
         };
+
         // A stream entry holds the whole row; in the other modes the key columns are already in the Redis key.
         let is_field = |at: usize| options.mode == RedisMode::Stream || !keys.contains(&at);
         let fields = schema.fields.iter().enumerate().filter(|(at, _)| is_field(*at));
@@ -125,10 +126,12 @@ impl RedisRowEncoder {
                 }
             }
         }
+
         if batch.kind(row).retracts() {
             into.add(&scratch.key, |out| delete(out, &scratch.key));
             return Ok(());
         }
+
         match self.mode {
             RedisMode::String | RedisMode::Pubsub => self.put_value(batch, row, into),
             RedisMode::Hash => self.put_hash(batch, row, into),
@@ -151,6 +154,7 @@ impl RedisRowEncoder {
             }
             value
         };
+
         let mode = self.mode;
         let ttl_ms = self.ttl_ms.as_deref();
         into.add(key, |out| match (mode, ttl_ms) {
@@ -182,6 +186,7 @@ impl RedisRowEncoder {
             if nulls == values.len() {
                 return delete(out, key);
             }
+
             let mut commands = 1;
             if nulls > 0 {
                 begin(out, 2 + nulls);
@@ -191,6 +196,7 @@ impl RedisRowEncoder {
                 missing.for_each(|((_, name), _)| word(out, name));
                 commands += 1;
             }
+
             begin(out, 2 + 2 * (values.len() - nulls));
             word(out, b"HSET");
             word(out, key);
@@ -200,6 +206,7 @@ impl RedisRowEncoder {
                     word(out, &value[range.clone()]);
                 }
             }
+
             if let Some(ms) = ttl_ms {
                 commands += command(out, &[b"PEXPIRE", key, ms]);
             }
@@ -217,6 +224,7 @@ impl RedisRowEncoder {
         if !whole {
             self.take_values(batch, row);
         }
+
         let RedisRowEncoder { fields, ttl_ms, maxlen, scratch: Scratch { key, value, values }, .. } = self;
         let present = if whole { 1 } else { values.iter().flatten().count() };
         if present == 0 {
@@ -225,6 +233,7 @@ impl RedisRowEncoder {
              option to be set",
             );
         }
+
         into.add(key, |out| {
             begin(out, 3 + 2 * present + if maxlen.is_some() { 3 } else { 0 });
             word(out, b"XADD");
@@ -232,6 +241,7 @@ impl RedisRowEncoder {
             if let Some(count) = maxlen {
                 [&b"MAXLEN"[..], b"~", count].into_iter().for_each(|text| word(out, text));
             }
+
             word(out, b"*");
             if whole {
                 word(out, b"value");

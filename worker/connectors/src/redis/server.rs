@@ -63,6 +63,7 @@ impl RedisSinkClient {
                 connection
             }
         };
+
         let answers = exchange(&mut connection, batch).map_err(|error| self.dialler.later(error))?;
         // Rows are rejected only by an attempt without other errors, so that a retry does not count them again.
         let others = answers.iter().filter(|(_, refusal)| !refusal.is_wrong_type());
@@ -70,6 +71,7 @@ impl RedisSinkClient {
             self.connection = Some(connection);
             return self.reject(batch, &answers).map_err(AttemptError::Never);
         };
+
         let what = describe(&command::parse(&batch.commands).nth(*at).unwrap_or_default(), refusal);
         if refusal.passes() {
             // Retry on a new connection, which may reach the new primary: a demoted primary will not be promoted again soon.

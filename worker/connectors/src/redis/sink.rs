@@ -51,12 +51,14 @@ impl RedisSinkWriter {
         let rejected = RejectedRows::new(options.on_client_error, place);
         let server = RedisSinkClient::new(&options.server, rejected.clone(), place)?;
         let outbox = start(server, RetryPolicy { retries_max: options.max_retries }, place, "redis")?;
+
         // The restored batches may not have been written yet. They are written before the next checkpoint, so no newer
         // row overtakes them.
         let mine = restored.iter().skip(place.index as usize).step_by(place.parallelism.max(1) as usize);
         for blob in mine {
             outbox.preload(UncommittedRedisBatches::decode(blob)?);
         }
+
         let waits = waits(options);
         let flush_rows = usize::try_from(options.flush_rows).unwrap_or(usize::MAX);
         let commands = Commands {
@@ -66,6 +68,7 @@ impl RedisSinkWriter {
             schema: schema.clone(),
             rejected,
         };
+
         let interval_ms = if waits { 0 } else { options.flush_interval_ms };
         Ok(RedisSinkWriter {
             sink: BatchSink::new(commands, outbox, interval_ms, place),

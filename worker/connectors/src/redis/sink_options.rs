@@ -79,10 +79,12 @@ pub(super) fn parse_sink_options(
         max_retries: MAX_RETRIES.read(options, units::parse_number)?,
         on_client_error: OnClientError::parse(options)?,
     };
+
     // Ignore the `lookup.` options here: the same table may also serve lookup joins, and that parser checks them.
     options.with_prefix("lookup.");
     check_key(&sink, options, schema, primary_key)?;
     check_mode(&sink, options)?;
+
     let format = parse_format(&sink, options, schema, primary_key)?;
     Ok((sink, format))
 }
@@ -122,6 +124,7 @@ fn check_key(
         (Some(key), []) if key.is_empty() => return Err(KEY.unaccepted(options, key)),
         (Some(_), []) | (None, _) => {}
     }
+
     let keys = schema.fields.iter().filter(|field| primary_key.contains(&field.name));
     match keys.clone().find(|field| !field.ty.has_text()) {
         Some(field) => {
@@ -144,6 +147,7 @@ fn check_mode(sink: &RedisSinkOptions, options: &TableOptions) -> Result<(), Opt
         );
         return Err(STREAM_MAXLEN.error(options, what));
     }
+
     if sink.exactly_once && !sink.mode.upserts() {
         let what = format!(
             "option 'sink.delivery-guarantee': exactly-once needs rows with keys, but the Redis mode \
@@ -151,6 +155,7 @@ fn check_mode(sink: &RedisSinkOptions, options: &TableOptions) -> Result<(), Opt
         );
         return Err(GUARANTEE.error(options, what));
     }
+
     if sink.ttl_ms.is_some() && sink.mode == RedisMode::Pubsub {
         let what = "option 'ttl': a channel keeps nothing that could expire; use 'ttl' only with 'string', 'hash' \
          or 'stream' as the Redis mode";
@@ -185,9 +190,11 @@ fn parse_format(
             }
             _ => return Ok(None),
         };
+
         let wrong = if sink.mode == RedisMode::Hash { MODE } else { format::FORMAT };
         return Err(wrong.error(options, what));
     };
+
     if sink.mode == RedisMode::Hash {
         let what = format!(
             "option 'format': found '{found}', but a Redis hash takes no format: its fields are text, so \
@@ -195,6 +202,7 @@ fn parse_format(
         );
         return Err(format::FORMAT.error(options, what));
     }
+
     if matches!(found.as_str(), "changelog-json" | "debezium-json" | "debezium-avro-confluent" | "canal-json") {
         return Err(format::FORMAT.accepting("a format of the row itself like 'json'").unaccepted(options, &found));
     }

@@ -28,16 +28,19 @@ impl<'a> Builder<'a> {
         let key_groups = range_of(index, op.parallelism, self.plan.max_parallelism);
         let mut store: Box<dyn KeyedStateStore> = self.stores.none();
         let mut idle_release = None;
+
         let body = if let OperatorKind::Sink(sink) = &op.kind {
             let permit = self.command.restore.as_ref().map(|manifest| CommitPermit::for_recorded(manifest.epoch));
             let filled = self.values.sink(op.id, sink).map_err(named)?;
             let place = self.place(&sink.table, op, index);
+
             // Use the sink table's schema, because the upstream operator may name the columns differently.
             let mut schema = op.schema.clone();
             if sink.changelog {
                 // Drop the last column, the changelog marker `_op`: a sink receives it separately, as the row kind.
                 schema.fields.pop();
             }
+
             let enforcer = connector::SinkRequirements::of(&self.plan.config);
             let files = self.restored.remove(&subtask).unwrap_or_default();
             let projection = self.transfer.find_origin(op.id).and_then(|origin| origin.projections.first());
@@ -140,6 +143,7 @@ impl<'a> Builder<'a> {
             }
             OperatorOrSink::Operator(operator)
         };
+
         let outputs = self.outputs(op, subtask, subtasks)?;
         let restored = self.command.restore.as_ref().map(|manifest| manifest.epoch);
         let mut node = TaskNode::new(subtask, op.name.clone(), body, store, outputs, self.memory_share);

@@ -59,6 +59,7 @@ impl<'a> Builder<'a> {
         if self.plan.feeds_only_broadcasts(id) && self.plan.downstream(id).iter().all(is_new) {
             return Vec::new();
         }
+
         let mut blobs = self.blobs(id);
         if let Some(positions) = &self.with.config.bugs.skip_replay {
             let positions = lock(positions);

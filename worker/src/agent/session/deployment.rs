@@ -143,6 +143,7 @@ impl TrackedDeployment {
             AgentCommand::Prepare(_) | AgentCommand::Sample { .. } | AgentCommand::Stop { .. } => {}
             AgentCommand::Deploy(_) | AgentCommand::Cancel | AgentCommand::End => {}
         }
+
         match self.stage {
             DeploymentStage::Running => Some(command),
             DeploymentStage::Queued(_) | DeploymentStage::Starting => {
@@ -167,6 +168,7 @@ impl TrackedDeployment {
             AgentCommand::Sample { .. } => {}
             AgentCommand::Deploy(_) | AgentCommand::Cancel | AgentCommand::End => {}
         }
+
         if self.later.trigger.is_some_and(|(epoch, _)| epoch <= self.over) {
             self.later.trigger = None;
         }
@@ -186,6 +188,7 @@ impl TrackedDeployment {
         if self.cancelled {
             return None;
         }
+
         match event {
             DeploymentReport::Running if self.stage == DeploymentStage::Starting => {
                 self.stage = DeploymentStage::Running;

@@ -73,11 +73,13 @@ pub fn check_shape(features: usize, outputs: usize, link: Link) -> Result<(), St
     if !(1..=FEATURES_MAX).contains(&features) {
         return Err(format!("it has {features} features; 1 to {FEATURES_MAX} are accepted"));
     }
+
     let accepted = match link {
         Link::Binary { .. } | Link::Hinge => 1..=1,
         Link::Softmax | Link::OneVersusRest { .. } => 2..=OUTPUTS_MAX,
         _ => 1..=OUTPUTS_MAX,
     };
+
     if accepted.contains(&outputs) {
         Ok(())
     } else {
@@ -115,6 +117,7 @@ pub fn check_categories(features: &[InputColumn]) -> Result<(), String> {
                 features.len()
             ));
         }
+
         let distinct = match categories {
             TensorValues::Text(names) => names.iter().collect::<HashSet<_>>().len(),
             // Numbers in the file and in rows pass through 64-bit floats, which hold every integer below 2⁵³.
@@ -124,6 +127,7 @@ pub fn check_categories(features: &[InputColumn]) -> Result<(), String> {
                 exact.map(|number| number.to_bits()).collect::<HashSet<_>>().len()
             }
         };
+
         if distinct != categories.len() {
             return Err(format!(
                 "the categories of feature {} are repeated, or are numbers with too many digits; train with strings as categories",
@@ -145,6 +149,7 @@ impl Booster {
         if let Some(value) = missing_value {
             graph.replace(value, f32::NAN);
         }
+
         match margins {
             Margins::Trees(mut forest) => {
                 if forest.nodes.is_empty() {
@@ -180,6 +185,7 @@ fn finish(mut graph: OnnxGraphWriter, link: Link, margins: usize, labels: Option
         let labels = labels.unwrap_or_else(|| TensorValues::Int64((0..classes as i64).collect()));
         graph.classes_by(coefficients, &vec![0.0; classes], &labels, function)
     };
+
     let diagonal = |value: f64| -> Vec<f64> {
         (0..margins * margins).map(|at| if at / margins == at % margins { value } else { 0.0 }).collect()
     };

@@ -76,10 +76,12 @@ pub fn embed(file: Vec<u8>, folder: &Path) -> Result<Vec<u8>, String> {
     if edits.is_empty() {
         return Ok(file);
     }
+
     disk::check_size(length as u64).map_err(|what| format!("with its external data {what}"))?;
     edits.sort_by_key(|edit| edit.range.start);
     let mut edited = Vec::with_capacity(length as usize);
     let mut copied = 0;
+
     for Edit { range, bytes, external } in edits {
         edited.extend_from_slice(&file[copied..range.start]);
         edited.extend(bytes);
@@ -91,6 +93,7 @@ pub fn embed(file: Vec<u8>, folder: &Path) -> Result<Vec<u8>, String> {
             .and_then(|(data, _)| data.read_exact_at(&mut edited[start..], offset).map_err(|error| error.to_string()));
         read.map_err(|why| format!("cannot read its external data in {}: {why}", quoted(&name)))?;
     }
+
     edited.extend_from_slice(&file[copied..]);
     Ok(edited)
 }
@@ -107,6 +110,7 @@ impl Editor<'_> {
         if message == OnnxMessageType::Tensor {
             return self.tensor(rest);
         }
+
         let mut growth = 0;
         while let Some(field) = wire::next_field(self.file, &mut rest)? {
             let (Some(child), Some(content)) = (message.child(field.number), field.content) else { continue };
@@ -126,6 +130,7 @@ impl Editor<'_> {
         if TensorLocation::decode(encoded).map_err(damaged)?.data_location != EXTERNAL {
             return Ok(0);
         }
+
         let tensor = ExternalTensor::decode(encoded).map_err(damaged)?;
         let external = self.locate(&tensor)?;
         let mut bytes = Vec::new();
@@ -137,6 +142,7 @@ impl Editor<'_> {
             }
             start = rest.start;
         }
+
         // The key and length of `raw_data`; the values follow.
         encode_varint(RAW_DATA << 3 | 2, &mut bytes);
         encode_varint(external.length, &mut bytes);
@@ -161,18 +167,21 @@ impl Editor<'_> {
             };
             entry(key).map(parse).transpose()
         };
+
         let (_, file_length) = disk::open_in(self.folder, &file).map_err(wrong)?;
         let length = raw_length(tensor.data_type, &tensor.dims)
             .ok_or_else(|| wrong("its shape or element type is invalid".into()))?;
         if let Some(declared) = number("length")?.filter(|declared| *declared != length) {
             return Err(wrong(format!("its length is {declared} bytes, but its shape needs {length} bytes")));
         }
+
         let offset = number("offset")?.unwrap_or(0);
         if offset.checked_add(length).is_none_or(|end| end > file_length) {
             return Err(wrong(format!(
                 "{length} bytes from offset {offset} are needed, but that file has {file_length} bytes"
             )));
         }
+
         disk::check_size(length).map_err(|what| format!("with its external data {what}"))?;
         Ok(ExternalRange { file, offset, length })
     }

@@ -49,6 +49,7 @@ impl Forest {
         // The id in the flat form of each saved node that was reached.
         let mut ids = vec![None; count];
         let mut open = VecDeque::from([0]);
+
         // The last test of each chain. Its `no`, like every `yes`, holds a saved node's number until all nodes have ids.
         let mut chain_ends = Vec::new();
         while let Some(at) = open.pop_front() {
@@ -56,6 +57,7 @@ impl Forest {
             if ids.get_mut(at).ok_or_else(|| format!("node {at} does not exist"))?.replace(id).is_some() {
                 return Err(format!("node {at} is reached twice from the tree's root"));
             }
+
             match saved(at).map_err(|why| format!("node {at}: {why}"))? {
                 SavedNode::Leaf { first_output, weights } => self.add_leaf(id, first_output, &weights)?,
                 SavedNode::Split { feature, mut cuts, children, missing } => {
@@ -65,12 +67,14 @@ impl Forest {
                             self.features
                         ));
                     }
+
                     if cuts.iter().any(|cut| cut.is_nan()) {
                         return Err(format!("the threshold of node {at} is NaN"));
                     }
                     if cuts.is_empty() {
                         cuts.push(f64::INFINITY);
                     }
+
                     for (step, threshold) in cuts.iter().copied().enumerate() {
                         let id = id + step as u32;
                         let side = step % 2;
@@ -85,14 +89,17 @@ impl Forest {
                             missing_is_yes: side == missing,
                         });
                     }
+
                     chain_ends.push(self.nodes.len() - 1);
                     open.extend(children);
                 }
             }
+
             if self.nodes.len().max(self.weights.len()) > NODES_MAX {
                 return Err(format!("the model has more than {NODES_MAX} nodes or leaf values"));
             }
         }
+
         let resolve = |child: &mut u32| *child = ids[*child as usize].expect("every child was visited");
         self.nodes[first..].iter_mut().filter(|node| node.is_branch).for_each(|test| resolve(&mut test.yes));
         chain_ends.into_iter().for_each(|test| resolve(&mut self.nodes[test].no));
@@ -108,12 +115,14 @@ impl Forest {
                 self.outputs
             ));
         }
+
         for (target, weight) in (first_output as u32..).zip(weights) {
             if !(*weight as f32).is_finite() {
                 return Err(format!("a leaf has the value {weight:e}, which is not a finite 32-bit float"));
             }
             self.weights.push(LeafWeight { tree: self.trees, node: id, target, weight: *weight as f32 });
         }
+
         self.nodes.push(EnsembleNode { tree: self.trees, id, ..EnsembleNode::default() });
         Ok(())
     }

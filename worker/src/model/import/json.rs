@@ -26,6 +26,7 @@ impl<'a> Parser<'a> {
             };
             return self.items(b'}', field).map(DocumentValue::Object);
         }
+
         if self.skip(b'[') {
             let end = self.position(|byte| matches!(byte, b']' | b'[' | b'{' | b'"'));
             if let (numbers, [b']', rest @ ..]) = self.rest.split_at(end) {
@@ -34,9 +35,11 @@ impl<'a> Parser<'a> {
             }
             return self.items(b']', |parser| parser.value(depth + 1)).map(DocumentValue::List);
         }
+
         if self.rest.starts_with(b"\"") {
             return self.text().map(DocumentValue::Text);
         }
+
         let (word, rest) = self.rest.split_at(self.position(|byte| matches!(byte, b',' | b']' | b'}')));
         let value = match word.trim_ascii() {
             b"null" => DocumentValue::Null,

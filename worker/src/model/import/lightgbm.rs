@@ -80,6 +80,7 @@ fn link(objective: &str) -> Result<Link, String> {
     let name = words.next().unwrap_or_default();
     let mut slope = None;
     let mut is_root = false;
+
     for word in words {
         match word.split_once(':') {
             Some(("sigmoid", number)) => slope = number.parse::<f32>().ok().filter(|it| it.is_finite() && *it > 0.0),
@@ -88,6 +89,7 @@ fn link(objective: &str) -> Result<Link, String> {
             _ => return Err(unsupported()),
         }
     }
+
     Ok(match (name, slope.map(f64::from), is_root) {
         ("binary", Some(slope), false) => Link::Binary { slope },
         ("multiclassova", Some(slope), false) => Link::OneVersusRest { slope },

@@ -14,6 +14,7 @@ pub fn model_file(folder: &Path) -> Result<String, String> {
     if folder.join(DESCRIPTION_FILE).symlink_metadata().is_err() {
         return Err(unsupported::folder(folder));
     }
+
     let description = disk::read_in(folder, DESCRIPTION_FILE)?;
     let description =
         str::from_utf8(&description).map_err(|_| format!("its file `{DESCRIPTION_FILE}` is not UTF-8"))?;
@@ -24,6 +25,7 @@ pub fn model_file(folder: &Path) -> Result<String, String> {
         let data = data.ok_or_else(|| format!("its flavor `{flavor}` in `{DESCRIPTION_FILE}` has no `data`"))?.1;
         return Ok(data.trim_matches(['\'', '"']).into());
     }
+
     // Nearly every model also has the generic flavor `python_function`.
     let flavor = flavors().map(|(flavor, _)| flavor).min_by_key(|flavor| *flavor == "python_function");
     let flavor = flavor.ok_or_else(|| format!("its file `{DESCRIPTION_FILE}` lists no flavors"))?;

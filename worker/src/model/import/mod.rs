@@ -58,6 +58,7 @@ impl ImportedModel {
             }
             None => ImportedModel::read(Path::new(&model.path))?,
         };
+
         if found.digest != model.digest {
             return Err(Error::invalid(format!(
                 "model `{}`: file `{}` has changed since the job was planned ({} then, {} now); submit the job again",
@@ -107,13 +108,16 @@ fn convert(file: Vec<u8>, folder: &Path) -> std::result::Result<ImportedModel, S
     if cfg!(feature = "vision") && stored_steps::is_tflite(&file) {
         return Ok(ImportedModel::of_onnx(file));
     }
+
     let Err(not_onnx) = wire::check(&file) else {
         return external::embed(file, folder).map(ImportedModel::of_onnx);
     };
+
     let mut booster = booster(&file, &not_onnx)?;
     let digest = format!("{CONVERTED}{}", digest(&file));
     let notices = std::mem::take(&mut booster.notices);
     drop(file);
+
     let onnx = booster.into_onnx();
     disk::check_size(onnx.len() as u64).map_err(|what| format!("after conversion to ONNX, {what}"))?;
     Ok(ImportedModel { onnx, digest, notices })
@@ -132,6 +136,7 @@ fn booster(file: &[u8], not_onnx: &str) -> std::result::Result<Booster, String> 
         }
         _ => return Err(unsupported::file(file, not_onnx)),
     };
+
     match document.get("learner").filter(|learner| learner.get("learner_train_param").is_none()) {
         Some(learner) => xgboost::parse(learner, &document).map_err(|why| format!("is an XGBoost model, but {why}")),
         None => Err(unsupported::document(&document)),

@@ -15,6 +15,7 @@ fn number_type(marker: u8) -> Option<(usize, fn(&[u8]) -> f64)> {
     fn array<const N: usize>(bytes: &[u8]) -> [u8; N] {
         bytes.try_into().expect("the caller passes as many bytes as the type is wide")
     }
+
     Some(match marker {
         b'i' => (1, |bytes| i8::from_be_bytes(array(bytes)).into()),
         b'U' => (1, |bytes| bytes[0].into()),

@@ -37,6 +37,7 @@ pub fn file(file: &[u8], not_onnx: &str) -> String {
     let tail = &file[file.len().saturating_sub(SEARCHED_BYTES)..];
     let has = |name: &str| find(head, name).or_else(|| find(tail, name)).is_some();
     let starts = |magics: &[&[u8]]| magics.iter().any(|magic| file.starts_with(magic));
+
     let (what, remedy) = match file {
         [] => return format!("is empty; {ACCEPTED}"),
         [0x80, 2..=5, ..] => pickle(head),

@@ -114,6 +114,7 @@ fn intercepts(text: &str, outputs: usize, objective: &str, link: Link, version: 
         };
         margin.is_finite().then_some(f64::from(margin))
     };
+
     match limited(text.trim_matches(['[', ']']).split(',').map(margin)) {
         Some(margins) if margins.len() == outputs => Ok(margins),
         Some(margins) if margins.len() == 1 => Ok(vec![margins[0]; outputs]),
@@ -152,6 +153,7 @@ fn used_trees<'a, 'b>(
     if parameters.count("num_trees")? != Some(trees.len()) {
         return Err(format!("`num_trees` does not match the number of trees in the file, {}", trees.len()));
     }
+
     let Some(rounds) = attributes.count("best_iteration")?.map(|best| best + 1) else { return Ok(trees) };
     let best = if model.get("iteration_indptr").is_some() {
         model.numbers("iteration_indptr")?.get(rounds).copied().and_then(index)
@@ -162,6 +164,7 @@ fn used_trees<'a, 'b>(
         let parallel = parameters.count("num_parallel_tree")?.or(of_limit).or(of_estimator).unwrap_or(1);
         rounds.checked_mul(parallel).and_then(|trees| trees.checked_mul(outputs))
     };
+
     let all = trees.len();
     match (best.filter(|best| *best <= all), estimator) {
         (None, Some(_)) => Err(format!("its `best_iteration`, {}, is not one of its boosting rounds", rounds - 1)),
@@ -188,6 +191,7 @@ fn add_categories(model: &DocumentValue, features: &mut [InputColumn], version: 
     if !columns.is_empty() && columns.len() != features.len() {
         return Err(format!("`cats` describes {} of {} features", columns.len(), features.len()));
     }
+
     let mut total = 0;
     for (feature, column) in features.iter_mut().zip(columns) {
         let values = column.numbers("values")?;

@@ -145,6 +145,7 @@ pub fn binary(operands: &Operands) -> OperatorResult<Tensor> {
         let pairs = broadcast(&first.shape, &shape)?.into_iter().zip(broadcast(&inputs[1].shape, &shape)?);
         return Ok(Tensor::new(shape, TensorValues::Boolean(pairs.map(|(a, b)| left[a] == right[b]).collect())));
     }
+
     let function = binary_function(op_type).ok_or("is not supported")?;
     let mut result = None;
     for input in &inputs[1..] {
@@ -152,6 +153,7 @@ pub fn binary(operands: &Operands) -> OperatorResult<Tensor> {
         operands.budget.spend(result.as_ref().map_or(0, |result: &Tensor| result.values.len()))?;
         result = Some(combine(result.as_ref().unwrap_or(first), input, function)?);
     }
+
     let result = result.unwrap_or_else(|| first.clone());
     if op_type == "Mean" { combine(&result, &scalar(inputs.len() as f32), (|a, b| a / b, false)) } else { Ok(result) }
 }

@@ -38,6 +38,7 @@ pub fn imputer(node: &OnnxNode) -> OperatorResult<Operator> {
                 with.iter().map(|it| f64::from(*it)).collect(),
             ),
         };
+
     Ok(Box::new(move |operands| {
         let input = operands.get(0)?;
         check_columns(with.len(), input)?;
@@ -120,6 +121,7 @@ fn table(
         (None, kind) if kind.is_float() => TensorValues::Float32(vec![node.float("default_float").unwrap_or(-0.0)]),
         (None, _) => TensorValues::Int64(vec![node.int("default_int64").unwrap_or(-1)]),
     };
+
     if keys.len() != values.len() || default.len() != 1 || values.append(&default).is_none() {
         return Err(format!(
             "has {} keys, but its values or its default do not match the keys in number or type",
@@ -145,6 +147,7 @@ pub fn label_encoder(node: &OnnxNode) -> OperatorResult<Operator> {
         0 => vec![table(node, &list(node, "keys")?, list(node, "values")?)?],
         count => both_ways(classes, (0..count).collect())?,
     };
+
     Ok(Box::new(move |operands| {
         let input = operands.get(0)?;
         let (keys, values) = tables.iter().find(|(keys, _)| keys.accepts(&input.values)).unwrap_or(&tables[0]);
@@ -164,6 +167,7 @@ pub fn one_hot_encoder(node: &OnnxNode) -> OperatorResult<Operator> {
         };
         let shape = [&input.shape[..], &[categories.count]].concat();
         let mut encoded = vec![0.0; value_count(&shape)?];
+
         for (at, category) in found?.into_iter().enumerate() {
             if category < categories.count {
                 encoded[at * categories.count + category] = 1.0;

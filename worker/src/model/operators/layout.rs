@@ -121,6 +121,7 @@ pub fn slice(operands: &Operands) -> OperatorResult<Tensor> {
     let mut shape = input.shape.clone();
     let mut strides = strides(&input.shape);
     let mut first = 0;
+
     for (at, (start, end)) in starts.into_iter().zip(ends).enumerate() {
         let axis = position(axes.get(at).copied().unwrap_or(at as i64), shape.len())?;
         let length = shape[axis] as i64;
@@ -136,6 +137,7 @@ pub fn slice(operands: &Operands) -> OperatorResult<Tensor> {
         first += start as isize * strides[axis];
         strides[axis] *= if shape[axis] > 1 { step as isize } else { 0 };
     }
+
     let positions = view(&shape, &strides, first as usize)?;
     Tensor::picked(shape, &input.values, &positions)
 }
@@ -148,6 +150,7 @@ pub fn split(operands: &Operands) -> OperatorResult<Vec<Tensor>> {
     let strides = strides(&input.shape);
     let whole = input.shape[axis];
     let mut from = 0;
+
     let part = |at: usize| {
         let mut shape = input.shape.clone();
         shape[axis] = lengths.get(at).map_or(whole.div_ceil(parts).min(whole - from), |length| *length as usize);
@@ -174,11 +177,13 @@ pub fn concat(inputs: &[&Tensor], axis: usize) -> OperatorResult<Tensor> {
             return Err(format!("cannot concatenate tensors of the shapes {:?} and {:?}", first.shape, input.shape));
         }
     }
+
     shape[axis] = inputs.iter().map(|input| input.shape[axis]).sum();
     let mut positions = vec![0; value_count(&shape)?];
     let (before, length, after) = around(&shape, axis);
     let mut all = TensorValues::zeros(inputs.iter().fold(first.kind(), |kind, input| kind.wider(input.kind())), 0);
     let mut column = 0;
+
     for input in inputs {
         let width = input.shape[axis] * after;
         let start = all.len();
@@ -228,6 +233,7 @@ pub fn gather_elements(operands: &Operands) -> OperatorResult<Tensor> {
             indexes.shape, input.shape
         ));
     }
+
     let mut strides = strides(&input.shape);
     let stride = std::mem::take(&mut strides[axis]) as usize;
     let mut positions = view(&indexes.shape, &strides, 0)?;

@@ -17,6 +17,7 @@ pub fn model(node: &OnnxNode) -> OperatorResult<Operator> {
         let outputs = labels.as_ref().map_or(node.int("targets").unwrap_or(1) as usize, TensorValues::len);
         intercepts.resize(outputs.min(coefficients.len()), 0.0);
     }
+
     let outputs = intercepts.len();
     // A binary classifier may compute only the score of its second class.
     let width = labels.as_ref().map_or(outputs, TensorValues::len);
@@ -26,6 +27,7 @@ pub fn model(node: &OnnxNode) -> OperatorResult<Operator> {
     {
         return Err("has coefficients, intercepts and labels that do not fit together".into());
     }
+
     let columns = coefficients.len() / outputs;
     let transform = ScoreTransform::parse(node)?;
     Ok(Box::new(move |operands| {
@@ -33,6 +35,7 @@ pub fn model(node: &OnnxNode) -> OperatorResult<Operator> {
         let rows = check_features(input, columns)?;
         let mut scores = Vec::with_capacity(value_count(&[rows, width])?);
         let mut winners = Vec::with_capacity(rows);
+
         for row in input.floats()?.chunks_exact(columns) {
             let score = |(weights, intercept): (&[f32], &f32)| dot(weights, row) + intercept;
             let from = scores.len();
@@ -45,6 +48,7 @@ pub fn model(node: &OnnxNode) -> OperatorResult<Operator> {
                 scores.extend(transform.of_both(score, true));
             }
         }
+
         let labels = labels.iter().map(|labels| Tensor::picked(vec![rows], labels, &winners));
         labels.chain([Ok(Tensor::new(vec![rows, width], TensorValues::Float32(scores)))]).collect()
     }))
@@ -83,6 +87,7 @@ fn product(left: &Tensor, right: &Tensor, budget: &RunBudget) -> OperatorResult<
     let columns = columns.unwrap_or(1);
     let mut values = vec![0.0; value_count(&shape)?];
     budget.spend(values.len().saturating_mul(inner) / MULTIPLICATIONS_PER_VALUE)?;
+
     let left_values = left.numbers()?;
     let right_values = right.numbers()?;
     let left_matrices = broadcast(left_stack, &stack)?;

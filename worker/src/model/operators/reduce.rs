@@ -22,11 +22,13 @@ impl AxisGroups {
         if length == 0 {
             return Err(format!("cannot compute a result along an axis of length 0 in the shape {:?}", input.shape));
         }
+
         order.extend(inner);
         let values = input.numbers()?;
         if order.is_sorted() {
             return Ok(AxisGroups { values: values.into_owned(), length, positions: Vec::new() });
         }
+
         let (_, positions) = permuted(&input.shape, &order)?;
         Ok(AxisGroups { values: positions.iter().map(|at| values[*at]).collect(), length, positions })
     }
@@ -202,6 +204,7 @@ pub fn top_k(operands: &Operands) -> OperatorResult<Vec<Tensor>> {
         .ok()
         .filter(|k| *k <= shape[axis])
         .ok_or("has a `k` (the number of top values) that is out of range")?;
+
     let sign = if operands.node.int("largest") == Some(0) { 1.0 } else { -1.0 };
     let groups = AxisGroups::new(input, &[axis])?;
     let mut values = Vec::new();
@@ -213,6 +216,7 @@ pub fn top_k(operands: &Operands) -> OperatorResult<Vec<Tensor>> {
         values.extend(order.iter().map(|at| group[*at]));
         indexes.extend(order.iter().map(|at| *at as f64));
     }
+
     let first = view(&shape, &strides(&input.shape), 0)?;
     let tensor = |kind, sorted| {
         let sorted = groups.restore(sorted);

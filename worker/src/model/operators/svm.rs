@@ -31,10 +31,12 @@ impl SupportVectors {
                 return Err(format!("has the kernel `{other}`; LINEAR, POLY, RBF or SIGMOID would be accepted"));
             }
         };
+
         let values = node.floats("support_vectors").to_vec();
         if values.is_empty() || !values.len().is_multiple_of(count) {
             return Err(MISFIT.into());
         }
+
         let parameters = node.floats("kernel_params").first_chunk().copied().unwrap_or_default();
         Ok(SupportVectors { features: values.len() / count, values, kernel, parameters })
     }
@@ -69,6 +71,7 @@ pub fn regressor(node: &OnnxNode) -> OperatorResult<Operator> {
         count if count == coefficients.len() as i64 => SupportVectors::parse(node, coefficients.len())?,
         _ => return Err(MISFIT.into()),
     };
+
     let offset = *node.floats("rho").first().ok_or(MISFIT)?;
     let is_one_class = node.flag("one_class");
     let transform = ScoreTransform::parse(node)?;
@@ -92,6 +95,7 @@ pub fn classifier(node: &OnnxNode) -> OperatorResult<Operator> {
     let transform = ScoreTransform::parse(node)?;
     let [coefficients, offsets, slopes, shifts] =
         ["coefficients", "rho", "prob_a", "prob_b"].map(|name| node.floats(name).to_vec());
+
     // The support vectors of class `i` are `starts[i]..starts[i + 1]`.
     let mut starts = vec![0];
     let mut count = 0usize;
@@ -99,11 +103,13 @@ pub fn classifier(node: &OnnxNode) -> OperatorResult<Operator> {
         count = count.saturating_add(usize::try_from(*vectors).unwrap_or(usize::MAX));
         starts.push(count);
     }
+
     let classes = labels.len();
     let pairs = value_count(&[classes, classes - 1])? / 2;
     if count == 0 {
         return Err("has no support vectors; export a linear model as LinearClassifier".into());
     }
+
     let vectors = SupportVectors::parse(node, count)?;
     if starts.len() != classes + 1
         || coefficients.len() / count != classes - 1
@@ -113,6 +119,7 @@ pub fn classifier(node: &OnnxNode) -> OperatorResult<Operator> {
     {
         return Err(MISFIT.into());
     }
+
     let width = if slopes.is_empty() { pairs.max(2) } else { classes };
     Ok(Box::new(move |operands| {
         let input = operands.get(0)?;
@@ -130,6 +137,7 @@ pub fn classifier(node: &OnnxNode) -> OperatorResult<Operator> {
                 votes[if decision > 0.0 { first } else { second }] += 1.0;
                 decisions.push(decision as f32);
             }
+
             winners.push(highest(&votes));
             if !slopes.is_empty() {
                 let calibrations = decisions.iter().zip(slopes.iter().zip(&shifts));
@@ -138,9 +146,11 @@ pub fn classifier(node: &OnnxNode) -> OperatorResult<Operator> {
             } else if let [decision] = decisions[..] {
                 return scores.extend(transform.of_both(decision, transform != ScoreTransform::None));
             }
+
             transform.apply(&mut decisions);
             scores.extend(decisions);
         })?;
+
         Ok(vec![
             Tensor::picked(vec![rows], &labels, &winners)?,
             Tensor::new(vec![rows, width], TensorValues::Float32(scores)),
@@ -163,12 +173,14 @@ fn couple(classes: usize, wins: impl Iterator<Item = f32>) -> Vec<f32> {
         q[first * classes + second] = -win * (1.0 - win);
         q[second * classes + first] = -win * (1.0 - win);
     }
+
     let gradient = |p: &[f32]| {
         let qp: Vec<f32> = q.chunks_exact(classes).map(|row| dot(row, p)).collect();
         let objective = dot(p, &qp);
         qp.into_iter().map(|value| value - objective).collect::<Vec<f32>>()
     };
     let mut p = vec![1.0 / classes as f32; classes];
+
     for _ in 0..100 {
         if gradient(&p).iter().all(|error| error.abs() < 0.005 / classes as f32) {
             break;

@@ -60,6 +60,7 @@ impl OpenAxes {
                 format!("{error}; if the graph needs certain lengths for its open axes, set 'onnx.shape'")
             })
         })?;
+
         runner.open = Some(Box::new(OpenAxes { graph, model: model.clone(), axes, compiled: Mutex::default() }));
         Ok(runner)
     }
@@ -73,11 +74,13 @@ impl OpenAxes {
             }
             other => other.unwrap_or_default().to_vec(),
         };
+
         let wrong =
             |what: String| Error::invalid(format!("model `{}`: {} {what}", self.model.name, arrays::shown(found)));
         if !arrays::fits(&self.axes, &shape) || shape.contains(&0) {
             return Err(wrong(format!("does not fit the model input {}", self.graph.inputs[0].shown())));
         }
+
         let mut compiled = lock(&self.compiled);
         let runner = match compiled.iter().position(|(known, _)| *known == shape) {
             Some(at) => compiled.remove(at).1,
@@ -85,9 +88,11 @@ impl OpenAxes {
                 .map(Arc::new)
                 .map_err(|error| wrong(format!("cannot be scored: {error}"))),
         };
+
         if compiled.len() == SHAPES_MAX {
             drop(compiled.remove(0));
         }
+
         compiled.push((shape, runner.clone()));
         runner
     }
@@ -102,11 +107,13 @@ impl OpenAxes {
         for row in (0..column.len()).filter(|row| valid.as_ref().is_none_or(|valid| valid.is_valid(*row))) {
             by_shape.entry(arrays::shape(column, row, &mut shape).then(|| shape.clone())).or_default().push(row as u32);
         }
+
         let skipped = valid.map_or(0, |valid| valid.null_count());
         let mut all = ModelPredictions { columns: Vec::new(), skipped, failed: 0, error: None };
         // Each row's position in `parts`, whose first has one row of NULLs.
         let mut parts = vec![owner.nulls(1)];
         let mut positions = vec![(0, 0); column.len()];
+
         for (shape, rows) in by_shape {
             let taken = ef_columns::select::take(column, &UInt32Array::from(rows.clone())).internal(failed)?;
             match self.compiled(shape.as_deref()).and_then(|runner| runner.predict_or_null(&[taken], rows.len())) {
@@ -118,6 +125,7 @@ impl OpenAxes {
                 Err(error) => (all.failed, all.error) = (all.failed + rows.len(), all.error.or(Some(error))),
             }
         }
+
         let column = |at: usize| interleave(&Vec::from_iter(parts.iter().map(|part| part[at].as_ref())), &positions);
         let columns = (0..parts[0].len()).map(column).collect::<std::result::Result<_, _>>().internal(failed)?;
         Ok(ModelPredictions { columns, ..all })

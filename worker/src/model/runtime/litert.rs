@@ -169,6 +169,7 @@ impl LiteRtSession {
                 ));
             }
         };
+
         let api = API.as_ref().map_err(String::clone)?;
         let compiled = std::ptr::null_mut();
         let mut session = LiteRtSession {
@@ -179,10 +180,12 @@ impl LiteRtSession {
             buffers: Default::default(),
             file,
         };
+
         let quiet =
             EnvironmentOption { tag: LOG_LEVEL_OPTION, value: AnyValue { kind: INTEGER_VALUE, integer: SILENT } };
         let bytes = session.file.as_ptr();
         let length = session.file.len();
+
         // SAFETY: all handles come from the library and live as long as the session, and so does the file.
         unsafe {
             let environment = session.own(|out| (api.create_environment)(1, &quiet, out), api.destroy_environment)?;
@@ -217,6 +220,7 @@ impl LiteRtSession {
             (api.input_count, api.input_name, api.input_tensor, api.input_requirements),
             (api.output_count, api.output_name, api.output_tensor, api.output_requirements),
         ];
+
         for (side, (count, name, tensor, requirements)) in sides.into_iter().enumerate() {
             // SAFETY: the handles are those of this session's model, and the indexes are below its counts.
             unsafe {
@@ -226,6 +230,7 @@ impl LiteRtSession {
                 if side == 1 {
                     check((api.output_layouts)(compiled, 0, count, layouts.as_mut_ptr(), true))?;
                 }
+
                 for at in 0..count {
                     let name = CStr::from_ptr(result(|out| name(signature, at, out))?).to_string_lossy().into_owned();
                     let tensor = result(|out| tensor(signature, at, out))?;
@@ -234,6 +239,7 @@ impl LiteRtSession {
                         (ty.rank, ty.dimensions) =
                             (layout[0] & 0x7f, std::array::from_fn(|axis| layout[1 + axis] as i32));
                     }
+
                     ty.dimensions = ty.dimensions.map(|length| length.max(1));
                     let quantization = match result(|out| (api.quantization_kind)(tensor, out))? {
                         PER_TENSOR_QUANTIZATION => Some(result(|out| (api.quantization)(tensor, out))?),
@@ -246,6 +252,7 @@ impl LiteRtSession {
                         ty.dimensions.iter().take(ty.rank as usize & 0x7f).map(|length| *length as usize).collect();
                     let quantization = quantization.map(|it: Quantization| (it.scale, it.zero_point as f32));
                     self.tensors[side].push(LiteRtTensor { name, kind, shape, quantization });
+
                     let needs = result(|out| requirements(compiled, 0, at, out))?;
                     let buffer =
                         self.own(|out| (api.create_buffer)(environment, &ty, needs, out), api.destroy_buffer)?;
@@ -276,6 +283,7 @@ impl LiteRtSession {
             }
             self.locked(*buffer, WRITE, |bytes| write(&input.values, declared.kind, bytes))??;
         }
+
         // SAFETY: there is one buffer of the right type for each input and output.
         check(unsafe { (self.api.run)(self.compiled, 0, ins.len(), ins.as_ptr(), outs.len(), outs.as_ptr()) })?;
         let output = |(declared, buffer): (&LiteRtTensor, &Handle)| {
@@ -299,6 +307,7 @@ fn write(values: &TensorValues, kind: TensorElementType, bytes: &mut [u8]) -> Re
     fn fill<T, const N: usize>(bytes: &mut [u8], values: impl IntoIterator<Item = T>, encode: impl Fn(T) -> [u8; N]) {
         bytes.as_chunks_mut().0.iter_mut().zip(values).for_each(|(to, value)| *to = encode(value));
     }
+
     match (values, kind) {
         (TensorValues::Float32(values), _) => fill(bytes, values.iter().copied(), f32::to_ne_bytes),
         (TensorValues::Int32(values), TensorElementType::Other(UINT8)) => {
@@ -322,6 +331,7 @@ fn read(bytes: &[u8], declared: &LiteRtTensor) -> TensorValues {
         TensorElementType::Other(INT8) => bytes.iter().map(|byte| i32::from(byte.cast_signed())).collect(),
         _ => words().map(i32::from_ne_bytes).collect(),
     };
+
     match declared.quantization {
         Some((scale, zero)) => {
             TensorValues::Float32(integers.iter().map(|value| (*value as f32 - zero) * scale).collect())

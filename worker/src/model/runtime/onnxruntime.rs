@@ -77,6 +77,7 @@ fn open(file: &[u8], device: &str) -> Result<Session, String> {
             format!("needs 'device' = '{device}', which this worker's ONNX Runtime cannot use: {}", cause.trim())
         })?;
     }
+
     options
         .commit_from_memory(file)
         .map_err(|error| format!("is refused by ONNX Runtime: {}", error.to_string().trim()))
@@ -124,6 +125,7 @@ fn to_ort(Tensor { shape, values }: Tensor, declared: TensorElementType) -> Resu
             OrtTensor::from_array((shape, $values)).map(OrtTensor::into_dyn)
         };
     }
+
     let value = match values {
         TensorValues::Int32(values) if declared == TensorElementType::Other(UINT8) => value!(narrowed::<u8>(&values)?),
         TensorValues::Int32(values) if declared == TensorElementType::Other(INT8) => value!(narrowed::<i8>(&values)?),
@@ -147,6 +149,7 @@ fn from_ort(value: &DynValue) -> Result<Tensor, String> {
             })
         };
     }
+
     let tensor = match value.dtype().tensor_type().filter(|_| value.dtype().is_tensor()) {
         Some(OrtType::Float32) => tensor!(f32, Float32),
         Some(OrtType::Float16) => read_halves(value).map(|values| shaped(value.shape(), TensorValues::Float32(values))),

@@ -47,6 +47,7 @@ pub fn from_tract(tensor: &Tensor) -> TractResult<Plain> {
     fn values<T: Datum>(tensor: &Tensor) -> TractResult<Vec<T>> {
         Ok(tensor.try_as_plain_ram()?.as_slice::<T>()?.to_vec())
     }
+
     let ty = tensor.datum_type();
     let found = if ty == f32::datum_type() {
         TensorValues::Float32(values(tensor)?)

@@ -27,6 +27,7 @@ pub fn check(mut model: InferenceModel, weight_inputs: usize) -> Result<(), Shap
     let weights = model.inputs.len() - weight_inputs..model.inputs.len();
     let mut live_bytes = 0usize;
     let mut limit = LIVE_BYTES_MAX;
+
     // For each node: whether its outputs are known when the graph is compiled, and the bytes that are freed after it.
     let mut is_constant = vec![false; count];
     let mut freed_bytes = vec![0usize; count];
@@ -42,6 +43,7 @@ pub fn check(mut model: InferenceModel, weight_inputs: usize) -> Result<(), Shap
                 .saturating_add(facts().filter_map(values).fold(0, usize::saturating_add).saturating_mul(WEIGHT_BYTES));
             continue;
         }
+
         is_constant[id] = has_values || !node.inputs.is_empty() && node.inputs.iter().all(|it| is_constant[it.node]);
         for output in &node.outputs {
             let bytes = bytes(&output.fact).unwrap_or(0);
@@ -52,6 +54,7 @@ pub fn check(mut model: InferenceModel, weight_inputs: usize) -> Result<(), Shap
                 freed_bytes[last] = freed_bytes[last].saturating_add(bytes);
             }
         }
+
         if live_bytes > limit {
             return Err(ShapeFault::TooLarge(format_err!("{name}"), limit));
         }
@@ -70,6 +73,7 @@ fn infer(model: &mut InferenceModel, id: usize) -> TractResult<usize> {
     if !inputs.is_empty() && inputs.iter().all(|input| input.value.is_concrete()) && outputs.iter().all(is_small) {
         outputs = node.op.infer(inputs.iter().collect(), outputs.iter().collect(), tvec![])?.1;
     }
+
     // For lengths that cannot be broadcast, tract returns an expression instead of an error.
     let is_number = |dim: &TDim| matches!(dim, TDim::Val(_));
     let misfits = |dim: TDim| matches!(dim, TDim::Broadcast(lengths) if lengths.iter().all(is_number));

@@ -22,10 +22,12 @@ pub fn keep(model: &mut ModelProto, onnx: &mut tract_onnx::Onnx) -> Result<(), S
     let Some(graph) = &mut model.graph else { return Ok(()) };
     let origins = NanOrigins::new(graph);
     let last = correct_quantized_outputs(graph, &origins)?;
+
     for mut node in std::mem::take(&mut graph.node) {
         if node.name.is_empty() {
             node.name = node.output.first().cloned().unwrap_or_default();
         }
+
         let mut added = Vec::new();
         let first_input = node.input.first().cloned().unwrap_or_default();
         if matches!(node.op_type.as_str(), "ReduceMax" | "ReduceMin") {
@@ -33,10 +35,12 @@ pub fn keep(model: &mut ModelProto, onnx: &mut tract_onnx::Onnx) -> Result<(), S
             let name = format!("{}.nan", node.name);
             added.push(NodeProto { op_type: "ReduceL1".into(), output: vec![name.clone()], name, ..node.clone() });
         }
+
         let sources = match added.first() {
             Some(sum) => vec![(sum.name.clone(), 0, None)],
             None => sources(&node),
         };
+
         for (source, output, axes) in sources {
             let Some(output) = node.output.get_mut(output).filter(|name| !name.is_empty() && !source.is_empty()) else {
                 continue;
@@ -48,9 +52,11 @@ pub fn keep(model: &mut ModelProto, onnx: &mut tract_onnx::Onnx) -> Result<(), S
             let tensors = [source, raw.clone(), std::mem::replace(output, raw)];
             added.push(correction(format!("{}.nan{}", node.name, added.len()), tensors, axes, origin));
         }
+
         graph.node.push(node);
         graph.node.extend(added);
     }
+
     graph.node.extend(last);
     Ok(())
 }
@@ -84,6 +90,7 @@ fn correct_quantized_outputs(graph: &mut GraphProto, origins: &NanOrigins) -> Re
     let mut originals: HashMap<&String, &String> = HashMap::new();
     let mut sources = BTreeSet::new();
     let mut dependents = HashSet::new();
+
     for node in &graph.node {
         let ([input, ..], [output, ..]) = (&node.input[..], &node.output[..]) else { continue };
         let original = originals.get(input).copied().unwrap_or(input);
@@ -96,9 +103,11 @@ fn correct_quantized_outputs(graph: &mut GraphProto, origins: &NanOrigins) -> Re
             dependents.extend(node.output.iter().filter(|name| !name.is_empty()));
         }
     }
+
     if sources.len() * graph.output.len() > QUANTIZED_CORRECTIONS_MAX {
         return Err("has too many quantized inputs and outputs; export it with one input matrix".into());
     }
+
     let mut added = Vec::new();
     for output in graph.output.iter_mut().filter(|output| dependents.contains(&output.name)) {
         let label = output.name.clone();
@@ -118,6 +127,7 @@ pub fn for_ordinary_inputs(model: &TypedModel) -> TractResult<Option<TypedModel>
     if optional.is_empty() {
         return Ok(None);
     }
+
     let mut model = model.clone();
     for id in optional {
         let mut patch = TypedModelPatch::default();
@@ -177,6 +187,7 @@ fn nan_rows(source: &[f32], source_shape: &[usize], shape: &[usize], [from, to]:
         source.iter().enumerate().for_each(|(at, it)| has_nan[index_along(source_shape, from, at)] |= it.is_nan());
         return (0..count).map(|at| has_nan[index_along(shape, to, at)]).collect();
     }
+
     // There is one row, or the graph has merged the row axis with the next one, so that each row's values are adjacent.
     let leading = source_shape.first().copied().unwrap_or(1);
     let rows = (1..=rows).rfind(|it| to == 0 && rows.is_multiple_of(*it) && leading.is_multiple_of(*it)).unwrap_or(1);
@@ -197,13 +208,16 @@ impl EvalOp for KeepNan {
         if !source.datum_type().is_float() || !result.datum_type().is_float() {
             return Ok(tvec!(result));
         }
+
         let floats = source.cast_to::<f32>()?;
         let view = floats.try_as_plain_ram()?;
         let values = view.as_slice::<f32>()?;
+
         // Unlike `any`, this does not stop early, and so is vectorized.
         if !values.iter().fold(false, |found, value| found | value.is_nan()) {
             return Ok(tvec!(result));
         }
+
         let is_nan: Vec<bool> = match self.axes {
             Some(axes) => nan_rows(values, source.shape(), result.shape(), axes),
             None if result.len() == 1 => vec![true],
@@ -212,6 +226,7 @@ impl EvalOp for KeepNan {
                 spread.try_as_plain_ram()?.as_slice::<f32>()?.iter().map(|value| value.is_nan()).collect()
             }
         };
+
         let wide = result.cast_to::<f64>()?;
         let view = wide.try_as_plain_ram()?;
         let kept =

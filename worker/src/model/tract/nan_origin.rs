@@ -43,6 +43,7 @@ impl NanOrigins {
             origins.0.insert(constant.name.clone(), origin);
             divisors.extend(all(constant, f32::is_normal).then_some(&constant.name));
         }
+
         for node in &graph.node {
             let is_finite = match node.op_type.as_str() {
                 "Div" => node.input.get(1).is_some_and(|divisor| divisors.contains(divisor)),
@@ -55,6 +56,7 @@ impl NanOrigins {
                 _ => NanOrigin::Graph,
             };
             origins.0.extend(node.output.iter().map(|name| (name.clone(), origin)));
+
             let value = node.attribute.first().and_then(|it| it.t.as_ref()).filter(|_| node.op_type == "Constant");
             divisors.extend(node.output.first().filter(|_| value.is_some_and(|it| all(it, f32::is_normal))));
         }

@@ -13,6 +13,7 @@ pub fn check_outline(mut model: OnnxModel, needs_tract: bool, has_all_attributes
     if let Err(error) = register(graph, &mut tract_onnx::onnx()) {
         return if needs_tract { Err(error) } else { Ok(()) };
     }
+
     let constants: HashSet<String> = graph.initializer.iter().map(|constant| constant.name.clone()).collect();
     graph.input.retain(|input| !constants.contains(&input.name));
     let known = |input| {
@@ -21,9 +22,11 @@ pub fn check_outline(mut model: OnnxModel, needs_tract: bool, has_all_attributes
         Some((kind, dims.collect::<Option<Vec<usize>>>()?))
     };
     let inputs: Option<Vec<_>> = graph.input.iter().map(known).collect();
+
     // tract evaluates the constants of a subgraph without a limit.
     let has_subgraph = graph.node.iter().flat_map(|node| &node.attribute).any(|attribute| attribute.g.is_some());
     let Some(inputs) = inputs.filter(|_| has_all_attributes && !has_subgraph) else { return Ok(()) };
+
     // The constants whose values the outline lacks become inputs.
     let omitted = graph.initializer.extract_if(.., |constant| constant.declared_values() > 0 && !has_values(constant));
     graph.input.extend(omitted.map(as_input));

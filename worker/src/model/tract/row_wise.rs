@@ -52,12 +52,14 @@ impl RowWiseOp {
         for (length, dim) in row.iter_mut().zip(shape).skip(1) {
             *length = dim.to_usize()?;
         }
+
         let count = value_count(&row).map_err(RowWiseError)?;
         let sample = if input_type == String::datum_type() {
             tensor1(&vec![String::new(); count]).into_shape(&row)?
         } else {
             tensor1(&vec![0f32; count]).into_shape(&row)?
         };
+
         // The type `TDim`, which tract uses for 64-bit integers that it computes from shapes, has no zero.
         let sample =
             sample.cast_to_dt(if input_type == TDim::datum_type() { i64::datum_type() } else { input_type })?;

@@ -42,6 +42,7 @@ impl BranchFreeTrees {
             };
             Some(Step { feature, limit, next })
         };
+
         let steps: Vec<Step> = (0..).zip(nodes).map(step).collect::<Option<_>>()?;
         Some(BranchFreeTrees { steps, depths })
     }

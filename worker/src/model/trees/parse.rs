@@ -46,25 +46,30 @@ impl TreeEnsemble {
         } else {
             (EnsembleKind::Regressor, node.int("n_targets").unwrap_or(1))
         };
+
         if !(1..=1 << 16).contains(&scores) {
             return Err(format!("has {scores} classes or targets; 1 to 65536 would be accepted"));
         }
+
         let scores = scores as usize;
         let is_classifier = matches!(output, EnsembleKind::Classifier { .. });
         let base: Vec<f32> = numbers(node, "base_values")?.iter().map(|value| *value as f32).collect();
         if !(base.is_empty() || base.len() == scores || base.len() + scores == 3 && (is_classifier || scores == 2)) {
             return Err(format!("has {} base_values for {scores} scores", base.len()));
         }
+
         let mut trees = TreeBuilder::default();
         match node.op_type.as_str() {
             "TreeEnsemble" => trees.read_indexed(node)?,
             _ => trees.read_by_id(node, if is_classifier { "class" } else { "target" })?,
         }
+
         if scores == 1 {
             trees.weights.iter_mut().for_each(|(score, _)| *score = 0);
         } else if trees.weights.iter().any(|(score, _)| *score as usize >= scores) {
             return Err(format!("has a leaf whose class or target id is out of range: it must be below {scores}"));
         }
+
         let thresholds =
             ["nodes_values_as_tensor", "nodes_splits"].iter().find_map(|name| node.attribute(name)?.t.as_ref());
         let is_wide = thresholds.is_some_and(|it| TensorElementType::of(it.data_type) == TensorElementType::Float64);
@@ -73,6 +78,7 @@ impl TreeEnsemble {
         let TreeBuilder { nodes, roots, weights, .. } = trees;
         let aggregate = aggregate(node)?;
         let is_one_sum = scores == 1 && matches!(aggregate, Aggregate::Sum | Aggregate::Average);
+
         Ok(TreeEnsemble {
             features: nodes.iter().map(|node| node.feature as usize + 1).max().unwrap_or(1),
             flat: BranchFreeTrees::new(&nodes, depths),
@@ -163,10 +169,12 @@ impl TreeBuilder {
         {
             return Err(UNEQUAL_LENGTHS.into());
         }
+
         let index: HashMap<(i64, i64), u32> = (0..ids.len()).map(|at| ((trees[at], ids[at]), at as u32)).collect();
         if index.len() != ids.len() {
             return Err("has a tree with two nodes of the same id".into());
         }
+
         // For each node, the positions of its weights.
         let mut leaves = vec![Vec::new(); ids.len()];
         for at in 0..weights.len() {
@@ -174,6 +182,7 @@ impl TreeBuilder {
                 leaves[*leaf as usize].push(at);
             }
         }
+
         for (at, tree) in trees.iter().copied().enumerate() {
             let child = |id| index.get(&(tree, id)).copied().ok_or_else(|| format!("has no node {id} in tree {tree}"));
             match MODES.iter().find(|(name, _)| *name == modes[at]) {
@@ -206,11 +215,13 @@ impl TreeBuilder {
         if lengths != [features.len(); 6] || targets.len() != weights.len() || node.ints("tree_roots").is_empty() {
             return Err(UNEQUAL_LENGTHS.into());
         }
+
         targets.iter().zip(weights).for_each(|(target, weight)| self.leaf([(*target, weight)].into_iter()));
         // For each branch, its comparison, its thresholds and the position of its first node.
         let mut sets = members.split(|value| value.is_nan());
         let mut branches = Vec::new();
         let mut next = targets.len();
+
         for (mode, threshold) in modes.iter().zip(thresholds.chunks(1)) {
             let (mode, values) = match MODES.get(*mode as usize) {
                 Some((_, mode)) => (*mode, threshold),
@@ -223,6 +234,7 @@ impl TreeBuilder {
             branches.push((mode, values, next as u32));
             next += values.len();
         }
+
         let position = |id: i64, is_leaf: i64| {
             let found = match usize::try_from(id) {
                 Ok(leaf) if is_leaf != 0 => (leaf < targets.len()).then_some(leaf as u32),
@@ -230,6 +242,7 @@ impl TreeBuilder {
             };
             found.ok_or_else(|| format!("has no node or leaf {id}"))
         };
+
         for (at, (mode, values, _)) in branches.iter().enumerate() {
             let yes = position(yes[at], is_yes_leaf[at])?;
             let no = position(no[at], is_no_leaf[at])?;
@@ -238,6 +251,7 @@ impl TreeBuilder {
                 self.branch((features, missing, at), (*mode, *value), [yes, no])?;
             }
         }
+
         self.roots = node.ints("tree_roots").iter().map(|root| position(*root, 0)).collect::<Result<_, _>>()?;
         Ok(())
     }

@@ -10,6 +10,7 @@ pub fn with_encoded_inputs(file: Vec<u8>, inputs: &Schema, encodings: &[InputEnc
     if encodings.is_empty() {
         return Ok(file);
     }
+
     let learned = onnx::OnnxModel::decode(&file[..]).internal(|| "a learned graph".into())?.graph.unwrap_or_default();
     let matrix = learned.input[0].name.clone();
     let results = learned.node.iter().flat_map(|node| &node.output);
@@ -17,6 +18,7 @@ pub fn with_encoded_inputs(file: Vec<u8>, inputs: &Schema, encodings: &[InputEnc
         results.chain(learned.initializer.iter().map(|constant| &constant.name)).chain([&matrix]).cloned().collect();
     let graph = onnx::OnnxGraph { node: Vec::new(), input: Vec::new(), ..learned };
     let mut writer = OnnxGraphWriter { graph, last: String::new(), input_names: taken, is_double: false };
+
     for (field, encoding) in inputs.fields.iter().zip(encodings) {
         let name = writer.unused_name(field.name.clone());
         writer.graph.input.push(if encoding.categories.is_empty() {
@@ -26,6 +28,7 @@ pub fn with_encoded_inputs(file: Vec<u8>, inputs: &Schema, encodings: &[InputEnc
         });
         writer.input_names.insert(name);
     }
+
     let encode = |(at, InputEncoding { categories, .. }): (usize, &InputEncoding)| {
         writer.last = writer.graph.input[at].name.clone();
         if !categories.is_empty() {
@@ -37,6 +40,7 @@ pub fn with_encoded_inputs(file: Vec<u8>, inputs: &Schema, encodings: &[InputEnc
         }
         writer.last.clone()
     };
+
     let parts = encodings.iter().enumerate().map(encode).collect();
     let concat = writer.node("", "Concat", vec![int("axis", 1)]);
     (concat.input, concat.output) = (parts, vec![matrix]);

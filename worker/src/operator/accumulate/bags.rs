@@ -96,6 +96,7 @@ impl<L: AccumulatorValue> MultisetState<L> {
         if let Some((running, value)) = self.running.as_mut().zip(double).filter(|_| change != 0) {
             running.sums.change(value, change as i8);
         }
+
         match before {
             0 => self.heap += bytes,
             before if before + n == 0 => self.heap -= bytes,
@@ -122,6 +123,7 @@ impl<L: AccumulatorValue> MultisetState<L> {
                 passed = reached;
             }
         };
+
         for fraction in fractions {
             let place = percentile_place(*fraction, rows as f64);
             up_to(place.floor() as i64 - 1);
@@ -183,6 +185,7 @@ impl<L: AccumulatorValue> AccumulatorKind for MultisetAccumulator<L> {
             bag.add(L::own(value), rows.signs.map_or(1, |signs| i64::from(signs[i])));
             added += bag.heap as isize - before;
         })?;
+
         let is_float = matches!(self.of.arg_ty, DataType::Float32 | DataType::Float64);
         let is_variance = matches!(self.of.function, F::StddevPop | F::StddevSamp | F::VarPop | F::VarSamp);
         if is_variance || is_float && matches!(self.of.function, F::Sum | F::Avg) {
@@ -250,9 +253,11 @@ impl<L: AccumulatorValue> MultisetAccumulator<L> {
         let (DataType::Map(value, _), Arrow::Map(entries, _)) = (&self.of.ty, self.of.ty.to_arrow()) else {
             return Err(Error::invalid(format!("the result type of COLLECT must be a map, not {}", self.of.ty)));
         };
+
         let Arrow::Struct(fields) = entries.data_type().clone() else {
             return Err(Error::invalid("the result type of COLLECT is invalid: the entries of a map are not rows"));
         };
+
         let mut values = Vec::new();
         let mut times = Vec::new();
         let mut lengths = Vec::new();
@@ -262,6 +267,7 @@ impl<L: AccumulatorValue> MultisetAccumulator<L> {
                 values.push(Some(value.clone()));
                 times.push(n as i32);
             };
+
             match fractions {
                 Some(fractions) => bag.around(fractions, &mut |value, mut n| {
                     while n > 0 {
@@ -273,6 +279,7 @@ impl<L: AccumulatorValue> MultisetAccumulator<L> {
             }
             lengths.push(values.len() - before);
         }
+
         let columns: Vec<ArrayRef> = vec![L::build(value, values)?, Arc::new(Int32Array::from(times))];
         let rows =
             StructArray::try_new(fields, columns, None).internal(|| "cannot build the entries of COLLECT".into())?;

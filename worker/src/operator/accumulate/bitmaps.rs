@@ -147,6 +147,7 @@ impl AccumulatorKind for BitmapBuildAccumulator {
                 cells[rows.groups[row] as usize].0.get_or_insert_default().insert(number as u32);
             }
         })?;
+
         let after: usize = touched.iter().map(|group| cells[*group as usize].heap_bytes()).sum();
         Ok(after as isize - before as isize)
     }
@@ -177,6 +178,7 @@ pub fn of_values<'a, L: AccumulatorValue>(
             bits.get_or_insert_default().insert(value.to_i128() as u32);
             continue;
         };
+
         let other = bitmap::read(bytes).map_err(Error::invalid)?;
         let Some(bits) = &mut bits else {
             // An even number of equal bitmaps cancels out under XOR.
@@ -184,6 +186,7 @@ pub fn of_values<'a, L: AccumulatorValue>(
             bits = Some(if is_there { other } else { RoaringBitmap::new() });
             continue;
         };
+
         match function {
             F::BitmapAnd => *bits &= other,
             F::BitmapXor if distinct || times % 2 != 0 => *bits ^= other,

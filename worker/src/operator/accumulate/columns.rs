@@ -48,6 +48,7 @@ pub fn wrapped(ty: &DataType, values: impl Iterator<Item = Option<i64>>) -> Resu
         DataType::Int32 => i64::from(value as i32),
         _ => value,
     };
+
     let (valid, values): (Vec<bool>, Vec<i64>) = values.map(|v| (v.is_some(), v.map_or(0, cut))).unzip();
     match ty {
         DataType::Decimal { .. } => {

@@ -45,6 +45,7 @@ impl<L: AccumulatorValue> DistinctCountState<L> {
         let bytes = |value: &L| value.heap_bytes() + size_of::<(L, i64)>() * 3 / 2;
         let hashed = FixedState::default().hash_one(value);
         let mut before = 0;
+
         match self.counts.find_entry(hashed, |(known, _)| known.equals(value)) {
             Ok(mut entry) => {
                 before = entry.get().1;
@@ -59,6 +60,7 @@ impl<L: AccumulatorValue> DistinctCountState<L> {
                 absent.into_table().insert_unique(hashed, (value, n), hash);
             }
         }
+
         self.distinct += i64::from(before + n > 0) - i64::from(before > 0);
         if self.counts.is_empty() {
             self.counts = HashTable::new();
@@ -115,6 +117,7 @@ impl<L: AccumulatorValue> AccumulatorKind for DistinctCountAccumulator<L> {
                 cells[rows.groups[i] as usize].counts.iter_hash(hash).take(1).for_each(|entry| prefetch(entry));
             })?;
         }
+
         let mut added = 0;
         L::read(needed(arg)?, |i, value| {
             if rows.counts(i) {

@@ -77,6 +77,7 @@ impl<L: AccumulatorValue> FirstLastState<L> {
                 None => {}
             }
         }
+
         let mut counts = self.counts.take().unwrap_or_else(|| {
             let mut counts: Box<ValueCounts<L>> = Box::default();
             self.values.iter().for_each(|(_, value)| counts.live.add(value.view(), 1));
@@ -87,14 +88,17 @@ impl<L: AccumulatorValue> FirstLastState<L> {
             counts.retracted.add(value, 1);
             counts.retractions += 1;
         }
+
         while self.values.front().is_some_and(|(_, first)| counts.take_retraction(first)) {
             self.remove(0);
         }
+
         let is_gone =
             |counts: &mut ValueCounts<L>, last: &L| counts.live.count(last.view()) == 0 && counts.take_retraction(last);
         while self.values.back().is_some_and(|(_, last)| is_gone(&mut counts, last)) {
             self.remove(self.values.len() - 1);
         }
+
         let is_sparse = counts.retractions > self.values.len() / 2;
         self.counts = Some(counts);
         if is_sparse {
@@ -127,12 +131,14 @@ impl<L: AccumulatorValue> AccumulatorState for FirstLastState<L> {
         if other.values.is_empty() {
             return Ok(());
         }
+
         (self.last, self.all) = (other.last, other.all);
         self.compact();
         for (sequence, value) in &other.compacted().values {
             self.heap += arrival_bytes(value);
             self.values.insert(self.values.partition_point(|(known, _)| known <= sequence), (*sequence, value.clone()));
         }
+
         while !self.all && self.values.len() > 1 {
             self.remove(if self.last { 0 } else { self.values.len() - 1 });
         }
@@ -177,6 +183,7 @@ impl<L: AccumulatorValue> AccumulatorKind for FirstLastAccumulator<L> {
             if !rows.counts(i) {
                 return;
             }
+
             let cell = &mut cells[rows.groups[i] as usize];
             (cell.last, cell.all) = (last, self.retracting);
             added -= cell.heap_bytes() as isize;

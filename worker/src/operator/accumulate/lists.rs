@@ -106,6 +106,7 @@ impl<L: AccumulatorValue> AccumulatorKind for ArrayAggAccumulator<L> {
         let (DataType::Array(item), arrow_schema::DataType::List(field)) = (&self.of.ty, self.of.ty.to_arrow()) else {
             return Err(Error::invalid(format!("the result type of ARRAY_AGG must be an array, not {}", self.of.ty)));
         };
+
         let mut values = Vec::new();
         let mut lengths = Vec::new();
         let mut valid = Vec::new();
@@ -120,6 +121,7 @@ impl<L: AccumulatorValue> AccumulatorKind for ArrayAggAccumulator<L> {
             valid.push(!list.values.is_empty());
             lengths.push(values.len() - before);
         }
+
         let offsets = OffsetBuffer::from_lengths(lengths);
         let nulls = NullBuffer::from(valid);
         let list = ListArray::try_new(field, offsets, L::build(item, values)?, Some(nulls));

@@ -234,6 +234,7 @@ fn accumulator(of: &AggregateCall, retracting: bool) -> Result<Box<dyn Accumulat
     if of.function == F::Own {
         return Ok(Box::new(UserDefinedAccumulator::new(of)?));
     }
+
     match of.function {
         F::MlCounts if !Feature::Learning.is_built() => return Err(Feature::Learning.missing()),
         F::MlCounts if of.distinct => {
@@ -251,6 +252,7 @@ fn accumulator(of: &AggregateCall, retracting: bool) -> Result<Box<dyn Accumulat
         F::Corr | F::RegrSlope => return Ok(column(correlation::CorrelationAccumulator(of.function))),
         _ => {}
     }
+
     let bytes = matches!(of.arg_ty, DataType::String | DataType::Bytes);
     let decimal = matches!(of.arg_ty, DataType::Decimal { .. });
     let float = matches!(of.arg_ty, DataType::Float32 | DataType::Float64);
@@ -258,6 +260,7 @@ fn accumulator(of: &AggregateCall, retracting: bool) -> Result<Box<dyn Accumulat
     if nested && (of.distinct || of.function != F::Count) {
         return Ok(Box::new(NestedValueAccumulator::new(of, retracting)?));
     }
+
     let of = of.clone();
     let extreme = matches!(of.function, F::Min | F::Max);
     let is_bag = keeps_values(&of);
@@ -268,6 +271,7 @@ fn accumulator(of: &AggregateCall, retracting: bool) -> Result<Box<dyn Accumulat
             _ => column(DistinctCountAccumulator::<i64>(PhantomData)),
         });
     }
+
     if of.function == F::ArrayAgg {
         return Ok(match (bytes, decimal) {
             (true, _) => column(ArrayAggAccumulator::<InlineBytes> { of, value: PhantomData }),
@@ -275,6 +279,7 @@ fn accumulator(of: &AggregateCall, retracting: bool) -> Result<Box<dyn Accumulat
             _ => column(ArrayAggAccumulator::<i64> { of, value: PhantomData }),
         });
     }
+
     let is_bitmap = matches!(of.function, F::BitmapBuild | F::BitmapOr | F::BitmapAnd | F::BitmapXor);
     if is_bag || ((extreme || is_bitmap) && retracting) {
         return Ok(match (bytes, decimal) {
@@ -283,6 +288,7 @@ fn accumulator(of: &AggregateCall, retracting: bool) -> Result<Box<dyn Accumulat
             _ => column(MultisetAccumulator::<i64> { of, value: PhantomData }),
         });
     }
+
     Ok(match of.function {
         F::Count => column(CountAccumulator),
         F::Sum | F::Avg if decimal => column(SumAvgAccumulator::<i128> { of, sum: PhantomData }),
@@ -359,6 +365,7 @@ impl GroupAccumulators {
                 Some(arg) => arg.nulls().filter(|nulls| nulls.null_count() > 0).map(|nulls| nulls.inner().clone()),
                 None => None,
             };
+
             let filter = of.filter.map(|filter| known_as(columns[filter].as_boolean(), true));
             let mask = match (nulls, filter) {
                 (Some(nulls), Some(filter)) => Some(&nulls & &filter),
@@ -403,6 +410,7 @@ impl GroupAccumulators {
                 of.downcast_ref::<AccumulatorColumn<MultisetAccumulator<L>>>()?;
             Some(kind.collect(&mut groups.iter().map(|group| &cells[*group as usize]), Some(fractions)))
         }
+
         let finish = |(call, (of, accumulator)): (usize, &(AggregateCall, Box<dyn Accumulator>))| {
             let any: &dyn Any = accumulator.as_ref();
             let fractions = fractions.of_call(call).filter(|_| of.function == F::Collect && !of.distinct);

@@ -28,9 +28,11 @@ impl NestedValueAccumulator {
             F::ArrayAgg => Some(DataType::Array(Box::new(DataType::Bytes))),
             _ => None,
         };
+
         let Some(ty) = ty.filter(|_| of.arg_ty != DataType::Interval) else {
             return Err(Error::invalid(format!("{} does not take {} as its argument", of.sql(), of.arg_ty)));
         };
+
         let arrow = of.arg_ty.to_arrow();
         let converter = RowConverter::new(vec![SortField::new(arrow.clone())])
             .internal(|| format!("type {} cannot be encoded in Arrow's row format", of.arg_ty))?;

@@ -144,6 +144,7 @@ impl AccumulatorState for VarianceState {
             *self = *other;
             return Ok(());
         }
+
         let a = self.n as f64;
         let b = other.n as f64;
         let delta = other.mean - self.mean;

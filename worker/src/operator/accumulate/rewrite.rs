@@ -33,6 +33,7 @@ impl AccumulatorMigration {
             accumulator.resize(1);
             Ok(accumulator)
         };
+
         let part = |(of, from): (&AggregateCall, &usize)| match from.checked_sub(1) {
             Some(at) if at < written.len() => Ok(MigratedStateSource::Written(at)),
             Some(_) => Err(Error::new(
@@ -45,6 +46,7 @@ impl AccumulatorMigration {
                 Ok(MigratedStateSource::Fresh(state))
             }
         };
+
         let parts = now.iter().zip(from).map(part).collect::<Result<_>>()?;
         Ok(AccumulatorMigration { written: written.iter().map(empty).collect::<Result<_>>()?, ends: Vec::new(), parts })
     }
@@ -58,6 +60,7 @@ impl AccumulatorMigration {
             accumulator.merge_bytes(0, input)?;
             self.ends.push(state.len() - input.len());
         }
+
         for part in &self.parts {
             match part {
                 MigratedStateSource::Written(at) => {

@@ -95,6 +95,7 @@ impl SlidingAccumulators {
         for (key, suffix) in keys.iter().zip(&added) {
             self.shorter.push(std::mem::replace(&mut self.oldest[*key as usize], *suffix));
         }
+
         for (call, method) in self.methods.iter().enumerate() {
             if *method != SlideMethod::MergeAgain {
                 self.total.at(call).merge(MergedCells::all(keys), slice.list[call].1.as_ref())?;

@@ -85,10 +85,12 @@ impl UserDefinedAccumulator {
                 of_rows.push(*place);
             }
         }
+
         groups.iter().for_each(|group| self.places[*group as usize] = NOWHERE);
         if groups.is_empty() {
             return Ok(());
         }
+
         let count = of_rows.len();
         let mut columns: Vec<ArrayRef> = vec![Arc::new(UInt32Array::from(of_rows))];
         for field in arg.map(|row| row.as_struct().columns()).unwrap_or_default() {
@@ -126,17 +128,20 @@ impl Accumulator for UserDefinedAccumulator {
             (other as &dyn Any).downcast_ref().expect("panes of one operator have the same aggregates");
         let mut to: Vec<u32> = Vec::new();
         let mut merged: Vec<Option<&[u8]>> = Vec::new();
+
         for (i, group) in cells.to.iter().enumerate() {
             let Some(theirs) = &other.states[cells.from.at(i)] else { continue };
             if self.states[*group as usize].is_none() {
                 self.set(*group, Some(theirs.clone()));
                 continue;
             }
+
             // One call of the WebAssembly merge function takes only one state per group, so run it now if this group
             // already has one queued.
             if self.places[*group as usize] != NOWHERE {
                 self.merge_all(&mut to, &mut merged)?;
             }
+
             self.places[*group as usize] = 0;
             to.push(*group);
             merged.push(Some(theirs));

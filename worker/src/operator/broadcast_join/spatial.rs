@@ -33,6 +33,7 @@ impl SpatialCondition {
         let is_of = |arg: &Expr, is_left: bool| {
             arg.ty == DataType::Bytes && arg.columns().iter().all(|column| (*column < left.len()) == is_left)
         };
+
         for (at, conjunct) in all.iter().enumerate() {
             if let ExprKind::Call { function, args } = &conjunct.kind
                 && let [area, place] = args.as_slice()

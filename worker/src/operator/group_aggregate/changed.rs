@@ -25,6 +25,7 @@ pub fn mark_changes(old: &ArrayRef, new: &ArrayRef, positions: &[usize], changed
             changed[i] |= !equal;
         }
     }
+
     match old.data_type() {
         Arrow::Int64 => {
             let a = old.as_primitive::<Int64Type>().values();

@@ -56,11 +56,13 @@ impl IntervalJoinRows {
         if self.first_ms[side].is_none_or(|first_ms| first_ms > watermark) {
             return;
         }
+
         let rows = &mut self.sides[side];
         for held in rows.drain(..first_not_from_start(rows.len(), |at| rows[at].until_ms <= watermark)) {
             self.heap -= held.row.allocated_bytes();
             evicted(held);
         }
+
         self.first_ms[side] = rows.front().map(BufferedJoinRow::until_ms);
         // A burst must not leave its memory behind.
         if rows.capacity() > 8 * rows.len() + 64 {

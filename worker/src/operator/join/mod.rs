@@ -100,6 +100,7 @@ impl RegularJoinOperator {
         let fields = left.fields.iter().chain(&right.fields);
         let pair = Schema::new(fields.map(|field| Field { nullable: true, ..field.clone() }).collect());
         let (left_keys, right_keys): (Vec<usize>, Vec<usize>) = plan.keys.iter().copied().unzip();
+
         Ok(RegularJoinOperator {
             kind: plan.kind,
             keys: KeySlots::new(super::key_types(&left_keys, &left)?, &[], max_parallelism)?,
@@ -136,6 +137,7 @@ impl RegularJoinOperator {
         let columns: Vec<ArrayRef> = self.columns[input].iter().map(|key| rows.column(*key).clone()).collect();
         let nulls = null_keys(&columns).filter(|nulls| nulls.null_count() > 0 && !self.matches_nulls);
         let mut groups = Vec::new();
+
         match nulls {
             None => self.keys.find(&columns, RowSelection::All(rows.num_rows()), &mut groups)?,
             Some(nulls) => {
@@ -146,6 +148,7 @@ impl RegularJoinOperator {
                 there.iter().zip(found).for_each(|(row, group)| groups[*row as usize] = group);
             }
         }
+
         self.sides.iter_mut().for_each(|side| side.resize(self.keys.slots()));
         Ok(JoinInputBatch { input, rows, groups, retracts })
     }
@@ -155,6 +158,7 @@ impl RegularJoinOperator {
         if !self.keys.must_look_up(store)? {
             return Ok(());
         }
+
         let mut wanted: Vec<(u32, usize, u32)> =
             self.keys.fresh().flat_map(|group| [0, 1].map(|side| (group, side, 0))).collect();
         while !wanted.is_empty() {
@@ -165,6 +169,7 @@ impl RegularJoinOperator {
                     self.sides[*side].suffix(*segment, out);
                 });
             }
+
             sorted.sort();
             let (keys, numbers): (Vec<&[u8]>, Vec<u32>) = sorted.iter().unzip();
             let mut more = Vec::new();
@@ -216,11 +221,13 @@ impl RegularJoinOperator {
                 side.add(*group, StoredJoinRow { bytes: bytes.as_ref().into(), partners: partners[row], since_s });
                 continue;
             }
+
             if arrived.retracts[row] {
                 // Rows need not be stored once the other input has ended.
                 let is_missing = !side.remove(*group, bytes.as_ref()) && !self.may_have_ended[1 - arrived.input];
                 self.unmatched_retractions += u64::from(is_missing);
             }
+
             if self.is_empty(*group) {
                 emptied.push(*group);
             }
@@ -282,16 +289,19 @@ impl StreamOperator for RegularJoinOperator {
         if batch.num_rows() == 0 {
             return Ok(());
         }
+
         self.now_ms = self.now_ms.max(scope.now_ms);
         if self.deferred.last().is_some_and(|(last, _)| last.input != input) {
             self.keep_deferred()?;
         }
+
         let arrived = self.arrive(input, &batch)?;
         self.look_up(scope.store)?;
         let expiry_s = self.expiries_s()[1 - input];
         let mut changes = Vec::new();
         let mut partners = vec![0; arrived.rows.num_rows()];
         let mut rows = (0..arrived.rows.num_rows() as u32).peekable();
+
         while let Some(first) = rows.peek().copied() {
             let mut pairs = JoinCandidates::new();
             while pairs.len() < BATCH_ROWS
@@ -304,6 +314,7 @@ impl StreamOperator for RegularJoinOperator {
                     pairs.extend(others.map(|(_, at)| (row, (group, at))));
                 }
             }
+
             let pairs = self.filtered(&arrived, pairs)?;
             let next = rows.peek().copied().unwrap_or(arrived.rows.num_rows() as u32);
             let mut rest = &pairs[..];
@@ -315,10 +326,12 @@ impl StreamOperator for RegularJoinOperator {
             }
             self.emit(&arrived, &mut changes, scope)?;
         }
+
         // Deferred rows count with the size that they will have when stored, so that a spill stays within the budget.
         let columns = batch.columns().iter().filter_map(|column| column.to_data().get_slice_memory_size().ok());
         self.deferred_bytes += columns.sum::<usize>() * 5 / 4 + side::OVERHEAD * batch.num_rows();
         self.deferred.push((arrived, partners));
+
         // A small batch takes more memory than its rows would.
         if self.defers(input) && batch.num_rows() >= DEFERRED_ROWS_MIN { Ok(()) } else { self.keep_deferred() }
     }
@@ -359,15 +372,18 @@ impl StreamOperator for RegularJoinOperator {
         if blobs.iter().any(|blob| blob != &[VERSION]) {
             return Err(Error::corrupt("the state of a join has an unknown format"));
         }
+
         self.keys.restore(store, blobs.is_empty());
         if self.keys.is_on_disk() {
             self.sides.iter_mut().for_each(JoinSideState::keeps_on_disk);
             return Ok(());
         }
+
         let mut pieces = ChunkedStoreScan::all();
         while let Some(entries) = pieces.next(store, |_, _| Ok(true))? {
             self.take_in(&entries)?;
         }
+
         store.forget_restored();
         Ok(())
     }

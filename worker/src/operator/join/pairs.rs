@@ -51,6 +51,7 @@ impl RegularJoinOperator {
             let is_true = |at: &usize| passes.is_valid(*at) && passes.value(*at);
             kept.extend((0..piece.len()).filter(is_true).map(|at| piece[at]));
         }
+
         self.filter = Some(filter);
         Ok(kept)
     }
@@ -73,9 +74,11 @@ impl RegularJoinOperator {
             }
             return;
         }
+
         if partners.is_empty() && self.is_outer(input) {
             changes.push(JoinOutputChange { kind, own: Some(row), other: None });
         }
+
         let counts = self.is_half() || self.is_outer(1 - input);
         for (_, place) in partners {
             let pair = JoinOutputChange { kind, own: Some(row), other: Some(*place) };
@@ -83,10 +86,12 @@ impl RegularJoinOperator {
                 changes.push(pair);
                 continue;
             }
+
             let before = self.sides[1 - input].rows(place.0)[place.1 as usize].partners;
             let after = if retracts { before.saturating_sub(1) } else { before + 1 };
             self.sides[1 - input].set_partners(*place, after);
             let turns = if retracts { after == 0 } else { before == 0 };
+
             // The null-padded row is retracted when its first match arrives, and emitted again when its last match is retracted.
             let alone = JoinOutputChange { kind: back, own: None, other: Some(*place) };
             match self.kind {
@@ -125,23 +130,27 @@ impl RegularJoinOperator {
                 if !missing {
                     return Ok(columns);
                 }
+
                 pick(
                     &columns,
                     &spread(piece.iter().map(|change| change.other.is_some())),
                     "cannot read the rows of a join",
                 )
             };
+
             let mut columns = match (self.is_half(), arrived.input) {
                 (true, 0) => own()?,
                 (true, _) => others()?,
                 (false, 0) => [own()?, others()?].concat(),
                 (false, _) => [others()?, own()?].concat(),
             };
+
             if self.updates {
                 columns.push(Arc::new(Int8Array::from_iter_values(piece.iter().map(|change| change.kind as i8))));
             }
             scope.emit(&self.output, columns, "cannot build the output of a join")?;
         }
+
         changes.clear();
         Ok(())
     }

@@ -113,6 +113,7 @@ impl JoinSideState {
             // Most keys have one row, but a `Vec` would allocate capacity for four.
             rows.reserve_exact(1);
         }
+
         self.bytes += row.bytes.len() + OVERHEAD;
         if let Some(index) = &mut self.index {
             let hash = self.hasher.hash_one((group, &row.bytes));
@@ -152,6 +153,7 @@ impl JoinSideState {
                 place.1 = at;
             }
         }
+
         let row = rows.swap_remove(at as usize);
         self.bytes = self.bytes.saturating_sub(row.bytes.len() + OVERHEAD);
         self.touch(group, at);
@@ -195,6 +197,7 @@ impl JoinSideState {
                 }
                 self.take(group, at);
             }
+
             if had && self.rows(group).is_empty() {
                 emptied.push(group);
             }
@@ -234,6 +237,7 @@ impl JoinSideState {
             }
             return Ok(());
         };
+
         let mut sorted = SortedStoreKeys::default();
         let segments: Vec<(u32, u32)> = dirty.into_iter().collect();
         for (number, (group, segment)) in segments.iter().enumerate() {
@@ -242,6 +246,7 @@ impl JoinSideState {
                 self.suffix(*segment, out);
             });
         }
+
         sorted.sort();
         for (name, number) in sorted.iter() {
             let (group, segment) = segments[number as usize];

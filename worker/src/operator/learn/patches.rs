@@ -156,10 +156,12 @@ impl PatchMemoryOperator {
         let Some(publish) = plan.publish.as_ref().filter(|_| is_last || publisher.has_capacity()) else {
             return Ok(());
         };
+
         let slot = state.find(&[], RowSelection::All(1), scope.store)?[0];
         let trigger = &state.entry(slot).trigger;
         let why =
             trigger.due(publish, scope.now_ms).or((is_last && trigger.has_news()).then_some("its input has ended"));
+
         if why.is_some()
             && let Some(federation) = plan.at_sites()
         {
@@ -176,6 +178,7 @@ impl PatchMemoryOperator {
             });
             publisher.add(plan, file.map_err(Error::invalid)?, statistics, &why, scope.now_ms)?;
         }
+
         state.settle();
         Ok(())
     }
@@ -197,11 +200,13 @@ impl StreamOperator for PatchMemoryOperator {
                 tracing::warn!("model `{}`: {error}; such rows are not learned", plan.model.name);
                 self.has_logged = true;
             }
+
             let Some(Ok((farthest, patches))) = described else {
                 self.unlearned += 1;
                 scores.push(None);
                 continue;
             };
+
             scores.push(farthest.map(|(patch, score)| [score, backbone.centre(patch)[0], backbone.centre(patch)[1]]));
             state.change(slot, |state| {
                 state.with_sample(|sample| sample.add(&patches, backbone.length, backbone.settings.sample_vectors));

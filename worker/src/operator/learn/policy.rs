@@ -78,6 +78,7 @@ impl StreamOperator for QLearningOperator {
         let count = batch.num_rows();
         let keys: Vec<ArrayRef> = plan.keys.iter().map(|key| batch.column(*key).clone()).collect();
         tables.tick(scope.now_ms);
+
         let slots = tables.find(&keys, RowSelection::All(if keys.is_empty() { 1 } else { count }), scope.store)?;
         let mut rows = LearnerBatch::new(plan, &batch)?;
         let mut chosen = Vec::with_capacity(count);
@@ -87,6 +88,7 @@ impl StreamOperator for QLearningOperator {
                 tables.keys().encode(slot, &mut key);
                 tables.change(slot, |table| *table = QTable::new(policy, hash_bytes(&key)));
             }
+
             let row = rows.get(at).and_then(|(row, reward, ..)| Some((state_of(policy, row)?, reward)));
             *unlearned += u64::from(matches!(row, None | Some((_, TrainingLabel::Unusable))));
             chosen.push(tables.change(slot, |table| match row {
@@ -108,6 +110,7 @@ impl StreamOperator for QLearningOperator {
                 }
             }));
         }
+
         tables.settle();
         let (actions, values) =
             chosen.iter().map(|it| it.map_or((0, 0.0), |(action, value)| (i64::from(action), value))).unzip();

@@ -124,6 +124,7 @@ impl LearnerBatch {
         for (arg, (_, encoding, at)) in plan.args.iter().zip(encoded_inputs(plan)) {
             encode(batch.column(*arg), encoding, values.chunks_exact_mut(inputs).map(|row| &mut row[at..]))?;
         }
+
         let is_usable = |value: &f64| is_finite(*value) || plan.model.null_is_missing && value.is_nan();
         // Counting is vectorized, and most batches have only finite values.
         let is_whole = if values.iter().filter(|value| value.abs() <= f64::from(f32::MAX)).count() == values.len() {
@@ -136,6 +137,7 @@ impl LearnerBatch {
             None => vec![TrainingLabel::Known(0.0); rows],
         };
         plan.time.map_or(Ok(()), |time| times_ms(batch.column(time), &mut times))?;
+
         let resets = plan.reset.map(|reset| batch.column(reset).as_boolean().clone());
         let scores = vec![0.0; rows * width];
         let is_scored = vec![false; rows];
@@ -184,11 +186,13 @@ impl LearnerBatch {
         {
             self.scores = scores.into_owned();
         }
+
         if let Some(scores) =
             outputs.get(1).filter(|_| learner.anomalies.is_some()).and_then(|scores| scores.values.float64())
         {
             self.scores.iter_mut().step_by(self.width).zip(scores.iter()).for_each(|(stored, score)| *stored = *score);
         }
+
         self.is_scored.clone_from(&self.is_whole);
         self.graph_outputs = Some(outputs);
         Ok(())
@@ -201,6 +205,7 @@ impl LearnerBatch {
         let fields = &plan.model.outputs.fields;
         let valid = Some(NullBuffer::from(self.is_scored)).filter(|valid| valid.null_count() > 0);
         let mut tensors = Vec::new();
+
         match (self.graph_outputs, learner.anomalies) {
             // A graph that was fitted before the job's SQL asked for the distance has none.
             (Some(outputs), _) if outputs.len() >= learner.graph_outputs().len() => tensors = outputs,
@@ -222,6 +227,7 @@ impl LearnerBatch {
                         labels(learner).pick(&Vec::from_iter(scores.clone().map(winner))),
                     ));
                 }
+
                 tensors.push(match learner.algorithm {
                     LearningAlgorithm::KMeans => Tensor::new(
                         vec![rows],
@@ -266,6 +272,7 @@ fn read_labels(learner: &LearnerConfig, column: &ArrayRef) -> Result<Vec<Trainin
         let label = |text: &str| known(learner.classes.iter().position(|class| class == text));
         return Ok(texts.iter().map(|text| text.map_or(TrainingLabel::Missing, label)).collect());
     }
+
     let classes = learner.numbered_classes().unwrap_or_default();
     let nulls = column.nulls();
     let label = |(at, value): (usize, f64)| match learner.classes.is_empty() {

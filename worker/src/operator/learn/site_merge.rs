@@ -256,6 +256,7 @@ impl StreamOperator for SiteMergeOperator {
                 }
             }
         }
+
         self.state.settle();
         Ok(())
     }

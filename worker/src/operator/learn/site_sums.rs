@@ -214,6 +214,7 @@ impl StreamOperator for SiteSumsOperator {
         let fixed = plan.learner.anomalies.filter(|baseline| baseline.adapt == BaselineAdaptation::Never);
         let rows_max = fixed.map_or(u64::MAX, |baseline| baseline.warm_up_rows.max(federation.min_rows));
         state.tick(scope.now_ms);
+
         let slot = state.find(&[], RowSelection::All(1), scope.store)?[0];
         for batch in parts(plan, &batch) {
             let mut rows = LearnerBatch::new(plan, &batch)?;
@@ -233,6 +234,7 @@ impl StreamOperator for SiteSumsOperator {
                 }
             });
         }
+
         state.settle();
         Ok(())
     }

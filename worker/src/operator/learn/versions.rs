@@ -88,12 +88,14 @@ impl LearnOperator {
         } else if is_last && watch.is_some() && !is_warm {
             tracing::warn!("the input has ended during the warm-up of model `{name}`, so no version is published");
         }
+
         let is_held_back = self.publisher.as_ref().is_some_and(|publisher| publisher.describe_held_version().is_some());
         let retry = watch
             .filter(|watch| is_held_back && watch.is_retry_due(&publish) && watch.has_news())
             .map(|_| "its last version was held back");
         let due = watch.and_then(|watch| watch.due(&publish, scope.now_ms)).or(retry).map(str::to_owned);
         let is_due = is_warm && if is_last { watch.is_some_and(PublishTrigger::has_news) } else { due.is_some() };
+
         let made = match &mut self.trainer {
             Some(trainer) => {
                 if is_due && (waits || !trainer.is_fitting()) {
@@ -103,9 +105,11 @@ impl LearnOperator {
             }
             None => is_due.then(|| self.online_model(slot)).transpose()?.map(Some),
         };
+
         if let Some(made) = made {
             self.publish(slot, made, (&due.unwrap_or_else(|| "its input has ended".into()), 0), scope.now_ms)?;
         }
+
         self.models.settle();
         Ok(())
     }
@@ -170,6 +174,7 @@ impl LearnOperator {
         let mut from = 0;
         let every_ms = every_ms as i64;
         self.plan.time.map_or(Ok(()), |time| times_ms(batch.column(time), &mut times))?;
+
         while let Some(time_ms) = times.get(from).map(|time| time.unwrap_or(i64::MIN)) {
             self.end_period(time_ms, scope)?;
             let end_ms = time_ms.saturating_add(every_ms - time_ms.rem_euclid(every_ms));
@@ -237,6 +242,7 @@ impl LearnOperator {
                 self.publish(slot, made, (&period_reason(end_ms), end_ms), scope.now_ms)?;
             }
         }
+
         self.models.settle();
         Ok(())
     }

@@ -65,6 +65,7 @@ impl LookupResultCache {
             self.remove(at);
             return None;
         }
+
         slot.used_ms = now_ms;
         let rows = slot.rows.clone();
         self.unlink(at);
@@ -77,16 +78,19 @@ impl LookupResultCache {
         if let Some(at) = self.places.get(key) {
             self.remove(*at);
         }
+
         let bytes = cost(key, &rows);
         let too_many = self.limits.rows_max.is_some_and(|max| count(&rows) > max);
         if rows.is_empty() && !self.limits.missing_keys || bytes as u64 > self.limits.bytes_max || too_many {
             return;
         }
+
         self.rows += count(&rows);
         self.bytes += bytes;
         let key: Arc<[u8]> = key.into();
         let slot =
             CacheSlot { key: key.clone(), rows, written_ms: now_ms, used_ms: now_ms, before: NONE, behind: NONE };
+
         let at = match self.free.pop() {
             Some(at) => {
                 self.slots[at as usize] = slot;
@@ -97,6 +101,7 @@ impl LookupResultCache {
                 (self.slots.len() - 1) as u32
             }
         };
+
         self.places.insert(key, at);
         self.link(at);
         while self.bytes as u64 > self.limits.bytes_max || self.limits.rows_max.is_some_and(|max| self.rows > max) {

@@ -70,6 +70,7 @@ impl LookupOutputBuilder {
         let filter = spec.filter.as_ref().map(|filter| CompiledExpr::compile(filter, &both)).transpose()?;
         let schema = output.to_arrow();
         let fields: Vec<_> = schema.fields().iter().map(|field| field.as_ref().clone().with_nullable(true)).collect();
+
         Ok(LookupOutputBuilder {
             left_width: left.len(),
             outer,
@@ -105,6 +106,7 @@ impl LookupOutputBuilder {
             first.push(found.len() as u32);
             found.extend(rows.iter().map(AsRef::as_ref));
         }
+
         let values = match &self.values {
             None => vec![],
             Some(converter) => {
@@ -113,6 +115,7 @@ impl LookupOutputBuilder {
                 converter.convert_rows(rows).internal(|| "cannot decode the results of a lookup".into())?
             }
         };
+
         let sides = LookupJoinColumns { batch, keys, values: &values };
         let mut pairs: Vec<Pair> = Vec::with_capacity(key_of.len().min(BATCH_ROWS));
         for (row, key) in key_of.iter().enumerate() {
@@ -149,10 +152,12 @@ impl LookupOutputBuilder {
         if self.filter.is_none() {
             return Ok(());
         }
+
         let candidates: Vec<Pair> = pairs.iter().copied().filter(|pair| pair.1.is_some()).collect();
         if candidates.is_empty() {
             return Ok(());
         }
+
         let columns = self.columns(sides, &candidates)?;
         let batch = RecordBatch::try_new(self.pair.clone(), columns)
             .internal(|| "cannot build the row pairs for a lookup join's condition".into())?;
@@ -160,6 +165,7 @@ impl LookupOutputBuilder {
         let passes = filter.passes(&batch, &EvalContext::at(now_ms))?;
         let mut passes = passes.values().iter();
         let all = std::mem::take(pairs);
+
         for of_row in all.chunk_by(|a, b| a.0 == b.0) {
             let before = pairs.len();
             for pair in of_row {

@@ -130,6 +130,7 @@ impl NonTimeOverOperator {
         let width = input.len() - usize::from(plan.retracting);
         let mut frames = FrameState::of(&plan.calls, false)?;
         frames.iter_mut().for_each(|frame| frame.resize(1));
+
         Ok(NonTimeOverOperator {
             output: output.to_arrow(),
             sorted: KeyedEntryState::new(key_types(&plan.keys, input)?, max_parallelism, plan.ttl_ms)?,
@@ -147,6 +148,7 @@ impl NonTimeOverOperator {
         if held.is_empty() {
             return Ok(vec![]);
         }
+
         let columns = self.rows.decode(held.iter().map(|held| &*held.row), "cannot read the rows of an OVER window")?;
         let mut results: Vec<Option<ArrayRef>> = vec![None; self.plan.calls.len()];
         for frame in &mut self.frames {
@@ -154,6 +156,7 @@ impl NonTimeOverOperator {
             let mut parts: Vec<Vec<ArrayRef>> = vec![Vec::with_capacity(held.len()); frame.calls.len()];
             let mut from = 0;
             let mut bytes = 0;
+
             while from < held.len() {
                 // In a RANGE frame, peers (rows with equal sort keys) share one result.
                 let peers = |next: &SortedOverRow| frame.unit() == FrameUnit::Range && next.order == held[from].order;
@@ -167,12 +170,14 @@ impl NonTimeOverOperator {
                 }
                 from = to;
             }
+
             for (call, part) in frame.calls.iter().zip(&parts) {
                 let part: Vec<&dyn Array> = part.iter().map(|value| value.as_ref()).collect();
                 results[*call] =
                     Some(concat(&part).internal(|| "cannot combine the results of an OVER window".into())?);
             }
         }
+
         let results: Vec<ArrayRef> = results.into_iter().flatten().collect();
         let results = self.results.encode(&results, "encoding results")?;
         Ok(results.iter().map(|row| row.as_ref().into()).collect())
@@ -196,6 +201,7 @@ impl StreamOperator for NonTimeOverOperator {
         if batch.num_rows() == 0 {
             return Ok(());
         }
+
         self.sorted.on_clock(scope.now_ms, scope.store)?;
         let retracts = take_retractions(&mut batch, self.plan.retracting)?;
         let keys: Vec<ArrayRef> = self.plan.keys.iter().map(|key| batch.column(*key).clone()).collect();
@@ -203,6 +209,7 @@ impl StreamOperator for NonTimeOverOperator {
         let by: Vec<ArrayRef> = self.plan.order.iter().map(|order| batch.column(order.column).clone()).collect();
         let orders = self.orders.encode(&by, "encoding an order")?;
         let rows = self.rows.encode(batch.columns(), "encoding rows")?;
+
         // The touched keys, each with the rows that this batch removed.
         let mut touched: BTreeMap<u32, Vec<SortedOverRow>> = BTreeMap::new();
         for (at, id) in ids.into_iter().enumerate() {
@@ -210,6 +217,7 @@ impl StreamOperator for NonTimeOverOperator {
             let row = rows.row(at);
             let order = order.as_ref();
             let row = row.as_ref();
+
             let gone = self.sorted.change(id, |sorted| {
                 if retracts[at] {
                     sorted.remove(order, row)
@@ -220,11 +228,13 @@ impl StreamOperator for NonTimeOverOperator {
             });
             touched.entry(id).or_default().extend(gone);
         }
+
         let mut changes = Vec::new();
         for (id, gone) in touched {
             for SortedOverRow { row, result, .. } in gone {
                 changes.extend(result.map(|result| OverOutputChange { kind: RowKind::Delete, row, result }));
             }
+
             let results = self.compute(id, scope.out.budget())?;
             self.sorted.change(id, |sorted| {
                 for (held, result) in sorted.rows.iter_mut().zip(results) {
@@ -247,6 +257,7 @@ impl StreamOperator for NonTimeOverOperator {
                             changes.push(OverOutputChange { kind: RowKind::Insert, row: row(), result: result.clone() })
                         }
                     }
+
                     let before = held.heap_bytes();
                     held.result = Some(result);
                     sorted.heap = sorted.heap + held.heap_bytes() - before;
@@ -254,6 +265,7 @@ impl StreamOperator for NonTimeOverOperator {
             });
             self.sorted.touch(id);
         }
+
         self.sorted.settle();
         self.emit(&changes, scope)
     }

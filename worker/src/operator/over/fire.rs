@@ -24,6 +24,7 @@ impl OverWindowOperator {
         let mut fired: Vec<u32> = std::mem::replace(due, later).into_iter().map(|(_, slot)| slot).collect();
         fired.sort_unstable();
         fired.dedup();
+
         // Process several keys together, but limit their rows to bound memory.
         let mut some = Vec::new();
         let mut rows = 0;
@@ -36,6 +37,7 @@ impl OverWindowOperator {
                 rows = 0;
             }
         }
+
         self.fire_some(&some, released, until_ms, scope)?;
         self.state.settle();
         Ok(())
@@ -65,9 +67,11 @@ impl OverWindowOperator {
             let group = &groups.list[*id as usize];
             leaving.extend((group.left..group.end(until_ms)).map(|at| (group.rows[at].time_ms, (*id, at))));
         }
+
         if leaving.is_empty() && released.is_none() {
             return Ok(());
         }
+
         self.sorted_ms = leaving.iter().fold(self.sorted_ms, |newest, (time_ms, _)| newest.max(*time_ms));
         let mut order: Vec<u32> = (0..leaving.len() as u32).collect();
         order.sort_by_key(|row| leaving[*row as usize].0);
@@ -77,6 +81,7 @@ impl OverWindowOperator {
             let by = ties.encode(&by, "encoding an order")?;
             order.sort_by_key(|row| (leaving[*row as usize].0, by.row(*row as usize)));
         }
+
         let places: Vec<OverRowPosition> = order.iter().map(|row| leaving[*row as usize].1).collect();
         let mut columns = groups.decode(places.iter().copied())?;
         let mut results: Vec<Option<ArrayRef>> = vec![None; self.plan.calls.len()];
@@ -85,16 +90,19 @@ impl OverWindowOperator {
                 results[number] = Some(groups.lag(&places, lag)?);
             }
         }
+
         let mut frames = std::mem::take(&mut groups.frames);
         for (number, frame) in frames.iter_mut().enumerate() {
             let steps = groups.steps(frame, ids, until_ms);
             groups.aggregate((number, frame), steps, &order, &columns, &mut results, scope.out.budget())?;
         }
+
         groups.frames = frames;
         columns.extend(results.into_iter().flatten());
         if let Some(released) = released {
             columns = released.merged_with(&columns, order.iter().map(|row| leaving[*row as usize].0))?;
         }
+
         scope.emit(&self.output, columns, "cannot build the output of an OVER window")?;
         for id in ids {
             self.state.values.trim(*id, until_ms, self.lag);
@@ -150,11 +158,13 @@ impl OverWindowValues {
         let mut position = vec![0; order.len()];
         order.iter().zip(0..).for_each(|(number, at)| position[*number as usize] = at);
         steps.sort_by_key(|step| step.number);
+
         // `columns` holds only the rows to emit now, so earlier rows that enter or exit the frame are appended to it.
         let mut groups = Vec::new();
         let mut signs = Vec::new();
         let mut rows = Vec::new();
         let mut earlier = Vec::new();
+
         for step in &steps {
             for (row, sign) in step.changes() {
                 rows.push(step.leaving(row).map_or((order.len() + earlier.len()) as u32, |number| position[number]));
@@ -165,6 +175,7 @@ impl OverWindowValues {
                 signs.push(sign);
             }
         }
+
         let rows = UInt32Array::from(rows);
         let earlier = self.decode(earlier.into_iter())?;
         let mut changes: Vec<ArrayRef> = columns.iter().map(|column| column.slice(0, 0)).collect();
@@ -172,9 +183,11 @@ impl OverWindowValues {
             let all = concat(&[&columns[*column], &earlier[*column]]).internal(merged)?;
             changes[*column] = take(&all, &rows).internal(merged)?;
         }
+
         let mut from = 0;
         let mut finished = Vec::new();
         let mut bytes = 0;
+
         // For each row to emit, the index of its aggregate result.
         let mut found = vec![0; order.len()];
         let mut count = 0;
@@ -184,6 +197,7 @@ impl OverWindowValues {
             let slices: Vec<ArrayRef> = changes.iter().map(slice).collect();
             frame.update(&groups[from..to], &slices, &signs[from..to])?;
             from = to;
+
             let ids: Vec<u32> = wave.iter().map(|step| step.group).collect();
             let wave_results = frame.finish(&ids, self.fractions.get(frame_number))?;
             budget.spend(&mut bytes, &wave_results)?;
@@ -193,6 +207,7 @@ impl OverWindowValues {
                 count += 1;
             }
         }
+
         let order = UInt32Array::from_iter_values(order.iter().map(|number| found[*number as usize]));
         for (number, call) in frame.calls.iter().enumerate() {
             let parts: Vec<&dyn Array> = finished.iter().map(|columns| columns[number].as_ref()).collect();

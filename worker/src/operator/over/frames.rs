@@ -66,6 +66,7 @@ impl FrameState {
             frames[at].1.push(number);
             frames[at].2.push(call.aggregate.clone());
         }
+
         let state = |(mut frame, calls, aggregates): (OverFrame, Vec<usize>, Vec<AggregateCall>)| {
             if row_by_row && frame.preceding.is_none_or(|ms| ms == 0) {
                 frame.unit = FrameUnit::Rows;
@@ -102,6 +103,7 @@ impl FrameState {
         let mut number = 0;
         let mut at = rows.start;
         let left = rows.start;
+
         while at < rows.end {
             let time = time_ms(at);
             let end = match self.frame.unit {
@@ -110,6 +112,7 @@ impl FrameState {
                 FrameUnit::Range => (at + 1..rows.end).find(|row| time_ms(*row) != time).unwrap_or(rows.end),
             };
             let since = *first;
+
             match (self.frame.unit, self.frame.preceding) {
                 (_, None) => {}
                 (FrameUnit::Rows, Some(rows)) => *first = since.max(at.saturating_sub(rows as usize)),
@@ -118,6 +121,7 @@ impl FrameState {
                     *first = (since..at).find(|row| time_ms(*row) >= least).unwrap_or(at);
                 }
             }
+
             steps.push(OverFrameStep { group, number, adds: at..end, gone: since..*first, left, before });
             (number, at) = (number + 1, end);
         }

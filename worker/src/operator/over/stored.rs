@@ -133,6 +133,7 @@ impl OverWindowValues {
             group.unsorted += 1;
             return group.rows.push_back(row);
         };
+
         if at == group.left {
             if let Some(next) = group.rows.get(at) {
                 self.due.remove(&(next.time_ms, slot));
@@ -201,13 +202,16 @@ impl KeyedValues for OverWindowValues {
         while let Some((time_ms, bytes)) = next_row(&mut value)? {
             rows.push(BufferedOverRow { time_ms, bytes: bytes.into() });
         }
+
         if left > rows.len() {
             return Err(damaged());
         }
+
         self.bytes += rows.iter().map(BufferedOverRow::memory_bytes).sum::<usize>();
         if let Some(first) = rows.get(left) {
             self.due.insert((first.time_ms, slot));
         }
+
         let times: Vec<i64> = rows[..left].iter().map(|row| row.time_ms).collect();
         self.list[slot as usize] = OverKeyState { rows: rows.into(), left, goes_ms: None, unsorted: 0 };
         let begins: Vec<usize> = self.frames.iter_mut().map(|frame| frame.begin(slot, &times)).collect();
@@ -219,6 +223,7 @@ impl KeyedValues for OverWindowValues {
                 self.frames[frame].refill(slot, &columns, left - least, left)?;
             }
         }
+
         self.rest(slot);
         Ok(())
     }

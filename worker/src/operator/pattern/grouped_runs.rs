@@ -88,6 +88,7 @@ impl GroupedPartialMatches {
                 rules.next(Some(*place), fits, &mut to);
                 is_over |= place.stage == MatchStage::Waiting && to.len() == before;
             }
+
             // A partial match that has completed is not extended: any longer match from it would start at the same row.
             if is_over {
                 done.extend(starts.iter().map(|start| (start, MatchEnd { last: number - 1, by: MatchEndCause::Next })));
@@ -101,6 +102,7 @@ impl GroupedPartialMatches {
             }
             false
         });
+
         to.clear();
         rules.next(None, fits, &mut to);
         if is_complete(&to) {
@@ -110,10 +112,12 @@ impl GroupedPartialMatches {
             to.dedup();
             self.groups.push((to, RunStartRows::new(number)));
         }
+
         // Fast path: there is usually only one group of partial matches, so nothing needs merging.
         if self.groups.len() < 2 {
             return;
         }
+
         self.groups.sort_unstable_by(|(a, _), (b, _)| a.cmp(b));
         self.groups.dedup_by(|(places, starts), (other, all)| {
             let is_same = places == other;

@@ -180,6 +180,7 @@ impl IndividualPartialMatches {
         } else {
             transitions_of_all(rules, rows, runs, judge, &mut next)?;
         }
+
         let mut sums = sums(rules, rows, runs, &next, judge)?.into_iter();
         // A partial match that has completed is not extended: any longer match from it would start at the same row.
         let mut found = BTreeMap::new();
@@ -189,25 +190,30 @@ impl IndividualPartialMatches {
                 run.paths().for_each(|path| first_choice(&mut found, path));
             }
         }
+
         for RunTransition { run, place } in next.iter().filter(|next| next.place.stage == MatchStage::Complete) {
             runs[*run].paths().for_each(|mut path| {
                 path.push(place.variable);
                 first_choice(&mut longer, path);
             });
         }
+
         if !found.is_empty() {
             longer.append(&mut found);
         }
+
         let found = longer;
         // A partial match takes its last transition in place, and is copied for the others.
         let mut rest = next.as_slice();
         let mut number = 0;
         let mut copies = Vec::new();
+
         runs.retain_mut(|run| {
             let own;
             (own, rest) = rest.split_at(rest.iter().take_while(|next| next.run == number).count());
             number += 1;
             let continues = found.is_empty() || run.without(&found);
+
             for (at, RunTransition { place, .. }) in own.iter().enumerate() {
                 let sums = sums.next().unwrap_or_default();
                 if continues {
@@ -220,16 +226,19 @@ impl IndividualPartialMatches {
             }
             continues && !own.is_empty()
         });
+
         runs.extend(copies);
         if done.is_empty() {
             *done = found
         } else {
             done.extend(found)
         }
+
         *judge.transitions() = next;
         if self.runs.len() >= self.join_at.max(FEW) {
             self.join(rules, rows, judge)?;
         }
+
         self.update_summary();
         Ok(())
     }
@@ -253,6 +262,7 @@ impl IndividualPartialMatches {
                 None => joined.push_back(run),
             }
         }
+
         self.runs = joined;
         self.join_at = 2 * self.runs.len();
         Ok(())
@@ -276,6 +286,7 @@ impl IndividualPartialMatches {
         if self.oldest.is_none_or(|oldest| oldest >= until) {
             return;
         }
+
         self.runs.retain_mut(|run| {
             let is_over = run.path.start < until;
             if run.older.is_empty() && !is_late {
@@ -326,6 +337,7 @@ fn transitions_of(
                 place: PatternPosition { variable: variable as u8, count: count + 1, stage },
             });
         }
+
         if !rules.continues(variable, count, fits) {
             break;
         }
@@ -351,6 +363,7 @@ fn transitions_of_all(
         let of: Vec<&PartialMatch> = asking.iter().map(|run| &runs[*run]).collect();
         let fits = if of.is_empty() { vec![] } else { judge.fits(variable, rows, &of)? };
         let mut answers = asking.into_iter().zip(fits).peekable();
+
         for (run, to) in tries.iter_mut().enumerate().filter(|(_, to)| to.0 == variable) {
             let fits = answers.next_if(|(asking, _)| *asking == run).is_some_and(|(_, fits)| fits);
             let count = to.1;
@@ -364,6 +377,7 @@ fn transitions_of_all(
             *to = if rules.continues(variable, count, fits) { (variable + 1, 0) } else { (usize::MAX, 0) };
         }
     }
+
     next.sort_by_key(|next| next.run);
     Ok(())
 }

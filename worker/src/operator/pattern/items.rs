@@ -97,6 +97,7 @@ impl PatternExpressions {
                 Some(expr) => Condition::Run(CompiledExpr::compile(expr, &schema)?, read_items(expr)),
             });
         }
+
         let mut aggregates = Vec::new();
         for (item, PatternItem { kind, .. }) in pattern.items.iter().enumerate() {
             if let PatternItemKind::Aggregate(aggregate) = kind {
@@ -106,6 +107,7 @@ impl PatternExpressions {
                 aggregates.push(PatternAggregate { item, accumulators, kept: conditions.iter().any(reads) });
             }
         }
+
         let reads = conditions.iter().filter_map(|condition| match condition {
             Condition::Run(_, read) => Some(read),
             Condition::Always | Condition::Row(_) => None,
@@ -119,6 +121,7 @@ impl PatternExpressions {
             Condition::Run(..) => ScalarExpr::compile(variable.condition.as_ref()?, &pattern.items, input).map(Some),
             Condition::Always | Condition::Row(_) => Some(None),
         });
+
         Ok(PatternExpressions {
             items: pattern.items.clone(),
             nulls: schema.fields.iter().map(|field| new_null_array(&field.ty.to_arrow(), 1)).collect(),
@@ -151,6 +154,7 @@ impl PatternExpressions {
             PatternItemKind::Aggregate(_) => columns[0].clone(),
         };
         let columns: Vec<ArrayRef> = self.items.iter().map(of_row).collect();
+
         let evaluate = |condition: &mut Condition| match condition {
             Condition::Row(program) => {
                 let fits = program.evaluate_columns(&columns, rows, &EvalContext::at(now_ms))?;
@@ -198,6 +202,7 @@ impl PatternExpressions {
                 picked.push((*item, *column, from));
             }
         }
+
         let mut values = self.nulls.clone();
         if next.is_some() && paths.len() >= MANY {
             let DecodedPatternColumns { from: first, middle, old, new, .. } = self.columns(rows)?;
@@ -214,10 +219,12 @@ impl PatternExpressions {
             }
             return Ok(values);
         }
+
         let mut needed: Vec<u64> = picked.iter().flat_map(|(.., from)| from).flatten().copied().collect();
         needed.sort_unstable();
         needed.dedup();
         let columns = self.decode(needed.iter().map(|row| rows.get(*row)))?;
+
         for (item, column, from) in &picked {
             let place = |row: u64| needed.partition_point(|needed| *needed < row);
             values[*item] = match from.as_slice() {
@@ -245,12 +252,14 @@ impl PatternExpressions {
         for (_, more) in more.iter_mut().enumerate().filter(|(column, _)| !self.looked_at.contains(column)) {
             *more = more.slice(0, 0);
         }
+
         let joined = |a: &[ArrayRef], b: &[ArrayRef]| {
             let join = |(a, b): (&ArrayRef, &ArrayRef)| {
                 concat(&[&**a, &**b]).internal(|| "cannot read the rows of a MATCH_RECOGNIZE pattern".into())
             };
             a.iter().zip(b).map(join).collect::<Result<Vec<ArrayRef>>>()
         };
+
         let nothing = |of: &[ArrayRef]| of.iter().map(|column| column.slice(0, 0)).collect();
         let columns = match known {
             None => DecodedPatternColumns { from: first, middle: end, end, new: nothing(&more), old: more },
@@ -285,6 +294,7 @@ impl PatternExpressions {
         for (run, out) in runs.iter().zip(&mut readable) {
             run.sums.iter().for_each(|sum| put_bytes(sum, out));
         }
+
         for item in read {
             let PatternItem { variable, kind } = &self.items[item];
             let (offset, is_first) = match kind {
@@ -295,11 +305,13 @@ impl PatternExpressions {
             let converter = RowConverter::new(vec![SortField::new(values[item].data_type().clone())]);
             let encoded = converter.and_then(|converter| converter.convert_columns(&values[item..=item]));
             let encoded = encoded.internal(|| "cannot read the values of a MATCH_RECOGNIZE pattern".into())?;
+
             for (number, (path, out)) in paths.iter().zip(&mut readable).enumerate() {
                 let rows = path.rows(*variable, None);
                 let count = rows.end - rows.start;
                 let last = path.parts.last().map(|(last, _)| usize::from(*last));
                 let is_past = variable.is_some_and(|variable| last > Some(variable));
+
                 // The value is final if the match has moved past this pattern variable, or if it is a FIRST value whose
                 // row has arrived. Otherwise it comes from the newest rows, which all partial matches share, so only
                 // their row counts differ.
@@ -356,6 +368,7 @@ impl ConditionEvaluator for CurrentPatternRow<'_> {
         if let Some(fits) = self.simple.get(variable, self.row) {
             return Ok(vec![fits; runs.len()]);
         }
+
         let mut condition = std::mem::replace(&mut self.items.conditions[variable], Condition::Always);
         let Condition::Run(program, wanted) = &mut condition else { return Ok(vec![true; runs.len()]) };
         let paths: Vec<&MatchPath> = runs.iter().map(|run| &run.path).collect();
@@ -371,6 +384,7 @@ impl ConditionEvaluator for CurrentPatternRow<'_> {
             let fits = fits.as_boolean();
             Ok((0..runs.len()).map(|run| fits.is_valid(run) && fits.value(run)).collect())
         });
+
         self.items.conditions[variable] = condition;
         fits
     }
@@ -431,6 +445,7 @@ impl CurrentPatternRow<'_> {
         let same = UInt32Array::from(vec![self.row as u32; runs.len()]);
         let mut columns = None;
         let kept = self.items.aggregates.iter_mut().filter(|of| of.kept).enumerate();
+
         for (place, PatternAggregate { item, accumulators, .. }) in kept.filter(|(_, of)| wanted.contains(&of.item)) {
             accumulators.resize(runs.len());
             for (run, group) in runs.iter().zip(&groups) {
@@ -439,6 +454,7 @@ impl CurrentPatternRow<'_> {
                     accumulators.merge_bytes(*group, &mut &**sum)?;
                 }
             }
+
             if self.items.items[*item].variable.is_none_or(|of| of == variable) {
                 if columns.is_none() {
                     columns =

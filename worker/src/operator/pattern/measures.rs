@@ -53,6 +53,7 @@ impl PendingMatches {
             };
             Ok(MeasuredItem { index, item, accumulators, rows: Vec::new() })
         };
+
         let read: BTreeSet<usize> = pattern.measures.iter().flat_map(read_items).collect();
         Ok(PendingMatches {
             measures: pattern
@@ -89,11 +90,13 @@ impl PendingMatches {
             self.ends.push(self.bytes.len());
             self.ends.len() as u32 - 1..self.ends.len() as u32
         };
+
         // Aggregates read all rows. Otherwise a long match needs only a few of them.
         let copies_all = self.measured.iter().any(|of| of.accumulators.is_some());
         if copies_all {
             (first..matches.iter().map(MatchPath::end).max().unwrap_or(first)).for_each(|row| _ = copy(row));
         }
+
         let copied = |rows: Range<u64>| base + (rows.start - first) as u32..base + (rows.end - first) as u32;
         for MeasuredItem { item, accumulators, rows, .. } in &mut self.measured {
             rows.extend(matches.iter().map(|path| match path.row_of(item, None) {
@@ -114,6 +117,7 @@ impl PendingMatches {
         let starts = std::iter::once(&0).chain(&ends);
         let columns = self.converter.decode(starts.zip(&ends).map(|(start, end)| &bytes[*start..*end]), CANNOT_READ)?;
         let mut values = self.nulls.clone();
+
         for MeasuredItem { index, item, accumulators, rows } in &mut self.measured {
             let rows = std::mem::take(rows);
             values[*index] = match (&item.kind, accumulators) {
@@ -128,6 +132,7 @@ impl PendingMatches {
                 (PatternItemKind::Aggregate(_), None) => continue,
             };
         }
+
         let evaluate =
             |measure: &mut CompiledExpr| measure.evaluate_columns(&values, slots.len(), &EvalContext::at(now_ms));
         let measures = self.measures.iter_mut().map(evaluate).collect::<Result<_>>()?;
@@ -149,6 +154,7 @@ fn aggregate(
         (shares(at) && next.end == own.end && next.start >= own.start).then_some(next.start)
     };
     accumulators.resize(ranges.len());
+
     let own_rows =
         |at: usize| (ranges[at].start..longer(at).unwrap_or(ranges[at].end)).map(move |row| (at as u32, row));
     let mut pairs = (0..ranges.len()).flat_map(own_rows).peekable();
@@ -163,12 +169,14 @@ fn aggregate(
             RowSelection::Some(rows.values()),
         )?;
     }
+
     let mut state = Vec::new();
     for at in (0..ranges.len()).rev().filter(|at| longer(*at).is_some()) {
         state.clear();
         accumulators.put(at as u32 + 1, &mut state);
         accumulators.merge_bytes(at as u32, &mut state.as_slice())?;
     }
+
     let results = accumulators.finish(&(0..ranges.len() as u32).collect::<Vec<_>>())?.swap_remove(0);
     accumulators.clear();
     Ok(results)

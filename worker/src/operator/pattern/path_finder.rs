@@ -109,12 +109,14 @@ impl<'a> MatchPathFinder<'a> {
         if let Some(rest) = self.known.get(&(row, place)) {
             return Some((place, *rest));
         }
+
         if row < self.finish.last {
             let mut next = self.behind(row + 1, Some(place));
             next.reverse();
             open.push(PathSearchFrame { row, place, next });
             return None;
         }
+
         let is_end = match self.finish.by {
             MatchEndCause::Itself => place.stage == MatchStage::Complete,
             MatchEndCause::Next => place.stage == MatchStage::Waiting && self.behind(row + 1, Some(place)).is_empty(),

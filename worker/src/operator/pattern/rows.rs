@@ -188,6 +188,7 @@ impl MatchPath {
             MatchSkipStrategy::ToFirst => rows.start,
             MatchSkipStrategy::ToLast => rows.end - 1,
         };
+
         if at == self.start {
             let what = "AFTER MATCH SKIP TO the first row of a match is not possible: the same match would be found \
              endlessly";

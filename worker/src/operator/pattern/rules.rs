@@ -58,6 +58,7 @@ impl PatternAutomaton {
                 greedy: of.greedy && of.most != Some(of.least),
             })
             .collect();
+
         let last_needed = variables.iter().rposition(|of| of.least > 0).unwrap_or(0);
         let before_last = variables.len().saturating_sub(1);
         let stage = |at: usize| match at < last_needed {
@@ -66,6 +67,7 @@ impl PatternAutomaton {
             false => MatchStage::Complete,
         };
         let first_needed = variables.iter().take_while(|of| of.least == 0).count();
+
         PatternAutomaton {
             stages: (0..variables.len()).map(stage).collect(),
             first: if first_needed < 64 { u64::MAX >> (63 - first_needed) } else { 0 },

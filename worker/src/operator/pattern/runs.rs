@@ -50,6 +50,7 @@ impl PatternKeyState {
         if matches!(self.kind, PartialMatchStorage::Together(..) | PartialMatchStorage::Apart(..)) {
             return Ok(());
         }
+
         match std::mem::take(&mut self.kind) {
             PartialMatchStorage::Earlier(mut runs, done) if !items.are_simple() => {
                 runs.iter_mut().for_each(|run| run.sums = items.kept(std::mem::take(&mut run.sums)));
@@ -68,6 +69,7 @@ impl PatternKeyState {
             }
             awake @ (PartialMatchStorage::Together(..) | PartialMatchStorage::Apart(..)) => self.kind = awake,
         }
+
         self.within_ms = rules.within_ms;
         Ok(())
     }
@@ -101,6 +103,7 @@ impl PatternKeyState {
                 return Err(asleep());
             }
         }
+
         self.release(rules, &mut complete)?;
         Ok(complete)
     }
@@ -116,6 +119,7 @@ impl PatternKeyState {
         if until == self.rows.first {
             return Ok(vec![]);
         }
+
         let last = self.rows.end() - 1;
         match &mut self.kind {
             PartialMatchStorage::Together(runs, done) => runs.forget(until, Some(last), done),
@@ -124,6 +128,7 @@ impl PatternKeyState {
                 return Err(asleep());
             }
         }
+
         let mut complete = Vec::new();
         self.release(rules, &mut complete)?;
         Ok(complete)

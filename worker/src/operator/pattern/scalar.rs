@@ -99,6 +99,7 @@ impl FieldEncoding {
                 bytes[2..=width].iter().fold(i64::from((bytes[1] ^ 0x80) as i8), |n, byte| n << 8 | i64::from(*byte))
             }
         };
+
         // Negative floats are stored with all other bits inverted.
         let float = |bits: i64, others: i64| bits ^ (bits >> 63) & others;
         match self {
@@ -128,6 +129,7 @@ impl ScalarExpr {
             Some(bits) => Some(ScalarExpr::Narrow(64 - bits, Box::new(result))),
             None => (expr.ty == DataType::Float64).then_some(result),
         };
+
         match &expr.kind {
             ExprKind::Column(item) => {
                 let item = items.get(*item)?.clone();
@@ -253,6 +255,7 @@ fn binary(op: BinaryOp, left: ScalarValue<'_>, right: ScalarValue<'_>) -> Scalar
         (_, Encoded(a), Encoded(b)) => Some(a.cmp(b)),
         _ => return Null,
     };
+
     let test = match op {
         BinaryOp::NotEq => return Int((order != Some(Ordering::Equal)).into()),
         BinaryOp::Lt => Ordering::is_lt,

@@ -47,6 +47,7 @@ impl KeyedStateEntry for PatternKeyState {
                 out.extend_from_slice(&fits.to_le_bytes());
             }
         }
+
         let Some((runs, done)) = lists else { return };
         let each: Vec<(&PartialMatch, MatchPath)> =
             runs.iter().flat_map(|run| run.paths().map(move |path| (run, path))).collect();
@@ -57,6 +58,7 @@ impl KeyedStateEntry for PatternKeyState {
             out.extend_from_slice(&(sums.len() as u32).to_le_bytes());
             sums.iter().for_each(|sum| put_bytes(sum, out));
         }
+
         out.extend_from_slice(&(done.len() as u32).to_le_bytes());
         done.values().for_each(|path| put_path(path, out));
     }
@@ -66,11 +68,13 @@ impl KeyedStateEntry for PatternKeyState {
         if first != HEAD {
             return earlier(first as u64, bytes);
         }
+
         let version = take_byte(bytes)?;
         let kind = take_byte(bytes)?;
         if version != VERSION || kind > EARLIER {
             return Err(Error::corrupt("the state of a MATCH_RECOGNIZE pattern has an unknown format"));
         }
+
         let is_awaited = take_byte(bytes)? != 0;
         let within_ms = u64::try_from(take_i64(bytes)?).ok();
         let mut rows = PatternRowBuffer::begin(take_i64(bytes)? as u64);
@@ -83,9 +87,11 @@ impl KeyedStateEntry for PatternKeyState {
                 bytes: row,
             });
         }
+
         if kind == ROWS {
             return Ok(PatternKeyState { rows, kind: PartialMatchStorage::Rows, within_ms, is_awaited });
         }
+
         let mut runs = VecDeque::new();
         let mut done = BTreeMap::new();
         for _ in 0..take_u32(bytes)? {
@@ -94,10 +100,12 @@ impl KeyedStateEntry for PatternKeyState {
             let sums = (0..take_u32(bytes)?).map(|_| take_bytes(bytes)).collect::<Result<_>>()?;
             runs.push_back(PartialMatch::new(path, sums, waits));
         }
+
         for _ in 0..take_u32(bytes)? {
             let path = take_path(bytes)?;
             done.insert(path.start, path);
         }
+
         let runs = IndividualPartialMatches::new(runs);
         let kind = if kind == APART {
             PartialMatchStorage::Apart(runs, done)
@@ -142,12 +150,14 @@ fn earlier(first: u64, bytes: &mut &[u8]) -> Result<PatternKeyState> {
     for _ in 0..take_u32(bytes)? {
         rows.push(BufferedPatternRow { time_ms: take_i64(bytes)?, fits: 0, bytes: take_slice(bytes)?.into() });
     }
+
     let run = |bytes: &mut &[u8]| {
         let mut path = MatchPath::begin(take_i64(bytes)? as u64);
         take_bytes(bytes)?.iter().for_each(|variable| path.push(*variable));
         let sums = (0..take_u32(bytes)?).map(|_| take_bytes(bytes)).collect::<Result<_>>()?;
         Ok::<_, Error>(PartialMatch::new(path, sums, false))
     };
+
     let mut runs = VecDeque::new();
     let mut done = BTreeMap::new();
     for _ in 0..take_u32(bytes)? {
@@ -155,10 +165,12 @@ fn earlier(first: u64, bytes: &mut &[u8]) -> Result<PatternKeyState> {
         take_u32(bytes)?;
         runs.push_back(run(bytes)?);
     }
+
     for _ in 0..take_u32(bytes)? {
         let PartialMatch { path, .. } = run(bytes)?;
         done.entry(path.start).or_insert(path);
     }
+
     // State format version 1 kept a completed match among the partial ones until it was emitted, so remove those here.
     runs.retain(|run: &PartialMatch| !done.contains_key(&run.path.start));
     let within_ms = u64::try_from(within).ok();

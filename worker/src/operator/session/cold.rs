@@ -86,11 +86,13 @@ impl SpilledSessionTimers {
                     if let Some(next) = due.checked_add(1) {
                         timer_prefix(key_group, next, &mut to);
                     }
+
                     let first = keys.len();
                     store.scan(&self.buffer, &to, &mut |key, _| {
                         keys.push(key.to_vec());
                         Ok(true)
                     })?;
+
                     for key in &mut keys[first..] {
                         store.delete(key)?;
                         key.drain(..TIMER_PREFIX);

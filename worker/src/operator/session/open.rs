@@ -97,6 +97,7 @@ impl SessionWindowValues {
                 self.list.len() as u32 - 1
             }
         };
+
         self.accumulators.resize(self.list.len());
         self.heads[key as usize] = number;
         self.set_timer(number);
@@ -130,6 +131,7 @@ impl SessionWindowValues {
                 return Ok(Some(head));
             }
         }
+
         let end = time.saturating_add(self.gap);
         let mut found: Option<u32> = None;
         let mut at = head;
@@ -152,9 +154,11 @@ impl SessionWindowValues {
             }
             at = session.next;
         }
+
         if found.is_none() && end.saturating_sub(1) <= batch.watermark {
             return Ok(None);
         }
+
         Ok(Some(match found {
             Some(number) => number,
             None => self.open(key, time, time),
@@ -168,6 +172,7 @@ impl SessionWindowValues {
         session.start = session.start.min(start);
         session.last = session.last.max(last);
         self.list[from as usize].open = false;
+
         // Two groups of the same accumulator cannot be merged directly, so merge through encoded bytes. That is slower,
         // but sessions rarely merge.
         let mut bytes = Vec::new();
@@ -183,6 +188,7 @@ impl SessionWindowValues {
         if chosen.is_empty() {
             return Ok(());
         }
+
         let rows = columns.iter().map(|c| c.len()).max().unwrap_or(chosen.len());
         if chosen.len() == rows {
             self.accumulators.update(sessions, columns, None, *first, RowSelection::All(rows))?;
@@ -194,6 +200,7 @@ impl SessionWindowValues {
             }
             self.accumulators.update(sessions, &part, None, *first, RowSelection::Some(chosen))?;
         }
+
         chosen.clear();
         sessions.clear();
         Ok(())
@@ -207,6 +214,7 @@ impl SessionWindowValues {
             if *entry.key() > reach {
                 break;
             }
+
             for number in entry.remove() {
                 let session = self.list[number as usize];
                 if !session.open {
@@ -218,6 +226,7 @@ impl SessionWindowValues {
                 }
             }
         }
+
         again.into_iter().for_each(|number| self.set_timer(number));
         due.sort_unstable();
         due

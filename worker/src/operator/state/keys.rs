@@ -191,6 +191,7 @@ impl ChunkedStoreScan {
             }
             Ok(entries.len() < BATCH_ROWS)
         })?;
+
         self.from = match entries.last() {
             // Resume at the smallest key after the last one.
             Some((last, _)) if entries.len() == BATCH_ROWS => [last, &[0][..]].concat(),

@@ -250,10 +250,12 @@ impl<V: KeyedValues> KeyedState<V> {
         if self.values.is_unwanted(value)? {
             return Ok(());
         }
+
         self.flags[at] |= if self.keys.is_on_disk() { STORED } else { 0 };
         if self.values.is_over(value, &self.lifetime)? {
             return Ok(());
         }
+
         self.flags[at] |= LIVE;
         if let Some(changed_ms) = self.changed_ms.get_mut(at) {
             *changed_ms = V::changed_ms(value)?;
@@ -387,10 +389,12 @@ impl<V: KeyedValues> AnyKeyedState for KeyedState<V> {
             }
             return Ok(());
         }
+
         let mut sorted = SortedStoreKeys::default();
         for slot in slots.filter(|slot| self.flags[*slot as usize] & (LIVE | DIRTY) == LIVE | DIRTY) {
             sorted.push(slot, |out| self.keys.store_key(slot, out));
         }
+
         sorted.sort();
         for (key, slot) in sorted.iter() {
             value.clear();
@@ -408,12 +412,14 @@ impl<V: KeyedValues> AnyKeyedState for KeyedState<V> {
         if is_on_disk && (fresh || !V::NEEDED) {
             return Ok(());
         }
+
         while let Some(entries) = pieces.next(store, |key, value| {
             let key = self.keys.of_store_key(key)?;
             key.map_or(Ok(false), |key| Ok(!is_on_disk || self.values.is_needed(key, value)?))
         })? {
             self.take_in(&entries)?;
         }
+
         store.forget_restored();
         Ok(())
     }

@@ -32,6 +32,7 @@ impl StoreSweep {
         if self.cursor.is_empty() {
             self.next_walk = now.saturating_add_unsigned((ttl / 4).max(1000));
         }
+
         let mut seen = 0;
         let mut last = Vec::new();
         let mut expired = Vec::new();
@@ -45,6 +46,7 @@ impl StoreSweep {
             }
             Ok(seen < STEP_ENTRIES)
         })?;
+
         expired.iter().try_for_each(|key| store.delete(key))?;
         self.cursor = last;
         if self.cursor.is_empty() {

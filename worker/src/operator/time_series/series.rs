@@ -90,6 +90,7 @@ impl TimeSeriesState {
         if time_ms < self.counted_ms || time_ms <= sent_ms {
             return false;
         }
+
         self.is_sorted &= self.waiting.last().is_none_or(|last| last.time_ms <= time_ms);
         self.waiting.extend(values.zip(0..).map(|(value, aggregate)| BufferedReading { time_ms, value, aggregate }));
         if time_ms < self.least_ms {
@@ -130,6 +131,7 @@ impl TimeSeriesState {
             }
             (self.counted_ms, self.has_row, counted) = (*time_ms, true, counted + 1);
         }
+
         self.waiting.drain(..counted);
         self.least_ms = self.waiting.first().map_or(NEVER, |first| first.time_ms);
     }
@@ -160,9 +162,11 @@ impl TimeSeriesState {
                 self.counted_ms
             }
         };
+
         if std::mem::take(&mut self.has_row) || self.tallies.iter().any(TimeSeriesTally::has_parts) {
             send(time_ms, &self.tallies);
         }
+
         self.tallies.iter_mut().for_each(TimeSeriesTally::clear_parts);
         if let TimeSeriesPeriods::Slices(borders) = &rules.periods {
             let end_ms = time_ms + 1;
@@ -173,6 +177,7 @@ impl TimeSeriesState {
             self.waiting.shrink_to(2 * self.waiting.len() + SPARE_READINGS);
             return;
         }
+
         if self.session_end(rules) <= until_ms && self.session_end(rules) != NEVER {
             (self.counted_ms, self.tallies) = (i64::MIN, vec![TimeSeriesTally::EMPTY; rules.figures.len()]);
         }
@@ -185,6 +190,7 @@ impl TimeSeriesState {
         if self.due_ms == NEVER || !jumps.is_jump(self.due_ms, self.least_ms) {
             return;
         }
+
         let mut expired = false;
         let mut holds = false;
         for ((tally, aggregate), declared) in self.tallies.iter_mut().zip(&rules.figures).zip(declared) {
@@ -194,6 +200,7 @@ impl TimeSeriesState {
                 (tally.read_ms, expired) = (i64::MIN, true);
             }
         }
+
         jumps.count += u64::from(expired);
         if expired && !holds {
             self.due_ms = self.first_due(rules, self.due_ms);
@@ -213,6 +220,7 @@ impl TimeSeriesState {
                 reading.value = f64::NAN;
             }
         }
+
         self.tallies
             .iter_mut()
             .zip(&rules.figures)

@@ -95,6 +95,7 @@ impl TimeSeriesTally {
             sum = believed(rolled(self.value, doubted).unwrap_or(0.0).max(0.0));
             self.value = doubted;
         }
+
         let step = match value {
             _ if value >= self.value => value - self.value,
             _ if value == 0.0 || value > DIP * self.value => {
@@ -103,6 +104,7 @@ impl TimeSeriesTally {
             }
             _ => rolled(self.value, value).unwrap_or(value).max(0.0),
         };
+
         self.value = value;
         sum + believed(step)
     }

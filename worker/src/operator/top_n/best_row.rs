@@ -139,6 +139,7 @@ impl BestRowOperator {
                 prefetch(ahead);
                 prefetch(&ahead.order);
             }
+
             let best = &mut rows[*slot as usize];
             let beats = |old: &[u8]| !ranks_after(self.plan.time, old, orders.row(at).data());
             match best.winner.map(|place| &mut winners[place.get() as usize - 1]) {
@@ -166,6 +167,7 @@ impl StreamOperator for BestRowOperator {
         let unchanged = self.refresh_unchanged(&slots);
         let mut replaced = Vec::with_capacity(winners.len());
         let mut bytes = Vec::new();
+
         for (at, row) in winners.values().iter().zip(&rows) {
             let slot = slots[*at as usize];
             let order = orders.row(*at as usize).data();
@@ -175,6 +177,7 @@ impl StreamOperator for BestRowOperator {
             replaced.push(self.state.values.replace(slot, Some(&bytes), order.len() as u32));
             self.state.changed(slot);
         }
+
         self.state.settle();
         let mut changes: Vec<(RowKind, &[u8])> = Vec::with_capacity(2 * replaced.len());
         for (old, new) in replaced.iter().zip(&rows) {
@@ -188,12 +191,14 @@ impl StreamOperator for BestRowOperator {
                 None => changes.push((RowKind::Insert, new.data())),
             }
         }
+
         for best in
             unchanged.iter().map(|slot| &self.state.values.rows[*slot as usize]).filter(|_| self.repeats_results)
         {
             let row = best.bytes.iter().map(|bytes| &bytes[best.order as usize..]);
             changes.extend(row.flat_map(|row| [(RowKind::UpdateBefore, row), (RowKind::UpdateAfter, row)]));
         }
+
         for piece in changes.chunks(BATCH_ROWS) {
             let mut columns = self.rows.decode(piece.iter().map(|(_, row)| *row), "cannot read the rows of a Top-N")?;
             if self.plan.numbered {

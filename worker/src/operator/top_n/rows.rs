@@ -203,6 +203,7 @@ impl RankedRows {
             let row = self.ranked.iter().find(|(row, _)| row.row() == data)?.0.clone();
             return Some(self.remove_sorted(row, order));
         }
+
         let index = self.index.get_or_insert_with(|| {
             let mut index: Box<RowIndex> = Box::default();
             self.ranked.iter().for_each(|(row, _)| index.insert(row.clone()));
@@ -212,6 +213,7 @@ impl RankedRows {
         if index.is_sorted(&row, order) {
             return Some(self.remove_sorted(row, order));
         }
+
         self.len -= 1;
         Some(row.bytes.len())
     }

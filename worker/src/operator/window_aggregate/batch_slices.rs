@@ -29,6 +29,7 @@ impl BatchSlices {
                 self.spans.insert(at, span);
             }
         }
+
         self.numbers.clear();
         for run in runs() {
             let number = run[0].and_then(|span| self.spans.binary_search(&span).ok());
@@ -56,6 +57,7 @@ impl BatchSlices {
             0 => self.numbers.resize(times.len(), 0),
             _ => self.numbers.extend(times.iter().map(|time| (time - start) as u32 / length)),
         }
+
         self.sort();
         true
     }
@@ -69,6 +71,7 @@ impl BatchSlices {
             rows.extend(0..numbers.len() as u32);
             return ends.push(rows.len() as u32);
         }
+
         ends.resize(spans.len(), 0);
         let ends = ends.as_mut_slice();
         let mut total = 0;

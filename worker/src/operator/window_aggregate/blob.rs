@@ -37,6 +37,7 @@ pub fn write(
         put(shown.len() as u64);
         shown.iter().for_each(|(end, start)| [*end, *start].into_iter().for_each(|time| put(time as u64)));
     }
+
     put(progress as u64);
     put(arrived);
     put(words as u64);
@@ -71,11 +72,13 @@ pub fn parse(blob: &[u8], range: &Range<u16>) -> Result<WindowAggregateBlob> {
         }
         (_, numbers) => (&[][..], numbers),
     };
+
     let [progress, arrived, words, slices @ ..] = numbers else { return Err(broken()) };
     let width = usize::try_from(*words).ok().filter(|words| *words <= 1024).ok_or_else(broken)? + 2;
     if slices.len() % width != 0 {
         return Err(broken());
     }
+
     let span = |times: &[u64]| (times[0] as i64, times[1] as i64);
     let slice = |slice: &[u64]| (span(slice), KeyGroupSet::from_words(&slice[2..], range.clone()));
     Ok(WindowAggregateBlob {

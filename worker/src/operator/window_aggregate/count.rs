@@ -18,10 +18,12 @@ impl WindowAggregateOperator {
                 at_least: true,
             };
         };
+
         open.sort_unstable();
         open.dedup();
         let windows = open.len() as u64;
         open.dedup_by_key(|(key, _)| *key);
+
         let at_least = self.panes.values().any(|pane| pane.spilled);
         StateSummary { windows, keys: open.len() as u64, rows: 0, at_least }
     }

@@ -50,12 +50,14 @@ impl WindowAggregateOperator {
         if time < self.shown.due {
             return Ok(());
         }
+
         if self.pause.feeds() {
             // Downstream operators need each result exactly once, so this firing is final: rows that arrive for these
             // windows later are dropped as late.
             let last = self.fire_ended(time, scope)?;
             self.progress = self.progress.max(last.map_or(i64::MIN, |end| end - 1));
         }
+
         let mut over = Vec::new();
         let mut due = i64::MAX;
         let shown = &self.shown.windows;
@@ -68,6 +70,7 @@ impl WindowAggregateOperator {
             }
             ended
         };
+
         for span in self.panes.keys() {
             let Some(slicer) = self.slicer else {
                 look(*span);
@@ -79,12 +82,14 @@ impl WindowAggregateOperator {
                 end = slicer.next_window_end(span.0, end - 1);
             }
         }
+
         over.sort_unstable();
         over.dedup();
         for window in over {
             self.emit_slices(window, scope)?;
             self.shown.windows.insert(window);
         }
+
         self.shown.due = due;
         Ok(())
     }

@@ -69,6 +69,7 @@ impl WindowAggregateOperator {
         if self.slicer.is_some() && self.is_on_disk(window) {
             return self.emit_from_disk(pivoted, scope);
         }
+
         if let Some(span) = self.only_slice(window) {
             let pane = self.panes.get_mut(&span).expect("the slice of the window");
             if pane.spilled {
@@ -76,10 +77,12 @@ impl WindowAggregateOperator {
             }
             return self.emit_pane(&self.panes[&span], window, scope);
         }
+
         let entering = self.panes.range_mut(slices_between(self.merged.begin(pivoted), end));
         for (span, pane) in entering.filter(|(_, pane)| pane.spilled) {
             self.arrived = self.arrived.max(1 + pane.unspill(*span, scope.store)?);
         }
+
         let groups = self.merged.merge(&mut self.panes, pivoted)?;
         self.emit_window(&self.merged.keys, self.merged.accumulators.last_window(), &groups, window, scope)?;
         self.merged.tidy(groups.len(), &mut self.panes);
@@ -104,10 +107,12 @@ impl WindowAggregateOperator {
                 self.arrived = self.arrived.max(1 + pane.load_key_group(group, span, scope.store)?);
             }
         }
+
         each(self, &pane, scope)?;
         if self.disk {
             pane.delete(span, self.max_parallelism, scope.store)?;
         }
+
         pane.clear();
         if self.spare.len() < SPARE {
             self.spare.push(pane);

@@ -74,6 +74,7 @@ impl SliceMergeTable {
                 self.slices.fill(0);
             }
         }
+
         let mut hashes = Vec::new();
         let mut groups = Vec::new();
         for (_, pane) in panes.range_mut(slices_between(from, window.end)) {
@@ -85,19 +86,23 @@ impl SliceMergeTable {
                 pane.merged.extend_from_slice(&groups);
                 self.slices.resize(self.keys.bound(), 0);
             }
+
             pane.merged.iter().for_each(|group| self.slices[*group as usize] += 1);
             #[cfg(test)]
             {
                 self.merged_groups += pane.merged.len();
             }
         }
+
         self.accumulators.resize(self.keys.bound());
         for (_, pane) in panes.range(slices_between(from, window.pivot)).rev() {
             self.accumulators.push_older(&pane.merged, &pane.accumulators)?;
         }
+
         for (_, pane) in panes.range(slices_between(from.max(window.pivot), window.end)) {
             self.accumulators.push_newer(&pane.merged, &pane.accumulators)?;
         }
+
         let all = panes.range(slices_between(window.start, window.end));
         self.accumulators.merge_again(&mut all.map(|(_, pane)| (pane.merged.as_slice(), &pane.accumulators)))?;
         self.held = Some(window);

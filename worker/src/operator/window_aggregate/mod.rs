@@ -130,11 +130,13 @@ impl WindowAggregateOperator {
         if plan.time == TimeDomain::Processing && plan.phase != AggregationPhase::Single {
             return Err(broken("processing-time windows do not support two-phase aggregation"));
         }
+
         let key_types = key_types(&plan.keys, input)?;
         let mut plan = plan.clone();
         if plan.phase.is_partial() {
             plan.aggregates.push(ROWS);
         }
+
         let merged = SliceMergeTable::new(&key_types, &plan.aggregates)?;
         let wall = WindowTimeZone::of(plan.zone.as_deref())?;
         Ok(WindowAggregateOperator {
@@ -196,6 +198,7 @@ impl StreamOperator for WindowAggregateOperator {
             let late = ef_columns::select::take_record_batch(&batch, &rows).internal(|| "late rows".into())?;
             scope.out.emit_to(EdgeOutput::Late, late)?;
         }
+
         self.add(&batch)?;
         if self.is_idle && self.plan.phase.is_partial() {
             // No watermark will follow, and the next phase does not wait for one.

@@ -139,11 +139,13 @@ impl WindowPane {
             }
             return Ok(());
         }
+
         let mut dirty = SortedStoreKeys::with_common(2..PREFIX);
         let mut stored = std::mem::take(&mut self.stored);
         for group in groups.filter(|group| self.flags[*group as usize] & DIRTY != 0) {
             dirty.push(group, |out| stored.insert(self.store_key(group, span, max_parallelism, out)));
         }
+
         self.stored = stored;
         dirty.sort();
         if self.spilled {
@@ -156,6 +158,7 @@ impl WindowPane {
                 None => Ok(()),
             })?;
         }
+
         for (key, group) in dirty.iter() {
             value.clear();
             self.accumulators.put(group, &mut value);
@@ -178,11 +181,13 @@ impl WindowPane {
         if !self.spilled {
             return Ok(0);
         }
+
         self.grow_flags();
         let mut latest = 0;
         let mut from = Vec::new();
         let mut to = Vec::new();
         let mut entries: Vec<(Vec<u8>, Vec<u8>)> = Vec::new();
+
         for group in self.stored.clone().iter() {
             range(group, span, &mut from, &mut to);
             store.scan(&from, &to, &mut |key, value| {
@@ -194,6 +199,7 @@ impl WindowPane {
                 Ok(true)
             })?;
         }
+
         latest = latest.max(self.take_in(&entries)?);
         self.spilled = false;
         Ok(latest)
@@ -218,10 +224,12 @@ impl WindowPane {
                 });
             }
         }
+
         keys.sort();
         let keys: Vec<&[u8]> = keys.iter().map(|(key, _)| key).collect();
         let mut from = Vec::new();
         let mut to = Vec::new();
+
         for of_group in keys.chunk_by(|a, b| a[..2] == b[..2]) {
             if of_group.len() < RANGE_KEYS {
                 of_group.iter().try_for_each(|key| store.delete(key))?;
@@ -239,10 +247,12 @@ impl WindowPane {
         if entries.is_empty() {
             return Ok(0);
         }
+
         let keys: Vec<&[u8]> = entries.iter().map(|(key, _)| key.as_slice()).collect();
         let groups = self.keys.intern_encoded(&keys, &mut Vec::new())?;
         self.accumulators.resize(self.keys.bound());
         self.grow_flags();
+
         let mut latest = 0;
         for (group, (_, state)) in groups.iter().zip(entries) {
             let group_known = self.spilled && self.flags[*group as usize] & COMPLETE != 0;

@@ -43,6 +43,7 @@ impl WindowAggregateOperator {
             let message = "windows attached by an upstream operator do not support two-phase aggregation";
             self.slicer.ok_or_else(|| Error::new(ErrorCode::Internal, message))
         };
+
         let spans: Vec<Option<SliceSpan>> = match (&self.plan.window, self.plan.phase, self.plan.time) {
             (_, AggregationPhase::Global | AggregationPhase::Merge, _) => {
                 let slicer = sliced()?;
@@ -79,6 +80,7 @@ impl WindowAggregateOperator {
                 if nulls.is_none() && slices.of_close_times(&times, &slicer) {
                     return Ok(());
                 }
+
                 let mut end = i64::MIN;
                 let mut start = i64::MAX;
                 let mut span = |time: i64| {
@@ -91,6 +93,7 @@ impl WindowAggregateOperator {
                 times.iter().enumerate().map(|(row, time)| (!is_null(row)).then(|| span(*time))).collect()
             }
         };
+
         slices.of_spans(&spans);
         self.untimely.null_time_rows += (spans.len() - slices.rows.len()) as u64;
         Ok(())
@@ -105,10 +108,12 @@ impl WindowAggregateOperator {
         let Some((first, _)) = late_slices().min_by_key(|(_, rows)| slices.rows[rows.start]) else {
             return Ok(Vec::new());
         };
+
         is_late.resize(batch.num_rows(), false);
         late_slices().flat_map(|(_, rows)| &slices.rows[rows]).for_each(|row| is_late[*row as usize] = true);
         let late: Vec<u32> = (0..batch.num_rows() as u32).filter(|row| is_late[*row as usize]).collect();
         self.untimely.first_late = self.untimely.first_late.or(Some(self.late_row(first)));
+
         self.untimely.late_rows += match self.plan.phase {
             // A partial result stands for several rows.
             AggregationPhase::Global | AggregationPhase::Merge => {
@@ -126,6 +131,7 @@ impl WindowAggregateOperator {
         hash_rows(&keys, &mut self.scratch.hashes)?;
         let first = self.arrived;
         self.arrived += batch.num_rows() as u64;
+
         let slices = std::mem::take(&mut self.scratch.slices);
         let open: Vec<_> =
             slices.iter().filter(|(span, _)| !self.is_late(*span) && self.last_end(*span).is_some()).collect();
@@ -149,6 +155,7 @@ impl WindowAggregateOperator {
                 }
             }
         }
+
         self.scratch.slices = slices;
         Ok(())
     }
@@ -174,11 +181,13 @@ impl WindowAggregateOperator {
             let sliced = self.slicer.is_some();
             self.shown.changed(|window| if sliced { window.1 < span.0 && span.0 <= window.0 } else { *window == span });
         }
+
         self.merged.changed(span);
         self.pane(span)?;
         let pane = self.panes.get_mut(&span).expect("made above");
         let SliceAssignBuffers { hashes, groups, .. } = &mut self.scratch;
         pane.intern(keys, hashes, rows, groups)?;
+
         match self.plan.phase {
             AggregationPhase::Global => pane.accumulators.merge_states(groups, &columns[self.plan.keys.len()..])?,
             AggregationPhase::Merge => {
@@ -189,6 +198,7 @@ impl WindowAggregateOperator {
             }
             _ => pane.accumulators.update(groups, columns, None, first, rows)?,
         }
+
         if self.disk {
             pane.mark(groups);
         }

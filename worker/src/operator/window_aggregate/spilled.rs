@@ -35,6 +35,7 @@ impl WindowAggregateOperator {
             pane.put(*span, self.max_parallelism, scope.store)?;
             key_groups.extend(&pane.stored);
         }
+
         let mut parts = BTreeMap::<SliceSpan, WindowPane>::new();
         let mut bytes = 0;
         while let Some(key_group) = key_groups.pop() {
@@ -45,6 +46,7 @@ impl WindowAggregateOperator {
                 };
                 self.arrived = self.arrived.max(1 + part.load_key_group(key_group, *span, scope.store)?);
             }
+
             if key_groups.is_empty() || parts.values().map(|part| part.keys.len()).sum::<usize>() >= BATCH_ROWS {
                 let mut merged = SliceMergeTable::new(&self.key_types, &self.plan.aggregates)?;
                 let groups = merged.merge(&mut parts, window)?;
@@ -54,6 +56,7 @@ impl WindowAggregateOperator {
                 parts.clear();
             }
         }
+
         self.fits_in_memory = bytes <= self.memory_share / 2;
         Ok(())
     }

@@ -74,6 +74,7 @@ impl WindowHashJoin {
             let r = vec![Some(()); right.num_rows()];
             return self.join_by(left, right, &l, &r, now_ms, out);
         }
+
         let nulls = [(left, &self.keys[0]), (right, &self.keys[1])]
             .map(|(batch, keys)| null_keys(keys.iter().map(|key| batch.column(*key))));
         let present = |side: usize, row: usize| nulls[side].as_ref().is_none_or(|nulls| nulls.is_valid(row));
@@ -121,17 +122,20 @@ impl WindowHashJoin {
                 next[row] = heads.insert(key, row as u32).unwrap_or(NONE);
             }
         }
+
         let mut matched = [vec![false; left.num_rows()], vec![false; right.num_rows()]];
         // For a semi or anti join without a filter, one match is enough.
         let first_only = self.filter.is_none() && matches!(self.kind, JoinKind::Semi | JoinKind::Anti);
         let mut l = Vec::with_capacity(BATCH_ROWS);
         let mut r = Vec::with_capacity(BATCH_ROWS);
+
         for (row, key) in left_keys.iter().enumerate() {
             let mut partner = key.as_ref().and_then(|key| heads.get(key)).copied().unwrap_or(NONE);
             if first_only {
                 matched[0][row] = partner != NONE;
                 continue;
             }
+
             while partner != NONE {
                 l.push(row as u32);
                 r.push(partner);
@@ -141,6 +145,7 @@ impl WindowHashJoin {
                 }
             }
         }
+
         self.flush(left, right, &mut l, &mut r, &mut matched, now_ms, out)?;
         match self.kind {
             JoinKind::Inner => Ok(()),
@@ -170,16 +175,19 @@ impl WindowHashJoin {
         if l.is_empty() {
             return Ok(());
         }
+
         let left_rows = UInt32Array::from(std::mem::take(l));
         let right_rows = UInt32Array::from(std::mem::take(r));
         let mut columns = pick(left.columns(), &left_rows, "cannot select the rows of a join")?;
         columns.extend(pick(right.columns(), &right_rows, "cannot select the rows of a join")?);
+
         let mut pairs = RecordBatch::try_new(self.pair.clone(), columns)
             .internal(|| "cannot build the row pairs of a join".into())?;
         let mut mark = |i: usize| {
             matched[0][left_rows.value(i) as usize] = true;
             matched[1][right_rows.value(i) as usize] = true;
         };
+
         match &mut self.filter {
             None => (0..pairs.num_rows()).for_each(mark),
             Some(filter) => {
@@ -189,6 +197,7 @@ impl WindowHashJoin {
                 pairs = filter_record_batch(&pairs, &passes).internal(|| "filtering pairs".into())?;
             }
         }
+
         // The buffers were moved into the index arrays, so allocate new ones of the same size.
         l.reserve(BATCH_ROWS.min(left_rows.len()));
         r.reserve(BATCH_ROWS.min(right_rows.len()));

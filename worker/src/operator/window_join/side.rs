@@ -120,6 +120,7 @@ impl WindowJoinCodec {
         let groups = self.hashes.iter().map(|hash| key_group(*hash, self.max_parallelism));
         self.order.extend(groups.zip(0u32..));
         self.order.sort_unstable();
+
         let rows = self.converter.convert_columns(batch.columns()).internal(|| "encoding rows".into())?;
         for run in self.order.chunk_by(|a, b| a.0 == b.0) {
             self.value.clear();

@@ -34,10 +34,12 @@ impl RocksStore {
             }
             return Ok(store);
         }
+
         let overlap = |of: &Range<u16>| of.end.min(key_groups.end).saturating_sub(of.start.max(key_groups.start));
         let Some(base) = (0..parents.len()).max_by_key(|at| overlap(&parents[*at].state.key_groups)) else {
             return RocksStore::open(directory, db_uid, key_groups, shared);
         };
+
         let base = parents.remove(base);
         link_files(base, &directory.join("db"))?;
         let mut store = RocksStore::open(directory, db_uid, key_groups.clone(), shared)?;
@@ -86,9 +88,11 @@ impl RocksStore {
             })?;
             writer.map_or(Ok(()), |mut last| last.finish()).unavailable(failed)?;
         }
+
         if paths.is_empty() {
             return Ok(());
         }
+
         let mut ingestion = IngestExternalFileOptions::default();
         ingestion.set_move_files(true);
         self.db.ingest_external_file_opts(&ingestion, paths).unavailable(failed)

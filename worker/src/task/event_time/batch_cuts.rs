@@ -84,6 +84,7 @@ impl DownstreamWindowEnds {
                             }
                             _ => TimeDomain::Processing,
                         };
+
                         ends.in_order |= time != TimeDomain::Processing;
                         ends.computes_in_order |= match kind {
                             OperatorKind::Over(over) if over.sorts => false,
@@ -93,6 +94,7 @@ impl DownstreamWindowEnds {
                             OperatorKind::Learn(learn) => ends.in_order && learn.time.is_some(),
                             _ => time != TimeDomain::Processing,
                         };
+
                         ends.each |= matches!(kind, OperatorKind::Calc(calc) if asks(calc));
                         next.push(edge.to);
                     }
@@ -141,17 +143,20 @@ impl DownstreamWindowEnds {
         if time == TimeDomain::Processing {
             return;
         }
+
         let Some(WindowGrid { size_ms: length, step_ms: step, offset_ms, .. }) = window.grid() else {
             // An `Attached` window was assigned by an upstream operator, so its possible end times have already been recorded.
             self.anywhere |= !matches!(window, WindowKind::Attached { .. });
             return;
         };
+
         let phase = offset_ms.saturating_add(length);
         let step = window.calendar().map_or(step, |calendar| calendar.resolution_ms());
         // Offsets of time zones are multiples of 15 minutes, and a day has up to 25 hours.
         let (step, length) =
             if local { (gcd(step, QUARTER_MS), length.saturating_add(DAY_MS)) } else { (step, length) };
         self.longest = self.longest.max(length);
+
         let grid = (step, phase.rem_euclid(step));
         if !self.grids.contains(&grid) {
             self.grids.push(grid);
@@ -225,17 +230,20 @@ impl BatchTimes<'_> {
         let clear = |most: i64| most.saturating_sub(self.delay_ticks);
         let mut most = reached.saturating_mul(self.per_milli).saturating_add(self.delay_ticks);
         let mut from = clear(most);
+
         for (row, time) in self.ticks.iter().enumerate() {
             // Fast path: skips most rows without checking for NULL.
             if (*time >= from && *time <= most) || self.nulls.is_some_and(|nulls| nulls.is_null(row)) {
                 continue;
             }
+
             if *time < from {
                 let reached = millis(most.saturating_sub(self.delay_ticks));
                 if millis(*time) < reached {
                     each(row, millis(*time), reached);
                 }
             }
+
             if *time > most && *time <= self.believed_ticks {
                 (most, from) = (*time, clear(*time));
             }
@@ -267,6 +275,7 @@ impl BatchTimes<'_> {
         if ends.each {
             return self.advances(sent_watermark, into);
         }
+
         let mut search = WindowEndSearch { ends, next: (i64::MAX, i64::MIN) };
         self.behind(sent_watermark, |row, time, reached| {
             if search.any(time, sent_watermark, reached) {

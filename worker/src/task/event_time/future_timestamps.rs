@@ -71,6 +71,7 @@ impl FutureTimestampFilter {
         if self.rows == beyond.len() as u64 {
             self.first_ms = beyond.first().copied();
         }
+
         let mut most = within.iter().copied().max();
         self.believe(most.unwrap_or(i64::MIN), within.len() as u64);
         if self.doubted >= FEW && self.doubted > MANY * self.believed {

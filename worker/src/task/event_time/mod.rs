@@ -103,6 +103,7 @@ impl SourceEventTime {
         let newest_ms = ends.fills().then_some(i64::MIN);
         let watermark = source.watermark.as_ref();
         let is_bounded = reader.bounded();
+
         let pace = match watermark.map_or(WatermarkProgress::ByRow, |watermark| watermark.progress) {
             WatermarkProgress::LookAhead if is_bounded && ends.needs_all_rows() => {
                 let sees_ahead = reader.partition_times().is_some_and(|times| times.sees_ahead());
@@ -111,6 +112,7 @@ impl SourceEventTime {
             WatermarkProgress::AtEnd if is_bounded => WatermarkPace::AtEnd,
             _ => WatermarkPace::ByRow(ends),
         };
+
         let times = watermark.map(|watermark| RowTimeEvaluator::compile(watermark, &source.physical)).transpose()?;
         let idle_timeout_ms = watermark.and_then(|watermark| watermark.idle_timeout_ms);
         let times = times.filter(|_| newest_ms.is_some() || !matches!(pace, WatermarkPace::AtEnd));
@@ -225,6 +227,7 @@ impl SourceEventTime {
         if !matches!(polled, PollResult::End) {
             self.announce();
         }
+
         let change = match polled {
             PollResult::Opened(lane) => {
                 self.open(*lane, source);
@@ -250,6 +253,7 @@ impl SourceEventTime {
             PollResult::Apart => self.partitions.stand_apart(),
             PollResult::Wait(_) | PollResult::End => return Ok(self.steps.drain(..)),
         };
+
         self.are_senders_idle =
             matches!(change, WatermarkChange::Idle(_)) && source.is_some_and(PartitionTimes::are_senders_idle);
         self.merged(change);
@@ -271,6 +275,7 @@ impl SourceEventTime {
             let change = self.partitions.catch_up();
             self.merged(change);
         }
+
         self.settle();
         if let Some(timeout_ms) = self.idle_timeout_ms {
             loop {
@@ -342,10 +347,12 @@ impl SourceEventTime {
             self.steps.push(SourceEmission::Rows(rows));
             return Ok(WatermarkChange::None);
         };
+
         let times = time.evaluate(decoded, &EvalContext::at(now_ms))?;
         // In a bounded source, lateness is decided separately for each partition.
         let several = self.is_bounded && self.partitions.are_several();
         let mut cuts = std::mem::take(&mut self.cuts);
+
         if let WatermarkPace::ByRow(ends) = &self.pace {
             let reached = self.partitions.watermarks()[lane];
             let batch = time.batch(&times, now_ms);
@@ -355,6 +362,7 @@ impl SourceEventTime {
                 batch.cuts(reached, ends, &mut cuts)
             }
         }
+
         let disorder_ms = source.map_or(0, PartitionTimes::disorder_ms);
         cuts.iter_mut().for_each(|(_, watermark)| *watermark = watermark.saturating_sub(disorder_ms));
         let earlier_future_rows = time.ahead_rows().0;
@@ -363,6 +371,7 @@ impl SourceEventTime {
         if let (Some(newest_ms), Some(reached)) = (&mut self.newest_ms, reached) {
             *newest_ms = reached.saturating_add(time.delay_ms()).max(*newest_ms);
         }
+
         let future_rows = time.ahead_rows().0.saturating_sub(earlier_future_rows);
         match &mut self.pace {
             WatermarkPace::LookAhead(recent) => {
@@ -388,6 +397,7 @@ impl SourceEventTime {
                 self.steps.push(SourceEmission::Rows(rows.slice(from, rows.num_rows() - from)));
             }
         }
+
         self.cuts = cuts;
         Ok(match reached {
             Some(watermark) => self.partitions.advance(lane, watermark.saturating_sub(disorder_ms)),

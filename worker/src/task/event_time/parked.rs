@@ -59,6 +59,7 @@ impl ParkedLateRows {
         let mut encoder = IpcBatchEncoder::new(first.schema(), BatchCompression::None)?;
         let mut bytes = MAGIC.to_vec();
         bytes.extend_from_slice(&(self.rows.len() as u64).to_le_bytes());
+
         for ((watermark, _), rows) in &self.rows {
             let EncodedBatch { metadata, body } = encoder.encode(rows)?;
             bytes.extend_from_slice(&watermark.to_le_bytes());
@@ -67,6 +68,7 @@ impl ParkedLateRows {
                 bytes.extend_from_slice(&part);
             }
         }
+
         bytes.extend(position);
         Ok(bytes)
     }

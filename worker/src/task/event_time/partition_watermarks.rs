@@ -169,6 +169,7 @@ impl PartitionWatermarks {
                 }
             }
         }
+
         if self.active_at.iter().any(Option::is_some) {
             self.quiet_since = None;
         } else if self.dry_ms - *self.quiet_since.get_or_insert(self.dry_ms) >= timeout_ms {

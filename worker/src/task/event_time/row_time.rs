@@ -32,6 +32,7 @@ impl RowTimeEvaluator {
                 expr.ty
             )));
         };
+
         let (expr, delay_ticks) = match &expr.kind {
             ExprKind::Binary { op: BinaryOp::Sub, left, right } if left.ty == expr.ty => match right.kind {
                 ExprKind::Literal(LiteralValue::Interval { months: 0, days, nanos }) => {
@@ -42,6 +43,7 @@ impl RowTimeEvaluator {
             },
             _ => (expr, 0),
         };
+
         let ahead = watermark.max_ahead_ms.map(FutureTimestampFilter::new);
         Ok(RowTimeEvaluator { program: CompiledExpr::compile(expr, input)?, unit, delay_ticks, ahead })
     }
@@ -78,6 +80,7 @@ impl RowTimeEvaluator {
             let all: Vec<i64> = valid.map(|row| millis(ticks[row])).collect();
             return ahead.judge(&all, now_ms);
         }
+
         ahead.believe(most, (times.len() - times.null_count()) as u64);
         Some(most)
     }

@@ -17,6 +17,7 @@ impl TaskNode {
             count_dropped(operator.as_ref(), &self.outputs.metrics);
             operator.count(&self.outputs.metrics);
         }
+
         self.over = self.outputs.metrics.watermark_ms.load(Ordering::Relaxed) == END_OF_TIME;
         if let OperatorOrSink::Sink(sink) = &mut self.body {
             let ended = if self.over {
@@ -27,10 +28,12 @@ impl TaskNode {
             };
             ended.and_then(|()| sink.on_clock(now_ms)).map_err(|e| failed(self.subtask, &self.name, e))?;
         }
+
         if self.has_error_table() {
             self.phase = NodePhase::Draining(DeferredEnd::default());
             return Ok(());
         }
+
         self.phase = NodePhase::Ended { reported: false };
         self.outputs.end()
     }

@@ -91,10 +91,12 @@ impl StreamJobSpec {
         if parallelism.is_some_and(|parallelism| !(1..=1024).contains(&parallelism)) {
             return Err("`parallelism` must be from 1 to 1024".into());
         }
+
         // A checkout on Windows must not count as a change.
         let sql = sql.ok_or("`spec` needs `sql` or `sqlFile`")?.replace("\r\n", "\n");
         let named = (!is_default).then(|| name.to_string());
         let PreparedSubmission { sql, name, models, .. } = prepare(sql, name.into(), named, &vars, parallelism)?;
+
         Ok(JobSpec {
             name,
             sql,
@@ -143,9 +145,11 @@ fn collect(path: &Path, depth: usize, files: &mut Vec<PathBuf>) -> Result<(), St
         );
         return Ok(());
     }
+
     if depth == DEPTH_MAX {
         return Err(format!("{} is more than {DEPTH_MAX} directories deep", path.display()));
     }
+
     let entries = std::fs::read_dir(path).and_then(|entries| entries.map(|entry| Ok(entry?.path())).collect());
     let mut entries: Vec<PathBuf> = entries.map_err(|error| format!("cannot read {}: {error}", path.display()))?;
     entries.retain(|entry| entry.file_name().is_some_and(|name| !name.as_encoded_bytes().starts_with(b".")));
@@ -188,6 +192,7 @@ pub fn read(paths: &[PathBuf]) -> Result<SpecFiles, String> {
         files.into_iter().partition(|path| extension(path) == "sql");
     let mut specs = Vec::new();
     let mut referenced = Vec::new();
+
     for path in &manifests {
         let wrong = |error: String| format!("{}: {error}", path.display());
         let text = text_of(path)?;
@@ -198,21 +203,25 @@ pub fn read(paths: &[PathBuf]) -> Result<SpecFiles, String> {
                     "found `{api_version}` `{kind}`; only `{API_VERSION}` `StreamJob` is accepted"
                 )));
             }
+
             if name.trim().is_empty() || name.contains(char::is_control) {
                 return Err(wrong(format!("`metadata.name` is {name:?}; it must be one line of visible characters")));
             }
+
             if let Some(file) = spec.sql_file.take().map(|file| path.with_file_name(file)) {
                 if spec.sql.replace(text_of(&file).map_err(wrong)?).is_some() {
                     return Err(wrong(format!("job `{name}` has both `sql` and `sqlFile`")));
                 }
                 referenced.push(file.canonicalize().ok());
             }
+
             match spec.prepare(&name, false) {
                 Ok(spec) => specs.push((path, spec)),
                 Err(error) => contents.invalid.push(wrong(format!("job `{name}`: {error}"))),
             }
         }
     }
+
     for path in sql_files.iter().filter(|path| !referenced.contains(&path.canonicalize().ok())) {
         let spec = StreamJobSpec { sql: Some(text_of(path)?), ..StreamJobSpec::default() };
         match spec.prepare(&path.file_stem().unwrap_or_default().to_string_lossy(), true) {
@@ -220,6 +229,7 @@ pub fn read(paths: &[PathBuf]) -> Result<SpecFiles, String> {
             Err(error) => contents.invalid.push(format!("{}: {error}", path.display())),
         }
     }
+
     let mut names = BTreeMap::new();
     for (path, spec) in &specs {
         if let Some(first) = names.insert(&spec.name, path) {

@@ -31,9 +31,11 @@ pub fn loaded(mut file: Vec<u8>) -> Option<Vec<u8>> {
         let field = |at: usize| number(first.checked_add(segment * size + at)?, layout.word);
         end = end.max(field(layout.offset)?.checked_add(field(layout.length)?)?);
     }
+
     if end > file.len() {
         return None;
     }
+
     file.truncate(end);
     // Truncating the ELF file removed its section table, so zero the header fields for that table's offset, length and
     // name index.

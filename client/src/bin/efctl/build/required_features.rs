@@ -50,6 +50,7 @@ pub fn of(plan: &Plan, operators: &[&PlanOperator], models: &BTreeMap<String, Ve
     if !plan.modules.is_empty() {
         need("wasm", "CREATE FUNCTION");
     }
+
     for operator in operators {
         let mut features = of_kind(&operator.kind, models);
         of_expressions(&serde_json::to_value(&operator.kind).unwrap_or_default(), &mut features);
@@ -142,6 +143,7 @@ fn of_expressions(value: &Value, features: &mut Vec<&'static str>) {
     if matches!(value["function"].as_str(), Some("MaxBy" | "MinBy" | "Corr" | "RegrSlope")) {
         features.push(Feature::Readings.name());
     }
+
     match value {
         Value::String(text) if matches!(ZoneRules::parse(text), Ok(ZoneRules::Named(_))) => {
             features.push(Feature::Zones.name())

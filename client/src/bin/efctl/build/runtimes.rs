@@ -21,6 +21,7 @@ impl RuntimeFile {
         if path.metadata().is_ok_and(|file| !file.is_file()) {
             return Err(format!("--runtime {shown}: the path is not a regular file"));
         }
+
         let file = std::fs::read(&path).map_err(|error| format!("cannot read the runtime {shown}: {error}"))?;
         let found = elf::loaded(file).and_then(|bytes| Some((Runtime::of(&bytes)?, bytes)));
         let (runtime, bytes) = found.ok_or_else(|| format!("{shown} is not a complete EdgeFlow runtime"))?;
@@ -49,6 +50,7 @@ pub fn choose(named: Option<&Path>, processor: &str, needs: &RequiredFeatures) -
         Some(path) => vec![RuntimeFile::read(path.into())?],
         None => installed(&efctl, processor),
     };
+
     if let (Some(_), [one]) = (named, &found[..])
         && one.runtime.processor != processor
     {
@@ -59,6 +61,7 @@ pub fn choose(named: Option<&Path>, processor: &str, needs: &RequiredFeatures) -
              with --for"
         ));
     }
+
     match found.into_iter().min_by_key(|found| (lacking(&found.runtime, needs).len(), found.bytes.len())) {
         Some(RuntimeFile { path, runtime, bytes }) => match &lacking(&runtime, needs)[..] {
             [] => Ok((path, bytes)),

@@ -34,6 +34,7 @@ pub fn plan(sql: &str, name: &str, given: &Values, parallelism: Option<u32>) -> 
         let free = free.iter().map(|name| Variable { name: name.to_string(), default: defaults.get(*name).cloned() });
         Ok(BuildPlans { editions, files, with_defaults, free: free.collect(), fixed })
     };
+
     let candidates = uses.iter().filter(|(_, used)| **used == VariableUse::TableOption).map(|(name, _)| name);
     let (mut free, optional): (BTreeSet<_>, BTreeSet<_>) = candidates.partition(|name| !given.contains_key(*name));
     let mut plans = with(&free).map_err(|error| match as_written(&error) {
@@ -48,6 +49,7 @@ pub fn plan(sql: &str, name: &str, given: &Values, parallelism: Option<u32>) -> 
     if let Some(all) = same(&(&free | &optional)) {
         return Ok(all);
     }
+
     for name in optional {
         free.insert(name);
         match same(&free) {

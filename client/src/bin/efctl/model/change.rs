@@ -93,6 +93,7 @@ pub async fn roll_out(args: RolloutArgs, registry: &Models, session: &mut CliSes
         registry.history(&common.model, model.change.as_ref().map_or(0, |last| last.number - started)).await?;
     let is_its = |change: &ModelChange| change.state.as_ref().is_some_and(|state| state.rollout.is_some());
     changes.iter().take_while(|change| is_its(change)).for_each(|step| session.tell(human::line(&step.message)));
+
     let end = changes.into_iter().find(|change| !is_its(change)).unwrap_or_default();
     if end.state.as_ref().and_then(champion) == Some(version) {
         session.print(&shown(&end, common.output, |end| format!("{}\n", human::line(&end.message))))
@@ -115,6 +116,7 @@ async fn change(
                 .into(),
         ));
     }
+
     let reason = reason.clone().unwrap_or_default();
     let changed =
         registry.change(ChangeModelRequest { model: model.clone(), reason, dry_run: *dry_run, ..request }).await?;
@@ -159,6 +161,7 @@ async fn switched(
         let has_it = |used: &ModelUse| Some(used.version) == wanted && [0, candidate].contains(&used.candidate);
         model.uses.iter().filter(|used| used.reference == reference && !has_it(used)).cloned().collect()
     };
+
     let refuses = |model: &ModelDescription, used: &ModelUse| {
         let wanted = models::state(model).aliases.get(alias).copied().unwrap_or(0);
         // A job's REFUSED state may be left over from an earlier model version, so check which version it refused.
@@ -169,6 +172,7 @@ async fn switched(
                 refused => refused == wanted,
             }
     };
+
     let is_done =
         |model: &ModelDescription| open(model).iter().all(|used| used.state == "AWAY" || refuses(model, used));
     let pending_message = |model: &ModelDescription| {
@@ -178,6 +182,7 @@ async fn switched(
     };
     let Some(model) = until(args, registry, session, is_done, pending_message).await? else { return Ok(()) };
     let open = open(&model);
+
     for used in model.uses.iter().filter(|used| used.reference == reference && used.scores) {
         let ModelUse { version, generation, since_epoch, .. } = used;
         match open.contains(used) {
@@ -193,6 +198,7 @@ async fn switched(
             )),
         }
     }
+
     open.iter().find(|used| refuses(&model, used)).map_or(Ok(()), |used| {
         let user = models::user(used);
         let reason = human::line(&used.reason);

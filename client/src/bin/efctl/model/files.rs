@@ -65,11 +65,13 @@ pub async fn register(args: RegisterModelArgs, registry: &Models, session: &mut 
     if !steps.is_empty() {
         file = stored_steps::with_steps(&file, &stored_steps::read(&file).into_iter().chain(steps).collect());
     }
+
     notices.iter().for_each(|notice| session.tell(format_args!("{}: {notice}", path.display())));
     let unfit = |error: Error| Exit::from(error.with_message(format!("{}: {error}", path.display())));
     let signature = trial::check(None, &file).map_err(unfit)?;
     let rows = profile.map(|profile| samples::read(&profile, &columns)).transpose()?.unwrap_or_default();
     let runner = (!columns.is_empty()).then(|| ModelRunner::of_columns(&file, &columns)).transpose().map_err(unfit)?;
+
     if let Some(like) = like {
         let other = registry.version(&model, &like).await?;
         let old = registry.file(&other).await?;
@@ -90,6 +92,7 @@ pub async fn register(args: RegisterModelArgs, registry: &Models, session: &mut 
                 (share, tolerance.unwrap_or(0.05), found)
             }
         };
+
         if difference.is_nan() || difference > tolerance {
             return Err(Exit::Failed(format!(
                 "{} is not registered: {found}; accepted: {tolerance} at most (--tolerance)",
@@ -98,6 +101,7 @@ pub async fn register(args: RegisterModelArgs, registry: &Models, session: &mut 
         }
         session.tell(found);
     }
+
     let of_column = |(at, name): (usize, &String)| profile::of(name, rows.iter().filter_map(|row| row[at]).collect());
     let profile = columns.iter().enumerate().map(of_column).collect();
     let source = path.file_name().unwrap_or_default().to_string_lossy().into();
@@ -123,6 +127,7 @@ fn difference(new: &ModelRunner, old: &ModelRunner, rows: &NumericCsvRows) -> Re
             .map(|value| value.as_f64().unwrap_or(f64::NAN))
             .collect())
     };
+
     let mut most = None;
     for row in rows.iter().filter_map(|row| row.iter().copied().collect::<Option<Vec<f64>>>()) {
         let new = scores(new, &row)?;
@@ -136,6 +141,7 @@ fn difference(new: &ModelRunner, old: &ModelRunner, rows: &NumericCsvRows) -> Re
         }
         most = new.iter().zip(old).map(|(new, old)| (new - old).abs()).chain(most).max_by(f64::total_cmp);
     }
+
     most.ok_or_else(|| {
         Exit::Usage("--like: no sample row of the model's profile has a value in every input column".into())
     })
@@ -149,9 +155,11 @@ pub async fn test(args: TestModelArgs, registry: &Models, session: &mut CliSessi
             "the model takes images; try it with `efctl model pull` and `efctl camera look`".into(),
         ));
     }
+
     if columns.is_empty() {
         columns.extend(version.profile.iter().map(|feature| feature.name.clone()));
     }
+
     if columns.is_empty() {
         let signature = ef_client::show::human::line(&version.signature);
         return Err(Exit::Usage(format!(
@@ -159,6 +167,7 @@ pub async fn test(args: TestModelArgs, registry: &Models, session: &mut CliSessi
              signature is {signature}"
         )));
     }
+
     let runner = ModelRunner::of_columns(&registry.file(&version).await?, &columns)?;
     for (number, row) in (1..).zip(samples::read(&rows, &columns)?) {
         let outputs = row.into_iter().collect::<Option<Vec<f64>>>().map(|row| runner.outputs_of(&row)).transpose()?;

@@ -36,6 +36,7 @@ impl StepsArgs {
         for (option, value) in [(PRESET, self.preset.clone()), (RUNTIME, self.runtime.clone()), (LABELS, labels)] {
             given.extend(value.map(|value| (option.name.to_owned(), value)));
         }
+
         let mut options = TableOptions::new("", given);
         let steps = ModelSteps::take(&mut options, &[GRAPH_OPTIONS, JOB_OPTIONS].concat());
         let steps = steps.and_then(|steps| options.finish().map(|()| steps));
@@ -63,15 +64,18 @@ pub fn disagreement(files: [&[u8]; 2], directory: &Path) -> Result<(usize, usize
     let wrong = |what: String| Exit::Usage(format!("{}: {what}", directory.display()));
     let mut matched = 0;
     let mut objects = 0;
+
     for entry in std::fs::read_dir(directory).map_err(|error| wrong(error.to_string()))?.flatten() {
         let path = entry.path();
         let Ok(true) = std::fs::metadata(&path).map(|it| it.is_file() && it.len() <= IMAGE_BYTES_MAX as u64) else {
             continue;
         };
+
         let bytes = std::fs::read(&path).map_err(|error| wrong(error.to_string()))?;
         let images = detectors
             .each_ref()
             .map(|detector| RgbImage::decode_in_range(&bytes, &ImageHeader::read(&bytes)?, detector.range));
+
         match images {
             [Err(cause), _] | [_, Err(cause)] => {
                 ef_client::output::tell(format_args!("{} is skipped: {cause}", path.display()))
@@ -84,6 +88,7 @@ pub fn disagreement(files: [&[u8]; 2], directory: &Path) -> Result<(usize, usize
             }
         }
     }
+
     if objects == 0 {
         return Err(wrong(
             "neither version finds an object with a score of 0.5 in these images, so they cannot be compared".into(),

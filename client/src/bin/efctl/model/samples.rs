@@ -21,11 +21,13 @@ pub fn read(path: &Path, names: &[String]) -> Result<NumericCsvRows, Exit> {
             FILE_BYTES_MAX >> 20
         )));
     }
+
     let work =
         tempfile::tempdir().map_err(|error| Exit::Failed(format!("cannot create a temporary directory: {error}")))?;
     let quoted: Vec<String> = names.iter().map(|name| format!("`{}`", name.trim().replace('`', "``"))).collect();
     let declared: Vec<String> = quoted.iter().map(|name| format!("{name} DOUBLE")).collect();
     let text = |path: &Path| path.to_string_lossy().replace('\'', "''");
+
     let sql = format!(
         "CREATE TABLE samples ({}) WITH ('connector' = 'filesystem', 'path' = '{}', 'format' = 'csv', 'csv.header' = 'true');
          CREATE TABLE numbers (n ARRAY<DOUBLE>) WITH ('connector' = 'filesystem', 'path' = '{}', 'format' = 'json');
@@ -35,9 +37,11 @@ pub fn read(path: &Path, names: &[String]) -> Result<NumericCsvRows, Exit> {
         text(work.path()),
         quoted.join(", ")
     );
+
     let plan = embedded::plan(&sql, &BTreeMap::new(), "samples", Some(1)).map_err(wrong)?;
     let (state_dir, memory_bytes, secrets_dir) = Default::default();
     let options = RunOptions { plan, state_dir, resume: Resume::Fresh, memory_bytes, secrets_dir, commit_early: false };
+
     // Use a separate thread, because the job starts its own async runtime.
     let ended = std::thread::spawn(|| embedded::run(options, &mut |_| {})).join();
     let summary =
@@ -47,6 +51,7 @@ pub fn read(path: &Path, names: &[String]) -> Result<NumericCsvRows, Exit> {
         None if summary.status != "finished" => return Err(Exit::Interrupted),
         None => {}
     }
+
     let written = || -> std::io::Result<NumericCsvRows> {
         let mut parts =
             std::fs::read_dir(work.path())?.map(|entry| Ok(entry?.path())).collect::<std::io::Result<Vec<_>>>()?;
@@ -61,6 +66,7 @@ pub fn read(path: &Path, names: &[String]) -> Result<NumericCsvRows, Exit> {
         }
         Ok(rows)
     };
+
     let rows = written().map_err(|error| Exit::Failed(format!("cannot read a temporary file: {error}")))?;
     match (0..names.len()).find(|at| rows.iter().all(|row| row[*at].is_none())) {
         Some(empty) => Err(wrong(format!("no row has a number in column `{}`", names[empty]))),

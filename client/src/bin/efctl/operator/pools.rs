@@ -41,6 +41,7 @@ impl PoolScaler {
                 kubernetes.patch("apps/v1", &format!("statefulsets/{name}/scale"), &patch).await?;
                 continue;
             }
+
             let is_removed =
                 |worker: &&Worker| worker.state == "LOST" && ordinal(set, worker).is_some_and(|it| it >= replicas(set));
             for worker in cluster.workers.iter().filter(is_removed) {
@@ -68,6 +69,7 @@ impl PoolScaler {
         if needed >= replicas(set) {
             return (needed > replicas(set)).then_some(needed);
         }
+
         let (since_ms, peak) = if peak < replicas(set) { (since_ms, peak.max(needed)) } else { (now, needed) };
         self.surplus.insert(set.metadata.name.clone(), (since_ms, peak));
         let stays = |worker: &&Worker| {

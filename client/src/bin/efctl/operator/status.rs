@@ -35,6 +35,7 @@ pub fn updated(resource: &Resource, observed: &ObservedJob<'_>, now: u64) -> Opt
         (_, Err(error)) => ("Unknown", "CoordinatorUnreachable", error.message.as_str()),
         (result, Ok(_)) => ("False", "Progressing", result.map_or("", |result| &result.message)),
     };
+
     let state = match job.map(|job| job.state.as_str()) {
         _ if observed.job.is_err() => "UNKNOWN",
         None | Some("FINISHED") if observed.is_suspended && applied.0 == "True" => "SUSPENDED",
@@ -47,6 +48,7 @@ pub fn updated(resource: &Resource, observed: &ObservedJob<'_>, now: u64) -> Opt
         ("RUNNING" | "SUSPENDED" | "FINISHED", _) => ("True", "AsSpecified", ""),
         _ => ("False", "NotRunning", reason),
     };
+
     let cut = |message: &str| message.chars().take(MESSAGE_CHARS_MAX).collect::<String>();
     let condition = |kind: &str, (status, reason, message): (&str, &str, &str)| {
         let same =
@@ -57,6 +59,7 @@ pub fn updated(resource: &Resource, observed: &ObservedJob<'_>, now: u64) -> Opt
             "lastTransitionTime": since, "observedGeneration": generation,
         })
     };
+
     // In a merge patch, null removes a field.
     let mut status = json!({
         "observedGeneration": generation,
@@ -64,6 +67,7 @@ pub fn updated(resource: &Resource, observed: &ObservedJob<'_>, now: u64) -> Opt
         "reason": cut(if applied.1 == "Refused" { applied.2.lines().next().unwrap_or_default() } else { reason }),
         "conditions": [condition("Applied", applied), condition("Ready", ready)],
     });
+
     if observed.job.is_ok() {
         status["jobId"] = json!(job.map(|job| &job.id));
         status["revision"] = json!(job.map(|job| job.revision));
@@ -73,6 +77,7 @@ pub fn updated(resource: &Resource, observed: &ObservedJob<'_>, now: u64) -> Opt
         status["lastCheckpoint"] = json!(checkpointed.map(|job| job.last_checkpoint));
         status["lastCheckpointTime"] = json!(checkpointed.map(|job| timestamp(job.last_checkpoint_at_ms)));
     }
+
     let written = old["updateTime"].as_str().and_then(|time| chrono::DateTime::parse_from_rfc3339(time).ok());
     let is_recent = written.is_some_and(|written| (now as i64 - written.timestamp_millis()).abs() < MINOR_CHANGE_MS);
     let is_minor = |field: &str| {

@@ -59,6 +59,7 @@ pub fn plan(
             ArgumentValue::Months(_) => {}
         }
     }
+
     match (function, model) {
         (MlFunction::Predict, Some(model)) => found.predict(&model),
         (MlFunction::Learn, Some(model)) => found.learn(&model),
@@ -73,15 +74,18 @@ fn declared(models: &BTreeMap<String, Arc<CatalogModel>>, name: &str, at: SqlSpa
     if let Some(model) = models.get(name) {
         return Ok(model.as_ref().clone());
     }
+
     let (plain, version) = name.rsplit_once('$').unwrap_or((name, ""));
     let Some(mut model) = models.get(plain).map(|model| model.as_ref().clone()) else {
         let error = PlannerError::new(format!("model `{name}` does not exist"), at);
         return Err(error.hint(near(name, models.keys().map(String::as_str))));
     };
+
     let (Some(scoring), Ok(version @ 1..)) = (&mut model.scoring, version.parse()) else {
         let error = PlannerError::new(format!("model `{plain}` has no version `{version}`"), at);
         return Err(error.hint("accepted: a version number of 1 or more, after the name of a registry model"));
     };
+
     let reference = &mut scoring.score.reference;
     *reference = ModelReference { model: reference.model.clone(), alias: String::new(), version, optional: false };
     Ok(CatalogModel { training: None, ..model })
@@ -123,6 +127,7 @@ impl ModelFunctionCall<'_> {
             );
             return Err(self.error(message, at).hint(format!("accepted: columns for {}", listed.join(", "))));
         }
+
         let fitted = |(ident, Field { name: input, ty, .. }): (&Ident, &Field)| {
             let (column, found) = self.column(ident)?;
             // Models are trained on floats; a DOUBLE column may feed a FLOAT input.
@@ -173,6 +178,7 @@ impl ModelFunctionCall<'_> {
             let message = format!("model `{}` has no versions: its scores depend on earlier rows", declared.model.name);
             return Err(self.error(message, self.call.span).hint("accepted: ML_LEARN, or 'algorithm' = 'mahalanobis'"));
         }
+
         if declared.training.as_ref().is_some_and(|training| training.publish.is_none()) {
             let message =
                 format!("model `{}` has no versions: its tables stay in the job's state", declared.model.name);
@@ -180,12 +186,14 @@ impl ModelFunctionCall<'_> {
                 .error(message, self.call.span)
                 .hint("accepted: ML_LEARN, with 'learning-rate' = '0' to stop learning"));
         }
+
         let mut wanted = self.inputs(&declared.model)?;
         let [keys] = self.config(["split-key"])?;
         for key in keys.into_iter().flat_map(|keys| keys.split(',')) {
             let column = find(&self.input, &Ident::new(key.trim())).map_err(|error| error.or_at(self.config.1))?;
             wanted.extend(declared.scoring.as_ref().map(|_| (column, None)));
         }
+
         match &declared.scoring {
             Some(scoring) => self.node(Arc::new(scoring.clone()), wanted),
             None => self.node(Arc::new(declared.model.clone()), wanted),
@@ -205,6 +213,7 @@ impl ModelFunctionCall<'_> {
                     .hint("accepted: 'classification' or 'regression'"));
             }
         };
+
         let metadata = declared.scoring.iter().flat_map(|scoring| &scoring.score.metadata);
         let at = self.input.schema().fields().len() + metadata.take_while(|key| !key.is_empty()).count();
         let scored = self.predict(declared)?;
@@ -226,6 +235,7 @@ impl ModelFunctionCall<'_> {
             );
             return Err(error.hint("accepted: a registry model whose inputs are numbers"));
         };
+
         let features = model.inputs.fields.iter().map(|input| input.name.clone()).collect();
         let bins = Bins { reference: scoring.score.reference.clone(), features, args: vec![] };
         self.node(Arc::new(DriftBinsTableFunction { bins, added: Bins::added() }), self.inputs(model)?)
@@ -241,6 +251,7 @@ impl ModelFunctionCall<'_> {
                 )
                 .hint("accepted: a number"));
         }
+
         let (detector, delta) = match self.text {
             None | Some(("adwin", _)) => (ChangeDetectorKind::Adwin, 0.002),
             Some(("page-hinkley", _)) => (ChangeDetectorKind::PageHinkley, 0.005),
@@ -250,6 +261,7 @@ impl ModelFunctionCall<'_> {
                     .hint("accepted: 'adwin' or 'page-hinkley'"));
             }
         };
+
         let number = |text: Option<&str>, default: f64| match text.map(|text| (text, text.trim().parse::<f64>())) {
             None => Ok(default),
             Some((_, Ok(number))) if number > 0.0 && number.is_finite() => Ok(number),
@@ -277,6 +289,7 @@ impl ModelFunctionCall<'_> {
             casts.push(Expr::Cast(Cast::new(Box::new(Expr::Column(column)), ty.to_arrow())).alias(&alias));
             args.push(Column::new_unqualified(alias));
         }
+
         let planned = || {
             let node = |input| {
                 let node = Arc::new(OperatorNode::try_new(input, operator, args, self.call.span)?);
@@ -285,6 +298,7 @@ impl ModelFunctionCall<'_> {
             if casts.is_empty() {
                 return node(self.input.clone());
             }
+
             let columns = self.input.schema().columns();
             let added = columns.len()..columns.len() + casts.len();
             let below = columns.into_iter().map(Expr::Column).chain(casts);

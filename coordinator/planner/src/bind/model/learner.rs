@@ -155,6 +155,7 @@ pub fn training(
         let model = super::patch_memory::declared(files, model, options)?;
         return Ok(TrainingSpec { learner, model, publish, federated_rows: None });
     }
+
     if model.null_is_missing && algorithm != BoostedTrees {
         let what = format!(
             "'null-inputs' = 'missing' needs 'algorithm' = 'boosted-trees'; for '{}', fill the gaps with COALESCE",
@@ -162,6 +163,7 @@ pub fn training(
         );
         return Err(options.error("null-inputs", what));
     }
+
     let federated_rows = federated_rows(algorithm, options)?;
     let is_federated = federated_rows.is_some();
     learner.learns_outliers = OUTLIERS.choice(options, [("skip", false), ("learn", true)])?;
@@ -178,6 +180,7 @@ pub fn training(
         hyperparameters(&mut learner, is_federated, options)?;
         check_size(&learner, model, is_federated).map_err(|what| options.error("", what))?;
     }
+
     learner.has_distance =
         algorithm == KMeans && model.outputs.fields.iter().any(|it| learner_outputs::is_float(&it.ty));
     let bindings = learner_outputs::bindings(model, &learner).map_err(|what| options.error("", what))?;
@@ -207,6 +210,7 @@ fn federated_rows(algorithm: LearningAlgorithm, options: &mut TableOptions) -> R
     if !FEDERATED.flag(options)? {
         return Ok(None);
     }
+
     if !matches!(algorithm, StandardScaler | NaiveBayes | Mahalanobis | Linear | Logistic | BoostedTrees) {
         let what = format!(
             "'{}' cannot be federated; accepted: 'logistic-regression', 'linear-regression', 'naive-bayes', 'boosted-trees', \
@@ -215,6 +219,7 @@ fn federated_rows(algorithm: LearningAlgorithm, options: &mut TableOptions) -> R
         );
         return Err(FEDERATED.error(options, what));
     }
+
     if let Some(key) =
         ["window.time", "publish.every", "publish.if"].into_iter().find(|key| options.peek(key).is_some())
     {
@@ -235,6 +240,7 @@ fn window(
     if !learner.has_window() && federated_rows.is_none() {
         return Ok(());
     }
+
     let values = if learner.window_ms.is_some() { TIME_WINDOW_VALUES_MAX } else { WINDOW_VALUES_MAX };
     let most = values / (learner.columns(model.inputs.len()) as u64 + 1);
     let is_given = WINDOW.peek(options).is_some();
@@ -243,6 +249,7 @@ fn window(
         let what = format!("option 'window.rows': the training window of this model can hold at most {most} rows");
         return Err(WINDOW.error(options, what));
     }
+
     learner.window_rows = rows.min(most);
     if federated_rows.is_some_and(|rows| rows > learner.window_rows) {
         let what = format!("'federated.min-rows' exceeds the {} rows of the training window", learner.window_rows);
@@ -260,6 +267,7 @@ fn hyperparameters(
     let not_negative = number(|n| n >= 0.0);
     let algorithm = learner.algorithm;
     let mut classifies = matches!(algorithm, Logistic | Softmax | NaiveBayes);
+
     match algorithm {
         Logistic if is_federated => {
             (learner.scales, learner.l2) = (true, L2.or("1").accepting(POSITIVE).get(options, positive)?)
@@ -289,6 +297,7 @@ fn hyperparameters(
         Mahalanobis | IsolationForest => learner.anomalies = Some(anomalies(learner, is_federated, options)?),
         NaiveBayes | PatchMemory | QLearning | ControlChart | Novelty => {}
     }
+
     if classifies {
         learner.classes = CLASSES.get(options, |text| learner_inputs::distinct(text, 2, CLASSES_MAX))?;
         match (learner.classes.len(), algorithm) {
@@ -320,9 +329,11 @@ fn anomalies(
         }
         _ => THRESHOLD.get(options, number(|n| n > 0.0))?,
     };
+
     if learner.has_window() {
         return Ok(AnomalySettings { threshold, warm_up_rows: 0, adapt: Always });
     }
+
     let adapt = ADAPT.choice(options, [("never", Never), ("normal", Normal), ("always", Always)])?;
     if is_federated && adapt == Normal {
         return Err(ADAPT.error(options, "a federated baseline accepts 'adapt' = 'never' or 'always'"));
@@ -387,6 +398,7 @@ fn q_learning(learner: &mut LearnerConfig, model: &ModelSpec, options: &mut Tabl
     let (lowest, counts) = learner_inputs::ranges(model, options)?;
     let actions = ACTIONS.get(options, choices)?;
     let values = counts.iter().fold(u64::from(actions), |values, count| values.saturating_mul((*count).into()));
+
     if values > TABLE_VALUES_MAX {
         let what = format!(
             "the table of 'q-learning' would have {values} values, and at most {TABLE_VALUES_MAX} are accepted; narrow the inputs \
@@ -395,6 +407,7 @@ fn q_learning(learner: &mut LearnerConfig, model: &ModelSpec, options: &mut Tabl
         );
         return Err(options.error("", what));
     }
+
     learner.rate = RATE.or("0.1").accepting(FRACTION).get(options, fraction)?;
     let discount = DISCOUNT.get(options, number(|n| (0.0..1.0).contains(&n)))?;
     learner.policy =
@@ -411,12 +424,14 @@ fn check_size(learner: &LearnerConfig, model: &ModelSpec, is_federated: bool) ->
         NaiveBayes => BAYES_COLUMNS_MAX * 2 / learner.classes.len(),
         _ => COLUMNS_MAX,
     };
+
     if columns > most {
         let name = learner.algorithm.name();
         return Err(format!(
             "the inputs make {columns} numbers for each row, and this '{name}' model accepts at most {most}"
         ));
     }
+
     match learner.anomalies.map(|it| it.warm_up_rows).filter(|rows| (1..=columns as u64).contains(rows)) {
         Some(rows) if learner.algorithm == Mahalanobis => {
             Err(format!("'warm-up.rows' is {rows}, but must exceed the {columns} numbers in a row"))

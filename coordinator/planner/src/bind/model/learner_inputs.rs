@@ -68,6 +68,7 @@ pub fn ranges(model: &ModelSpec, options: &mut TableOptions) -> Result<(Vec<i64>
         let [lowest, highest] = [lowest, highest].map(|bound| bound.trim().parse::<i32>().ok().map(i64::from));
         Some((lowest?, u32::try_from(highest? - lowest? + 1).ok().filter(|count| *count > 0)?))
     };
+
     let range = |Field { name, ty, .. }: &Field| match ty {
         DataType::Boolean => Ok((0, 2)),
         DataType::Int8 | DataType::Int16 | DataType::Int32 | DataType::Int64 => {

@@ -20,6 +20,7 @@ pub fn bindings(model: &ModelSpec, learner: &LearnerConfig) -> Result<Vec<String
         QLearning => "BIGINT for the action (or BOOLEAN for one of two), or DOUBLE for its value",
         _ => return of_supervised(model, learner),
     };
+
     let has_two = learner.policy.as_ref().map_or(learner.classes.len(), |policy| policy.actions as usize) == 2;
     let output = |ty: &DataType| match (learner.algorithm, ty) {
         (Mahalanobis | IsolationForest | ControlChart | Novelty, Boolean) => Some("unusual"),
@@ -33,6 +34,7 @@ pub fn bindings(model: &ModelSpec, learner: &LearnerConfig) -> Result<Vec<String
         (QLearning, Float32 | Float64) => Some("value"),
         _ => None,
     };
+
     let binding = |Field { name, ty, .. }: &Field| {
         output(ty).map(Into::into).ok_or_else(|| format!("OUTPUT `{name}` is {ty}, expected {accepted}"))
     };
@@ -47,6 +49,7 @@ fn of_supervised(model: &ModelSpec, learner: &LearnerConfig) -> Result<Vec<Strin
             _ => Err("a regression has one OUTPUT of type DOUBLE, but this model declares other outputs".into()),
         };
     };
+
     let numbers = learner.numbered_classes();
     let fits = |ty: &DataType| match ty {
         DataType::Array(item) => is_float(item),
@@ -55,12 +58,14 @@ fn of_supervised(model: &ModelSpec, learner: &LearnerConfig) -> Result<Vec<Strin
         DataType::Int32 | DataType::Int64 => numbers.is_some(),
         ty => *ty == DataType::String && numbers.is_none(),
     };
+
     if let Some(Field { name, ty, .. }) = fields.iter().find(|field| !fits(&field.ty)) {
         let class = if numbers.is_some() { "BIGINT (or BOOLEAN for 0 and 1)" } else { "STRING" };
         return Err(format!(
             "OUTPUT `{name}` is {ty}, expected {class} for the class, DOUBLE or ARRAY<DOUBLE> for probabilities"
         ));
     }
+
     let classes = learner.classes.len();
     ModelSpec::by_type(&model.outputs, label, probabilities, classes).ok_or_else(|| {
         format!("the model gives {classes} probabilities; declare one OUTPUT column for each, or a single ARRAY column")

@@ -31,10 +31,12 @@ pub fn evaluate(scored: LogicalPlan, label: Column, prediction: Column, is_regre
     if !is_regression && prediction.get_type(scored.schema())?.is_floating() {
         prediction = prediction.gt(lit(0.5));
     }
+
     let judged = |builtin, metric: &str| core(builtin, vec![lit(metric), label.clone(), prediction.clone()]);
     let mean = |metric: &str| aggregate("avg", judged(Builtin::MlLoss, metric));
     let is_judged = label.clone().is_not_null().and(prediction.clone().is_not_null());
     let rows = LogicalPlanBuilder::from(scored).filter(is_judged)?.build()?;
+
     let (plan, metrics) = if is_regression {
         let number = cast(label.clone(), Arrow::Float64);
         let not_zero = |value: Expr| LIBRARY.scalars["nullif"].call(vec![value, lit(0.0)]);
@@ -57,6 +59,7 @@ pub fn evaluate(scored: LogicalPlan, label: Column, prediction: Column, is_regre
             vec![("Accuracy", columns[0].clone()), ("Precision", precision), ("Recall", recall), ("F1", of("ML_F1"))],
         )
     };
+
     let (names, values): (Vec<Expr>, Vec<Expr>) = metrics.into_iter().map(|(name, value)| (lit(name), value)).unzip();
     let result = LIBRARY.scalars["map"].call([names, values].map(|items| core(Builtin::MakeArray, items)).into());
     plan.project([result.alias("result")])?.build()
@@ -76,6 +79,7 @@ pub fn drift(
         );
         return Err(error.hint("accepted: an INTERVAL of at least one millisecond"));
     }
+
     let columns = binned.schema().columns();
     let with =
         |wanted| (0..columns.len()).find(|at| attribute(&binned, *at) == Ok(wanted)).map(|at| columns[at].clone());
@@ -84,6 +88,7 @@ pub fn drift(
         let error = PlannerError::new("ML_DRIFT over rows without a time attribute is not supported", span);
         return Err(error.hint("accepted: a table with a WATERMARK, or with a column AS PROCTIME()"));
     };
+
     let planned = || {
         // Keep only the columns added by the histogram binning step of `ML_DRIFT`, so that no input column can clash
         // with `window_start` or another window column.

@@ -76,6 +76,7 @@ pub fn create(files: &dyn ModelInspector, statement: &CreateModel) -> Result<Cat
         check_metadata(statement)?;
         return of_registry(files, statement, provider).map_err(of_option);
     }
+
     if let Some((_, key)) = outputs.iter().find(|(_, key)| key.is_some()) {
         let error = PlannerError::new(
             "a model loaded from a file has no METADATA columns; only registry models provide them",
@@ -83,9 +84,11 @@ pub fn create(files: &dyn ModelInspector, statement: &CreateModel) -> Result<Cat
         );
         return Err(error.hint("accepted: 'provider' = 'registry', after `efctl model register`"));
     }
+
     let Some(path) = options.values.get("path") else {
         return wrong(format!("model `{}` has no 'path'", name.text), "accepted: 'path' = 'model.onnx'");
     };
+
     let (null_is_missing, steps) = check_file_options(files, statement).map_err(of_option)?;
     let model = files
         .inspect(
@@ -95,6 +98,7 @@ pub fn create(files: &dyn ModelInspector, statement: &CreateModel) -> Result<Cat
             &options.values.clone().into_iter().chain(steps.clone()).collect(),
         )
         .map_err(|error| PlannerError::new(format!("model `{}`: {error}", name.text), name.span))?;
+
     let model = ModelSpec { name: name.text.clone(), null_is_missing, steps, ..model };
     Ok(CatalogModel { model, scoring: None, training: None })
 }
@@ -143,6 +147,7 @@ fn check_metadata(statement: &CreateModel) -> Result<(), PlannerError> {
             }
         }
     }
+
     if own_outputs(statement).fields.is_empty() {
         Err(PlannerError::new("a model needs at least one output that is not METADATA", statement.name.span))
     } else {
@@ -159,10 +164,12 @@ fn of_registry(
     options.take("provider");
     let path = NAME.take(&mut options).unwrap_or_else(|| statement.name.text.clone());
     check_name("model", &path).map_err(|what| NAME.error(&options, what))?;
+
     let version = VERSION.given(&mut options, |text| text.trim().parse().ok().filter(|number: &u32| *number > 0))?;
     if version.is_some() && ALIAS.peek(&options).is_some() {
         return Err(VERSION.error(&options, "'version' and 'alias' are both given, expected one of them"));
     }
+
     let alias = ALIAS.text(&mut options)?;
     check_name("alias", &alias).map_err(|what| ALIAS.error(&options, what))?;
     let reference = ModelReference {
@@ -171,6 +178,7 @@ fn of_registry(
         version: version.unwrap_or(0),
         optional: provider == "learn" && version.is_none(),
     };
+
     // The outputs are nullable: they are NULL until the registry has a first version of the model.
     let nullable = |field: &Field| Field { nullable: true, ..field.clone() };
     let bindings = OUTPUTS.take(&mut options).map(|names| names.split(',').map(|name| name.trim().into()).collect());
@@ -186,6 +194,7 @@ fn of_registry(
         null_is_missing: null_is_missing(&mut options)?,
         steps: steps::of_registry(&mut options, &statement.inputs)?,
     };
+
     if !model.bindings.is_empty() && model.bindings.len() != model.outputs.len() {
         let found = model.bindings.len();
         let declared = model.outputs.len();
@@ -193,6 +202,7 @@ fn of_registry(
             OUTPUTS.error(&options, format!("'onnx.outputs' names {found} outputs, but the model declares {declared}"))
         );
     }
+
     let metadata =
         statement.outputs.iter().map(|(_, key)| key.as_ref().map(|key| key.text.clone()).unwrap_or_default());
     let metadata = metadata.collect();
@@ -200,6 +210,7 @@ fn of_registry(
     let mut score = Score { reference, model: model.clone(), metadata, args: vec![], split_keys: vec![], slow_ms };
     let outputs = statement.outputs.iter().map(|(field, _)| nullable(field)).collect();
     let training = (provider == "learn").then(|| learner::training(files, &model, &mut options)).transpose()?;
+
     // The outputs of an unsupervised model are bound by their types, which only the learner knows.
     if let Some(TrainingSpec { learner, model, .. }) = &training
         && (learner.anomalies.is_some() || learner.has_distance)
@@ -207,6 +218,7 @@ fn of_registry(
     {
         score.model.bindings.clone_from(&model.bindings);
     }
+
     steps::refuse_graph_options(&options)?;
     options.finish()?;
     Ok(CatalogModel { model, scoring: Some(ScoreTableFunction { score, outputs }), training })

@@ -25,10 +25,12 @@ pub fn declared(
     if PRESET.peek(options).is_none() && FIT.peek(options).is_none() {
         return Err(PRESET.missing(options));
     }
+
     let mut steps = ModelSteps::take(options, &[GRAPH_OPTIONS, &PatchMemorySettings::OPTIONS].concat())?;
     if *steps.entry(FIT.name.into()).or_insert_with(|| "stretch".into()) != "stretch" {
         return Err(FIT.error(options, "'patch-memory' inspects the whole image, so 'image.fit' must be 'stretch'"));
     }
+
     steps.extend(model.steps.clone());
     let path = PatchMemorySettings::parse(&model.name, &steps)?.backbone;
     let backbone = files

@@ -47,21 +47,25 @@ pub fn policy(
         let what = format!("'publish.every' and '{}' are both given, expected one of them", other.name);
         return Err(other.error(options, what));
     }
+
     let min_rows = match () {
         // One image has hundreds of patches, so few make a first version.
         () if is_patch_memory => MIN_ROWS.or("20"),
         () if every_ms.is_some() || is_federated => MIN_ROWS.or("100"),
         () => MIN_ROWS,
     };
+
     let mut publish = PublishPolicy { every_ms, ..triggers(options, &min_rows)? };
     if is_patch_memory && (publish.on_loss || publish.on_drift) {
         return Err(ON.error(options, "'patch-memory' has no loss and no drift; use 'publish.interval'"));
     }
+
     if is_federated && (publish.on_loss || publish.on_drift || publish.interval_ms == 0) {
         return Err(
             ON.error(options, "a federated model needs a 'publish.interval' above 0, and takes no 'publish.on'")
         );
     }
+
     // Such a baseline learns no further rows to wait for.
     if let Some(baseline) = learner.anomalies.filter(|it| it.adapt == BaselineAdaptation::Never) {
         publish.min_rows = publish.min_rows.min(baseline.warm_up_rows);
@@ -77,6 +81,7 @@ fn triggers(options: &mut TableOptions, min_rows: &OptionSpec) -> Result<Publish
         let drift = words.contains("drift");
         (words.len() == usize::from(loss) + usize::from(drift)).then_some((loss, drift))
     };
+
     let (on_loss, on_drift) = ON.get(options, causes)?;
     let action = ACTION.choice(options, [("promote", Promote), ("rollout", Rollout), ("register", Register)])?;
     let given = |name: &&str| Some((name.to_string(), options.take(&format!("rollout.{name}"))?));
@@ -86,6 +91,7 @@ fn triggers(options: &mut TableOptions, min_rows: &OptionSpec) -> Result<Publish
             ACTION.error(options, "options 'rollout.…' are given, but they require 'publish.action' = 'rollout'")
         );
     }
+
     rollout::plan(&rollout).map_err(|what| ACTION.error(options, what))?;
     let interval_ms = INTERVAL.get(options, parse_duration_ms)?;
     let min_rows = min_rows.get(options, count)?;

@@ -46,6 +46,7 @@ pub fn plan(call: &TableCall, input: LogicalPlan) -> Result<LogicalPlan, Planner
         let error = PlannerError::new("ML_RECOMMEND needs PARTITION BY and one item column", call.span);
         return Err(error.hint("accepted: ML_RECOMMEND(TABLE clicks PARTITION BY customer, DESCRIPTOR(item))"));
     };
+
     let args = [ident]
         .into_iter()
         .chain(&call.partition_by)
@@ -56,6 +57,7 @@ pub fn plan(call: &TableCall, input: LogicalPlan) -> Result<LogicalPlan, Planner
         let error = PlannerError::new(format!("ML_RECOMMEND: the item `{}` is {ty}", ident.value), place(ident));
         return Err(error.hint("accepted: STRING or an integer type"));
     }
+
     check_settings(call, &SETTINGS.map(|(name, ..)| name))?;
     let [history, count, remember, max_neighbours, max_items, half_life] = SETTINGS.map(|(name, default, most)| {
         // Halving visits all counts, so it must be rare.
@@ -64,6 +66,7 @@ pub fn plan(call: &TableCall, input: LogicalPlan) -> Result<LogicalPlan, Planner
         setting(call, name, &format!("an integer from {least} to {most}"), parse)
             .map(|number| number.unwrap_or(default))
     });
+
     let history = history?;
     let count = count?;
     let max_neighbours = max_neighbours?;

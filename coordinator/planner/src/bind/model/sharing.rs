@@ -44,6 +44,7 @@ impl ModelCallSharing {
         if self.calls.is_empty() || !edition::since(PlannerEdition::Third) {
             return Ok(());
         }
+
         // The first pass finds the input columns that each copy needs, and the second keeps them in all copies.
         let mut needed = vec![Vec::new(); self.calls.len()];
         for _ in 0..2 {

@@ -45,11 +45,13 @@ fn shape(node: &GraphNode, graph: &OperatorGraph, hashes: &[u64]) -> String {
             return calc_shape(calc, schema, &inputs_of(*port, hashes));
         }
     }
+
     let mut text = node.kind.about().identity();
     // A join that holds rows back has other state than one that emits them at once, and a job may have both.
     if matches!(&node.kind, OperatorKind::Join(join) if join.awaits_horizon()) {
         text.push_str(" after the horizon");
     }
+
     // The id of a sink does not depend on its inputs.
     let inputs = node.inputs.iter().filter(|_| !matches!(node.kind, OperatorKind::Sink(_)));
     for (i, ports) in inputs.enumerate() {
@@ -84,6 +86,7 @@ fn kinds_shape(calc: &Calc, port: OutputPort, graph: &OperatorGraph, hashes: &[u
         plain.filter = plain.filter.and_then(|filter| without(filter, &is_there(schema)));
         return calc_shape(&plain, schema, &inputs);
     }
+
     // This Calc outputs a changelog. To keep its operator id stable, hash it as if the source had no row kind column:
     // all rows would be insertions, and a second Calc would add the row kind unless all columns are read.
     plain.project.pop();
@@ -92,6 +95,7 @@ fn kinds_shape(calc: &Calc, port: OutputPort, graph: &OperatorGraph, hashes: &[u
         plain.project.push(insertion());
         return calc_shape(&plain, schema, &inputs);
     }
+
     let below = hash_bytes(calc_shape(&plain, schema, &inputs).as_bytes());
     let columns = plain.project.iter().enumerate().map(|(at, expr)| Expr::column(at, expr.ty.clone()));
     let project = columns.chain([insertion()]).collect();

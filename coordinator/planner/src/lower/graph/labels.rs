@@ -16,6 +16,7 @@ pub fn notices(graph: &OperatorGraph) -> Vec<String> {
             && node.inputs.iter().flatten().any(|port| is_scored[port.node.0])
             && !node.inputs.iter().any(|ports| graph.ends(ports))
     });
+
     let notice = |(node, has_no_horizon): (&GraphNode, bool)| match &node.kind {
         OperatorKind::Guard(guard) if has_no_horizon => Some(format!(
             "the guards of model `{}` read a join without time bounds: if some labels come later than \

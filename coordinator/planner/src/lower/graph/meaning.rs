@@ -75,6 +75,7 @@ pub fn meanings(graph: &OperatorGraph, ids: &[OperatorId]) -> StateMeanings {
         all.flows.push(flows);
         all.meanings.push(meaning);
     }
+
     let MeaningBuilder { meanings, .. } = all;
     ids.iter().zip(meanings).filter_map(|(id, meaning)| Some((*id, meaning?))).collect()
 }
@@ -120,6 +121,7 @@ impl MeaningBuilder<'_> {
             flows.iter_mut().for_each(change);
             flows
         };
+
         match &node.kind {
             OperatorKind::Source(source) => {
                 let columns = wording::name_source_columns(source, &node.schema);
@@ -197,6 +199,7 @@ impl MeaningBuilder<'_> {
                 if matches!(kind, OperatorKind::WindowAssign(_)) {
                     flow.from = brief(format!("{added} of {}", flow.from));
                 }
+
                 if let OperatorKind::LookupJoin(join) = kind {
                     let inner = if join.kind == JoinKind::Inner { "inner" } else { "" };
                     let filter = join.filter.as_ref().map(Expr::to_string).unwrap_or_default();
@@ -204,6 +207,7 @@ impl MeaningBuilder<'_> {
                     flow.filters.insert(passed.clone());
                     flow.since.insert(passed);
                 }
+
                 let new = node.schema.fields.iter().skip(flow.columns.len());
                 flow.columns.extend(
                     new.map(|field| brief(format!("{added} {}{}", field.name, wording::select_output(kind, field)))),
@@ -219,6 +223,7 @@ impl MeaningBuilder<'_> {
         let fixed_columns = |input: &InputLineage| {
             if meaning.stored.is_empty() { format!("{:?}", input.columns) } else { String::new() }
         };
+
         if node.inputs.len() > 1 {
             let conditions = match &node.kind {
                 OperatorKind::Join(join) if wording::only_filters_output(join) => {
@@ -249,17 +254,20 @@ impl MeaningBuilder<'_> {
             };
             return side(0).flat_map(|left| side(1).map(move |right| pair(left, right))).collect();
         }
+
         let result = |mut flow: RowLineage| {
             let mut before = std::mem::take(&mut flow.columns);
             if meaning.is_updated {
                 before.pop(); // drop the row kind column
             }
+
             let name = |at: &usize| before.get(*at).cloned().unwrap_or_default();
             let (keys, calls) = node.kind.grouped().unwrap_or_default();
             let input = meaning.inputs.get(&flow.from).cloned().unwrap_or_default();
             if matches!(node.kind, OperatorKind::TopN(_) | OperatorKind::Over(_)) {
                 flow.columns.clone_from(&before);
             }
+
             flow.columns.extend(keys.iter().map(name));
             flow.columns.extend(calls.iter().map(|call| brief(called(call, &name))));
             add_results(&mut flow, node, &meaning.what);
@@ -409,6 +417,7 @@ impl MeaningBuilder<'_> {
         let mut all = slices.next().unwrap_or_default();
         all.what = all.what.trim_start_matches("slices ").to_owned();
         (all.columns, all.is_partial) = (node.schema.len(), false);
+
         for other in slices {
             for (from, input) in other.inputs {
                 let known = all.inputs.entry(from).or_default();
@@ -416,9 +425,11 @@ impl MeaningBuilder<'_> {
                 known.filters.extend(input.filters);
                 known.since.extend(input.since);
             }
+
             for (part, more) in all.parts.iter_mut().zip(other.parts) {
                 more.of.into_iter().for_each(|(from, of)| part.of.entry(from).or_default().extend(of));
             }
+
             for (key, more) in all.key_columns.iter_mut().zip(other.key_columns) {
                 more.of.into_iter().for_each(|(from, of)| key.of.entry(from).or_default().extend(of));
             }

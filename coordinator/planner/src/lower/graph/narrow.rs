@@ -122,6 +122,7 @@ fn takes_part_of_rows(source: &Source) -> bool {
         SourceConnector::Kafka(kafka) => kafka.key.as_ref().is_none_or(|key| key.is_by_name()),
         _ => true,
     };
+
     let named = |format: &TableFormat| {
         matches!(
             format,
@@ -147,6 +148,7 @@ fn collect(expr: &Expr, used: &mut [FieldUsage]) {
         path.push(*index);
         at = input;
     }
+
     match at.kind {
         ExprKind::Column(column) => {
             path.reverse();
@@ -174,6 +176,7 @@ fn rewrite<'a>(expr: &mut Expr, used: &'a [FieldUsage]) -> Option<&'a FieldUsage
             return None;
         }
     };
+
     expr.ty = left.of(&expr.ty);
     Some(left)
 }

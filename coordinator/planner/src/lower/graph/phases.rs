@@ -32,6 +32,7 @@ pub fn split(
             Field::new(name, ty, true)
         }));
     }
+
     let slice_end = fields.len();
     fields.push(Field::new("slice_end", DataType::Int64, false));
     fields.push(Field::new("rows", DataType::Int64, false));
@@ -43,6 +44,7 @@ pub fn split(
         aggregates: aggregate.aggregates.iter().map(|call| AggregateCall { filter: None, ..call.clone() }).collect(),
         ..aggregate.clone()
     };
+
     let first = WindowAggregate { phase: first, ..aggregate.clone() };
     (OperatorKind::WindowAggregate(first), Schema::new(fields), OperatorKind::WindowAggregate(global))
 }

@@ -49,10 +49,12 @@ pub fn columns(
                     }
                     _ => all.get(&(OutputPort::main(index), to)).cloned().unwrap_or_default(),
                 };
+
                 ends.fails &= keeps_null;
                 if node.kind.has_state() {
                     ends.columns.clear();
                 }
+
                 for port in ports {
                     let known = all.entry((*port, from)).or_default();
                     known.columns.extend(ends.columns.iter().cloned());
@@ -85,11 +87,13 @@ fn passed(graph: &OperatorGraph, node: &GraphNode, input: usize) -> Result<Vec<F
         let columns = calc.project.iter().enumerate();
         return Ok(columns.filter_map(|(to, expr)| Some(pass(value_of(expr)?, to))).collect());
     }
+
     let columns = graph.columns(node)?.into_iter().take(node.schema.len()).enumerate();
     let handed = columns.filter_map(|(to, column)| match column.origin {
         ColumnOrigin::Input(at, from) | ColumnOrigin::Outer(at, from) if at == input => Some(pass(from, to)),
         _ => None,
     });
+
     // Skip the global phase of a two-phase aggregate: its arguments are partial results, not the original columns.
     let is_global = matches!(&node.kind, OperatorKind::WindowAggregate(window) if window.phase.merges());
     let (keys, calls) = node.kind.grouped().filter(|_| !is_global).unwrap_or_default();

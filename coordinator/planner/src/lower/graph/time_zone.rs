@@ -26,12 +26,14 @@ fn in_zone(expr: &mut Expr, zone: &str) -> Result<(), String> {
     for child in expr.children_mut() {
         in_zone(child, zone)?;
     }
+
     let to_wall = |instant: Expr| match instant.ty {
         DataType::TimestampLtz(unit) => {
             Expr::call(Builtin::ToWall.name(), vec![instant, text(zone)], DataType::Timestamp(unit))
         }
         _ => instant,
     };
+
     let ty = expr.ty.clone();
     match &mut expr.kind {
         ExprKind::Cast { input, safe } => {
@@ -44,6 +46,7 @@ fn in_zone(expr: &mut Expr, zone: &str) -> Result<(), String> {
                     Expr { kind: ExprKind::Cast { input: Box::new(input), safe }, ty: ty.clone() }
                 }
             };
+
             match (&from, &ty) {
                 (DataType::TimestampLtz(_), DataType::TimestampLtz(_)) | (DataType::Null, _) => {}
                 (DataType::TimestampLtz(_), _) => *expr = cast(to_wall(taken(input)), &ty),

@@ -90,6 +90,7 @@ fn trace(
     if port.output != EdgeOutput::Main {
         return None;
     }
+
     match &node.kind {
         OperatorKind::GroupAggregate(group) => Some(vec![keyed_by_prefix(graph, port.node, group.keys.len())]),
         OperatorKind::WindowAggregate(window) if !window.phase.is_partial() => {

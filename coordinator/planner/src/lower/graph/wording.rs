@@ -128,6 +128,7 @@ pub fn describe_source(source: &Source, id: OperatorId) -> StateMeaning {
         }
         _ => format!("source {}", name_table(source)),
     };
+
     let location = match &source.connector {
         SourceConnector::Filesystem(files) if files.monitor_interval_ms.is_none() => {
             format!("the files of `{}`", files.path.trim_start_matches("./").trim_end_matches('/'))

@@ -127,6 +127,7 @@ impl<'a> BridgeColumnNamer<'a> {
             let fields = node.schema.fields.iter().enumerate();
             Schema::new(fields.map(|(at, field)| Field { name: name(at, field), ..field.clone() }).collect())
         };
+
         match &node.kind {
             // A source's columns keep their table's names, which are stable because the operator id already identifies the table.
             OperatorKind::Source(_) => node.schema.clone(),

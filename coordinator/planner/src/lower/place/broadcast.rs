@@ -94,25 +94,30 @@ pub fn tables(
         let (OperatorKind::TemporalJoin(join), Some(place)) = (&node.kind, table_place(graph, places, index)) else {
             continue;
         };
+
         if !join.copied {
             continue;
         }
+
         let mut site_column = None;
         for (left, right) in &join.keys {
             if is_site_name(graph, catalog, &node.inputs[0], *left)? {
                 site_column = Some(*right);
             }
         }
+
         let ports = node.inputs[1].clone();
         let key = join.shared.clone().unwrap_or_default();
         let mut schema = graph.schema(ports[0]);
         let row_kind = schema.len() - 1;
         schema.fields[..row_kind].iter_mut().for_each(|field| field.nullable = true);
+
         let columns: Vec<String> = schema.fields.iter().map(|field| format!("{}: {}", field.name, field.ty)).collect();
         let id = id::derived(ids[ports[0].node.0], &format!("broadcast {columns:?} by {key:?} for {site_column:?}"));
         let upstream = upstream(graph, &ports);
         let sources = || upstream.iter().filter_map(|at| source_of(&graph.nodes[*at]));
         let is_snapshot = |source: &Source| catalog.tables.get(&source.table).is_some_and(|table| table.is_snapshot());
+
         let completion = if upstream.iter().any(|at| places[*at] != *place) {
             TableCompletion::AtOnce
         } else if graph.ends(&ports) {
@@ -122,6 +127,7 @@ pub fn tables(
         } else {
             TableCompletion::Silence
         };
+
         let names = sources().map(|source| source.table.as_str()).collect::<Vec<_>>().join(", ");
         let is_computed = upstream.iter().any(|at| matches!(graph.nodes[*at].kind, OperatorKind::GroupAggregate(_)));
         let name = if is_computed { format!("aggregates of {names}") } else { names };
@@ -166,6 +172,7 @@ fn is_site_name(
                 _ => false,
             },
         };
+
         if !is_name {
             return Ok(false);
         }

@@ -52,11 +52,13 @@ pub fn part(
         images::check::check_job(&graph, placement, None)?;
         return Ok(whole(graph, ids, placement));
     };
+
     broadcast::choose_copies(&mut graph, placement, &cut.tiers)?;
     let usual = unchecked_places(&graph, placement, &cut.tiers)?;
     let Some(copies) = TieredCopies::new(&graph, &usual, placement) else {
         return divided(graph, ids, placement, cut, &[]);
     };
+
     let placement = PlacementInput {
         tables: &copies.map(placement.tables),
         site_keys: &copies.map(placement.site_keys),
@@ -66,6 +68,7 @@ pub fn part(
         statements: &copies.list(placement.statements),
         ..*placement
     };
+
     let ids = copies.list(&ids);
     divided(copies.graph, ids, &placement, cut, &copies.limits)
 }
@@ -88,12 +91,14 @@ fn divided(
     if broadcast::drop_needless_copies(&mut graph, &places) {
         places = super::places(&graph, placement, &cut.tiers, limits)?;
     }
+
     residency::check(&graph, placement, Some((&places, cut)))?;
     let counted = images::check::check_job(&graph, placement, Some((&places, cut)))?;
     let is_divided = places.iter().any(|place| place.level < top);
     if !is_divided && cut.is_top() {
         return Ok(whole(graph, ids, placement));
     }
+
     let merge_level = cut.tiers.iter().position(|tier| Some(*tier) == placement.merge_tier);
     let PlacedGraph { graph, ids, places, moved: placed } =
         PlacedGraph::new(graph, ids, places, cut.slices, merge_level, &counted);
@@ -101,6 +106,7 @@ fn divided(
     let meanings = meaning::meanings(&graph, &ids);
     let ends = sink_targets::tables(&graph);
     let mut crossings: BTreeMap<TierCrossing, BTreeSet<&str>> = BTreeMap::new();
+
     for (index, place) in
         places.iter().enumerate().filter(|(index, _)| !is_changelog_adapter(&graph, OutputPort::main(*index)))
     {
@@ -109,11 +115,13 @@ fn divided(
             crossings.entry((port, cut.tiers[place.level])).or_default().extend(&ends[index]);
         }
     }
+
     let columns = BridgeColumnNamer::new(&graph, &ids, &cut.columns, placement.drops_nulls)?;
     let named = bridge::ids(&columns, &crossings);
     let mut taken: BTreeSet<OperatorId> = named.values().map(|(id, _)| *id).collect();
     let mut continued = |id| cut.continued.get(id).copied().filter(|old| taken.insert(*old)).unwrap_or(*id);
     let bridges = named.iter().map(|(crossing, (id, _))| (*crossing, continued(id))).collect();
+
     let mut cutter = JobPartBuilder {
         whole: &graph,
         ids: &ids,
@@ -130,6 +138,7 @@ fn divided(
         moved: BTreeMap::new(),
         arrived: BTreeMap::new(),
     };
+
     cutter.run();
     let JobPartBuilder { part: graph, part_ids: ids, moved, columns, .. } = cutter;
     let bridge = |(crossing, (_, from)): (&TierCrossing, &(_, BTreeSet<String>))| {
@@ -141,6 +150,7 @@ fn divided(
         let from = from.clone();
         (bridges[crossing], PlannedBridge { columns, from, tables, place, ends_at })
     };
+
     let bridges = named.iter().map(bridge).collect();
     let constraints = if cut.is_top() {
         let here = |(node, table): (&NodeId, &PlacementConstraint)| Some((*moved.get(&placed[node.0])?, table.clone()));
@@ -151,6 +161,7 @@ fn divided(
         // Within a site, operators need no placement constraints, because any of the site's workers may run them.
         vec![PlacementConstraint::default(); graph.nodes.len()]
     };
+
     let tiers = levels.into_iter().filter(|_| is_divided).map(|level| cut.tiers[level]).collect();
     Ok(JobPartGraph { graph, ids, constraints, tiers, bridges, meanings })
 }
@@ -186,6 +197,7 @@ impl JobPartBuilder<'_> {
                 self.sink(*port, *to, *id, here);
             }
         }
+
         for table in std::mem::take(&mut self.tables).into_values() {
             if self.cut.runs(&table.place) && !self.part_ids.contains(&table.id) {
                 let inputs = table.ports.iter().map(|port| self.input(*port, &table.place)).collect();
@@ -240,6 +252,7 @@ impl JobPartBuilder<'_> {
         if let Some(arrived) = self.arrived.get(&port) {
             return *arrived;
         }
+
         let id = self.bridges[&(port, self.cut.tiers[place.level])];
         let physical = self.columns.crossing(port);
         let source = Source {
@@ -266,6 +279,7 @@ impl JobPartBuilder<'_> {
             // with the rows.
             watermark: None,
         };
+
         let schema = self.whole.schema(port);
         let node = GraphNode { kind: OperatorKind::Source(source), inputs: vec![], schema, changelog: false };
         let here = OutputPort { node: self.push(node, id), output: EdgeOutput::Main };
@@ -286,6 +300,7 @@ impl JobPartBuilder<'_> {
             urgent,
             readers: self.describe_readers(port, to),
         };
+
         let sink = Sink {
             table: format!("{} to {to}", self.rows(port)),
             connector: SinkConnector::Bridge(bridge),
@@ -293,6 +308,7 @@ impl JobPartBuilder<'_> {
             changelog: false,
             keys: vec![],
         };
+
         let inputs = vec![vec![OutputPort { node: here, ..port }]];
         let mut schema = self.columns.crossing(port);
         schema.fields.iter_mut().for_each(|field| field.nullable = true);
@@ -377,6 +393,7 @@ impl JobPartBuilder<'_> {
                 EdgeOutput::Errors if !matches!(node.kind, OperatorKind::Source(_)) => "rejected rows of ",
                 EdgeOutput::Errors => "undecodable rows of ",
             };
+
             match &node.kind {
                 OperatorKind::Source(source) => drop(tables.insert(source.table.as_str())),
                 OperatorKind::WindowAggregate(window) if window.phase == AggregationPhase::Slices => {

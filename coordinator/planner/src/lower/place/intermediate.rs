@@ -29,6 +29,7 @@ impl TieredCopies {
         needed.iter().flatten().find(|limit| limit.is_some())?;
         let mut copies = TieredCopies { graph: OperatorGraph::default(), originals: Vec::new(), limits: Vec::new() };
         let mut made: Vec<BTreeMap<LevelLimit, NodeId>> = vec![BTreeMap::new(); graph.nodes.len()];
+
         for (index, node) in graph.nodes.iter().enumerate() {
             for limit in &needed[index] {
                 let sources = |port: &OutputPort| {
@@ -43,6 +44,7 @@ impl TieredCopies {
                     let output = port.output;
                     nodes.into_iter().map(move |node| OutputPort { node, output })
                 };
+
                 let inputs = node.inputs.iter().map(|ports| ports.iter().flat_map(sources).collect()).collect();
                 made[index].insert(*limit, NodeId(copies.graph.nodes.len()));
                 copies.graph.nodes.push(GraphNode { inputs, ..node.clone() });
@@ -87,6 +89,7 @@ fn limits(
         floor
             .push(inputs().map(|input| floor[input]).chain(is_fixed.then_some(places[index].level)).max().unwrap_or(0));
     }
+
     let mut needed: Vec<BTreeSet<LevelLimit>> = vec![BTreeSet::new(); graph.nodes.len()];
     for (index, node) in graph.nodes.iter().enumerate().rev() {
         let level = places[index].level;
@@ -97,11 +100,13 @@ fn limits(
         } else if needed[index].is_empty() {
             needed[index].insert(None);
         }
+
         if node.kind.joins_copy() {
             for table in &node.inputs[1] {
                 needed[table.node.0].insert(None);
             }
         }
+
         for limit in needed[index].clone() {
             for port in node.streams().filter(|port| port.output == EdgeOutput::Main) {
                 needed[port.node.0].insert(limit.filter(|limit| places[port.node.0].level > *limit));

@@ -142,12 +142,14 @@ impl<'a> PlacementSolver<'a> {
                 }
                 (place, _) => place?,
             };
+
             if let Some(Some(level)) = limits.and_then(|limits| limits.get(index).copied())
                 && place.level > level
                 && rules.inputs(node).all(|(_, from)| from.level <= level)
             {
                 place = OperatorPlacement { level, sites: SiteSelector::default() };
             }
+
             let columns = rules.site_columns(index, node)?;
             rules.places.push(place);
             rules.site_columns.push(columns);
@@ -265,11 +267,13 @@ impl<'a> PlacementSolver<'a> {
         if at == self.top() {
             return Ok(at);
         }
+
         if at.sites.is_empty()
             && let Some((_, near)) = self.inputs(node).find(|(_, from)| from.level == at.level)
         {
             at = near.clone();
         }
+
         let fits = |from: &OperatorPlacement| from.sites == at.sites || from.level < at.level && at.sites.is_empty();
         match self.inputs(node).find(|(_, from)| !fits(from)) {
             None => Ok(at),
@@ -284,6 +288,7 @@ impl<'a> PlacementSolver<'a> {
                     self.tiers[at.level],
                     sites(from)
                 );
+
                 let hint =
                     "accepted: the same 'site.selector' as the source table, or one sink table for each selector";
                 Err(PlannerError::new(message, self.place_of(table, "site.selector")).hint(hint))
@@ -299,12 +304,14 @@ impl<'a> PlacementSolver<'a> {
         {
             node = next.node;
         }
+
         let here = self.tiers[at.level];
         let above = self.tiers[self.places[node.0].level];
         let key = "or 'site.key' = 'column' in the source table, when each value of a column of the GROUP BY or of the \
          join belongs to one site";
         let copy = "or JOIN … FOR SYSTEM_TIME AS OF a column AS PROCTIME(), which copies the joined table to the sites; a \
                     PostgreSQL table needs 'scan.mode' = 'snapshot' for that";
+
         let (what, more) = match &self.graph.nodes[node.0].kind {
             OperatorKind::LookupJoin(join) => (format!("table `{}` is looked up", join.table), copy),
             OperatorKind::TemporalJoin(join) if join.shared.is_none() => ("the join over all sites runs".into(), copy),
@@ -317,6 +324,7 @@ impl<'a> PlacementSolver<'a> {
             }
             _ => ("rows from several sites or tiers are combined".into(), ""),
         };
+
         let message = format!(
             "table `{table}` is at tier {here}, and {what} at tier {above}: rows cannot be sent to a lower tier"
         );
@@ -365,6 +373,7 @@ impl<'a> PlacementSolver<'a> {
             {
                 return Err(self.updates_cross(port, place));
             }
+
             travelled.push(self.inputs(node).any(|(port, from)| from != place || travelled[port.node.0]));
             if travelled[index] && node.kind.about().facts().time == Some(TimeDomain::Processing) {
                 let message = format!(
@@ -390,12 +399,14 @@ impl<'a> PlacementSolver<'a> {
         {
             node = input.node;
         }
+
         let (table, span) = match &self.graph.nodes[node.0].kind {
             OperatorKind::Source(source) => {
                 (format!("table `{}`", source.table), self.place_of(&source.table, "format"))
             }
             _ => ("a query".into(), self.placement.statements[node.0]),
         };
+
         let message = format!(
             "{table} updates rows, but only final (insert-only) rows can be sent from tier {from} to tier {to}"
         );

@@ -57,6 +57,7 @@ impl PlacedGraph {
                         None => from.push((place.clone(), vec![*port])),
                     }
                 }
+
                 let combine = |(number, (place, ports)): (usize, (OperatorPlacement, Vec<OutputPort>))| {
                     let kind = first.clone();
                     let schema = columns.clone();
@@ -66,6 +67,7 @@ impl PlacedGraph {
                     let shared = (0..placed.ids.len()).find(|at| placed.ids[*at] == id && placed.places[*at] == place);
                     OutputPort::main(shared.unwrap_or_else(|| placed.push(node, id, place).0))
                 };
+
                 let mut ports: Vec<OutputPort> = from.into_iter().enumerate().map(combine).collect();
                 if let Some(level) = merge_level.filter(|level| *level < place.level) {
                     let below: Vec<_> = ports.extract_if(.., |port| placed.places[port.node.0].level < level).collect();
@@ -80,6 +82,7 @@ impl PlacedGraph {
                         ports.push(OutputPort::main(placed.push(node, id::derived(id, "merge"), at).0));
                     }
                 }
+
                 node.inputs = vec![ports];
                 node.kind = global;
             }

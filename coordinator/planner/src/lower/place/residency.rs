@@ -62,6 +62,7 @@ pub fn check(
     if placement.residency.values().all(|residency| residency.columns.is_empty()) {
         return Ok(());
     }
+
     let mut rules = ResidencyChecker { graph, placement, values: Vec::with_capacity(graph.nodes.len()) };
     for (index, node) in graph.nodes.iter().enumerate() {
         let bridged = |port: &OutputPort| {
@@ -69,6 +70,7 @@ pub fn check(
             Some((cut.tiers[places[port.node.0].level], cut.tiers[places[index].level]))
         };
         let table = rules.tier(index).filter(|_| matches!(node.kind, OperatorKind::Sink(_)));
+
         for port in feeds(graph, node) {
             let sent = match &node.kind {
                 // Partial results of a two-phase window aggregate must not leave the tier if their input must not,
@@ -80,6 +82,7 @@ pub fn check(
                 }
                 _ => rules.values_of(port),
             };
+
             for kept in sent.into_iter().flatten() {
                 let own = rules.tier(kept.source);
                 let left = bridged(&port).or_else(|| own.zip(table).filter(|(own, table)| table > own));
@@ -88,6 +91,7 @@ pub fn check(
                 }
             }
         }
+
         let values = rules.values(index, node)?;
         rules.values.push(values);
     }
@@ -137,6 +141,7 @@ impl ResidencyChecker<'_> {
                         (column.map(|column| (port.node.0, column.clone())), "an undecodable row")
                     }
                 };
+
                 let kept = |expression: &str| {
                     let (source, column) = restricted.as_ref()?;
                     Some(RestrictedValue::new(*source, column, format!("{expression} of {row}")))
@@ -195,6 +200,7 @@ impl ResidencyChecker<'_> {
                         *value = None;
                     }
                 }
+
                 let schema = self.graph.schema(node.inputs[0][0]);
                 let names =
                     |column: usize| schema.fields.get(column).map(|field| field.name.clone()).unwrap_or_default();
@@ -233,6 +239,7 @@ impl ResidencyChecker<'_> {
             let counts = (0..columns.len()).filter(|at| is_count(&columns[*at])).collect();
             RestrictedValue { counts, ..kept }
         };
+
         let input = |input| self.input(node, input).into_iter().map(|value| Some(moved(input, value?))).collect();
         let mut inputs: Vec<RestrictedColumns> = (0..node.inputs.len()).map(input).collect();
         // The two columns of an equi-join key have the same value, so if one must not leave its tier, neither may the other.
@@ -240,6 +247,7 @@ impl ResidencyChecker<'_> {
             let both = self.both(inputs[0][*l].clone(), inputs[1][*r].clone());
             (inputs[0][*l], inputs[1][*r]) = (both.clone(), both);
         }
+
         let value = |column: &OutputColumn| match &column.origin {
             ColumnOrigin::Input(input, from) | ColumnOrigin::Outer(input, from) => inputs[*input][*from].clone(),
             ColumnOrigin::Made(from, text) => {
@@ -251,6 +259,7 @@ impl ResidencyChecker<'_> {
                 })
             }
         };
+
         let mut values: RestrictedColumns = columns.iter().map(value).collect();
         if let Some((keys, calls)) = kind.grouped() {
             let aggregated = self.aggregated(node, keys, calls);
@@ -324,6 +333,7 @@ impl ResidencyChecker<'_> {
         );
         let least = self.residency(kept.source).and_then(|residency| residency.min_rows);
         let found = self.find(kind, reader, &kept.read);
+
         // Detect a residency violation caused by `'late.table'`: late rows are written with all their columns, in the
         // tier of the window aggregate.
         let is_late = gathers && found.is_none() && table.options.contains_key("late.table");
@@ -355,6 +365,7 @@ impl ResidencyChecker<'_> {
             ),
             _ => format!("accepted: a table at tier {from}, or a query without this column"),
         };
+
         let side = ["late.table", "error.table"].into_iter().find(|key| match kind {
             OperatorKind::Sink(sink) => table.options.get(*key) == Some(&sink.table),
             _ => is_late && *key == "late.table",
@@ -421,6 +432,7 @@ fn is_at_least(filter: &Expr, column: usize, least: u64) -> bool {
         ExprKind::Literal(LiteralValue::Int(value)) => u64::try_from(value).ok(),
         _ => None,
     };
+
     match op {
         BinaryOp::And => is_at_least(left, column, least) || is_at_least(right, column, least),
         BinaryOp::GtEq | BinaryOp::Eq if is_column(left) => literal(right).is_some_and(|value| value >= least),

@@ -249,16 +249,19 @@ impl RelationLowering<'_> {
         if rel.assign.is_some() {
             calls = rel.rebase(&mut plain.keys, calls, [], &mut self.graph)?;
         }
+
         let retracting = rel.changelog;
         // Only window aggregates have late rows, so drop the source columns that were carried along for the
         // `'late.table'` output.
         rel.carry = None;
+
         let mut inputs = plain.keys.clone();
         push_calls(&mut inputs, &calls);
         let ttl_ms = self.ttl_ms(&rel);
         let made = rel.make_columns(&inputs, &mut self.graph)?;
         let mut schema: Vec<Field> = plain.keys.iter().map(|(key, name)| named(name, key)).collect();
         schema.extend(calls.iter().map(|call| call.out.clone()));
+
         let schema = Schema::new(schema);
         let kind = OperatorKind::GroupAggregate(GroupAggregate {
             keys: made.at[..plain.keys.len()].to_vec(),
@@ -266,6 +269,7 @@ impl RelationLowering<'_> {
             retracting,
             ttl_ms,
         });
+
         let port = self.graph.add(kind, vec![made.ports], schema.clone(), true);
         let mut out = PendingRelation::of(vec![port], schema, true);
         let columns = plain.position.iter().copied().chain((0..calls.len()).map(|i| plain.keys.len() + i));
@@ -290,6 +294,7 @@ impl PendingRelation {
             slots.extend(call.arg.as_mut());
             slots.extend(call.filter.as_mut());
         }
+
         let mut columns: Vec<Expr> = slots.iter().map(|slot| (**slot).clone()).collect();
         columns.extend(keep.map(|index| self.base.column(index)));
         self.names = columns
@@ -300,6 +305,7 @@ impl PendingRelation {
                 _ => Field::new(format!("expr{i}"), column.ty.clone(), true),
             })
             .collect();
+
         self.columns = columns;
         self.make(graph)?;
         for (slot, column) in slots.into_iter().zip(&self.columns) {
@@ -380,11 +386,13 @@ pub fn call_of(
     let DfExpr::AggregateFunction(call) = call else {
         return Err(PlannerError::new(format!("`{call}` is not an aggregate function"), span));
     };
+
     let fail = |message: String| PlannerError::new(message, span);
     let params = &call.params;
     if let Some(own) = udf::of_aggregate(&call.func) {
         return own_call(own, params, name, rel, schema, span);
     }
+
     let name_in_sql = call.func.name().to_uppercase();
     let Some(function) = AggregateFunction::by_sql(&name_in_sql) else {
         let known: Vec<&str> =
@@ -392,15 +400,18 @@ pub fn call_of(
         return Err(fail(format!("aggregate function {name_in_sql} is not supported"))
             .hint(format!("accepted: {}, LISTAGG, PERCENTILE, JSON_ARRAYAGG, JSON_OBJECTAGG", known.join(", "))));
     };
+
     let sql = function.sql();
     if !params.order_by.is_empty() {
         return Err(
             fail(format!("ORDER BY inside {sql} is not supported")).hint("values are aggregated in order of arrival")
         );
     }
+
     if params.distinct && matches!(function, AggregateFunction::FirstValue | AggregateFunction::LastValue) {
         return Err(fail(format!("{sql}(DISTINCT …) is not supported")).hint(format!("accepted: {sql}(column)")));
     }
+
     let arg = match params.args.as_slice() {
         [arg] if function == AggregateFunction::Count && !params.distinct && is_non_null_literal(arg) => None,
         [] if function == AggregateFunction::Count => None,
@@ -409,6 +420,7 @@ pub fn call_of(
             return Err(fail(format!("{sql} of {} columns is not supported", args.len())).hint("accepted: one column"));
         }
     };
+
     if let Some(arg) = &arg
         && (params.distinct || function != AggregateFunction::Count)
         && (function == AggregateFunction::Collect && arg.ty.is_nested()
@@ -418,6 +430,7 @@ pub fn call_of(
         return Err(fail(format!("{sql} takes one scalar value per row, found ({distinct}{})", arg.ty))
             .hint("accepted: a number, string, boolean, date or time"));
     }
+
     let ty = name.ty.clone();
     let arg = arg.map(|arg| match function.result(&arg.ty) {
         _ if function == AggregateFunction::Avg => exact(arg),
@@ -425,6 +438,7 @@ pub fn call_of(
         Ok(DataType::Float64) if arg.ty.is_numeric() => to_type(arg, &DataType::Float64),
         _ => arg,
     });
+
     let filter = params.filter.as_deref().map(|filter| condition(filter, rel, schema)).transpose()?;
     let distinct = params.distinct && !function.is(ONCE);
     let text = match (&arg, params.args.first()) {
@@ -471,6 +485,7 @@ fn own_call(
             "accepted: a subquery with SELECT DISTINCT as its input",
         );
     }
+
     if rel.changelog && !own.retracts {
         let hint = format!(
             "accepted: a module that exports `{}{REMOVE}`; or rows that are only inserted",
@@ -478,6 +493,7 @@ fn own_call(
         );
         return refuse(" does not support retraction, and this query updates rows", &hint);
     }
+
     let args = params.args.iter().zip(&own.arguments).map(|(arg, ty)| Ok(to_type(expr::lower(arg, schema)?, ty)));
     let args = args.collect::<Result<Vec<_>, PlannerError>>()?;
     let fields = args.iter().enumerate().map(|(i, arg)| Field::new(format!("f{i}"), arg.ty.clone(), true)).collect();

@@ -25,10 +25,12 @@ impl RelationLowering<'_> {
         };
         rel.carry = None;
         rel.make(&mut self.graph)?;
+
         let typed = |exprs: &[Expr]| {
             let field = |(name, expr): (Field, &Expr)| Field::new(&name.name, expr.ty.clone(), name.nullable);
             Schema::new(fields(&node.schema).into_iter().zip(exprs).map(field).collect())
         };
+
         match node.direction {
             ChangelogDirection::To => {
                 let (word, filter) = if rel.changelog {
@@ -43,6 +45,7 @@ impl RelationLowering<'_> {
                     let none = Expr::literal(LiteralValue::Boolean(false), DataType::Boolean);
                     (word.clone().unwrap_or_else(|| text("")), Some(none).filter(|_| word.is_none()))
                 };
+
                 let project: Vec<Expr> = std::iter::once(word).chain(identity(&rel.base)).collect();
                 let schema = typed(&project);
                 let kind = OperatorKind::Calc(Calc { filter, project });
@@ -53,6 +56,7 @@ impl RelationLowering<'_> {
                 if rel.changelog {
                     return Err(takes_no_changelog("FROM_CHANGELOG", node.span));
                 }
+
                 let at = node.input.schema().fields().iter().position(|field| *field.name() == node.column);
                 let at = at.ok_or_else(|| {
                     PlannerError::new("the input of FROM_CHANGELOG lacks the column with the row kind", node.span)
@@ -60,6 +64,7 @@ impl RelationLowering<'_> {
                 let mut project = identity(&rel.base);
                 let word = project.remove(at);
                 project.push(kind_of(&word, &node.words));
+
                 let schema = typed(&project);
                 let kind = OperatorKind::Calc(Calc { filter: None, project });
                 let port = self.graph.add(kind, vec![rel.ports], schema.clone(), true);

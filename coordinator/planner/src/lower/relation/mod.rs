@@ -92,10 +92,12 @@ impl RelationLowering<'_> {
         let is_side = self.versions.as_deref().is_some_and(|side| std::ptr::eq(side, plan));
         self.versioned = (self.versioned || is_side) && versions::keeps_versions(plan);
         self.computes_versions = self.versioned && (self.computes_versions || versions::computes_from_text(plan));
+
         let is_tvf = matches!(plan, LogicalPlan::Extension(extension) if extension.node.as_any().is::<WindowTvf>());
         if !is_tvf && !matches!(plan, Filter(_) | Projection(_) | SubqueryAlias(_)) {
             self.updating_window = UpdatingWindow::Refused;
         }
+
         let planned = self.node(plan);
         (self.filtered, self.versioned, self.computes_versions) = above;
         planned
@@ -214,6 +216,7 @@ impl RelationLowering<'_> {
                 .zip(input.schema().fields())
                 .for_each(|(name, field)| name.nullable |= field.is_nullable());
         }
+
         let mut rels = Vec::with_capacity(union.inputs.len());
         for input in &union.inputs {
             let mut rel = self.plan(input)?;
@@ -229,6 +232,7 @@ impl RelationLowering<'_> {
             }
             rels.push(rel);
         }
+
         let changelog = rels.iter().any(|rel| rel.changelog);
         let inserts = rels.iter().all(|rel| rel.inserts || !rel.changelog);
         let mut all: Option<PendingRelation> = None;
@@ -237,6 +241,7 @@ impl RelationLowering<'_> {
                 rel.ports = self.graph.with_op(rel.ports, &rel.base);
                 rel.changelog = true;
             }
+
             rel.inserts = inserts;
             match &mut all {
                 None => all = Some(rel),

@@ -70,10 +70,12 @@ fn bound(predicate: &Expr, at: usize) -> Option<(u64, bool)> {
         ExprKind::Binary { op, left, right } => (op, left, right),
         _ => return None,
     };
+
     let number = |expr: &Expr| match expr.kind {
         ExprKind::Literal(LiteralValue::Int(value)) => Some(value),
         _ => None,
     };
+
     let (op, value) = match (column_of(left), column_of(right)) {
         (Some(column), _) if column == at => (*op, number(right)?),
         (_, Some(column)) if column == at => {
@@ -87,11 +89,13 @@ fn bound(predicate: &Expr, at: usize) -> Option<(u64, bool)> {
         }
         _ => return None,
     };
+
     let limit = match op {
         BinaryOp::Lt => value - 1,
         BinaryOp::LtEq | BinaryOp::Eq => value,
         _ => return None,
     };
+
     // Row numbers start at 1, so for a limit below 1 the condition is kept and rejects every row.
     Some((limit.max(1) as u64, limit >= 1 && (op != BinaryOp::Eq || limit == 1)))
 }

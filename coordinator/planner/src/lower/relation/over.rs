@@ -29,6 +29,7 @@ impl RelationLowering<'_> {
         {
             return self.numbered(window, is_filtered);
         }
+
         let first =
             calls.first().ok_or_else(|| PlannerError::new("an OVER window without a function is not allowed", span))?;
         let value = value(first, window);
@@ -36,6 +37,7 @@ impl RelationLowering<'_> {
         if rel.changelog && value.is_none() {
             return Err(takes_no_changelog("an OVER window", span));
         }
+
         rel.carry = None;
         rel.make(&mut self.graph)?;
         let visible = rel.columns.len();
@@ -48,12 +50,14 @@ impl RelationLowering<'_> {
             }
             None => Err(time(first, window, &rel, span)?),
         };
+
         let keys = first.params.partition_by.iter();
         let keys = keys
             .map(|key| Ok(columns.place(expr::lower(key, schema)?, ARGUMENT)))
             .collect::<Result<_, PlannerError>>()?;
         let names = fields(&window.schema).split_off(visible);
         let mut made = Vec::with_capacity(calls.len());
+
         for (call, name) in calls.iter().zip(&names) {
             let framed = match &call.fun {
                 WindowFunctionDefinition::AggregateUDF(of) => {
@@ -81,14 +85,17 @@ impl RelationLowering<'_> {
                     continue;
                 }
             };
+
             let found = call_of(&framed, name, &rel, schema).map_err(|error| error.or_at(span))?;
             let aggregate = aggregate(found, &mut columns, span)?;
             made.push(OverCall::Framed(FramedAggregate { aggregate, frame: frame(call, span)? }));
         }
+
         rel.project(columns.exprs, columns.names, &mut self.graph)?;
         rel.make(&mut self.graph)?;
         let mut base = rel.base.clone();
         base.fields.extend(names.iter().cloned());
+
         let results = rel.base.len()..base.len();
         let mut out = match order {
             Err(time) => {
@@ -111,6 +118,7 @@ impl RelationLowering<'_> {
                          LAG, ORDER BY the column of a WATERMARK",
                     ));
                 }
+
                 let kind = OperatorKind::TopN(TopN {
                     keys,
                     order: vec![order],
@@ -120,10 +128,12 @@ impl RelationLowering<'_> {
                     calls: made,
                     ..TopN::default()
                 });
+
                 let port = self.graph.add(kind, vec![rel.ports.clone()], base.clone(), true);
                 PendingRelation::of(vec![port], base, true)
             }
         };
+
         out.columns = (0..visible).chain(results).map(|at| out.base.column(at)).collect();
         out.names = fields(&window.schema);
         Ok(out)
@@ -143,6 +153,7 @@ impl RelationLowering<'_> {
             _ => return Err(no_order(sort.expr.first().map_or(SqlSpan::UNKNOWN, |by| span_of(&by.expr)))),
         };
         rel.carry = None;
+
         let visible = rel.columns.len();
         let names = rel.names.clone();
         let mut columns = ProjectionBuilder::of(&rel);
@@ -151,9 +162,11 @@ impl RelationLowering<'_> {
             let column = columns.place(expr::lower(&by.expr, sort.input.schema())?, ARGUMENT);
             ties.push(SortColumn { column, descending: !by.asc, nulls_first: by.nulls_first });
         }
+
         if !ties.is_empty() {
             rel.project(columns.exprs, columns.names, &mut self.graph)?;
         }
+
         rel.make(&mut self.graph)?;
         self.add_time_sort(&mut rel, at, ties);
         rel.columns.truncate(visible);
@@ -215,9 +228,11 @@ pub fn time(
     let Ok(at) = window.input.schema().index_of_column(column) else {
         return refuse(format!("is ordered by `{}`", column.name));
     };
+
     if !sort.asc {
         return refuse("is ordered from the last row to the first (DESC), but must be ascending".into());
     }
+
     match attribute(&window.input, at) {
         Ok(TimeAttributeKind::Processing) => Ok(TimeDomain::Processing),
         Ok(TimeAttributeKind::Event) if rel.role(at).is_time() => Ok(TimeDomain::Event { column: at }),

@@ -27,6 +27,7 @@ impl RelationLowering<'_> {
             TimeAttribute::Event(column) => TimeDomain::Event { column: index(column)? },
             TimeAttribute::Processing(_) => TimeDomain::Processing,
         };
+
         if let TimeDomain::Event { column } = time
             && !rel.role(column).is_time()
         {
@@ -36,10 +37,12 @@ impl RelationLowering<'_> {
             );
             return Err(PlannerError::new(what, node.span).hint("accepted: the column named in WATERMARK FOR"));
         }
+
         let keys: Vec<usize> = node.partition_by.iter().map(index).collect::<Result<_, _>>()?;
         let mut columns = ProjectionBuilder::of(&rel);
         let item_types = fields(&node.pattern.items);
         let mut items = Vec::with_capacity(node.items.len());
+
         for (ReadItem { variable, read, column, function }, field) in node.items.iter().zip(&item_types) {
             let picked = |offset: u64| {
                 let column = column
@@ -47,6 +50,7 @@ impl RelationLowering<'_> {
                     .ok_or_else(|| PlannerError::new("a value read by MATCH_RECOGNIZE has no column", node.span))?;
                 Ok::<_, PlannerError>(NavigationColumn { column: index(column)?, offset })
             };
+
             let kind = match (read, function) {
                 (PatternNavigation::First(offset), _) => PatternItemKind::First(picked(*offset)?),
                 (PatternNavigation::Last(offset), _) => PatternItemKind::Last(picked(*offset)?),
@@ -58,6 +62,7 @@ impl RelationLowering<'_> {
                         call.map_err(|error| error.or_at(node.span))?;
                     let arg_ty = arg.as_ref().map_or(DataType::Null, |arg| arg.ty.clone());
                     let arg = arg.map(|arg| columns.place(arg, "argument"));
+
                     PatternItemKind::Aggregate(AggregateCall {
                         function,
                         own,
@@ -77,10 +82,12 @@ impl RelationLowering<'_> {
             };
             items.push(PatternItem { variable: *variable, kind });
         }
+
         let mut ties = Vec::with_capacity(node.ties.len());
         for TieBreakColumn { column, descending, nulls_first } in &node.ties {
             ties.push(SortColumn { column: index(column)?, descending: *descending, nulls_first: *nulls_first });
         }
+
         rel.project(columns.exprs, columns.names, &mut self.graph)?;
         rel.make(&mut self.graph)?;
         let mut ports = rel.ports.clone();
@@ -88,6 +95,7 @@ impl RelationLowering<'_> {
             let sort = Over { keys: keys.clone(), time, calls: vec![], ttl_ms: None, ties: vec![], sorts: false };
             ports = vec![self.graph.add(OperatorKind::Over(sort), vec![ports], rel.base.clone(), false)];
         }
+
         let variable = |variable: &pattern::LogicalPatternVariable| {
             let condition = variable.condition.as_ref().map(|condition| expr::lower(condition, &node.pattern.items));
             let condition = condition.transpose().map_err(|error| error.or_at(node.span))?;
@@ -98,6 +106,7 @@ impl RelationLowering<'_> {
                 condition: condition.map(|condition| expr::to_type(condition, &DataType::Boolean)),
             })
         };
+
         let variables = node.pattern.variables.iter().map(variable).collect::<Result<_, PlannerError>>()?;
         let names = fields(&node.schema);
         let mut measures = Vec::with_capacity(node.pattern.measures.len());
@@ -105,10 +114,12 @@ impl RelationLowering<'_> {
             let measure = expr::lower(measure, &node.pattern.items).map_err(|error| error.or_at(node.span))?;
             measures.push(expr::to_type(measure, &field.ty));
         }
+
         let types = keys.iter().map(|key| rel.base.fields[*key].ty.clone());
         let types = types.chain(measures.iter().map(|measure| measure.ty.clone()));
         let schema = Schema::new(names.iter().zip(types).map(|(name, ty)| Field::new(&name.name, ty, true)).collect());
         let width = keys.len();
+
         let kind = OperatorKind::Match(Match {
             keys,
             time,
@@ -122,6 +133,7 @@ impl RelationLowering<'_> {
             ttl_ms: None,
             ties,
         });
+
         let port = self.graph.add(kind, vec![ports], schema.clone(), false);
         let mut out = PendingRelation::of(vec![port], schema, false);
         for measure in 0..node.pattern.measures.len() {

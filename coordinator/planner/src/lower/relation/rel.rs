@@ -206,6 +206,7 @@ impl PendingRelation {
         if repeats && !self.waits_for_bound(&uses) {
             self.make_costly(graph)?;
         }
+
         let predicate = self.over_base(predicate);
         let number = self.base.len() - 1;
         let predicate = match &mut self.numbering {
@@ -215,6 +216,7 @@ impl PendingRelation {
             },
             None => predicate,
         };
+
         self.filter = self.filter.take().into_iter().chain([predicate]).reduce(Expr::and);
         Ok(())
     }
@@ -245,6 +247,7 @@ impl PendingRelation {
         });
         let ProjectionBuilder { exprs: columns, names } = made;
         self.names = names;
+
         let roles: Vec<ColumnTimeRole> = columns.iter().map(|column| self.role_of(column)).collect();
         let schema = schema_of(&columns, &self.names);
         if self.filter.is_some() || columns != identity(&self.base) || plain {
@@ -257,6 +260,7 @@ impl PendingRelation {
             self.ports =
                 vec![graph.add(OperatorKind::Calc(calc), vec![self.ports.clone()], schema.clone(), self.changelog)];
         }
+
         self.columns = identity(&schema);
         self.columns.truncate(visible);
         self.names.truncate(visible);
@@ -296,6 +300,7 @@ impl PendingRelation {
                 costly.push((column.clone(), name.clone()));
             }
         }
+
         let windows = (self.base.fields.split_off(delivered), self.roles.split_off(delivered));
         let mut calc = PendingRelation::of(vec![], self.base.clone(), false);
         calc.roles.clone_from(&self.roles);
@@ -304,6 +309,7 @@ impl PendingRelation {
             calc.columns.push(column.clone());
             calc.names.push(name.clone());
         }
+
         self.base = schema_of(&calc.columns, &calc.names);
         self.roles = calc.columns.iter().map(|column| calc.role_of(column)).collect();
         self.base.fields.extend(windows.0);
@@ -311,6 +317,7 @@ impl PendingRelation {
         if let Some(assign) = &mut self.assign {
             assign.shared.push(calc);
         }
+
         let moved = |expr: Expr| match costly.iter().position(|(column, _)| *column == expr) {
             Some(at) => Expr::column(delivered + at, expr.ty),
             None => expr.map_columns(&|column| if column < delivered { column } else { column + costly.len() }),
@@ -335,6 +342,7 @@ impl PendingRelation {
             rows.filter = filter;
             rows.make(graph)?;
         }
+
         (self.ports, self.base, self.roles) = (rows.ports, rows.base, rows.roles);
         Ok(())
     }
@@ -357,11 +365,13 @@ impl PendingRelation {
             // Keep at least one column, so that rows can be counted.
             plain.insert(0);
         }
+
         let names = plain.iter().map(|index| self.base.fields[*index].clone()).collect();
         let mut made = ProjectionBuilder { exprs: plain.iter().map(|index| self.base.column(*index)).collect(), names };
         let at = exprs.iter().map(|(expr, name)| made.place_as(expr.clone(), name.clone())).collect();
         (self.columns, self.names) = (made.exprs, made.names);
         self.make(graph)?;
+
         let inserts = self.inserts || !self.changelog;
         Ok(MaterializedInput { ports: self.ports, schema: self.base, inserts, at, carry: self.carry })
     }
@@ -376,6 +386,7 @@ impl PendingRelation {
         if !assign.shared.is_empty() {
             return self.make_shared(assign, graph);
         }
+
         let delivered = self.base.len() - 3;
         let mut needed: BTreeSet<usize> = self.columns.iter().chain(&self.filter).flat_map(Expr::columns).collect();
         if let TimeDomain::Event { column } = assign.time {
@@ -384,14 +395,17 @@ impl PendingRelation {
         if let Some(carry) = &self.carry {
             needed.extend(&carry.columns);
         }
+
         needed.retain(|column| *column < delivered);
         if needed.is_empty() {
             needed.insert(0);
         }
+
         let kept: Vec<usize> = needed.into_iter().collect();
         if is_session {
             return self.make_sessions(assign, &kept, graph);
         }
+
         // Maps an input column to its position after unused columns are removed. The three window columns stay last.
         let to = |column: usize| match kept.binary_search(&column) {
             Ok(at) => at,
@@ -405,10 +419,12 @@ impl PendingRelation {
         if let TimeDomain::Event { column } = &mut assign.time {
             *column = to(*column);
         }
+
         let mut fields = below.base.fields.clone();
         fields.extend_from_slice(&self.base.fields[delivered..]);
         let mut roles: Vec<ColumnTimeRole> = kept.iter().map(|i| self.roles[*i]).collect();
         roles.extend_from_slice(&self.roles[delivered..]);
+
         let kind =
             OperatorKind::WindowAssign(WindowAssign { window: assign.window, time: assign.time, zone: assign.zone });
         self.base = Schema::new(fields);

@@ -17,10 +17,12 @@ impl RelationLowering<'_> {
         for (expr, name) in aggregate.group_expr.iter().chain([value]).zip(&names) {
             exprs.push(to_type(expr::lower(expr, aggregate.input.schema())?, &name.ty));
         }
+
         let keys: Vec<usize> = (0..exprs.len() - 1).collect();
         rel.carry = None;
         rel.project(exprs, names, &mut self.graph)?;
         rel.make(&mut self.graph)?;
+
         let retracting = rel.changelog;
         let ttl_ms = self.ttl_ms(&rel);
         let kind = OperatorKind::TopN(TopN {
@@ -34,6 +36,7 @@ impl RelationLowering<'_> {
             strict: true,
             ..TopN::default()
         });
+
         let port = self.graph.add(kind, vec![rel.ports], rel.base.clone(), true);
         let mut out = PendingRelation::of(vec![port], rel.base, true);
         out.inserts = !retracting;

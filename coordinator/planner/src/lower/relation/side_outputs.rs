@@ -57,6 +57,7 @@ impl SideOutputs {
                     let ports = side_table::project(rel, &columns, source.table, target, "late rows", graph)?;
                     sinks.add_side(target, ports, source.table.span);
                 }
+
                 if !found {
                     let message = format!(
                         "table `{}`: 'late.table' = '{name}', but no GROUP BY over windows reads this table directly, so no row can be late",
@@ -68,6 +69,7 @@ impl SideOutputs {
                     ));
                 }
             }
+
             if let Some(name) = source.error_table {
                 let target = &catalog.tables[name];
                 let ports = side_table::errors(source.port.node, source.table, target, "undecodable rows", graph)?;

@@ -45,6 +45,7 @@ pub fn project(
             None => Expr::literal(LiteralValue::Null, field.ty.clone()),
         });
     }
+
     if !matched {
         let names: Vec<&str> = columns.iter().map(|(name, _)| name.as_str()).collect();
         let message = format!(
@@ -54,6 +55,7 @@ pub fn project(
         );
         return Err(PlannerError::new(message, target.span).hint(format!("accepted: any of {}", names.join(", "))));
     }
+
     rel.project(project, schema.fields, graph)?;
     rel.make(graph)?;
     Ok(rel.ports)

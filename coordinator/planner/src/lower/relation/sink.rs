@@ -106,6 +106,7 @@ impl SinkLowering {
             }
             made.push((node, common));
         }
+
         let Some((from, to)) = links.first() else { return Ok(made) };
         let message = format!("table `{}`: 'error.table' = '{}' forms a cycle of error tables", from.name, to.name);
         Err(PlannerError::new(message, from.place_of(ERROR_TABLE))
@@ -127,11 +128,13 @@ impl SinkLowering {
             let Some((from, name)) = from.and_then(|from| Some((from, from.options.get(ERROR_TABLE)?))) else {
                 continue;
             };
+
             let Some(to) = catalog.tables.get(name) else {
                 let message = format!("table `{}`: side table `{name}` does not exist", from.name);
                 let hint = near(name, catalog.tables.keys().map(String::as_str));
                 return Err(PlannerError::new(message, from.place_of(ERROR_TABLE)).hint(hint));
             };
+
             self.target(InsertTarget::Table(to.name.clone()), from.span);
             links.push((from.as_ref(), to.as_ref()));
         }
@@ -162,6 +165,7 @@ fn guard(table: &CatalogTable, changelog: bool, late_labels: bool) -> Result<Gua
             wrong("the declared columns do not match those required for a 'model-guard' table".into()).hint(hint)
         );
     }
+
     guards.iter().try_for_each(|guard| check_name("guard", guard)).map_err(wrong)?;
     if let Some(taken) = guards.iter().find(|guard| Score::GUARDS.contains(&guard.as_str())) {
         return Err(wrong(format!(
@@ -169,6 +173,7 @@ fn guard(table: &CatalogTable, changelog: bool, late_labels: bool) -> Result<Gua
         ))
         .hint("accepted: another name"));
     }
+
     let model = table.options.get("model").cloned().unwrap_or_default();
     check_name("model", &model).map_err(wrong)?;
     Ok(Guard {
@@ -211,6 +216,7 @@ impl PendingSink {
                 );
                 return Err(PlannerError::new(message, self.span));
             }
+
             ports.extend(match (input.changelog, with_op) {
                 (false, true) => graph.with_op(input.ports, &input.schema),
                 (true, false) => plain(graph, input.ports, &input.schema),
@@ -260,9 +266,11 @@ impl PendingSink {
             }
             InsertTarget::Table(name) => name,
         };
+
         let Some(table) = catalog.tables.get(name) else {
             return Err(PlannerError::new(format!("table `{name}` is not declared"), self.span));
         };
+
         let unwritable =
             table.columns.iter().find(|column| matches!(column.kind, ColumnKind::Metadata { virtual_: false, .. }));
         if let Some(column) = unwritable {
@@ -271,6 +279,7 @@ impl PendingSink {
                 PlannerError::new(message, table.span).hint("accepted: METADATA … VIRTUAL, which an INSERT leaves out")
             );
         }
+
         let schema = table.sink_schema();
         let mut given = DeferredOptions::new(name, &table.options, &schema, &table.primary_key);
         given.changelog = changelog;
@@ -278,9 +287,11 @@ impl PendingSink {
         given.options.extend(
             partition_keys.map(|(at, column)| (format!("{}{at}", ef_proto::connector::PARTITION_KEYS), column.clone())),
         );
+
         if let Some((option, zone)) = ef_connectors::time_zone_option(table.connector()).zip(catalog.zone.as_ref()) {
             given.options.entry(option.into()).or_insert_with(|| zone.clone());
         }
+
         // A format that cannot take a changelog is reported at the query, not at the table.
         let ((connector, format), mut options) = given.sample(ef_connectors::parse_sink).map_err(|error| {
             if changelog && error.key == "format" {
@@ -289,6 +300,7 @@ impl PendingSink {
                 table.option_error(error)
             }
         })?;
+
         let common = CommonTableOptions::parse(&mut options).map_err(|error| table.option_error(error))?;
         options.finish().map_err(|error| table.option_error(error))?;
         // A sink with a changelog format needs the row kind column even if its input is insert-only.
@@ -338,10 +350,12 @@ impl PendingSink {
                     *kept = true;
                     continue;
                 }
+
                 // An insert-only branch of a union updates no rows.
                 if !graph.nodes[keyed.path[0].0].changelog {
                     continue;
                 }
+
                 let primary: Vec<&str> = keys.iter().map(|key| schema.fields[*key].name.as_str()).collect();
                 let message = format!(
                     "the query updates rows by {}, which the PRIMARY KEY ({}) of table `{table}` does not \
@@ -349,6 +363,7 @@ impl PendingSink {
                     lost.join(", "),
                     primary.join(", ")
                 );
+
                 return Err(PlannerError::new(message, self.span)
                     .hint("accepted: a PRIMARY KEY with all columns of the GROUP BY, or of the key of the changelog that is read"));
             }

@@ -100,6 +100,7 @@ impl SourceLowering {
             SourceLowering { tables: BTreeMap::new(), site, ttl_ms, events_duplicate, normalizers: BTreeSet::new() };
         let mut failed = None;
         let mut versioned = BTreeSet::new();
+
         for insert in inserts {
             let walked = insert.plan.apply_with_subqueries(|plan| {
                 if let LogicalPlan::TableScan(scan) = plan
@@ -114,9 +115,11 @@ impl SourceLowering {
             });
             walked.map_err(datafusion)?;
         }
+
         if let Some(error) = failed {
             return Err(error);
         }
+
         for used in sources.tables.values_mut() {
             used.versioned = versioned.contains(&used.table.name);
             if used.is_upsert() || events_duplicate || used.is_keyed_cdc() {
@@ -124,10 +127,12 @@ impl SourceLowering {
                 let key = used.table.columns.iter().enumerate().filter(|(_, column)| of_key(column));
                 used.columns.extend(key.map(|(at, _)| at));
             }
+
             let mut options = TableOptions::new(&used.table.name, used.table.options.clone());
             used.common = CommonTableOptions::parse(&mut options).map_err(|error| used.table.option_error(error))?;
             used.common.idle_timeout_ms = used.common.idle_timeout_ms.or(settings.idle_timeout_ms);
             let sides = [("late.table", &used.common.late_table), ("error.table", &used.common.error_table)];
+
             for (key, side) in sides {
                 let Some(side) = side else { continue };
                 if !catalog.tables.contains_key(side) {
@@ -136,6 +141,7 @@ impl SourceLowering {
                     return Err(PlannerError::new(message, used.table.place_of(key)).hint(near(side, names)));
                 }
             }
+
             let site_key = used.common.site_key.iter().map(|column| ("site.key", column));
             let residency = used.common.residency.columns.iter().map(|column| ("residency.columns", column));
             for (option, column) in site_key.chain(residency) {
@@ -152,6 +158,7 @@ impl SourceLowering {
                     return Err(fail(what).hint("accepted: columns that the WATERMARK does not read"));
                 }
             }
+
             // With a `late.table`, advance the watermark row by row. The default mode looks ahead in the input before
             // advancing the watermark, so no row would ever be late.
             let usual =
@@ -164,6 +171,7 @@ impl SourceLowering {
             if used.is_keyed_cdc() && used.common.late_table.is_none() {
                 used.defer_computed_columns();
             }
+
             if used.columns.is_empty() {
                 // Keep at least one column, so that rows can be counted.
                 let physical = used.table.columns.iter().position(|c| matches!(c.kind, ColumnKind::Physical));
@@ -182,6 +190,7 @@ impl SourceLowering {
             let hint = "accepted: JOIN it FOR SYSTEM_TIME AS OF o.proc_time ON …, or INSERT INTO it";
             return Err(PlannerError::new(message, table.place_of("connector")).hint(hint));
         }
+
         let used = self.tables.entry(table.name.clone()).or_insert_with(|| SourceTableUsage {
             columns: BTreeSet::new(),
             common: CommonTableOptions::default(),
@@ -192,6 +201,7 @@ impl SourceLowering {
             deletes: false,
             table: table.clone(),
         });
+
         match &scan.projection {
             Some(columns) => used.columns.extend(columns),
             None => used.columns.extend(0..table.columns.len()),
@@ -244,10 +254,12 @@ impl SourceLowering {
                         .any(|read| read == column)
                     || used.table.primary_key.contains(&used.table.columns[*column].field.name)
             });
+
             let positions: Vec<usize> = available.iter().map(|column| used.columns.range(..column).count()).collect();
             let keeps_delete_time = matches!(usage, ScanUsage::Versions | ScanUsage::ComputedVersions);
             let time = used.table.watermark.as_ref().map(|watermark| watermark.column.as_str());
             let version_time = if keeps_delete_time { time } else { None };
+
             add_normalizer(
                 graph,
                 port,

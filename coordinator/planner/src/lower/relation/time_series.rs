@@ -51,18 +51,21 @@ impl RelationLowering<'_> {
                 None => calls.push(call_of(call, name, &rel, schema)?),
             }
         }
+
         check(&rel, &keys, &calls, &wanted)?;
         if since(PlannerEdition::Third) {
             let is_bound = |key: &Expr| !below(key, rel.delivered());
             let series: Vec<&(Expr, Field)> = keys.iter().filter(|(key, _)| !is_bound(key)).collect();
             wanted.iter().try_for_each(|call| grouping::check(&self.graph, &rel.ports, &series, call))?;
         }
+
         let mut next_sum = first + calls.len();
         let (parts, keys, calls) = self.parts(rel, keys, calls, &wanted)?;
         let mut sums = self.grouped(parts, keys, calls)?;
         let column = |at: usize| Expr::column(at, sums.columns[at].ty.clone());
         let mut results: Vec<Expr> = (0..first).map(column).collect();
         let mut next_call = first;
+
         for call in &group.aggr_expr {
             let (next, count) = match time_series_call(call) {
                 Some((spec, _)) => (&mut next_sum, spec.measure.parts().len()),
@@ -71,6 +74,7 @@ impl RelationLowering<'_> {
             results.push(result((*next..*next + count).map(column).collect()));
             *next += count;
         }
+
         sums.project(results, out, &mut self.graph)?;
         Ok(sums)
     }
@@ -132,6 +136,7 @@ impl RelationLowering<'_> {
                 TimeSeriesPart::Value => AggregateFunction::LastValue,
                 TimeSeriesPart::Amount | TimeSeriesPart::Time => AggregateFunction::Sum,
             };
+
             let out = Field::new(
                 format!("{}.{}", measure.sql(), format!("{part:?}").to_lowercase()),
                 DataType::Float64,
@@ -157,6 +162,7 @@ impl RelationLowering<'_> {
                 ColumnTimeRole::End,
                 ColumnTimeRole::WindowTime,
             ]);
+
             let time = TimeDomain::Event { column: time };
             parts.assign = Some(PendingWindowAssign {
                 time,
@@ -187,12 +193,14 @@ fn wanted_of(
         }
         _ => (value.ty.is_numeric(), "a number"),
     };
+
     if !fits {
         return Err(PlannerError::new(
             format!("{name} takes {accepted}, found ({})", value.ty),
             span_of(&params.args[0]),
         ));
     }
+
     let mut value = match spec.measure {
         TimeSeriesFunction::Changes => value,
         TimeSeriesFunction::InState => to_type(value.cast(DataType::Int32), &DataType::Float64),
@@ -216,6 +224,7 @@ fn check(
     if rel.changelog {
         return Err(takes_no_changelog(name, span));
     }
+
     let groups_by = |role: ColumnTimeRole| keys.iter().any(|(key, _)| rel.role_of(key) == role);
     let is_windowed = groups_by(ColumnTimeRole::Start) && groups_by(ColumnTimeRole::End);
     let plain: Vec<(Expr, Field)> = keys.iter().filter(|(key, _)| below(key, rel.delivered())).cloned().collect();
@@ -232,10 +241,12 @@ fn check(
          function reads";
         return Err(PlannerError::new(format!("{name} over these windows is not supported"), span).hint(hint));
     }
+
     let is_time = |time: &Expr| match &rel.assign {
         Some(assign) => column_of(time).is_some_and(|column| assign.time == TimeDomain::Event { column }),
         None => rel.role_of(time).is_time() && *time == wanted[0].time,
     };
+
     match wanted.iter().find(|wanted| !is_time(&wanted.time)) {
         None => Ok(()),
         Some(LoweredTimeSeriesCall { spec, span, .. }) => {

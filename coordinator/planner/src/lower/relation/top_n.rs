@@ -26,10 +26,12 @@ impl RelationLowering<'_> {
         let [call] = window.window_expr.as_slice() else {
             return refuse("more than one ROW_NUMBER in a SELECT", "accepted: a subquery for each ROW_NUMBER");
         };
+
         let call = if let DfExpr::Alias(alias) = call { alias.expr.as_ref() } else { call };
         let DfExpr::WindowFunction(call) = call else {
             return refuse("this OVER window", "accepted: ROW_NUMBER() OVER (PARTITION BY k ORDER BY v DESC)");
         };
+
         let rel = if is_filtered { self.plan(&window.input)? } else { self.rows(&window.input)? };
         let visible = rel.columns.len();
         if call.params.order_by.is_empty() {
@@ -38,6 +40,7 @@ impl RelationLowering<'_> {
                 "accepted: ROW_NUMBER() OVER (PARTITION BY k ORDER BY v DESC)",
             );
         }
+
         let time = over::time(call, window, &rel, span).ok().filter(|_| !rel.changelog);
         let newest = newest(call, window, &rel).filter(|_| !rel.changelog);
         let mut rel =
@@ -45,6 +48,7 @@ impl RelationLowering<'_> {
         if let Some(numbering) = &mut rel.numbering {
             (numbering.time, numbering.newest) = (time, newest);
         }
+
         let number = rel.base.len() - 1;
         rel.names = fields(&window.schema);
         rel.columns = (0..visible).chain([number]).map(|at| rel.base.column(at)).collect();
@@ -61,6 +65,7 @@ impl RelationLowering<'_> {
             return Err(PlannerError::new("this LIMIT is not supported", SqlSpan::UNKNOWN)
                 .hint("accepted: LIMIT and OFFSET with numbers"));
         };
+
         // A projection after the sort drops sort columns that are not selected. Apply the limit before it.
         if let LogicalPlan::Projection(projection) = limit.input.as_ref()
             && matches!(projection.input.as_ref(), LogicalPlan::Sort(_))
@@ -71,6 +76,7 @@ impl RelationLowering<'_> {
             rel.project(exprs, fields(&projection.schema), &mut self.graph)?;
             return Ok(rel);
         }
+
         let (input, order) = match limit.input.as_ref() {
             LogicalPlan::Sort(sort) => (sort.input.as_ref(), sort.expr.as_slice()),
             input => (input, &[][..]),
@@ -84,6 +90,7 @@ impl RelationLowering<'_> {
         if let Some(numbering) = &mut rel.numbering {
             numbering.limit = Some(rows.saturating_add(skipped));
         }
+
         if skipped > 0 {
             let number = Expr::column(rel.base.len() - 1, DataType::Int64);
             let skipped = LiteralValue::Int(i64::try_from(skipped).unwrap_or(i64::MAX));
@@ -118,6 +125,7 @@ impl RelationLowering<'_> {
             let column = place(Expr::literal(LiteralValue::Int(0), DataType::Int32));
             order.push(SortColumn { column, descending: false, nulls_first: true });
         }
+
         rel.project(columns.exprs, columns.names, &mut self.graph)?;
         rel.make(&mut self.graph)?;
         let retracting = rel.changelog;
@@ -134,6 +142,7 @@ impl RelationLowering<'_> {
             }
             _ => None,
         };
+
         let numbering = PendingRowNumber {
             keys,
             order,
@@ -147,11 +156,13 @@ impl RelationLowering<'_> {
             latest,
             span,
         };
+
         // In a window Top-N the time attributes are preserved, because rows are emitted when their window closes.
         if numbering.window.is_none() {
             let has_event_time = rel.windowing.as_ref().is_none_or(|windowing| !windowing.processing);
             rel.keep_time(|role, _| role == ColumnTimeRole::Rowtime || has_event_time);
         }
+
         rel.numbering = Some(numbering);
         (rel.changelog, rel.inserts, rel.windowing) = (true, false, None);
         rel.base.fields.push(Field::new("number", DataType::Int64, false));
@@ -186,6 +197,7 @@ impl PendingRelation {
         let Some(numbering) = self.numbering.take() else {
             return Ok(());
         };
+
         let PendingRowNumber { keys, order, retracting, limit, ttl_ms, time, newest, any, window, span, .. } =
             numbering;
         if let (None, Some(time)) = (limit, time) {
@@ -195,6 +207,7 @@ impl PendingRelation {
             self.keep_time(|_, column| time == TimeDomain::Event { column });
             return Ok(());
         }
+
         // For a ROW_NUMBER() without a limit such as `rn <= 3`, only one ascending sort column is supported, as in Flink.
         if limit.is_none()
             && let [by] = order.as_slice()
@@ -208,23 +221,27 @@ impl PendingRelation {
             self.keep_time(|_, _| false);
             return Ok(());
         }
+
         let Some(limit) = limit else {
             let message = "ROW_NUMBER without a condition that limits the row number is not supported";
             return Err(PlannerError::new(message, span).hint(
                 "accepted: SELECT … FROM (SELECT *, ROW_NUMBER() OVER (PARTITION BY k ORDER BY v DESC) AS n FROM t) WHERE n <= 3",
             ));
         };
+
         let number = self.base.len() - 1;
         let numbered = !self.columns.iter().chain(&self.filter).all(|expr| below(expr, number));
         if !numbered {
             self.base.fields.pop();
             self.roles.pop();
         }
+
         self.changelog = window.is_none();
         let (window_end, zone) = match &window {
             Some((end, windowing)) => (Some(*end), windowing.zone.clone()),
             None => (None, None),
         };
+
         // A Top-N's output is insert-only if it has no sort order, or if it keeps only the earliest row by time.
         let is_final = time.filter(|_| limit == 1 && window.is_none());
         self.inserts = (any || !retracting && is_final.is_some()) && window.is_none();
@@ -236,6 +253,7 @@ impl PendingRelation {
                 _ => inserts,
             });
         }
+
         self.windowing = window.map(|(_, windowing)| windowing);
         let ttl_ms = ttl_ms.filter(|_| window_end.is_none());
         let kind = OperatorKind::TopN(TopN {
@@ -251,6 +269,7 @@ impl PendingRelation {
             inserts: self.inserts,
             ..TopN::default()
         });
+
         self.ports = vec![graph.add(kind, vec![self.ports.clone()], self.base.clone(), self.changelog)];
         // Such a deduplication runs at the sites, and only rows without a row kind can be sent from there.
         if self.inserts && graph.follows_images_or_tracks(self.ports[0].node) { self.plain(graph) } else { Ok(()) }

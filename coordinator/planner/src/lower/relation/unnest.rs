@@ -13,10 +13,12 @@ impl RelationLowering<'_> {
         // Stop carrying the source columns for the `'late.table'` output, or a late row would be written once per array element.
         rel.carry = None;
         rel.make(&mut self.graph)?;
+
         let column = node.passed();
         let names = fields(&node.schema);
         let mut columns = rel.base.fields[..column].to_vec();
         columns.extend_from_slice(&names[column..]);
+
         let schema = Schema::new(columns);
         let outer = node.outer;
         let numbered = node.numbered;

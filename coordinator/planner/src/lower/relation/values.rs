@@ -33,6 +33,7 @@ impl RelationLowering<'_> {
             project: vec![Expr::column(0, INT)],
             watermark: None,
         };
+
         let port = self.graph.add(OperatorKind::Source(source), vec![], number.clone(), false);
         let mut rel = PendingRelation::of(vec![port], number, false);
         rel.columns.clear();
@@ -67,6 +68,7 @@ impl RelationLowering<'_> {
             };
             rel.columns.push(made);
         }
+
         rel.names = names;
         Ok(rel)
     }

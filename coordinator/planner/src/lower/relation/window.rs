@@ -17,6 +17,7 @@ impl RelationLowering<'_> {
         let mut rel = self.rows(&tvf.input)?;
         let column = tvf.time_index().map_err(datafusion)?;
         let role = rel.role(column);
+
         // A window uses processing time if its time column does, or if its input rows come from processing-time windows.
         let processing = matches!(tvf.time, TimeAttribute::Processing(_))
             || role == ColumnTimeRole::WindowTime
@@ -29,12 +30,14 @@ impl RelationLowering<'_> {
             }
             self.add_sign(&mut rel)?;
         }
+
         if !processing && !role.is_time() {
             let time = tvf.time.column();
             return Err(PlannerError::new(format!("{name}: `{}` is not a time attribute here", time.name), tvf.span).hint(
                 "accepted: the column that WATERMARK FOR names, or window_time, passed on unchanged from the table or window",
             ));
         }
+
         // Compute the window's time column and PARTITION BY keys now if they are still expressions, because the window
         // operator needs column indices. The window columns of an earlier TVF become ordinary columns.
         let partition_by = tvf.partition_indices().map_err(datafusion)?;
@@ -42,6 +45,7 @@ impl RelationLowering<'_> {
         if rel.assign.is_some() || !plain(&rel, &column) || !partition_by.iter().all(|key| plain(&rel, key)) {
             rel.make(&mut self.graph)?;
         }
+
         let in_base = |column: usize| column_of(&rel.columns[column]).expect("made a column above");
         let time = if processing { TimeDomain::Processing } else { TimeDomain::Event { column: in_base(column) } };
         let partition_by = partition_by.into_iter().map(in_base).collect();
@@ -50,6 +54,7 @@ impl RelationLowering<'_> {
                 *role = ColumnTimeRole::Plain;
             }
         }
+
         let names = fields(&tvf.schema);
         for (field, role) in names[names.len() - 3..].iter().zip([
             ColumnTimeRole::Start,
@@ -60,6 +65,7 @@ impl RelationLowering<'_> {
             rel.base.fields.push(field.clone());
             rel.roles.push(role);
         }
+
         rel.names = names;
         rel.windowing = Some(RelationWindowing { window: tvf.window.clone(), processing, zone: tvf.zone.clone() });
         rel.assign = Some(PendingWindowAssign {
@@ -70,6 +76,7 @@ impl RelationLowering<'_> {
             input_filter: rel.filter.clone(),
             shared: vec![],
         });
+
         if is_updating {
             self.updating_window = UpdatingWindow::Found;
             return self.cancel_retractions(rel);

@@ -34,6 +34,7 @@ pub fn spread(
     let edges = vec![];
     let subtasks = vec![];
     let shared = shared(graph);
+
     let mut spread = ParallelPlanBuilder {
         graph,
         ids,
@@ -46,6 +47,7 @@ pub fn spread(
         shared,
         changes: ChangeAnalysis::new(graph),
     };
+
     spread.check_known()?;
     for node in 0..graph.nodes.len() {
         spread.node(NodeId(node))?;
@@ -91,6 +93,7 @@ impl ParallelPlanBuilder<'_> {
         let fed = node.inputs.iter().flatten().map(|port| self.subtasks[port.node.0]).max().unwrap_or(1);
         let parallelism = self.parallelism(index, fed)?;
         self.subtasks.push(parallelism);
+
         let id = self.ids[index];
         if let OperatorKind::WindowAggregate(aggregate) = &node.kind
             && fed > 1
@@ -99,6 +102,7 @@ impl ParallelPlanBuilder<'_> {
             self.two_phases(index, aggregate, fed, parallelism);
             return Ok(());
         }
+
         let materialized = self.add_materializer(index, parallelism);
         let constraint = self.constraints[index].clone();
         self.operators.push(PlanOperator {
@@ -109,6 +113,7 @@ impl ParallelPlanBuilder<'_> {
             schema: node.schema.clone(),
             constraint,
         });
+
         for (input, needs) in node.kind.about().facts().inputs.into_iter().enumerate() {
             let rows = match &node.kind {
                 OperatorKind::Sink(sink) if !sink.keys.is_empty() && !self.stays(node, &sink.keys, parallelism) => {
@@ -192,6 +197,7 @@ impl ParallelPlanBuilder<'_> {
             kind if follows(kind) => fed,
             _ => self.settings.parallelism,
         };
+
         let Some(&wanted) = self.overrides.get(&id) else { return Ok(usual) };
         let max = u32::from(self.settings.max_parallelism);
         let splits_updates = wanted != 1
@@ -199,6 +205,7 @@ impl ParallelPlanBuilder<'_> {
             && follows(&node.kind)
             && !matches!(&node.kind, OperatorKind::Sink(sink) if !sink.keys.is_empty())
             && node.inputs.iter().flatten().any(|port| self.is_changelog(*port));
+
         let (why, accepted) = match lone {
             _ if !(1..=max).contains(&wanted) => {
                 (format!("there are {max} key groups, which is the maximum parallelism"), format!("1 to {max}"))
@@ -212,6 +219,7 @@ impl ParallelPlanBuilder<'_> {
             }
             _ => return Ok(wanted),
         };
+
         let name = node.label();
         let message = format!("operator {name} ({id}) cannot have a parallelism of {wanted}: {why}");
         Err(PlannerError::new(message, SqlSpan::UNKNOWN).hint(format!("accepted: {accepted}")))
@@ -250,6 +258,7 @@ impl ParallelPlanBuilder<'_> {
         let (kind, schema, global) = phases::split(aggregate, &node.schema, AggregationPhase::Local);
         let local = local_phase(id);
         let constraint = self.constraints[index].clone();
+
         self.operators.push(PlanOperator {
             id: local,
             name: kind.about().label(&schema),
@@ -258,9 +267,11 @@ impl ParallelPlanBuilder<'_> {
             schema,
             constraint: constraint.clone(),
         });
+
         for port in &node.inputs[0] {
             self.connect(*port, local, 0, fed, &InputDistribution::Any);
         }
+
         let name = global.about().label(&node.schema);
         self.operators.push(PlanOperator {
             id,
@@ -270,6 +281,7 @@ impl ParallelPlanBuilder<'_> {
             schema: node.schema.clone(),
             constraint,
         });
+
         let keys = InputDistribution::ByKey((0..aggregate.keys.len()).collect());
         let exchange = exchange(fed, parallelism, &keys, false);
         self.edges.push(PlanEdge {

@@ -22,6 +22,7 @@ pub fn rewritten(
     let wrong = |name: &str, usage: &str| {
         Err(PlannerError::new(format!("wrong arguments of {name}"), span(at)).hint(format!("accepted: {usage}")))
     };
+
     Ok(Some(match (name, args) {
         ("JSON_OBJECT VALUE", fields) => core(Builtin::JsonObject, fields.to_vec()),
         ("JSON_OBJECT", []) => core(Builtin::JsonObject, vec![string("NULL")]),
@@ -111,10 +112,12 @@ pub fn hashed_columns(args: &[Expr], at: TokenSpan) -> Result<Vec<Expr>, Planner
              name in a view"
         ))
     };
+
     let length = args.first().and_then(literal_number).filter(|length| (1..=FEATURE_HASH_LENGTH_MAX).contains(length));
     let (Some(length), [_, columns @ ..], true) = (length, args, args.len() > 1) else {
         return Err(wrong("needs a valid length and at least one column".into()));
     };
+
     let mut all = vec![number(length)];
     for (position, column) in (2..).zip(columns) {
         let name = match column {

@@ -137,6 +137,7 @@ pub fn after(expr: &mut Expr, own: &UserFunctionMap) -> Result<(), PlannerError>
         },
         _ => return Ok(()),
     };
+
     *expr = replacement;
     Ok(())
 }
@@ -189,6 +190,7 @@ fn bounded(frame: &mut WindowFrame, at: TokenSpan) -> Result<(), PlannerError> {
     if !matches!(frame.end_bound, None | Some(WindowFrameBound::CurrentRow)) {
         return refused("a frame end other than CURRENT ROW");
     }
+
     let preceding = match (&frame.units, &frame.start_bound) {
         (WindowFrameUnits::Groups, _) => return refused("GROUPS"),
         (_, WindowFrameBound::Following(_)) => return refused("FOLLOWING"),
@@ -197,6 +199,7 @@ fn bounded(frame: &mut WindowFrame, at: TokenSpan) -> Result<(), PlannerError> {
         (WindowFrameUnits::Rows, WindowFrameBound::Preceding(Some(rows))) => literal_number(rows),
         (WindowFrameUnits::Range, WindowFrameBound::Preceding(Some(length))) => interval::millis(length).ok(),
     };
+
     let Some(preceding) = preceding.filter(|preceding| *preceding >= 0) else { return refused("this bound") };
     frame.start_bound = WindowFrameBound::Preceding(Some(Box::new(number(preceding))));
     if frame.units == WindowFrameUnits::Range {
@@ -238,6 +241,7 @@ fn list_agg(function: &Function, args: &[Expr], at: TokenSpan) -> Result<Expr, P
             return Err(error.hint("accepted: LISTAGG(string [, ';'])"));
         }
     };
+
     let there = Expr::IsNotNull(Box::new(value.clone()));
     let wanted = match &function.filter {
         Some(filter) => binary(&nested(*filter.clone()), BinaryOperator::And, &there),
@@ -249,6 +253,7 @@ fn list_agg(function: &Function, args: &[Expr], at: TokenSpan) -> Result<Expr, P
     if let FunctionArguments::List(list) = &mut array.args {
         list.args.truncate(1);
     }
+
     let join = Ident::with_span(at, Builtin::ArrayJoin.name());
     Ok(call(join, vec![Expr::Function(array), delimiter]))
 }
@@ -259,9 +264,11 @@ fn ranked(function: &Function, name: &str, at: TokenSpan) -> Result<Expr, Planne
     let Some(WindowType::WindowSpec(over)) = &function.over else {
         return Err(unsupported(format!("{name} without OVER (…)"), at, FRAMES));
     };
+
     let [by] = over.order_by.as_slice() else {
         return Err(unsupported(format!("{name} without one column in ORDER BY"), at, "accepted: ORDER BY ts"));
     };
+
     if over.window_frame.is_some() {
         return Err(unsupported(
             format!("a frame of {name} (ROWS or RANGE)"),
@@ -269,6 +276,7 @@ fn ranked(function: &Function, name: &str, at: TokenSpan) -> Result<Expr, Planne
             "accepted: OVER (PARTITION BY k ORDER BY ts)",
         ));
     }
+
     let count = |arg: FunctionArgExpr, distinct: bool, frame: Option<WindowFrame>| {
         let mut over = over.clone();
         over.order_by.iter_mut().for_each(nulls_are_least);
@@ -283,9 +291,11 @@ fn ranked(function: &Function, name: &str, at: TokenSpan) -> Result<Expr, Planne
         });
         Expr::Function(counted)
     };
+
     if name == "DENSE_RANK" {
         return Ok(count(FunctionArgExpr::Expr(by.expr.clone()), true, None));
     }
+
     // The planner encodes RANGE frames as GROUPS frames for DataFusion: see `bounded`.
     let start_bound = WindowFrameBound::Preceding(Some(Box::new(number(0))));
     let own = WindowFrame { units: WindowFrameUnits::Groups, start_bound, end_bound: None };
@@ -323,20 +333,24 @@ fn function_call(function: &mut Function, at: TokenSpan, own: &UserFunctionMap) 
         function.name = Ident::with_quote('`', udf::called(&lower)).into();
         return Ok(None);
     }
+
     if written.starts_with(&udf::called("")) || written.starts_with(&format!("`{}", udf::called(""))) {
         return Ok(None);
     }
     if let Some(measure) = TimeSeriesFunction::by_sql(&name) {
         return time_series::rewritten(measure, function, at).map(Some);
     }
+
     if let Some(args) = &args
         && let Some(made) = compose::rewritten(&name, args, at, &|name, value| renamed(function, name, value, at, own))?
     {
         return Ok(Some(made));
     }
+
     if matches!(name.as_str(), "RANK" | "DENSE_RANK") {
         return ranked(function, &name, at).map(Some);
     }
+
     if let Some(WindowType::WindowSpec(over)) = &mut function.over {
         over.order_by.iter_mut().for_each(nulls_are_least);
         if let Some(frame) = &mut over.window_frame {
@@ -348,9 +362,11 @@ fn function_call(function: &mut Function, at: TokenSpan, own: &UserFunctionMap) 
         rename(function, &lower);
         return Ok(None);
     }
+
     if name == "LISTAGG" {
         return list_agg(function, args.as_deref().unwrap_or_default(), at).map(Some);
     }
+
     if LIBRARY.aggregates.contains_key(&lower) {
         // COUNT of a constant counts rows.
         if lower == "count"
@@ -364,18 +380,22 @@ fn function_call(function: &mut Function, at: TokenSpan, own: &UserFunctionMap) 
         rename(function, &lower);
         return Ok(None);
     }
+
     if let FunctionArguments::List(list) = &function.args
         && list.duplicate_treatment == Some(DuplicateTreatment::Distinct)
     {
         return Err(unsupported(format!("DISTINCT in the scalar function {name}"), at, ""));
     }
+
     if function.filter.is_some() {
         return Err(PlannerError::new(format!("FILTER is not allowed after the scalar function {name}"), span(at))
             .hint("accepted: FILTER (WHERE …) after an aggregate"));
     }
+
     let Some(args) = args else {
         return Err(PlannerError::new(format!("unexpected argument of {name}"), span(at)).hint("accepted: expressions"));
     };
+
     Ok(match (name.as_str(), args.as_slice()) {
         ("MOD", [a, b]) => Some(nested(binary(a, BinaryOperator::Modulo, b))),
         ("MOD", _) => return wrong("MOD(number, number)"),
@@ -496,10 +516,12 @@ fn function_call(function: &mut Function, at: TokenSpan, own: &UserFunctionMap) 
                         .hint(near(&name, known.iter().map(String::as_str))));
                 }
             };
+
             // CURRENT_TIMESTAMP has no parentheses; to DataFusion's planner it is a call like any other.
             if function.args == FunctionArguments::None {
                 return Ok(Some(call(named(to), vec![])));
             }
+
             rename(function, to);
             None
         }

@@ -40,6 +40,7 @@ pub fn rewritten(measure: TimeSeriesFunction, function: &Function, at: TokenSpan
         _ => return Err(wrong("wrong arguments".into())),
     };
     let mut given: Vec<Option<&Expr>> = vec![None; names.len()];
+
     for (position, arg) in list.iter().enumerate() {
         let (slot, value) = match arg {
             FunctionArg::Unnamed(FunctionArgExpr::Expr(value)) => (position, value),
@@ -49,12 +50,14 @@ pub fn rewritten(measure: TimeSeriesFunction, function: &Function, at: TokenSpan
             }
             other => return Err(wrong(format!("unexpected argument `{other}`"))),
         };
+
         match given.get_mut(slot) {
             Some(free @ None) => *free = Some(value),
             Some(_) => return Err(wrong(format!("{} is given twice", names[slot]))),
             None => return Err(wrong(format!("{} arguments", list.len()))),
         }
     }
+
     let option = |name: &str| given[names.iter().position(|known| *known == name)?];
     let amount = |name: &str| {
         let read = |value| literal(value).filter(|amount| amount.is_finite() && *amount > 0.0);
@@ -62,6 +65,7 @@ pub fn rewritten(measure: TimeSeriesFunction, function: &Function, at: TokenSpan
             .map(|value| read(value).ok_or_else(|| wrong(format!("{name} is not a literal number above 0"))))
             .transpose()
     };
+
     let length = |name: &str| {
         let read = |value| interval::millis(value).ok().filter(|millis| *millis > 0);
         let refused = || wrong(format!("{name} is not a positive INTERVAL of days or smaller units"));
@@ -70,6 +74,7 @@ pub fn rewritten(measure: TimeSeriesFunction, function: &Function, at: TokenSpan
     let (Some(value), Some(time)) = (given[0], given[1]) else {
         return Err(wrong(format!("{} or ts is missing", names[0])));
     };
+
     let figure = TimeSeriesCall {
         measure,
         value: 0,
@@ -77,11 +82,13 @@ pub fn rewritten(measure: TimeSeriesFunction, function: &Function, at: TokenSpan
         max_step: amount("max_step")?,
         max_age_ms: length("max_age")?,
     };
+
     let figure = string(&serde_json::to_string(&figure).expect("it has finite numbers"));
     let mut made = call(Ident::with_span(at, TIME_SERIES_UDAF), vec![value.clone(), time.clone(), figure]);
     if let Expr::Function(made) = &mut made {
         made.filter.clone_from(&function.filter);
     }
+
     let scaled = |op, millis| nested(binary(&made, op, &cast(number(millis), &DataType::Float64)));
     Ok(match measure {
         TimeSeriesFunction::Increase | TimeSeriesFunction::Mean => made,

@@ -22,6 +22,7 @@ impl LeaderCore {
         let Some(record) = known.map(|known| &known.site).or_else(|| self.meta.sites.get(&child.name)) else {
             return Vec::new();
         };
+
         let show = |(name, DescendantSite { tier, labels }): (&String, &DescendantSite)| {
             let mut site = known.and_then(|known| known.statuses.get(name)).cloned().unwrap_or_default();
             if site.state.is_empty() || site.is_connected() {
@@ -70,6 +71,7 @@ impl LeaderCore {
             .sites
             .iter()
             .find(|(child, site)| *child == name || is_within(name, child) && site.sites.contains_key(name))?;
+
         match self.sites.known.get(child) {
             Some(known) if known.relays(now) && child == name => Some(starting()),
             Some(known) if known.relays(now) => {

@@ -27,6 +27,7 @@ impl LeaderCore {
         if offline.is_empty() {
             return Ok(());
         }
+
         let named = named(&offline);
         let message = format!(
             "job `{}` has parts at sites that are offline: {named}; rows that wait there would be lost. Stop \
@@ -50,6 +51,7 @@ impl LeaderCore {
             with_rows += u64::from(waits > 0);
             unheard += u64::from(self.is_offline(name));
         }
+
         let rows = (rows > 0).then(|| {
             let rows = counted(rows, "row");
             let sites = counted(with_rows, "site");
@@ -74,6 +76,7 @@ impl LeaderCore {
         if stopping.alone {
             return Vec::new();
         }
+
         let sends = |(name, reported): &(&str, Option<&SiteJob>)| {
             let known = self.sites.known.get(*name);
             let linked_ms = known.filter(|known| known.link.is_some()).map(|known| known.linked_ms);
@@ -109,6 +112,7 @@ impl LeaderCore {
             run.end = JobEndPhase::SitesAreDone;
             return self.stop_sources(job, now);
         }
+
         // A site only finishes once checkpoints here contain all the rows that it has sent.
         let requests = is_sent && now >= requested_ms + CHECKPOINT_PAUSE_MS && run.machine.in_flight().is_none();
         run.end = JobEndPhase::AwaitsSites { requested_ms: if requests { now } else { requested_ms } };
@@ -122,6 +126,7 @@ impl LeaderCore {
                 detail: None,
             });
         }
+
         if requests {
             self.request_checkpoint(job, now);
         }
@@ -145,6 +150,7 @@ impl LeaderCore {
         if let Some(run) = self.runs.get_mut(id) {
             run.end = JobEndPhase::SitesAreDone;
         }
+
         let message = "the inputs of all sites have ended".to_string();
         self.propose(MetaCommand::Note { job: id.clone(), at_ms: now, kind: "SITE".into(), message });
         let stopping = StopParameters { drain: true, savepoint: None, waits: true, alone: false };

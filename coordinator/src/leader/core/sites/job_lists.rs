@@ -36,6 +36,7 @@ impl LeaderCore {
             let is_same = told.revision == reported.revision && !has_ended(&reported.state);
             is_same.then_some(SiteRevision { drain: !told.stop && !told.hold, ..told })
         };
+
         // If an edge site's labels have changed so that it should no longer run a job, it first sends the rows that it
         // has already read for that job.
         let mut left = BTreeMap::new();
@@ -46,6 +47,7 @@ impl LeaderCore {
                 None => drop(ended.insert(reported.job.clone())),
             }
         }
+
         wanted.ended = ended.into_iter().filter(|job| !left.contains_key(job)).collect();
         wanted.jobs.extend(left.into_values());
         if known.sent.as_ref() != Some(&wanted) {
@@ -73,6 +75,7 @@ impl LeaderCore {
             job.state == JobState::Pending && job.part.is_none() && job.pending.is_none() && !job.has_run()
         };
         let waiting: Vec<JobRecord> = self.meta.jobs.values().filter(waits).cloned().collect();
+
         for job in waiting {
             let (Ok(Some(cut)), Ok(plan)) = (self.cut(&job.id, None, None), Plan::decode(&job.plan)) else { continue };
             let below = |tier: Tier| tier != cut.here && cut.tiers.contains(&tier);

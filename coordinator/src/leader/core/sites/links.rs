@@ -33,6 +33,7 @@ impl LeaderCore {
         let SiteHello { site: name, labels, version, boot, before, .. } = hello;
         let remembered = self.sites.known.get(&name).map(|known| &known.site).or_else(|| self.meta.sites.get(&name));
         let hour_ms = now - now % HOUR_MS;
+
         let site = meta::SiteRecord {
             tier,
             labels,
@@ -47,6 +48,7 @@ impl LeaderCore {
             free_bytes: remembered.map(|site| site.free_bytes).unwrap_or_default(),
             sites: remembered.map(|site| site.sites.clone()).unwrap_or_default(),
         };
+
         // True if the connecting site is the known process, or a restart of it on the same machine; false for a clone.
         let follows = remembered.is_none_or(|site| site.boot == boot || site.boot == before);
         let known = self.sites.known.entry(name.clone()).or_insert_with(|| KnownSite {
@@ -60,6 +62,7 @@ impl LeaderCore {
             sends_heartbeats: false,
             statuses: BTreeMap::new(),
         });
+
         if !follows && known.link.is_some() {
             known.refused_ms = Some(now);
             let message = format!(
@@ -68,6 +71,7 @@ impl LeaderCore {
             );
             return Err(Error::new(ErrorCode::Conflict, message));
         }
+
         (known.refused_ms, known.sends_heartbeats) = (None, false);
         (known.site, known.linked_ms, known.seen_ms, known.sent) = (site.clone(), now, now, None);
         if let Some(old) = known.link.replace(link) {
@@ -77,6 +81,7 @@ impl LeaderCore {
         if self.meta.sites.get(&name) != Some(&site) {
             self.propose(MetaCommand::Site { name: name.clone(), site });
         }
+
         self.notify_site(&name);
         self.notify_workers_of_sites();
         Ok(())
@@ -95,6 +100,7 @@ impl LeaderCore {
             (known.seen_ms, known.sends_heartbeats) = (now, true);
             return Ok(());
         }
+
         let below: BTreeSet<Tier> = state.tiers.iter().filter_map(|tier| Tier::parse(tier)).collect();
         let sites = match state.below.take() {
             Some(reported) => sites_below(name, known.site.tier, reported),
@@ -103,6 +109,7 @@ impl LeaderCore {
         };
         let statuses = std::mem::take(&mut state.statuses).into_iter().filter(|site| sites.contains_key(&site.name));
         known.statuses = statuses.map(|site| (site.name.clone(), site)).collect();
+
         let is_below = |deleted: &&String| *deleted != name && is_within(deleted, name);
         let mut site = meta::SiteRecord {
             below: below.into_iter().filter(|tier| *tier < known.site.tier).collect(),
@@ -110,6 +117,7 @@ impl LeaderCore {
             sites,
             ..known.site.clone()
         };
+
         let before = known.state.as_ref().map_or(&known.site.jobs, |before| &before.jobs);
         add_up(before, &mut state.jobs);
         let new_losses = new_loss_messages(before, &state.jobs);
@@ -126,6 +134,7 @@ impl LeaderCore {
             known.site = site.clone();
             self.propose(MetaCommand::Site { name: name.into(), site });
         }
+
         self.note_losses_at(name, new_losses, now);
         self.note_growth_at_site(grown, now);
         // Send the site its job list again, because its report may name a job that has already ended at this coordinator.

@@ -9,6 +9,7 @@ pub fn write_plain_double(out: &mut Vec<u8>, value: f64) -> bool {
     if !PLAIN.contains(&value.abs()) {
         return false;
     }
+
     // Most measurements have few decimals. Two numbers of at most 15 digits are never the same double, so if this one
     // is read back as the value, it is the shortest without its trailing zeros.
     let scaled = (value.abs() * 1e8 + 0.5) as i64;
@@ -16,6 +17,7 @@ pub fn write_plain_double(out: &mut Vec<u8>, value: f64) -> bool {
         out.extend_from_slice(ryu::Buffer::new().format_finite(value).as_bytes());
         return true;
     }
+
     let whole = eight_digits(scaled as u64 / 100_000_000);
     let fraction = eight_digits(scaled as u64 % 100_000_000);
     let leading = (whole | 1 << 56).trailing_zeros() as usize / 8;

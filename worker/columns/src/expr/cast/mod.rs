@@ -72,6 +72,7 @@ pub(crate) fn kernel(from: &DataType, to: &DataType, safe: bool) -> Result<Kerne
     if from == to {
         return Ok(Box::new(|args, rows| Ok(args[0].to_array(rows))));
     }
+
     Ok(match (from, to) {
         (T::Null, _) => {
             let to = to.clone();
@@ -114,11 +115,13 @@ pub(crate) fn kernel(from: &DataType, to: &DataType, safe: bool) -> Result<Kerne
             let value = kernel(av, bv, safe)?;
             let arrow_schema::DataType::Map(field, _) = to.to_arrow() else { return Err(none()) };
             let arrow_schema::DataType::Struct(entries) = field.data_type().clone() else { return Err(none()) };
+
             Box::new(move |args, _| {
                 let cast =
                     |kernel: &Kernel, items: &ArrayRef| kernel(&[ColumnOrConstant::Array(items.clone())], items.len());
                 let mut map = shown_map(args[0].array().as_map())?;
                 let mut keys = cast(&key, map.keys())?;
+
                 if keys.null_count() > 0 {
                     // If TRY_CAST turned a key into NULL, the whole map becomes NULL.
                     let range = |row: usize| map.value_offsets()[row] as usize..map.value_offsets()[row + 1] as usize;
@@ -128,6 +131,7 @@ pub(crate) fn kernel(from: &DataType, to: &DataType, safe: bool) -> Result<Kerne
                     map = shown_map(&MapArray::new(field, offsets, entries, nulls, ordered))?;
                     keys = cast(&key, map.keys())?;
                 }
+
                 let values = cast(&value, map.values())?;
                 let entries =
                     StructArray::try_new(entries.clone(), vec![keys, values], None).map_err(|e| e.to_string())?;

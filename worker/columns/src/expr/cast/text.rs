@@ -31,12 +31,14 @@ pub fn write_float(out: &mut Vec<u8>, value: f64, single: bool) {
     if value.is_sign_negative() {
         out.push(b'-');
     }
+
     let magnitude = value.abs();
     let mut buffer = ryu::Buffer::new();
     let text = if single { buffer.format_finite(magnitude as f32) } else { buffer.format_finite(magnitude) };
     if magnitude == 0.0 || (1e-3..1e7).contains(&magnitude) {
         return out.extend_from_slice(text.as_bytes());
     }
+
     // Split ryu's `digits[.digits][e-exponent]` into significant digits and the position of the decimal point.
     let (mantissa, exponent) = text.split_once('e').unwrap_or((text, "0"));
     let exponent: i32 = exponent.parse().unwrap_or(0);
@@ -202,9 +204,11 @@ pub(crate) fn parse_date(text: &str) -> Option<i32> {
             None => text,
         },
     };
+
     if let Some(days) = civil::parse_date(date.as_bytes()) {
         return Some(days);
     }
+
     let mut parts = date.split('-').map(|part| match part.len() {
         1..=4 if part.bytes().all(|b| b.is_ascii_digit()) => part.parse::<u32>().ok(),
         _ => None,
@@ -263,6 +267,7 @@ pub(super) fn parse(to: &DataType, safe: bool) -> Option<Kernel> {
         }
         _ => return None,
     };
+
     Some(Box::new(move |args, rows| {
         let texts = args[0].texts();
         from_longs(rows, &to, |row| {

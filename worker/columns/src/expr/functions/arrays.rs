@@ -30,6 +30,7 @@ pub(super) fn kernel(function: Builtin, types: &[DataType], ty: &DataType) -> Re
     if form.compares() {
         form.converter()?;
     }
+
     let choose: Choose = match function {
         Builtin::ArrayAppend | Builtin::ArrayConcat => |items, row, out| {
             for argument in 0..items.sides.len() {
@@ -94,6 +95,7 @@ pub(super) fn kernel(function: Builtin, types: &[DataType], ty: &DataType) -> Re
         Builtin::ArrayJoin => return Ok(Box::new(join)),
         other => return Err(format!("{} is not an array function", other.name())),
     };
+
     let field = match ty.to_arrow() {
         arrow_schema::DataType::List(field)
             if !matches!(function, Builtin::ArrayMax | Builtin::ArrayMin | Builtin::Element) =>
@@ -102,6 +104,7 @@ pub(super) fn kernel(function: Builtin, types: &[DataType], ty: &DataType) -> Re
         }
         _ => None,
     };
+
     Ok(Box::new(move |args, rows| {
         let items = ArrayArguments::read(&form, args, rows)?;
         match &field {
@@ -207,6 +210,7 @@ impl ArrayArguments {
                 });
                 continue;
             }
+
             let array = arg.to_array(rows);
             let list = (*ty != form.item).then(|| array.as_list::<i32>().clone());
             let column = match &list {
@@ -217,6 +221,7 @@ impl ArrayArguments {
                     list.values().slice(first, last - first)
                 }
             };
+
             let keys = converter.as_ref().map(|converter| converter.convert_columns(std::slice::from_ref(&column)));
             let keys = keys.transpose().map_err(|e| e.to_string())?;
             let heads = keys.iter().flatten().map(|key| head_of(key.data())).collect();
@@ -264,9 +269,11 @@ impl ArrayArguments {
             }
             lengths.push(picks.len() - before);
         }
+
         if picks.len() > i32::MAX as usize {
             return Err("the arrays of one batch have more than 2^31 items".into());
         }
+
         let offsets = OffsetBuffer::from_lengths(lengths);
         let nulls = NullBuffer::from(valid);
         let list = ListArray::try_new(field.clone(), offsets, self.copy(&picks)?, Some(nulls));
@@ -349,6 +356,7 @@ fn join(args: &[ColumnOrConstant], rows: usize) -> Result<ArrayRef, String> {
     let list = array.as_list::<i32>();
     let delimiters = args[1].texts();
     let (texts, for_null) = (list.values().as_string::<i32>(), args.get(2).map(ColumnOrConstant::texts));
+
     build_texts(rows, |row, out| {
         let Some(delimiter) = delimiters.get(row).filter(|_| list.is_valid(row)) else { return Ok(false) };
         let for_null = match &for_null {

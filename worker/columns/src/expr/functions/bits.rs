@@ -16,6 +16,7 @@ pub(super) fn kernel(function: Builtin, types: &[DataType], literals: &LiteralAr
     fn place(bit: i64) -> Option<u32> {
         u32::try_from(bit).ok().filter(|bit| *bit < 64)
     }
+
     let types = types.to_vec();
     Ok(match function {
         Builtin::BitAnd => of_integers(types, |a, b| Some(a & b)),
@@ -111,6 +112,7 @@ fn read<T: ArrowPrimitiveType>(
         None => (types.len() == 3).then_some(BitOrder::Big),
     };
     literals.int(2).zip(order).map(|(bits, order)| check_width(bits, order, &ty)).transpose()?;
+
     Ok(Box::new(move |args, rows| {
         let offsets = longs(&args[1], &types[1])?;
         let widths = longs(&args[2], &types[2])?;

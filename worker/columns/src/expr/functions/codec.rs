@@ -117,6 +117,7 @@ fn sha1(bytes: &[u8]) -> [u8; 20] {
     let mut message = bytes.to_vec();
     message.push(0x80);
     message.resize((message.len() + 8).next_multiple_of(64), 0);
+
     let end = message.len() - 8;
     message[end..].copy_from_slice(&(bytes.len() as u64 * 8).to_be_bytes());
     for block in message.chunks_exact(64) {
@@ -124,9 +125,11 @@ fn sha1(bytes: &[u8]) -> [u8; 20] {
         for (word, bytes) in words.iter_mut().zip(block.chunks_exact(4)) {
             *word = u32::from_be_bytes([bytes[0], bytes[1], bytes[2], bytes[3]]);
         }
+
         for i in 16..80 {
             words[i] = (words[i - 3] ^ words[i - 8] ^ words[i - 14] ^ words[i - 16]).rotate_left(1);
         }
+
         let [mut a, mut b, mut c, mut d, mut e] = state;
         for (i, word) in words.iter().enumerate() {
             let (mixed, constant) = match i / 20 {
@@ -138,10 +141,12 @@ fn sha1(bytes: &[u8]) -> [u8; 20] {
             let next = a.rotate_left(5).wrapping_add(mixed).wrapping_add(e).wrapping_add(constant).wrapping_add(*word);
             (a, b, c, d, e) = (next, a, b.rotate_left(30), c, d);
         }
+
         for (kept, new) in state.iter_mut().zip([a, b, c, d, e]) {
             *kept = kept.wrapping_add(new);
         }
     }
+
     let mut digest = [0; 20];
     for (bytes, word) in digest.chunks_exact_mut(4).zip(state) {
         bytes.copy_from_slice(&word.to_be_bytes());
@@ -197,6 +202,7 @@ fn decode(bytes: &[u8], charset: Charset) -> String {
         let units: Vec<u16> = bytes.chunks(2).map(|b| if b.len() == 2 { unit([b[0], b[1]]) } else { 0xfffd }).collect();
         String::from_utf16_lossy(&units)
     };
+
     match charset {
         Charset::Ascii => bytes.iter().map(|b| if b.is_ascii() { *b as char } else { '\u{fffd}' }).collect(),
         Charset::Latin1 => bytes.iter().map(|b| *b as char).collect(),

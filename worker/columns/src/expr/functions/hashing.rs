@@ -33,6 +33,7 @@ pub(super) fn kernel(types: &[DataType], literals: &LiteralArguments) -> Result<
             ty => HashedColumn::Number(murmur3(name.as_bytes()), Some(cast::kernel(ty, &DataType::Float64, false)?)),
         })
     };
+
     let columns: Vec<HashedColumn> = (2..types.len()).step_by(2).map(column).collect::<Result<_, String>>()?;
     Ok(Box::new(move |args, rows| {
         let mut vectors = vec![0f32; rows * length];

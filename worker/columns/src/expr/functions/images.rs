@@ -116,6 +116,7 @@ fn to_ground(fields: &[Field], literals: &LiteralArguments) -> Result<Kernel, St
                 _ => None,
             });
         }
+
         let column = |at: usize| {
             Arc::new(points.iter().map(|point| point.map(|point| point[at])).collect::<Float64Array>()) as ArrayRef
         };

@@ -47,6 +47,7 @@ pub(super) fn compile(
     } else {
         fields_with_udf(&given, function.as_ref()).map_err(|e| wrong(e.strip_backtrace()))?
     };
+
     let constants = nodes
         .iter()
         .zip(&fields)
@@ -56,6 +57,7 @@ pub(super) fn compile(
             ScalarValue::try_from_array(&array, 0).map(Some).map_err(|e| wrong(e.strip_backtrace()))
         })
         .collect::<Result<Vec<_>>>()?;
+
     let scalars: Vec<Option<&ScalarValue>> = constants.iter().map(Option::as_ref).collect();
     let return_field = function
         .return_field_from_args(ReturnFieldArgs { arg_fields: &fields, scalar_arguments: &scalars })
@@ -63,6 +65,7 @@ pub(super) fn compile(
     let pure = function.signature().volatility == datafusion_expr::Volatility::Immutable;
     let config = Arc::new(ConfigOptions::default());
     let to = ty.to_arrow();
+
     let kernel: Kernel = Box::new(move |args: &[ColumnOrConstant], rows: usize| {
         let mut values = Vec::with_capacity(args.len());
         for ((arg, field), constant) in args.iter().zip(&fields).zip(&constants) {
@@ -79,6 +82,7 @@ pub(super) fn compile(
                 }
             });
         }
+
         let result = function
             .invoke_with_args(ScalarFunctionArgs {
                 args: values,
@@ -89,6 +93,7 @@ pub(super) fn compile(
             })
             .and_then(|value| value.into_array(rows))
             .map_err(|e| e.strip_backtrace())?;
+
         if *result.data_type() == to {
             return Ok(result);
         }

@@ -29,6 +29,7 @@ pub(super) fn kernel(function: Builtin, ty: &DataType) -> Result<Kernel, String>
     converter().map_err(|_| format!("values of type {key} cannot be keys"))?;
     let ty = ty.clone();
     let key = key.to_arrow();
+
     Ok(Box::new(move |args, rows| {
         let columns: Vec<ArrayRef> = args.iter().map(|arg| arg.to_array(rows)).collect();
         let sides = match function {
@@ -51,6 +52,7 @@ pub(super) fn literal(ty: DataType) -> Kernel {
         if keys.logical_null_count() > 0 {
             return Err("map key cannot be null".into());
         }
+
         let converter = RowConverter::new(vec![SortField::new(key.to_arrow())]).map_err(|e| e.to_string())?;
         let comparable = converter.convert_columns(std::slice::from_ref(&keys)).map_err(|e| e.to_string())?;
         let mut seen = HashSet::new();
@@ -63,6 +65,7 @@ pub(super) fn literal(ty: DataType) -> Kernel {
                 return Err(format!("map key must be unique, duplicate key found: {shown}"));
             }
         }
+
         let lengths = places.iter().map(|place| place.as_ref().map_or(0, Range::len)).collect();
         of_entries(&ty, keys, values, lengths, places.iter().map(Option::is_some).collect())
     })
@@ -100,11 +103,13 @@ fn of_arrays(keys: &ArrayRef, values: &ArrayRef, rows: usize) -> Result<Argument
     let mut places = Vec::with_capacity(rows);
     let mut key_at = Vec::new();
     let mut value_at = Vec::new();
+
     for row in 0..rows {
         if keys.is_null(row) || values.is_null(row) {
             places.push(None);
             continue;
         }
+
         let of_keys = place(keys, row);
         let of_values = place(values, row);
         if of_keys.len() != of_values.len() {
@@ -112,10 +117,12 @@ fn of_arrays(keys: &ArrayRef, values: &ArrayRef, rows: usize) -> Result<Argument
             let values = of_values.len();
             return Err(format!("MAP_FROM_ARRAYS takes as many keys as values, found {keys} keys and {values} values"));
         }
+
         places.push(Some(key_at.len()..key_at.len() + of_keys.len()));
         key_at.extend(of_keys.map(|at| at as u32));
         value_at.extend(of_values.map(|at| at as u32));
     }
+
     let take = |column: &ArrayRef, at: Vec<u32>| {
         crate::select::take(column, &arrow_array::UInt32Array::from(at)).map_err(|e| e.to_string())
     };
@@ -129,6 +136,7 @@ fn merged(sides: &[ArgumentEntries], keys: &[Rows], rows: usize, ty: &DataType) 
     let mut lengths = Vec::with_capacity(rows);
     let mut valid = Vec::with_capacity(rows);
     let mut seen = HashMap::new();
+
     for row in 0..rows {
         let before = from_key.len();
         let is_there = sides.iter().all(|side| side.places[row].is_some());
@@ -146,9 +154,11 @@ fn merged(sides: &[ArgumentEntries], keys: &[Rows], rows: usize, ty: &DataType) 
                 from_value[place] = (number, at);
             }
         }
+
         lengths.push(from_key.len() - before);
         valid.push(is_there);
     }
+
     let copied = |column: fn(&ArgumentEntries) -> &ArrayRef, from: &[(usize, usize)]| {
         let columns: Vec<&dyn Array> = sides.iter().map(|side| column(side).as_ref()).collect();
         match from {

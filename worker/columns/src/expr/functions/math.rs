@@ -144,6 +144,7 @@ fn round_as_decimal(value: f64, digits: i64, rescale: Rescale) -> f64 {
     if digits < -340 {
         return 0.0;
     }
+
     let mut buffer = ryu::Buffer::new();
     let text = buffer.format_finite(value.abs());
     let (mantissa, exponent) = match text.split_once('e') {
@@ -152,11 +153,13 @@ fn round_as_decimal(value: f64, digits: i64, rescale: Rescale) -> f64 {
     };
     let fraction = mantissa.split_once('.').map_or(0, |(_, fraction)| fraction.len() as i64);
     let whole: i128 = mantissa.bytes().filter(u8::is_ascii_digit).fold(0, |n, b| n * 10 + (b - b'0') as i128);
+
     // The scale is the number of decimal places: the float equals its digits, read as an integer, divided by 10^scale.
     let scale = fraction - exponent;
     if digits >= scale {
         return value;
     }
+
     // Remove at most 38 decimal digits when rounding. A double has no more than 18 digits here, so removing more would
     // also give 0.
     let down = (scale - digits).min(38) as i8;
@@ -176,6 +179,7 @@ fn rounded(types: &[DataType], ty: DataType, truncate: bool) -> Result<Kernel, S
             Some(t) => Some(I64Reader::of(&args[1], t).ok_or("the number of digits must be an integer")?),
         };
         let digits = |row| digits.as_ref().map_or(Some(0), |d| d.get(row));
+
         match &ty {
             DataType::Float64 => {
                 let values = args[0].cells::<arrow_array::Float64Array>();
@@ -194,6 +198,7 @@ fn rounded(types: &[DataType], ty: DataType, truncate: bool) -> Result<Kernel, S
                 let DataType::Decimal { scale: from, .. } = from else {
                     return Err("the value to round is not a decimal".into());
                 };
+
                 let values = args[0].cells::<Decimal128Array>();
                 build::<Decimal128Type>(rows, &ty, |row| {
                     let Some((v, d)) = values.get(row).zip(digits(row)) else { return Ok(None) };

@@ -78,6 +78,7 @@ pub(super) fn kernel(function: Builtin, types: &[DataType], literals: &LiteralAr
         Builtin::MlDrift => return Ok(drift(name == "psi")),
         _ => {}
     }
+
     let takes_texts = matches!(name.as_str(), "ML_ACCURACY" | "ML_PRECISION" | "ML_RECALL" | "ML_F1");
     if !takes_texts && types[1..].contains(&DataType::String) {
         return Err(format!(
@@ -85,6 +86,7 @@ pub(super) fn kernel(function: Builtin, types: &[DataType], literals: &LiteralAr
          as in label = 'fault'"
         ));
     }
+
     let numbers = [Numbers::new(&types[1])?, Numbers::new(&types[2])?];
     Ok(Box::new(move |args, rows| {
         let labels = numbers[0].of(&args[1], rows)?;
@@ -126,6 +128,7 @@ fn cell(metric: &str, (label, prediction): (f64, f64)) -> Result<i64, String> {
     if metric == "ML_ROC_AUC" {
         return Ok(2 * bin(prediction) + i64::from(is_positive(metric, label)?));
     }
+
     let class = |value: f64| {
         if f64::from(value as i32) == value {
             Ok(value as i32)
@@ -190,12 +193,14 @@ fn of_classes(metric: &str, counts: &MlCounts, is_macro: bool) -> Option<f64> {
         classes.entry(label).or_default()[1] += count;
         classes.entry(prediction).or_default()[2] += count;
     }
+
     let of_class = |[right, labelled, predicted]: &[f64; 3]| match metric {
         _ if *right == 0.0 => 0.0,
         "ML_PRECISION" => right / predicted,
         "ML_RECALL" => right / labelled,
         _ => 2.0 * right / (labelled + predicted),
     };
+
     match !is_macro && classes.keys().all(|class| matches!(class, 0 | 1)) {
         _ if classes.is_empty() => None,
         true => Some(classes.get(&1).map_or(0.0, of_class)),

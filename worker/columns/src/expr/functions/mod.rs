@@ -121,6 +121,7 @@ pub fn feature_of(function_name: &str) -> Option<&'static str> {
     if of_reference(function_name).is_some() {
         return Some("wasm");
     }
+
     match Builtin::by_name(function_name) {
         Some(Builtin::Split) => None,
         Some(builtin) => match builtin.family() {
@@ -146,9 +147,11 @@ pub(crate) fn compile(
     if of_reference(name).is_some() {
         return user_defined::compile(name, args, ty, node);
     }
+
     let Some(builtin) = Builtin::by_name(name) else {
         return by_library_name(name, args, ty, node);
     };
+
     let wrong = |e: String| Error::invalid(format!("{name}: {e}"));
     let types: Vec<DataType> = args.iter().map(|a| a.ty.clone()).collect();
     builtin.result(&types).map_err(|e| wrong(format!("expects {e}")))?;
@@ -164,10 +167,12 @@ pub(crate) fn compile(
         }
         _ => {}
     }
+
     // Give each untyped NULL argument the type that the function expects at its position.
     let places: Vec<DataType> = (0..args.len())
         .map(|i| if types[i] == DataType::Null { builtin.null_type(i, &types, ty) } else { types[i].clone() })
         .collect();
+
     let nodes = args
         .iter()
         .zip(&places)
@@ -176,6 +181,7 @@ pub(crate) fn compile(
             _ => node(arg),
         })
         .collect::<Result<Vec<_>>>()?;
+
     let kernel = kernel(builtin, &places, ty, &LiteralArguments(args));
     Ok(CompiledCall::Kernel { kernel: kernel.map_err(wrong)?, args: nodes, pure: !builtin.is(VOLATILE) })
 }

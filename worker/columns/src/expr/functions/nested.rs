@@ -21,6 +21,7 @@ pub(super) fn kernel(function: Builtin, types: &[DataType], ty: &DataType) -> Re
             let arrow_schema::DataType::List(field) = ty.to_arrow() else {
                 return Err("the result type of an array constructor is not an ARRAY".into());
             };
+
             Box::new(move |args, rows| {
                 let parts: Vec<ArrayRef> = args.iter().map(|v| v.to_array(rows)).collect();
                 let parts: Vec<&dyn Array> = parts.iter().map(|p| p.as_ref()).collect();
@@ -166,6 +167,7 @@ fn extreme(ty: DataType, better: BinaryOp) -> Result<Kernel, String> {
             let wins = better(&[ColumnOrConstant::Array(arg.clone()), ColumnOrConstant::Array(best.clone())], rows)?;
             best = arrow_select::zip::zip(wins.as_boolean(), &arg, &best).map_err(|e| e.to_string())?;
         }
+
         if missing.count_set_bits() == 0 {
             return Ok(best);
         }

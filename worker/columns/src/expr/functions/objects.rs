@@ -25,6 +25,7 @@ pub(super) fn kernel(
             .ok_or_else(|| format!("{ty} has no `{name}` among its fields"))?;
         from[field] = Some(name_at + 1);
     }
+
     let ty = ty.clone();
     Ok(Box::new(move |args, rows| {
         let old = if function == Builtin::ObjectUpdate { Some(args[0].to_array(rows)) } else { None };

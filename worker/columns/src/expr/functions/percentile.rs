@@ -56,6 +56,7 @@ pub(super) fn kernel(function: Builtin, types: &[DataType]) -> Result<Kernel, St
     if function == Builtin::Weighted {
         return weighted(types);
     }
+
     let DataType::Map(value, _) = &types[0] else { return Err(format!("{} is not a map", types[0])) };
     let numbers = if **value == DataType::Bytes { None } else { Some(cast::kernel(value, &DataType::Float64, false)?) };
     let many = matches!(types[1], DataType::Array(_));
@@ -81,11 +82,13 @@ pub(super) fn kernel(function: Builtin, types: &[DataType]) -> Result<Kernel, St
                     .ok_or("a packed value and frequency of PERCENTILE must have 16 bytes")?
             }
         };
+
         let counted = |row: usize| {
             let places = map.value_offsets()[row] as usize..map.value_offsets()[row + 1] as usize;
             map.is_valid(row).then(|| CumulativeCounts::new(values[places].to_vec())).flatten()
         };
         let shares = args[1].to_array(rows);
+
         if !many {
             let shares = shares.as_primitive::<Float64Type>();
             return build::<Float64Type>(rows, &DataType::Float64, |row| {
@@ -96,10 +99,12 @@ pub(super) fn kernel(function: Builtin, types: &[DataType]) -> Result<Kernel, St
                 Ok(counted(row).map(|counted| counted.at(share)))
             });
         }
+
         let lists = shares.as_list::<i32>();
         let mut found = Vec::new();
         let mut lengths = Vec::with_capacity(rows);
         let mut valid = Vec::with_capacity(rows);
+
         for row in 0..rows {
             let shares = lists.value(row);
             let shares = shares.as_primitive::<Float64Type>();
@@ -112,9 +117,11 @@ pub(super) fn kernel(function: Builtin, types: &[DataType]) -> Result<Kernel, St
             lengths.push(found.len() - before);
             valid.push(found.len() > before);
         }
+
         let arrow_schema::DataType::List(field) = DataType::Array(Box::new(DataType::Float64)).to_arrow() else {
             return Err("the result type of PERCENTILE is not an Arrow list".into());
         };
+
         let found: ArrayRef = Arc::new(arrow_array::Float64Array::from(found));
         let list = ListArray::try_new(field, OffsetBuffer::from_lengths(lengths), found, Some(NullBuffer::from(valid)));
         list.map(|list| Arc::new(list) as ArrayRef).map_err(|e| e.to_string())

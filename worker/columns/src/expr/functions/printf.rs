@@ -58,6 +58,7 @@ fn value(column: &ArrayRef, ty: &DataType, write: Option<WriteValueFn>, row: usi
             .and_then(|all| all.get(row))
             .map(|v| Arg::Whole(v, bits))
     };
+
     match ty {
         DataType::Boolean => Arg::Flag(column.as_boolean().value(row)),
         DataType::Int8 => whole(8).unwrap_or(Arg::Null),
@@ -91,6 +92,7 @@ fn formatted(format: &str, args: &[Arg]) -> Result<Option<String>, String> {
     // The indexes of PRINTF's next sequential argument, and of the last one used, which the format flag `<` repeats.
     let mut next = 0;
     let mut last = None;
+
     while let Some((before, after)) = rest.split_once('%') {
         out.push_str(before);
         let Some((spec, after)) = Spec::read(after) else { return Ok(None) };
@@ -98,6 +100,7 @@ fn formatted(format: &str, args: &[Arg]) -> Result<Option<String>, String> {
         if spec.width.max(spec.precision).is_some_and(|length| length > LENGTH_MAX) {
             return Err(format!("PRINTF('{format}') is longer than the 16 MiB that a string may have"));
         }
+
         let written = if matches!(spec.conversion, b'n' | b'%') {
             spec.sign()
         } else {
@@ -112,9 +115,11 @@ fn formatted(format: &str, args: &[Arg]) -> Result<Option<String>, String> {
             last = at;
             at.and_then(|at| args.get(at)).and_then(|arg| spec.write(arg))
         };
+
         let Some(written) = written else { return Ok(None) };
         out.push_str(&written);
     }
+
     out.push_str(rest);
     Ok(Some(out))
 }
@@ -134,6 +139,7 @@ impl Spec {
         {
             (spec.index, rest) = (Some(index), after);
         }
+
         while let Some(flag) = rest.bytes().next().filter(|byte| b"-#+ 0,(<".contains(byte)) {
             if spec.has(flag) {
                 return None;
@@ -141,6 +147,7 @@ impl Spec {
             spec.flags.push(flag);
             rest = &rest[1..];
         }
+
         if let Some((width, after)) = number(rest) {
             (spec.width, rest) = (Some(width), after);
         }
@@ -148,6 +155,7 @@ impl Spec {
             let (precision, after) = number(after)?;
             (spec.precision, rest) = (Some(precision), after);
         }
+
         spec.conversion = rest.bytes().next().filter(u8::is_ascii)?;
         let is_complete = spec.width.is_some() || !(spec.has(b'-') || spec.has(b'0'));
         let is_clear = !(spec.has(b'-') && spec.has(b'0') || spec.has(b'+') && spec.has(b' '));
@@ -177,6 +185,7 @@ impl Spec {
         if self.conversion != lower && !has_upper {
             return None;
         }
+
         let accepted: &[u8] = match lower {
             b'b' | b's' | b'c' => b"-",
             b'd' => b"-+ 0,(",
@@ -186,9 +195,11 @@ impl Spec {
             b'g' => b"-+ 0,(",
             _ => return None,
         };
+
         if !self.only(accepted) || self.precision.is_some() && b"cdxo".contains(&lower) {
             return None;
         }
+
         let text = match (lower, arg) {
             (b'b', Arg::Null) => self.cut("false"),
             (_, Arg::Null) => self.cut("null"),
@@ -210,6 +221,7 @@ impl Spec {
             (b'e' | b'f' | b'g', Arg::Exact(text)) => self.number(text.starts_with('-'), &Digits::of_text(text), lower),
             _ => return None,
         };
+
         let text = if self.conversion == lower { text } else { text.to_uppercase() };
         Some(self.padded(text))
     }
@@ -315,6 +327,7 @@ impl Digits {
         if keep >= digits.len() as i64 {
             return Digits { digits, exponent: self.exponent };
         }
+
         let goes_up = keep >= 0 && digits[keep as usize] >= 5;
         digits.truncate(keep.max(0) as usize);
         if goes_up {

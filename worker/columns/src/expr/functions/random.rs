@@ -70,6 +70,7 @@ pub(super) fn kernel(function: Builtin, types: &[DataType]) -> Kernel {
                 Ok(number)
             });
         }
+
         let bounds = longs(1)?;
         build::<Int32Type>(rows, &DataType::Int32, |row| {
             let Some(bound) = bounds.get(row) else { return Ok(None) };

@@ -104,16 +104,19 @@ pub(super) fn kernel(function: Builtin, types: &[DataType], literals: &LiteralAr
             let groups = group_of(args, group_type.as_ref(), 1)?;
             let mut searches = Searches::new(args, fixed.as_ref());
             let mut out = ListBuilder::new(StringBuilder::new());
+
             for row in 0..rows {
                 let group = groups(row).and_then(|group| usize::try_from(group).ok());
                 let (Some((text, regex)), Some(group)) = (searches.of(row)?, group) else {
                     out.append_null();
                     continue;
                 };
+
                 if group >= regex.captures_len() {
                     out.append_null();
                     continue;
                 }
+
                 for found in regex.captures_iter(text) {
                     out.values().append_option(tried(found)?.get(group).map(|found| found.as_str()));
                 }

@@ -54,10 +54,12 @@ impl Transform {
         } else {
             self.buffer.extend(samples.iter().map(Complex64::from))
         }
+
         self.forward.process_with_scratch(&mut self.buffer, &mut self.scratch);
         if !is_even {
             return self.bins.extend_from_slice(&self.buffer[..=half]);
         }
+
         // Separate the spectra of the even and the odd samples, and combine them.
         self.buffer.push(self.buffer[0]);
         let pairs = self.buffer.iter().zip(self.buffer.iter().rev()).zip(&self.twiddles);
@@ -158,6 +160,7 @@ pub(super) fn kernel(function: Builtin) -> Kernel {
         let mut arrays = ListBuilder::new(Float64Builder::new());
         let gives_arrays = matches!(function, Builtin::FftMagnitude | Builtin::Envelope);
         let mut values = Vec::new();
+
         let numbers = build::<Float64Type>(rows, &DataType::Float64, |row| {
             let is_complete = waveforms::read(&args[0], row, &mut samples) == Some(0) && !samples.is_empty();
             let length = samples.len();
@@ -165,6 +168,7 @@ pub(super) fn kernel(function: Builtin) -> Kernel {
                 arrays.append_null();
                 return Ok(None);
             };
+
             last.take_if(|transform| transform.length != length);
             let transform = last.get_or_insert_with(|| Transform::new(length));
             values.clear();
@@ -176,6 +180,7 @@ pub(super) fn kernel(function: Builtin) -> Kernel {
                 Builtin::FftMagnitude => values.extend(transform.amplitudes(&samples)),
                 _ => values.extend(transform.envelope(&mut samples, band)),
             }
+
             arrays.values().append_slice(&values);
             arrays.append(true);
             Ok(None)

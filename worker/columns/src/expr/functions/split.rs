@@ -22,10 +22,12 @@ pub(super) fn split() -> Kernel {
                 out.append_null();
                 continue;
             };
+
             if text.is_empty() {
                 out.append(true);
                 continue;
             }
+
             if delimiter.is_empty() {
                 text.chars().for_each(|c| out.values().append_value(c.encode_utf8(&mut [0; 4])));
             } else {
@@ -81,6 +83,7 @@ fn cut<'t>(text: &'t str, by: &Separator, most: Option<usize>) -> Result<Vec<&'t
         parts.push(&text[from..found.start]);
         from = found.end;
     }
+
     parts.push(&text[from..]);
     while most.is_none() && parts.last().is_some_and(|part| part.is_empty()) {
         parts.pop();
@@ -98,6 +101,7 @@ pub(super) fn to_map(given: usize, literals: &LiteralArguments) -> Result<Kernel
     let [between, inside] = fixed;
     let between = between?;
     let inside = inside?;
+
     Ok(Box::new(move |args, rows| {
         let texts = args[0].texts();
         let patterns = [1, 2].map(|place| args.get(place).map(|arg| arg.texts()));
@@ -107,6 +111,7 @@ pub(super) fn to_map(given: usize, literals: &LiteralArguments) -> Result<Kernel
         let mut values = StringBuilder::new();
         let mut lengths = Vec::with_capacity(rows);
         let mut valid = Vec::with_capacity(rows);
+
         for row in 0..rows {
             let given = |place: usize| match &patterns[place] {
                 None => Some(""),
@@ -117,6 +122,7 @@ pub(super) fn to_map(given: usize, literals: &LiteralArguments) -> Result<Kernel
                 valid.push(false);
                 continue;
             };
+
             let (mut entries, mut seen): (Vec<(&str, Option<&str>)>, HashMap<&str, usize>) = Default::default();
             if !text.is_empty() {
                 for pair in cut(text, between.of(first)?, None)? {
@@ -131,13 +137,16 @@ pub(super) fn to_map(given: usize, literals: &LiteralArguments) -> Result<Kernel
                     entries[place].1 = value;
                 }
             }
+
             for (key, value) in &entries {
                 keys.append_value(key);
                 values.append_option(*value);
             }
+
             lengths.push(entries.len());
             valid.push(true);
         }
+
         let ty = DataType::Map(Box::new(DataType::String), Box::new(DataType::String));
         of_entries(&ty, Arc::new(keys.finish()), Arc::new(values.finish()), lengths, valid)
     }))

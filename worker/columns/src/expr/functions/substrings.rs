@@ -30,21 +30,26 @@ pub(super) fn kernel(function: Builtin, types: &[DataType]) -> Result<Kernel, St
                 let (Some(text), Some(length), Some(pad)) = (texts.get(row), lengths.get(row), pads.get(row)) else {
                     return Ok(false);
                 };
+
                 let Ok(length) = usize::try_from(length) else { return Ok(false) };
                 if pad.is_empty() {
                     return Ok(false);
                 }
+
                 // A UTF-8 character takes at most four bytes, so this bounds the padded string's size.
                 if length > BYTES_MAX / 4 {
                     return Err(too_long(format!("a string padded to {length} characters")));
                 }
+
                 let text = first(text, length);
                 if function == Builtin::Rpad {
                     out.extend_from_slice(text.as_bytes());
                 }
+
                 for c in pad.chars().cycle().take(length - text.chars().count()) {
                     out.extend_from_slice(c.encode_utf8(&mut [0; 4]).as_bytes());
                 }
+
                 if function == Builtin::Lpad {
                     out.extend_from_slice(text.as_bytes());
                 }
@@ -98,6 +103,7 @@ pub(super) fn kernel(function: Builtin, types: &[DataType]) -> Result<Kernel, St
             let pieces = args[1].texts();
             let starts = longs(&args[2], &types[2])?;
             let lengths = args.get(3).map(|v| longs(v, &types[3])).transpose()?;
+
             build_texts(rows, |row, out| {
                 let (Some(text), Some(piece), Some(start)) = (texts.get(row), pieces.get(row), starts.get(row)) else {
                     return Ok(false);
@@ -128,6 +134,7 @@ pub(super) fn kernel(function: Builtin, types: &[DataType]) -> Result<Kernel, St
             let parts = args[1].texts();
             let from = longs(&args[2], &types[2])?;
             let which = args.get(3).map(|v| longs(v, &types[3])).transpose()?;
+
             build::<Int32Type>(rows, &DataType::Int32, |row| {
                 let which = which.as_ref().map_or(Some(1), |which| which.get(row));
                 let (Some(text), Some(part), Some(from), Some(which)) =
@@ -196,6 +203,7 @@ fn instr(text: &str, part: &str, from: i64, which: usize) -> i32 {
     if part.is_empty() {
         return if from < 0 { text.chars().count() as i32 + 1 } else { 1 };
     }
+
     let reversed = |text: &str| -> String { text.chars().rev().collect() };
     let turned;
     let (text, part) = if from < 0 {
@@ -204,6 +212,7 @@ fn instr(text: &str, part: &str, from: i64, which: usize) -> i32 {
     } else {
         (text, part)
     };
+
     let skipped = usize::try_from(from.unsigned_abs()).unwrap_or(usize::MAX).saturating_sub(1);
     let starts = text.char_indices().enumerate().skip(skipped);
     let found = starts.filter(|(_, (at, _))| text[*at..].starts_with(part)).nth(which - 1);

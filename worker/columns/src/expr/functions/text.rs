@@ -49,6 +49,7 @@ pub(super) fn kernel(function: Builtin, types: &[DataType]) -> Result<Kernel, St
             let delimiters = (!coded).then(|| args[1].texts());
             let codes = if coded { Some(longs(&args[1], &types[1])?) } else { None };
             let mut buffer = String::new();
+
             build_texts(rows, |row, out| {
                 let delimiter = match (&delimiters, &codes) {
                     (Some(delimiters), _) => delimiters.get(row),
@@ -61,9 +62,11 @@ pub(super) fn kernel(function: Builtin, types: &[DataType]) -> Result<Kernel, St
                     }
                     _ => None,
                 };
+
                 let (Some(text), Some(delimiter), Some(index)) = (texts.get(row), delimiter, indexes.get(row)) else {
                     return Ok(false);
                 };
+
                 let Ok(index) = usize::try_from(index) else { return Ok(false) };
                 let part = match delimiter {
                     _ if text.is_empty() => None,
@@ -140,6 +143,7 @@ fn substring(text: &str, start: i64, length: i64) -> &str {
             skip
         }
     };
+
     let byte_of = |text: &str, chars: i64| {
         usize::try_from(chars).ok().and_then(|n| text.char_indices().nth(n)).map_or(text.len(), |(at, _)| at)
     };

@@ -110,6 +110,7 @@ pub(super) fn kernel(
                     build::<Int64Type>(rows, &ty, |row| Ok(intervals.get(row).and_then(|v| of_interval(part, v))))
                 }));
             }
+
             Box::new(move |args, rows| {
                 let times = longs(&args[1], &types[1])?;
                 build::<Int64Type>(rows, &ty, |row| Ok(times.get(row).map(|t| extract(part, moment(t, &types[1])))))
@@ -120,6 +121,7 @@ pub(super) fn kernel(
             let up = function == Builtin::CeilTime;
             floor(TimePart::Year, 0, 1).and(floor(part, 0, 1)).ok_or("a time cannot be rounded to this unit")?;
             let zone = literals.text(2).map(ZoneRules::parse).transpose()?;
+
             Box::new(move |args, rows| {
                 let times = longs(&args[1], &types[1])?;
                 // The resolution in which the time is rounded, in units per second, and the factor back to the input's
@@ -130,6 +132,7 @@ pub(super) fn kernel(
                     _ => (1000, 1),
                 };
                 let beyond = |t: i64| format!("the {ty} value {t} is too close to the limit of its type to be rounded");
+
                 from_longs(rows, &ty, |row| {
                     let Some(t) = times.get(row) else { return Ok(None) };
                     let at = t.checked_mul(back).ok_or_else(|| beyond(t))?;
@@ -147,6 +150,7 @@ pub(super) fn kernel(
             let (DataType::Timestamp(unit) | DataType::TimestampLtz(unit)) = types[0] else {
                 return Err("the time zone conversion's result type is not a timestamp".into());
             };
+
             let to_wall = function == Builtin::ToWall;
             Box::new(move |args, rows| {
                 let times = longs(&args[0], &types[0])?;
@@ -155,6 +159,7 @@ pub(super) fn kernel(
                 let beyond = |t: i64| {
                     format!("the {ty} value {t} is too close to the limit of its type to be converted to another zone")
                 };
+
                 from_longs(rows, &ty, |row| {
                     let Some(t) = times.get(row) else { return Ok(None) };
                     let moved = if to_wall {
@@ -203,6 +208,7 @@ fn to_timestamp_ltz(types: Vec<DataType>, ty: DataType, literals: &LiteralArgume
         _ => return Err("the precision must be the literal 0 (seconds) or 3 (milliseconds)".into()),
     };
     let known = |millis: &i64| MILLIS_KNOWN.contains(millis);
+
     // Filter out NaN, which must give NULL, because the cast to i64 would turn it into 0.
     let float = move |v: f64| Some((v * factor as f64) as i64).filter(|_| !v.is_nan()).filter(known);
     Ok(Box::new(move |args, rows| match &types[0] {
@@ -245,6 +251,7 @@ fn extract(part: TimePart, (seconds, nanos): (i64, u32)) -> i64 {
     // Computed lazily, because time-of-day parts do not need the date.
     let civil = || civil::civil_from_days(days);
     let year = || civil().0;
+
     match part {
         // Centuries and millennia are counted from the year 1, so the year 1000 still belongs to the first millennium.
         TimePart::Millennium => (year() + 999).div_euclid(1000),
@@ -299,6 +306,7 @@ fn floor(part: TimePart, ticks: i64, per_second: i64) -> Option<i64> {
     let year = || civil().0;
     let day = |days: i64| days.checked_mul(per_day);
     let step = |ticks_per_step: i64| ticks.div_euclid(ticks_per_step.max(1)).checked_mul(ticks_per_step.max(1));
+
     match part {
         TimePart::Millennium => day(civil::days_from_civil((year() - 1).div_euclid(1000) * 1000 + 1, 1, 1)),
         TimePart::Century => day(civil::days_from_civil((year() - 1).div_euclid(100) * 100 + 1, 1, 1)),
@@ -327,6 +335,7 @@ fn ceil(part: TimePart, ticks: i64, per_second: i64) -> Option<i64> {
     if start == ticks {
         return Some(ticks);
     }
+
     let per_day = per_second * civil::SECONDS_PER_DAY;
     let months = |n: i64| civil::add_months(start.div_euclid(per_day), n)?.checked_mul(per_day);
     match part {
@@ -355,6 +364,7 @@ fn difference(part: TimePart, a: (i64, u32), b: (i64, u32)) -> Option<i128> {
     let nanos = |(seconds, nanos): (i64, u32)| seconds as i128 * NANOS_PER_SECOND as i128 + nanos as i128;
     let between = nanos(b) - nanos(a);
     let second = NANOS_PER_SECOND as i128;
+
     Some(match part {
         TimePart::Nanosecond => between,
         TimePart::Microsecond => between / 1000,
@@ -379,6 +389,7 @@ fn months_between(a: (i64, u32), b: (i64, u32)) -> i128 {
     if b < a {
         return -months_between(b, a);
     }
+
     let split = |(seconds, nanos): (i64, u32)| {
         let days = seconds.div_euclid(civil::SECONDS_PER_DAY);
         let (year, month, day) = civil::civil_from_days(days);

@@ -69,6 +69,7 @@ pub(super) fn to_timestamp(
     let (DataType::Timestamp(unit) | DataType::TimestampLtz(unit)) = ty else {
         return Err(format!("the result must be a timestamp, found {ty}"));
     };
+
     match types {
         [_] => {
             return Ok(Box::new(move |args, rows| {
@@ -81,6 +82,7 @@ pub(super) fn to_timestamp(
         [_, precision] if *precision != DataType::String => return Ok(Box::new(move |_, rows| Ok(nulls(&ty, rows)))),
         _ => {}
     }
+
     let patterns = PatternArgument::new(function, types, literals)?;
     let fixed_zone = literals.text(2).map(PatternZone::parse).transpose()?;
     Ok(Box::new(move |args, rows| {
@@ -96,6 +98,7 @@ pub(super) fn to_timestamp(
                 None => None,
             };
             let Some(time) = pattern.parse(text).or_else(|| plain_timestamp(text)) else { return Ok(None) };
+
             let seconds = match function {
                 Builtin::ToTimestampLtz => time.instant(zone)?,
                 // Stored plans convert this result to an instant for TO_TIMESTAMP_LTZ, so it must not drop an offset.
@@ -119,6 +122,7 @@ fn plain_timestamp(text: &str) -> Option<ParsedTime<'static>> {
         }
         None => text.bytes().all(|b| b.is_ascii_digit() || b == b'-'),
     };
+
     let millis = civil::parse_timestamp(text.as_bytes(), TimestampUnit::Milli).filter(|_| is_plain)?;
     let nanos = match text.split_once('.') {
         Some((_, fraction)) => fraction.parse::<u32>().ok()? * 10u32.pow(9 - fraction.len() as u32),
@@ -206,6 +210,7 @@ pub(super) fn format(function: Builtin, types: Vec<DataType>, literals: &Literal
         _ => None,
     };
     let is_instant = function == Builtin::FromUnixtime || matches!(types[0], DataType::TimestampLtz(_));
+
     Ok(Box::new(move |args, rows| {
         let texts = (types[0] == DataType::String).then(|| args[0].texts());
         let times = if texts.is_none() { Some(longs(&args[0], &types[0])?) } else { None };
@@ -215,6 +220,7 @@ pub(super) fn format(function: Builtin, types: Vec<DataType>, literals: &Literal
             (_, Some(seconds)) if function == Builtin::FromUnixtime => Some((seconds.get(row)?, 0)),
             (_, times) => Some(civil::moment(times.as_ref()?.get(row)?, &types[0])),
         };
+
         let mut patterns = patterns.of_batch(args);
         let mut zone = zone.as_ref().map(|zone| (zone, WallClock::new(zone.rules)));
         build_texts(rows, |row, out| {

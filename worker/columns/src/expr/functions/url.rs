@@ -73,6 +73,7 @@ fn part_of(url: &str, part: &str) -> Option<String> {
     if !named {
         return None;
     }
+
     let (rest, reference) = match rest.split_once('#') {
         Some((rest, reference)) => (rest, Some(reference)),
         None => (rest, None),
@@ -89,6 +90,7 @@ fn part_of(url: &str, part: &str) -> Option<String> {
         Some((user, server)) => (Some(user), server),
         None => (None, authority),
     };
+
     Some(match part {
         "PROTOCOL" => protocol.to_ascii_lowercase(),
         "AUTHORITY" => Some(authority).filter(|text| !text.is_empty())?.into(),

@@ -17,12 +17,14 @@ pub(super) fn read(arrays: &ColumnOrConstant, row: usize, samples: &mut Vec<f64>
     if lists.is_null(row) {
         return None;
     }
+
     let range = lists.value_offsets()[row] as usize..lists.value_offsets()[row + 1] as usize;
     samples.clear();
     match lists.values().as_primitive_opt::<Float32Type>() {
         Some(floats) => samples.extend(floats.values()[range.clone()].iter().map(|value| f64::from(*value))),
         None => samples.extend_from_slice(&lists.values().as_primitive::<Float64Type>().values()[range.clone()]),
     }
+
     if let Some(nulls) = lists.values().nulls() {
         let mut valid = range.clone().map(|at| nulls.is_valid(at));
         samples.retain(|_| valid.next() == Some(true));
@@ -55,6 +57,7 @@ fn statistic(function: Builtin, samples: &[f64]) -> Option<f64> {
         let variance = moment(mean, 2);
         (variance != 0.0).then(|| moment(mean, power) / variance.sqrt().powi(power))
     };
+
     match function {
         Builtin::ArraySum => Some(samples.iter().sum()),
         Builtin::ArrayAvg => Some(samples.iter().sum::<f64>() / count),
@@ -85,6 +88,7 @@ impl SampleEncoding {
             [kind @ b'f', b'6', b'4', order @ ..] => (kind, 8, order),
             _ => (&0, 0, &b""[..]),
         };
+
         if order != b"le" && order != b"be" {
             return Err(format!(
                 "'{name}' is not a sample encoding; accepted: 's8', 'u8', or s16, u16, s24, u24, s32, u32, f32 or f64 \
@@ -115,6 +119,7 @@ fn samples(literals: &LiteralArguments) -> Result<Kernel, String> {
         let names = args[1].texts();
         let mut encodings = ParsedArgumentCache::new(fixed.as_ref(), SampleEncoding::parse);
         let mut out = ListBuilder::new(Float32Builder::new());
+
         for row in 0..rows {
             let encoding = names.get(row).map(|name| encodings.of(name)).transpose()?;
             let block = blocks.get(row).zip(encoding).filter(|(block, it)| block.len().is_multiple_of(it.bytes));

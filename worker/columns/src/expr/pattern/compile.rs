@@ -66,6 +66,7 @@ fn compile(pattern: &str, dialect: PatternDialect, parses: bool) -> Result<DateT
     let (mut items, mut outer): (Vec<Item>, Vec<Vec<Item>>) = Default::default();
     let mut has_zone = false;
     let mut tokens = tokens(pattern)?.into_iter();
+
     while let Some(token) = tokens.next() {
         let (padding, token) = match token {
             Token::Letters('p', width) => match tokens.next() {
@@ -74,6 +75,7 @@ fn compile(pattern: &str, dialect: PatternDialect, parses: bool) -> Result<DateT
             },
             token => (None, token),
         };
+
         match token {
             Token::Letters(letter, count) => {
                 let item = item(letter, count, dialect, parses)?;
@@ -92,10 +94,12 @@ fn compile(pattern: &str, dialect: PatternDialect, parses: bool) -> Result<DateT
             Token::Quoted(text) => push_text(&mut items, &text),
         }
     }
+
     // As in Java, the end of the pattern closes all sections.
     while let Some(around) = outer.pop() {
         items = with_section(around, items);
     }
+
     // Standalone binaries leave the fast path out for its size.
     let layout = ef_proto::features::CLUSTER.then(|| FixedLayout::of(&items)).flatten();
     Ok(DateTimePattern { items, dialect, has_zone, layout })
@@ -146,6 +150,7 @@ fn of_date_time_formatter(letter: char, count: usize) -> Option<Item> {
         5 => Item::Name(field, NameLength::Narrow),
         _ => Item::Name(field, NameLength::Short),
     };
+
     Some(match (letter, count) {
         ('G', 1..=5) => name(Field::Era),
         ('u', _) => year(Field::Year),

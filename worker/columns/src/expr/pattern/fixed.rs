@@ -38,9 +38,11 @@ impl FixedLayout {
                 Item::Fraction(count @ 1..=9) => (6, *count),
                 _ => return None,
             };
+
             if !std::mem::replace(&mut layout.fields[field], start..start + width).is_empty() {
                 return None;
             }
+
             layout.template.resize(start + width, b'0');
             layout.ranges.resize(start + width, 9);
         }
@@ -55,6 +57,7 @@ impl FixedLayout {
         if !fits || text.len() != self.template.len() {
             return None;
         }
+
         let read = |field: usize, default: u32| match text[self.fields[field].clone()] {
             [] => default,
             [tens, ones] => u32::from(tens - b'0') * 10 + u32::from(ones - b'0'),
@@ -75,21 +78,25 @@ impl FixedLayout {
         if !(-62_135_596_800..253_402_300_800).contains(&seconds) {
             return false;
         }
+
         let (year, month, day) = civil::civil_from_days(seconds.div_euclid(civil::SECONDS_PER_DAY));
         let of_day = seconds.rem_euclid(civil::SECONDS_PER_DAY) as u32;
         let start = out.len();
         out.extend_from_slice(&self.template);
+
         let mut write = |field: usize, mut value: u32| match &mut out[start..][self.fields[field].clone()] {
             [tens, ones] => (*tens, *ones) = (b'0' + (value / 10) as u8, b'0' + (value % 10) as u8),
             digits => {
                 digits.iter_mut().rev().for_each(|digit| (*digit, value) = (b'0' + (value % 10) as u8, value / 10))
             }
         };
+
         for (field, value) in
             [year as u32, month, day, of_day / 3600, of_day / 60 % 60, of_day % 60].into_iter().enumerate()
         {
             write(field, value);
         }
+
         if !self.fields[6].is_empty() {
             write(6, nanos / self.fraction_nanos());
         }

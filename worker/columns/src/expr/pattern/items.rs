@@ -209,6 +209,7 @@ impl CalendarTime {
         let since_sunday = |days: i64| i64::from(civil::iso_weekday(days)) % 7;
         let saturday = || self.days + 6 - since_sunday(self.days);
         let week_year = || civil::civil_from_days(saturday()).0;
+
         match field {
             Field::Era => (self.year > 0).into(),
             Field::YearOfEra if self.year < 1 => 1 - self.year,

@@ -70,6 +70,7 @@ impl ParsedTime<'_> {
             (None, None, Some(rules)) => rules,
             (None, None, None) => return Ok(self.seconds),
         };
+
         // The two Java classes choose different occurrences of a local time that is repeated when the clocks go back.
         let instant = match self.dialect {
             PatternDialect::DateTimeFormatter => rules.instant_ms(local),
@@ -227,6 +228,7 @@ impl<'a> Reader<'a> {
         } else if is_year && let Some((first @ ("+" | "-"), rest)) = self.rest.split_at_checked(1) {
             (sign, self.rest) = (Some(first), rest);
         }
+
         let (least, most) = match width {
             // In `Hmm`, the hour has the digits that the fixed-width numbers after it leave.
             1 if is_adjacent && next.iter().map_while(width_of).all(|width| width > 1) => {
@@ -240,6 +242,7 @@ impl<'a> Reader<'a> {
             3 if is_year => (3, usize::MAX),
             _ => (width, width),
         };
+
         let before = self.rest.len();
         let value = self.digits(least, most)?;
         let value = match sign {
@@ -277,6 +280,7 @@ impl<'a> Reader<'a> {
             (self.zone, self.rest) = (Some(name), &self.rest[name.len()..]);
             return Some(());
         }
+
         self.rest = &self.rest[word.len()..];
         let sign = match self.rest.as_bytes() {
             _ if word.len() == 1 => 0,
@@ -285,6 +289,7 @@ impl<'a> Reader<'a> {
             _ if is_utc => 0,
             _ => return None,
         };
+
         self.offset = Some(if sign == 0 { 0 } else { sign * self.offset_seconds(is_utc, parts_max)? });
         Some(())
     }
@@ -316,6 +321,7 @@ impl<'a> Reader<'a> {
         let day = self.get(Field::DayOfMonth);
         let has_year = year.is_some();
         let year = year.unwrap_or(1970);
+
         let (days, is_whole_date) = match self.get(Field::DayOfYear).filter(|_| month.is_none() || day.is_none()) {
             Some(n) if n < 1 || n > 365 + i64::from(civil::is_leap(year)) => return None,
             Some(n) => (civil::days_from_civil(year, 1, 1) + n - 1, has_year),
@@ -325,6 +331,7 @@ impl<'a> Reader<'a> {
                 (days, has_year && month.is_some() && day.is_some())
             }
         };
+
         let minute = self.get(Field::Minute).unwrap_or(0);
         let second = self.get(Field::Second).unwrap_or(0);
         let hour = self.hour()?;
@@ -333,6 +340,7 @@ impl<'a> Reader<'a> {
         if (hour > 23 && !is_end_of_day) || minute > 59 || second > 59 || nanos > 999_999_999 {
             return None;
         }
+
         let midnight = days * civil::SECONDS_PER_DAY;
         if is_whole_date && !self.is_lenient && !self.agrees_with(midnight) {
             return None;
@@ -360,10 +368,12 @@ impl<'a> Reader<'a> {
         if let Some(hour) = of_day {
             return (self.is_lenient || half.is_none_or(|half| half == hour / 12)).then_some(hour);
         }
+
         let of_half = match self.get(Field::Hour1To12) {
             Some(12) => 0,
             hour => hour.or(self.get(Field::Hour0To11)).unwrap_or(0),
         };
+
         // SimpleDateFormat reads `hh:mm` of 13:05 as 13:05.
         (of_half < 12 || self.is_lenient).then_some(of_half + 12 * half.unwrap_or(0))
     }

@@ -64,6 +64,7 @@ impl Subscription {
                     return Ok(TableUpdate { is_stale, ..update });
                 }
             }
+
             let stopped = |_| Status::unavailable("the job that publishes the table has stopped");
             self.table.changed().await.map_err(stopped)?;
         }

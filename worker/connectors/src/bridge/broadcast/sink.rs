@@ -176,11 +176,13 @@ impl Sink for BroadcastSink {
             (!key.is_empty()).then(|| self.keys.encode(&key, "cannot encode the keys of a table")).transpose()?;
         let rows = self.values.encode(columns, "cannot encode the rows of a table")?;
         let sites = self.options.site_column.map(|column| columns[column].as_string::<i32>());
+
         for (at, kind) in kinds.as_primitive::<Int8Type>().values().iter().enumerate() {
             let key = match &keys {
                 Some(keys) => Bytes::copy_from_slice(keys.row(at).as_ref()),
                 None => Bytes::copy_from_slice(&self.table.version().to_be_bytes()),
             };
+
             // A row that names no site cannot match at any site.
             let site =
                 sites.map_or(Some(""), |sites| sites.is_valid(at).then(|| sites.value(at)).filter(|it| !it.is_empty()));
@@ -191,6 +193,7 @@ impl Sink for BroadcastSink {
                 _ => self.table.delete(key, self.now_ms),
             }
         }
+
         self.silent_at_ms = self.now_ms + SILENT_MS;
         if self.table.bytes() > TABLE_BYTES_MAX {
             return Err(Error::invalid(format!(
@@ -249,6 +252,7 @@ impl Sink for BroadcastSink {
         let version = self.table.version();
         let stored = self.upload.file.take().filter(|_| self.upload.is_confirmed && self.upload.version == version);
         self.upload = TableUpload { sequence, version, file: None, is_confirmed: false };
+
         let content = stored.map_or_else(|| StagedContent::Bytes(self.table.encode().into()), StagedContent::Reused);
         let staged = StagedSnapshot {
             sequence,

@@ -157,6 +157,7 @@ impl TableSubscriber {
         let (open, requests) = mpsc::channel(1);
         let subscribe = Up { body: Some(Body::Subscribe(copy.subscribe(&self.stream, &self.site))) };
         open.try_send(subscribe).expect("the channel has capacity for one message");
+
         let mut client = BridgeClient::new(channel).max_decoding_message_size(BRIDGE_MESSAGE_BYTES_MAX);
         let mut updates = client.link(ReceiverStream::new(requests)).await?.into_inner();
         loop {

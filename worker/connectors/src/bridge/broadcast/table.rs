@@ -120,11 +120,13 @@ impl PublishedTable {
                 COPY_BYTES_MAX >> 20
             ));
         }
+
         let checksum = partitions.iter().fold(0, |sum: u64, partition| sum.wrapping_add(partition.checksum));
         let update = TableUpdate { version: self.version, checksum, changed_ms: self.changed_ms, ..Default::default() };
         if copy.version > 0 && copy.checksum == checksum {
             return Ok(update);
         }
+
         let is_whole = copy.version == 0 || copy.version >= self.version || bytes == 0;
         let since = if is_whole { 0 } else { copy.version };
         let changes = partitions.iter().flat_map(|partition| partition.log.range((Excluded(since), Unbounded)));
@@ -135,6 +137,7 @@ impl PublishedTable {
             ..StoredTableRow::default()
         };
         let mut rows: Vec<StoredTableRow> = changes.map(sent).collect();
+
         // Deletions come first: a key that has moved between two of the site's partitions has both kinds of change.
         rows.sort_by_key(|change| change.row.is_some());
         let changes = stored::encode(&StoredTable { rows, ..StoredTable::default() }).into();
@@ -176,6 +179,7 @@ impl Partition {
             Some((_, None)) => self.deleted_bytes -= row_bytes(&key, &[]),
             None => {}
         }
+
         match &row {
             Some(row) => {
                 self.checksum = self.checksum.wrapping_add(row_hash(&key, row));

@@ -54,6 +54,7 @@ impl Turns {
         let session = self.session;
         let site = &mut self.copies[at];
         let mut events = VecDeque::from([sender::Event::Connected { first: site.first }]);
+
         // Exchange messages for six rounds, because the receiver sends some answers only after two checkpoints.
         for _ in 0..6 {
             let mut answers = Vec::new();
@@ -77,10 +78,12 @@ impl Turns {
                     }
                 }
             }
+
             while let Some((chunk, _, taken)) = self.receiver.take("a") {
                 *self.read.entry(super::rows(&chunk).next().expect("one row")).or_default() += 1;
                 answers.push(taken);
             }
+
             self.epoch += 1;
             self.receiver.step(receiver::Event::Snapshot(Epoch(self.epoch)));
             answers.extend(self.receiver.step(receiver::Event::Completed(Epoch(self.epoch))));
@@ -93,6 +96,7 @@ impl Turns {
                 }
             }
         }
+
         site.sender.step(sender::Event::Lost);
         self.receiver.step(receiver::Event::Lost { session });
     }

@@ -28,6 +28,7 @@ impl World {
                 ));
             }
         }
+
         // The generation (fencing token) of a site's log never decreases while the parent's job runs.
         let generation = self.receiver.cursors().map(|(_, cursor)| cursor.generation).max().unwrap_or_default();
         if generation < self.generation {
@@ -36,6 +37,7 @@ impl World {
                 self.generation
             ));
         }
+
         self.generation = generation;
         let lost = self.state.lost.iter().filter(|row| **row & SILENT == 0).count() as u64;
         match self.receiver.lost() {
@@ -55,6 +57,7 @@ impl World {
                 site.dropped
             ));
         }
+
         let lost = &site.rows[*from as usize..*to as usize];
         if let Some(row) = lost.iter().find(|row| !self.committed.contains_key(row)) {
             return Err(format!("row {row} is lost before its checkpoint has completed"));
@@ -62,6 +65,7 @@ impl World {
         if lost.iter().filter(|row| **row & SILENT == 0).count() as u64 != *rows {
             return Err(format!("{rows} rows are counted as lost of {lost:?}"));
         }
+
         self.lost += rows;
         if let Some(row) = lost.iter().find(|row| !self.state.lost.insert(**row)) {
             return Err(format!("row {row} is declared lost twice"));
@@ -77,10 +81,12 @@ impl World {
         if rows.len() < self.state.rows.len() {
             return Err("a row is read twice".into());
         }
+
         // This planted bug ignores read positions, so skip the comparison of the rows with the read position.
         if self.bug == Bug::DedupsByTime {
             return Ok(());
         }
+
         let site = self.sites.last().expect("there is one");
         let state = State { cursors: self.cursors(), ..State::default() };
         // A site that has not connected since its disk was replaced has no read position, so use 0.

@@ -94,6 +94,7 @@ impl SimulatedBridgeSite {
         let prepared = None;
         let link = None;
         let fenced = false;
+
         SimulatedBridgeSite {
             rows,
             ends,

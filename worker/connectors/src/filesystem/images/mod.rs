@@ -55,6 +55,7 @@ impl ImageFilesOptions {
             return Err(PATH
                 .error(options, "option 'path': images are read from and written to a local file, directory or glob"));
         }
+
         let file_name = FILE_NAME.take(options).map(|text| FileNameTemplate::parse(&text, columns)).transpose();
         let positive = |parse: fn(&str) -> Option<u64>| move |text: &str| parse(text).filter(|number| *number > 0);
         Ok(ImageFilesOptions {
@@ -99,6 +100,7 @@ impl Connector for ImageFilesConnector {
             return Err(given
                 .error("format", "a sink of images needs exactly one BYTES column; others serve 'file.name'".into()));
         }
+
         options.file_name.as_ref().ok_or_else(|| FILE_NAME.missing(given))?;
         Ok(PlannedSink::Described(SinkProperties {
             text: format!("filesystem '{}' image", options.path),

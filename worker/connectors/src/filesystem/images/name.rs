@@ -24,6 +24,7 @@ impl FileNameTemplate {
         if rest.split('/').any(|part| part.is_empty() || part.starts_with('.')) || rest.contains(char::is_control) {
             return Err("a part of the path is empty or begins with a dot".into());
         }
+
         let mut pieces = Vec::new();
         while let Some((literal, after)) = rest.split_once('{') {
             let (name, after) = after.split_once('}').ok_or("a brace is not closed")?;
@@ -36,6 +37,7 @@ impl FileNameTemplate {
             ));
             rest = after;
         }
+
         pieces.push((rest.into(), None));
         Ok(FileNameTemplate { pieces, extension: extension.into() })
     }

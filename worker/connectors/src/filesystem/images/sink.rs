@@ -93,6 +93,7 @@ impl ImageFilesSink {
             .then(|| directory.join(STAGING).join(format!("{:016x}.ledger", hash_bytes(place.table.as_bytes()))));
         let retention =
             ImageRetention::new(&directory, &template.extension, ledger.clone(), options.max_age_ms, options.max_bytes);
+
         let sink = ImageFilesSink {
             kind: match template.extension.to_ascii_lowercase().as_str() {
                 "png" => ImageKind::Png,
@@ -116,6 +117,7 @@ impl ImageFilesSink {
             rejected: RejectedRows::new(OnClientError::Drop, place),
             ledger,
         };
+
         // Each subtask publishes all restored images that are on its machine, so none is left for the clean-up to find.
         for blob in restored {
             let stored: StoredImages =
@@ -123,6 +125,7 @@ impl ImageFilesSink {
             check_version("a sink of images", stored.version, VERSION)?;
             sink.publish(&stored.images)?;
         }
+
         sink.delete_unpublished(&owner, place.incarnation).unavailable(|| sink.cannot("clean up"))?;
         Ok(sink)
     }
@@ -231,11 +234,13 @@ impl Sink for ImageFilesSink {
                     continue;
                 }
             };
+
             let staged = format!("{}{}", self.prefix, self.files);
             let written = File::create(self.directory.join(STAGING).join(&staged));
             written
                 .and_then(|mut file| file.write_all(&image).and_then(|()| file.sync_data()))
                 .unavailable(|| self.cannot("write"))?;
+
             self.staged.push(StagedImage { staged, stem, extension: self.template.extension.clone(), epoch: None });
             (self.files, self.bytes) = (self.files + 1, self.bytes + image.len() as u64);
             self.wants_checkpoint |= self.staged.len() == STAGED_FOR_CHECKPOINT;

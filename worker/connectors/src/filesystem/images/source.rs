@@ -58,6 +58,7 @@ impl ImageFilesSource {
             check_version("image files", u32::from(*version), u32::from(VERSION))?;
             done.extend(hashes.as_chunks().0.iter().copied().map(u64::from_le_bytes));
         }
+
         let source = source.clone();
         let share = (u64::from(place.index), u64::from(place.parallelism));
         let mut images = ImageFilesSource {
@@ -73,6 +74,7 @@ impl ImageFilesSource {
             handover: WatermarkHandover::default(),
             announced: None,
         };
+
         images.list().map_err(|error| error.with_message(format!("table \"{}\": {error}", images.source.table)))?;
         images.announced = (place.parallelism > 1 && images.source.watermark.is_some()).then(BTreeSet::new);
         Ok(images)
@@ -139,6 +141,7 @@ impl ImageFilesSource {
                 IMAGE_BYTES_MAX >> 20
             )));
         }
+
         let mut bytes = Vec::with_capacity(file.size as usize);
         let read = listing::open(&file.path)
             .and_then(|opened| opened.take(IMAGE_BYTES_MAX as u64 + 1).read_to_end(&mut bytes));
@@ -147,6 +150,7 @@ impl ImageFilesSource {
         {
             return None;
         }
+
         match read.map_err(|error| format!("the file cannot be read: {error}")).and_then(|_| ImageHeader::read(&bytes))
         {
             Ok(_) => Some(Ok(bytes)),
@@ -180,6 +184,7 @@ impl ImageFilesSource {
                 }
             }
         }
+
         let mut columns: Vec<ArrayRef> = Vec::new();
         for (at, field) in self.source.physical.fields.iter().enumerate() {
             let Some((_, key)) = self.source.metadata.iter().find(|(column, _)| *column == at) else {
@@ -191,6 +196,7 @@ impl ImageFilesSource {
             let joined = ef_columns::select::concat(&values.iter().map(AsRef::as_ref).collect::<Vec<_>>());
             columns.push(joined.internal(|| "the metadata of image files".into())?);
         }
+
         let batch = RecordBatch::try_new(self.source.physical.to_arrow(), columns)
             .internal(|| "the rows of image files".into())?;
         Ok(SourceBatch {

@@ -226,6 +226,7 @@ fn scaled(array: &ArrayRef, scale: i8) -> Result<impl Fn(usize) -> Option<i128>,
         ),
         _ => exact(array)?,
     };
+
     let factor = 10i128.pow(scale.abs_diff(from).into());
     Ok(move |row: usize| {
         if scale >= from {

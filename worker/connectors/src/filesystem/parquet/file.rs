@@ -80,6 +80,7 @@ impl<'a> ParquetFile<'a> {
             }
             _ => return Ok(None),
         };
+
         if length == 0 || length > end.min(FOOTER_BYTES_MAX) {
             return Err(Error::invalid(format!(
                 "{} of {length} bytes; at most {} MiB are accepted",
@@ -87,6 +88,7 @@ impl<'a> ParquetFile<'a> {
                 FOOTER_BYTES_MAX >> 20
             )));
         }
+
         let footer = read(end - length..end)?;
         let footer_hash = hash_bytes(&footer);
         let footer = ParquetMetaDataReader::decode_metadata(&footer).invalid(damaged)?;

@@ -117,6 +117,7 @@ impl ParquetTableOptions {
             let what = format!("option 'format': 'parquet' cannot hold column `{}` of type {}", field.name, field.ty);
             return Err(FORMAT.error(options, what));
         }
+
         let size = |text: &str| units::parse_memory_bytes(text).filter(|bytes| *bytes >= 1 << 10);
         let is_name = |text: &str| !text.is_empty() && text.chars().all(|c| c.is_ascii_alphanumeric() || c == '_');
         use ParquetCodec::*;
@@ -124,6 +125,7 @@ impl ParquetTableOptions {
             [("SNAPPY", Snappy), ("ZSTD", Zstd), ("GZIP", Gzip), ("LZ4_RAW", Lz4Raw), ("UNCOMPRESSED", Uncompressed)];
         let time_units =
             [("millis", TimestampUnit::Milli), ("micros", TimestampUnit::Micro), ("nanos", TimestampUnit::Nano)];
+
         Ok(ParquetTableOptions {
             path: PATH.get(options, |path| {
                 Some(path.strip_prefix("file://").unwrap_or(path).to_owned()).filter(|it| !it.is_empty())
@@ -156,6 +158,7 @@ impl ObjectStoreAccess {
             access_key: ACCESS_KEY.template(options)?,
             secret_key: SECRET_KEY.secret(options)?,
         };
+
         if access.endpoint.is_some() && access.secret_key.is_none() {
             let what = "option 'store.endpoint' needs 'store.secret-key': a worker sends its own credentials only to the \
                         endpoint in its environment";

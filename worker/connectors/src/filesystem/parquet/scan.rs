@@ -166,6 +166,7 @@ impl ScanPlan {
             };
             return constant(field, &text, 1).map(ColumnOrigin::Constant);
         }
+
         match (
             position(parquet.fields(), &field.name),
             partition::value_in(&path, &field.name, &self.default_partition),
@@ -222,10 +223,12 @@ impl ScanThread {
                 is_filter_checked: false,
                 events: sender,
             };
+
             if let Err(error) = scan.run(&stopped) {
                 let _ = scan.send(ScanEvent::Failed(error));
             }
         };
+
         std::thread::Builder::new().name("parquet".into()).spawn(run).unavailable(|| "cannot start a thread".into())?;
         Ok(ScanThread { events, _running: running })
     }

@@ -88,6 +88,7 @@ impl ParquetSink {
         let local = if let FileStore::Local(root) = &store { root.clone() } else { place.scratch.clone() };
         ef_store::create_directory(&local.join(STAGING))
             .invalid(|| format!("cannot create the directory `{}`", local.display()))?;
+
         let mut area = StagingArea::open(store)?;
         let is_mine = |subtask: u32| subtask % place.parallelism.max(1) == place.index;
         for blob in restore.blobs.iter().filter(|blob| !blob.is_empty()) {
@@ -99,6 +100,7 @@ impl ParquetSink {
                 area_at(&state.path)?.publish(&state.files)?
             }
         }
+
         let next_id = PartId::first(place);
         area.clean(next_id, is_mine)?;
         let stored: Vec<usize> = (0..input.len()).filter(|column| !options.partition_keys.contains(column)).collect();
@@ -106,6 +108,7 @@ impl ParquetSink {
             ty: in_unit(&input.fields[*column].ty, options.time_unit),
             ..input.fields[*column].clone()
         };
+
         Ok(ParquetSink {
             schema: Schema::new(stored.iter().map(field).collect()).to_arrow(),
             state: StagingState::new(&options.path),
@@ -224,6 +227,7 @@ impl ParquetSink {
         let mut partitions = BTreeMap::<String, Vec<u32>>::new();
         let mut folders = String::new();
         let mut value = Vec::new();
+
         'rows: for row in 0..batch.num_rows() {
             folders.clear();
             for column in &self.options.partition_keys {
@@ -231,6 +235,7 @@ impl ParquetSink {
                 let start = folders.len();
                 value.clear();
                 self.formatter.write(&views, *column, row, &mut value);
+
                 let value = str::from_utf8(&value).ok().filter(|_| !views[*column].is_null(row));
                 push_folder(name, value, &self.options.default_partition, &mut folders);
                 if folders.len() - start > FOLDER_BYTES_MAX || folders.len() > FOLDERS_BYTES_MAX {
@@ -242,6 +247,7 @@ impl ParquetSink {
                     continue 'rows;
                 }
             }
+
             match partitions.get_mut(&folders) {
                 Some(rows) => rows.push(row as u32),
                 None => drop(partitions.insert(folders.clone(), vec![row as u32])),

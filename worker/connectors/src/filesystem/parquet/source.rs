@@ -60,6 +60,7 @@ fn merged(restored: &[Vec<u8>]) -> Result<Position> {
             serde_json::from_slice(blob).corrupt(|| "cannot decode the position of a Parquet source".into())?;
         check_version("a Parquet source", position.version, VERSION)?;
         watermarks.push(position.watermark);
+
         for (name, progress) in position.files {
             match all.files.entry(name) {
                 Entry::Occupied(mut known)
@@ -108,11 +109,13 @@ impl ParquetSource {
             announces_files: place.parallelism > 1 && source.watermark.is_some(),
             stall_reasons: place.stall_reasons.clone(),
         };
+
         if !plan.ignores_table_log
             && let Some(format) = find_enclosing_log(root, |path| FileStore::open(path, &options.store, place))
         {
             return Err(Error::invalid(describe_table_log(root, format)));
         }
+
         if plan.files.is_ok() {
             let files = plan.list()?;
             if files.is_empty() && (plan.pattern.is_some() || !plan.store.exists("")?) {
@@ -121,10 +124,12 @@ impl ParquetSource {
                     source.table, options.path
                 )));
             }
+
             let is_listed = |name: &String| files.binary_search_by(|file| file.name.cmp(name)).is_ok();
             let is_read = |progress: &super::scan::FileProgress| {
                 progress.rows.values().filter(|rows| **rows == COMPLETE).count() == progress.row_groups
             };
+
             if let Some((name, _)) =
                 position.files.iter().find(|(name, progress)| !is_listed(name) && !is_read(progress))
             {
@@ -135,9 +140,11 @@ impl ParquetSource {
             }
             plan.files = Ok(files);
         }
+
         position.files.iter_mut().for_each(|(name, progress)| {
             progress.rows.retain(|group, _| plan.owns(name, progress.fingerprint, *group))
         });
+
         Ok(ParquetSource {
             plan: Arc::new(plan),
             position,
@@ -211,9 +218,11 @@ impl Source for ParquetSource {
             if let Some(event) = self.events.pop_front() {
                 return Ok(event);
             }
+
             let Some(event) = self.rest.take().map_or_else(|| self.next(None), |rest| Ok(Some(rest)))? else {
                 return Ok(PollResult::Wait(0));
             };
+
             match event {
                 ScanEvent::Rows(group, batch) => return Ok(self.emit(group, batch)),
                 ScanEvent::File(name, progress) => {
@@ -276,6 +285,7 @@ impl PartitionTimes for ParquetSource {
         if !self.bounded() {
             return Ok(true);
         }
+
         match self.next(Some(self.time_columns.clone()))? {
             Some(ScanEvent::File(name, _)) => self.file = name,
             Some(ScanEvent::Rows(_, batch)) => {

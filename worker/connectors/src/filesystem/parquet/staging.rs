@@ -158,6 +158,7 @@ impl StagingArea {
                 newest.insert(id.writer(), *id.max(newest.get(&id.writer()).unwrap_or(id)));
             }
         }
+
         for (writer, id) in newest {
             self.store.touch(&id.marker())?;
             self.markers.insert(writer, id).map(|old| self.store.delete(&old.marker())).transpose()?;

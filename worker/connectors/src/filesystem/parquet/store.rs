@@ -123,6 +123,7 @@ fn walk(root: &Path, name: &str, depth: usize, found: &mut FileListing) -> io::R
         Err(error) if error.kind() == ErrorKind::NotFound => return Ok(()),
         metadata => metadata?,
     };
+
     if metadata.is_file() {
         let modified_ms = metadata.mtime() * 1_000 + metadata.mtime_nsec() / 1_000_000;
         found.files.push(StoredFile { name: name.into(), size: metadata.len(), modified_ms });
@@ -161,10 +162,12 @@ impl FileStore {
         if let StoreLocation::Directory(directory) = location {
             return Ok(FileStore::Local(directory));
         }
+
         access.endpoint.as_deref().map(admit).transpose()?;
         let reveal = |template: &SecretTemplate| -> Result<CredentialSource> {
             Ok(CredentialSource::Resolved(ResolvedSecret(place.secrets.reveal(template)?.expose().into())))
         };
+
         let options = StoreOptions {
             endpoint: access.endpoint.clone(),
             region: access.region.clone(),
@@ -174,6 +177,7 @@ impl FileStore {
             secret_key: access.secret_key.as_ref().map(reveal).transpose()?,
             ..StoreOptions::default()
         };
+
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
         let runtime = runtime.unavailable(|| "cannot start the object store's client".into())?;
         let root = runtime.block_on(async { StoreRoot::open(&location, &options, RetryBudget::Full) })?;
@@ -220,6 +224,7 @@ impl FileStore {
                 if objects.is_empty() && folder.is_empty() && !prefix.is_empty() {
                     objects.extend(remote.request("", async |object| store.head(object).await)?);
                 }
+
                 for ObjectMeta { location, size, last_modified, .. } in objects {
                     let name = location.as_ref()[prefix.len()..].trim_start_matches('/');
                     found.table_logs.extend(recognize_log(name));
@@ -233,6 +238,7 @@ impl FileStore {
                 }
             }
         }
+
         found.files.sort_by(|a, b| a.name.cmp(&b.name));
         Ok(found)
     }
@@ -287,6 +293,7 @@ impl FileStore {
                 .and_then(|()| sync_parent(from))
                 .unavailable(failed);
         };
+
         let mut checksum = flate2::CrcWriter::new(io::sink());
         let bytes = fs::File::open(from).and_then(|mut file| io::copy(&mut file, &mut checksum)).unavailable(failed)?;
         let file = StateFile { path: name.into(), name: String::new(), bytes, crc32: checksum.crc().sum() };

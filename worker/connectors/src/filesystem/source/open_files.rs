@@ -61,9 +61,11 @@ impl FilesystemSource {
             }
             Some(Reverse((watermarks.get(partition.number).copied().unwrap_or(i64::MIN), partition.number, index)))
         };
+
         if self.read_order.is_empty() {
             (0..self.inputs.len()).filter_map(queued).for_each(|file| self.read_order.push(file));
         }
+
         // Watermarks only rise, so the first entry is the lowest once it is up to date.
         while let Some(first @ Reverse((.., index))) = self.read_order.peek().copied() {
             let current = queued(index);
@@ -112,6 +114,7 @@ impl FilesystemSource {
                 )));
             }
         }
+
         self.packed_readers += usize::from(packed);
         if self.inputs[index].handle.is_none() {
             self.close_oldest();
@@ -129,6 +132,7 @@ impl FilesystemSource {
             }
             input.handle = Some(Arc::new(handle));
         }
+
         let buffer = self.prescan_read_bytes.unwrap_or(BUFFER_BYTES);
         let samples = self.takes_samples();
         let input = &mut self.inputs[index];
@@ -157,6 +161,7 @@ impl FilesystemSource {
         if self.closable_handles >= PLAIN_MAX {
             self.closable_handles = self.inputs.iter_mut().filter(closable).count();
         }
+
         self.closable_handles += 1;
         if self.closable_handles <= PLAIN_MAX {
             return;

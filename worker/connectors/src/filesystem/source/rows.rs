@@ -25,6 +25,7 @@ impl FilesystemSource {
                 partition.done = true;
                 return Ok(());
             }
+
             if partition.reader.is_none() {
                 if !self.open_reader(index)? {
                     let partition = self.inputs[index].partition.as_mut().expect("as above");
@@ -33,16 +34,19 @@ impl FilesystemSource {
                 }
                 continue;
             }
+
             if partition.reader.as_mut().is_some_and(FileChunkReader::catch_up) {
                 if !self.catch_up(index, &mut skipped_bytes)? {
                     break;
                 }
                 continue;
             }
+
             let grows = following && input.grows();
             let partition = input.partition.as_mut().expect("only open partitions are read");
             let reader = partition.reader.as_mut().expect("opened above");
             let mut is_continued = std::mem::replace(&mut input.used, self.polls) == self.polls;
+
             if input.form.is_none() {
                 let handle = input.handle.as_ref().expect("open as long as its reader is");
                 let form = reader.with_head(&input.file, handle, grows, |head| self.decoder.examine(head));
@@ -55,16 +59,19 @@ impl FilesystemSource {
                     .extend(found.map(|what| SourceNotice { place: input.file.path.clone(), what: what.clone() }));
                 is_continued = false;
             }
+
             if input.form.is_some() && std::mem::take(&mut input.seeks) {
                 self.seek_header(index)?;
                 continue;
             }
+
             let chunk = &mut input.chunks[0];
             if let Some(form) = input.form.as_ref().filter(|_| !is_continued) {
                 let grows = grows || !input.file.regular;
                 self.decoder
                     .begin(form, DecodeStartPosition { offset: reader.offset, layout: chunk.layout.as_deref(), grows });
             }
+
             let from = reader.offset;
             let lines = chunk.lines;
             let mut last = false;
@@ -80,6 +87,7 @@ impl FilesystemSource {
                     self.bad_row(index, line, error)?;
                     continue;
                 }
+
                 skipped_bytes += reader.offset - from;
                 if skipped_bytes > LINE_BYTES as u64 {
                     partition.rests = true;
@@ -97,10 +105,12 @@ impl FilesystemSource {
                 if let Some(layout) = self.decoder.changed_layout() {
                     chunk.layout = Some(Box::new(layout));
                 }
+
                 // The advance scan for event-time order reports no errors, so it needs no exact line numbers.
                 let in_file = chunk.start == 0 || self.prescan_read_bytes.is_some();
                 let first = decoded.nulled.first.filter(|_| !std::mem::replace(&mut self.field_error_reported, true));
                 self.field_errors += decoded.nulled.fields;
+
                 let mut line_of = |error: &DecodeError| {
                     if in_file {
                         Ok(lines + error.line + 1)
@@ -108,10 +118,12 @@ impl FilesystemSource {
                         input.lines.at(from + error.offset as u64, &input.file.path)
                     }
                 };
+
                 if let Some(error) = first {
                     let line = line_of(&error)?;
                     self.field_error = Some(format!("{} line {line}: {error}", input.file.path));
                 }
+
                 match decoded.stop {
                     DecodeStopReason::Full => break,
                     DecodeStopReason::Bad(error) => {
@@ -125,6 +137,7 @@ impl FilesystemSource {
                     DecodeStopReason::Input => {}
                 }
             }
+
             // All bytes that were read are decoded.
             if !grows && (last || reader.finished()) {
                 if following {
@@ -136,11 +149,13 @@ impl FilesystemSource {
                     partition.done = true;
                     break;
                 }
+
                 let done = input.chunks.pop_front();
                 let end = done.as_ref().map_or(0, |chunk| chunk.end);
                 if let Some(chunk) = &done {
                     input.headers = (reader.offset, chunk.layout.clone());
                 }
+
                 match input.chunks.front_mut() {
                     // The file's next chunk also belongs to this subtask, so continue with the same reader.
                     Some(next) if next.start == end && next.at.is_none() => {
@@ -158,6 +173,7 @@ impl FilesystemSource {
                 }
                 continue;
             }
+
             match reader.fill()? {
                 BufferFillResult::More => {}
                 // A growing file has no more rows for now. The last row of any other file ends with the file.
@@ -179,6 +195,7 @@ impl FilesystemSource {
                 BufferFillResult::TooLong => reader.discard(),
             }
         }
+
         let input = &mut self.inputs[index];
         if let Some(reader) = input.partition.as_mut().and_then(|partition| partition.reader.as_mut()) {
             *bytes += reader.take_bytes();
@@ -204,11 +221,13 @@ impl FilesystemSource {
         if self.metadata.is_empty() {
             return Ok(batch);
         }
+
         let rows = batch.num_rows();
         let cached = self
             .constants
             .as_ref()
             .is_some_and(|(of, columns)| *of == index && columns.first().is_some_and(|column| column.len() >= rows));
+
         if !cached {
             let file = &self.inputs[index].file;
             let mut columns = Vec::new();
@@ -217,11 +236,13 @@ impl FilesystemSource {
             }
             self.constants = Some((index, columns));
         }
+
         let (_, constants) = self.constants.as_ref().expect("made above");
         let mut columns = batch.columns().to_vec();
         for ((at, ..), column) in self.metadata.iter().zip(constants) {
             columns.insert(*at, column.slice(0, rows));
         }
+
         let options = RecordBatchOptions::new().with_row_count(Some(rows));
         RecordBatch::try_new_with_options(self.schema.clone(), columns, &options).internal(|| "metadata columns".into())
     }

@@ -32,6 +32,7 @@ impl FilesystemSource {
         let (Some(form), Some(handle), Some(chunk)) = (&input.form, &input.handle, input.chunks.front_mut()) else {
             return Ok(());
         };
+
         let upto = chunk.at.unwrap_or(chunk.start);
         // Resume the previous search for CSV headers only if it stopped before this byte range: an out-of-order file is
         // not read front to back.
@@ -41,6 +42,7 @@ impl FilesystemSource {
         search.run(handle, from, upto, usize::MAX).invalid(|| format!("file \"{}\"", input.file.path))?;
         chunk.layout = search.layout;
         input.headers = (upto, chunk.layout.clone());
+
         // Mark the file as not the one last read, so that the decoder restarts with its new CSV layout.
         input.used = 0;
         Ok(())
@@ -80,6 +82,7 @@ impl Search<'_> {
             let text = &mut block[..length];
             file.read_exact_at(text, at)?;
             let last = at + length as u64 == upto;
+
             // Search only the block's complete lines; the rest is searched with the next block. A line longer than a
             // block is not a CSV header.
             let end = if last { length } else { memchr::memrchr(b'\n', text).map_or(length, |end| end + 1) };

@@ -89,6 +89,7 @@ pub fn resolve_record(
                 missing.iter().position(|index| declared[*index].is_some_and(|field| field.has_alias(name)))?;
             Some(missing.remove(renamed))
         });
+
         let step = match index {
             Some(index) => {
                 let column = &columns[index];
@@ -135,6 +136,7 @@ fn node(
     let refused = || Err(format!("a {} cannot be read into a column of {column}", schema.name_of(ty)));
     let whole = matches!(column, T::Int8 | T::Int16 | T::Int32 | T::Int64);
     let float = matches!(column, T::Float32 | T::Float64);
+
     Ok(match (ty, column) {
         (AvroType::Union(branches), _) => {
             let nodes: Vec<_> =

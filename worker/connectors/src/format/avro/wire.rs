@@ -105,6 +105,7 @@ impl<'a> AvroWireReader<'a> {
             // A negative item count is followed by the Avro block's size in bytes, which is not needed.
             self.long()?;
         }
+
         match usize::try_from(count.unsigned_abs()) {
             Ok(count) if count <= self.items_left => {
                 self.items_left -= count;
@@ -143,6 +144,7 @@ impl<'a> AvroWireReader<'a> {
         if depth > DEPTH_MAX {
             return Err(problem(format!("the value is nested deeper than {DEPTH_MAX} levels")));
         }
+
         match ty {
             AvroType::Null => Ok(()),
             AvroType::Boolean => self.boolean().map(drop),

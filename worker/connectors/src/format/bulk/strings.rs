@@ -26,6 +26,7 @@ pub fn extend_strings(strings: &mut VarLengthBuilder, input: &[u8], spans: &[Val
             count += group.len();
             continue;
         }
+
         for span in group {
             match unquoted(input, *span, quoting) {
                 Some((start, end)) if quoting == Quoting::Always && unescape(input, start, end, &mut strings.bytes) => {
@@ -46,6 +47,7 @@ fn append_group(strings: &mut VarLengthBuilder, input: &[u8], spans: &[ValueSpan
     let from = bytes.len();
     let total = spans.iter().map(|(start, end)| end - start).sum::<u32>() as usize;
     bytes.resize(from + total + COPY_SLACK, 0);
+
     let out = bytes.as_mut_slice();
     let mut at = from;
     let mut ends = [0; GROUP];
@@ -58,6 +60,7 @@ fn append_group(strings: &mut VarLengthBuilder, input: &[u8], spans: &[ValueSpan
         at += end - start;
         *offset = at as i32;
     }
+
     let text = &out[from..at];
     let ends = &ends[..spans.len()];
     let is_whole = |text: &str| ends.iter().all(|end| text.is_char_boundary(*end as usize - from));
@@ -104,6 +107,7 @@ fn copy_unescaped(input: &[u8], length: usize, out: &mut [u8]) -> Option<usize> 
         let block = input[read..].first_chunk()?;
         let end = length.min(base + 64);
         let mut marks = (positions_of(block, b'\\') | positions_of(block, b'"')) & u64::MAX >> (64 - (end - base));
+
         while marks != 0 {
             let at = base + marks.trailing_zeros() as usize;
             let byte = Some(ESCAPED[usize::from(input[at + 1])]).filter(|byte| *byte != 0)?;
@@ -117,6 +121,7 @@ fn copy_unescaped(input: &[u8], length: usize, out: &mut [u8]) -> Option<usize> 
             // The escaped letter may be marked too.
             marks &= !(3 << marks.trailing_zeros());
         }
+
         if read < end {
             copy_prefix(&mut out[written..], &input[read..], end - read);
             (written, read) = (written + end - read, end);

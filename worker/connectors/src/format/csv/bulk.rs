@@ -39,10 +39,12 @@ impl CsvDecoder {
             self.runs.splitter.back_off();
             return 0;
         }
+
         let CsvRunBuffers { splitter, spans, nulls, is_read } = &mut self.runs;
         let delimiter = self.marks.delimiter;
         let fields = self.layout.fields;
         let lines = splitter.split(input, delimiter, fields, (self.rows, bytes));
+
         // Other lines may be blank, or comments.
         let is_record = |first: u8| first > b' ' && first != delimiter && first != b'#';
         let mut lines = splitter.field(0, lines).take_while(|(start, _)| is_record(input[*start as usize])).count();
@@ -55,10 +57,12 @@ impl CsvDecoder {
                     .for_each(|(start, end)| *end -= u32::from(end > start && input[*end as usize - 1] == b'\r'));
             }
         };
+
         nulls.clear();
         nulls.resize(lines, 0);
         is_read.clear();
         is_read.resize(fields, false);
+
         for (index, column) in self.columns.iter_mut().enumerate() {
             let field = self.layout.place(index);
             is_read[field] = true;
@@ -76,6 +80,7 @@ impl CsvDecoder {
                 Some(text) => scalar::append(column, text),
             });
         }
+
         let end = splitter.field(fields - 1, lines).last().map_or(0, |(_, end)| end as usize);
         if is_read.contains(&false) && memchr::memchr(b'"', &input[..end]).is_some() {
             for field in (0..fields).filter(|field| !is_read[*field]) {
@@ -83,6 +88,7 @@ impl CsvDecoder {
                 lines = spans.iter().take_while(|span| text(input, **span).is_some()).count();
             }
         }
+
         // A line without any typed value may be a title.
         let lines = nulls[..lines].iter().take_while(|nulls| **nulls < self.typed.max(1)).count();
         let length = splitter.finish(lines);

@@ -34,14 +34,17 @@ pub(super) fn other_cell(
     if is_text(&column.ty) {
         return CsvCellResult::Bad(None);
     }
+
     let word = text.trim_ascii();
     if word.is_empty() {
         return CsvCellResult::Null;
     }
+
     if is_number(&column.ty) {
         if decimal == Some(DecimalMark::Comma) && comma_number(column, word) {
             return CsvCellResult::Read;
         }
+
         match number::respelled(word, decimal) {
             NormalizedNumber::Plain(text) if scalar::append(column, &text) => return CsvCellResult::Read,
             NormalizedNumber::Ambiguous => {
@@ -57,6 +60,7 @@ pub(super) fn other_cell(
             }
             _ => {}
         }
+
         let parts = std::str::from_utf8(word).ok().and_then(|word| word.rsplit_once([' ', '\u{a0}']));
         if let Some((value, unit)) = parts
             && is_unit(unit)
@@ -67,6 +71,7 @@ pub(super) fn other_cell(
             return CsvCellResult::Bad(Some(hint.into()));
         }
     }
+
     let word = String::from_utf8_lossy(word);
     let null = options.null_literal.is_none() && is_null_word(&word);
     CsvCellResult::Bad(null.then(|| format!("if this text means NULL, set 'csv.null-literal' to '{word}'")))
@@ -83,6 +88,7 @@ pub(super) fn parts(column: &mut DecoderColumn, text: &[u8], mark: u8) -> bool {
         }
         is_null || scalar::append(column, text)
     };
+
     let mut pieces = text.split(|b| *b == mark);
     let fits = match &mut column.values {
         ValueBuffers::Array { offsets, items } => {
@@ -97,6 +103,7 @@ pub(super) fn parts(column: &mut DecoderColumn, text: &[u8], mark: u8) -> bool {
         }
         _ => false,
     };
+
     column.valid();
     if !fits {
         column.truncate(len);

@@ -16,6 +16,7 @@ impl CsvLayoutDetector<'_> {
         if memchr::memchr(b',', text).is_none() || (layout.delimiter == b',' && !quoted()) {
             return (None, false);
         }
+
         let any = |mark: u8, wanted: DecimalMark| {
             let mut found = false;
             self.values(text, layout, whole, is_number, |text| {
@@ -24,6 +25,7 @@ impl CsvLayoutDetector<'_> {
             });
             found
         };
+
         // Check both `,` and `.`, because either can reveal the decimal separator: the commas in `1,234,567` must
         // separate thousands.
         let comma = any(b',', DecimalMark::Comma) || any(b'.', DecimalMark::Comma);
@@ -50,6 +52,7 @@ impl CsvLayoutDetector<'_> {
             // Skip dates that begin with the year, as most do: they do not reveal the order of day and month.
             text.get(4) != Some(&b'-')
         });
+
         match (day, month) {
             (true, false) => Some(DateOrder::DayFirst),
             (false, true) => Some(DateOrder::MonthFirst),
@@ -64,6 +67,7 @@ impl CsvLayoutDetector<'_> {
         let needs_fraction = self.fields.iter().any(|field| field.ty.is_timestamp());
         let mut found = false;
         let mut fits = self.options.spelling.epoch_unit.is_none();
+
         self.values(text, layout, whole, is_date, |text| {
             let text = text.trim_ascii();
             // Words are missing values or summary rows.
@@ -90,6 +94,7 @@ impl CsvLayoutDetector<'_> {
         let marks = self.marks(layout.delimiter);
         let mut record = CsvRecord::default();
         let mut at = 0;
+
         while at < text.len() && !places.is_empty() {
             let (CsvSplitResult::Record(length) | CsvSplitResult::Broken(length, _)) =
                 record.split(&marks, &text[at..], whole)

@@ -30,10 +30,12 @@ impl CsvDecoder {
         {
             return Some(self.layout_below(record, text, places, self.marks.delimiter));
         }
+
         let splits_otherwise = self.options.reading.find_delimiter && self.fields.len() > 1;
         if !splits_otherwise || record.fields.len() == self.layout.fields {
             return None;
         }
+
         let mut others =
             DELIMITERS.iter().filter(|b| **b != self.marks.delimiter && memchr::memchr(**b, text).is_some());
         others.find_map(|delimiter| {
@@ -52,6 +54,7 @@ impl CsvDecoder {
         if self.record.fields.len() < 2 || !self.record.texts().all(has_letter) {
             return None;
         }
+
         let line = names_of(&self.record);
         let known = self.header_names();
         let filled: Vec<&String> = line.iter().filter(|name| !name.is_empty()).collect();
@@ -64,6 +67,7 @@ impl CsvDecoder {
         if known.is_empty() || filled.len() < 2 || !filled.iter().all(is_word) || !distinct {
             return None;
         }
+
         let is_known = |name: &String| !name.is_empty() && known.contains(name);
         let at = |column: usize| line.get(self.layout.place(column)).filter(|name| !name.is_empty());
         let typed = || (0..self.fields.len()).filter(|column| !is_text(&self.fields[*column].ty));
@@ -127,6 +131,7 @@ impl CsvDecoder {
         if self.has_value(&self.record) || !self.resembles_title() {
             return Some(false);
         }
+
         let mut record = CsvRecord::default();
         let mut at = 0;
         for _ in 0..TITLES {

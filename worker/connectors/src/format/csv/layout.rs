@@ -194,6 +194,7 @@ impl CsvLayoutDetector<'_> {
         let reading = &self.options.reading;
         let wanted = self.fields.len();
         let mut start = 0;
+
         for _ in 0..reading.skip_lines {
             match memchr::memchr(b'\n', &text[start..]) {
                 Some(end) => start += end + 1,
@@ -208,6 +209,7 @@ impl CsvLayoutDetector<'_> {
                 }
             }
         }
+
         let mut notes = Vec::new();
         let mut layout = CsvLayout::of_options(self.options, wanted);
         let mut delimiters = if reading.find_delimiter { &DELIMITERS[..] } else { &[layout.delimiter] };
@@ -218,9 +220,11 @@ impl CsvLayoutDetector<'_> {
                 layout.delimiter = at;
             }
         }
+
         if wanted == 0 {
             return Ok(Some(DetectedCsvLayout { layout, preamble: start, notes }));
         }
+
         let there = &text[start..text.len().min(start + SAMPLE_BYTES)];
         let others = delimiters[1..].iter().filter(|b| memchr::memchr(**b, there).is_some());
         let delimiters = delimiters[..1].iter().chain(others);
@@ -228,6 +232,7 @@ impl CsvLayoutDetector<'_> {
         if samples[0].lines.is_empty() {
             return Ok(head.last.then_some(DetectedCsvLayout { layout, preamble: start, notes }));
         }
+
         let looks = self.options.header || reading.find_header;
         let named = samples.iter().filter(|_| looks).filter_map(|sample| Some((sample, self.named(sample)?)));
         // Choose the CSV header that comes first in the file. If several delimiters split that line into matching
@@ -236,6 +241,7 @@ impl CsvLayoutDetector<'_> {
         let begins = |(sample, header): &(&DelimiterSample, Header)| sample.lines[header.line].start;
         let first = named.iter().map(begins).min();
         named.retain(|named| Some(begins(named)) == first);
+
         let common = named.iter().skip(1).position(|(sample, header)| sample.agrees_from(header.line));
         let named = (!named.is_empty()).then(|| named.swap_remove(common.map_or(0, |at| at + 1)));
         let (sample, header) = match named {
@@ -255,9 +261,11 @@ impl CsvLayoutDetector<'_> {
             },
             None => (self.fitting(&samples), None),
         };
+
         if sample.delimiter != self.options.delimiter {
             notes.push(format!("fields are separated by {}", shown(sample.delimiter)));
         }
+
         layout.delimiter = sample.delimiter;
         let mut preamble = start;
         if let Some(Header { line: at, places }) = header {
@@ -265,6 +273,7 @@ impl CsvLayoutDetector<'_> {
             preamble = line.end;
             layout.header = without_line_end(&text[line.start..line.end]).to_vec();
             (layout.fields, layout.least) = (line.texts.len(), line.filled.max(1));
+
             let rows = &sample.lines[at..sample.lines.len().min(at + AGREEING)];
             layout.padded = rows.len() > 1 && rows.iter().all(|line| line.padded);
             if !self.options.header {
@@ -273,9 +282,11 @@ impl CsvLayoutDetector<'_> {
                         .into(),
                 );
             }
+
             if at > 0 {
                 notes.push(format!("skipped {} above the header", lines(at)));
             }
+
             layout.heading = 1;
             let below = |heading: u8| sample.lines.get(at + heading as usize);
             while let Some(line) = below(layout.heading) {
@@ -286,17 +297,20 @@ impl CsvLayoutDetector<'_> {
                 preamble = line.end;
                 layout.heading += 1;
             }
+
             if preamble > sample.lines[at].end {
                 notes.push(UNITS_NOTE.into());
             }
             layout.places = (!places.iter().copied().eq(0..wanted)).then_some(places);
         }
+
         if layout.decimal.is_none() {
             (layout.decimal, layout.mixed) = self.decimal(&text[preamble..], &layout, head.whole);
             if layout.decimal == Some(DecimalMark::Comma) {
                 notes.push("numbers have a decimal comma".into());
             }
         }
+
         if layout.order.is_none() {
             layout.order = self.order(&text[preamble..], &layout, head.whole);
             if let Some(order) = layout.order {
@@ -304,6 +318,7 @@ impl CsvLayoutDetector<'_> {
                 notes.push(format!("dates have the {first} first"));
             }
         }
+
         layout.has_serial_dates = self.has_serial_dates(&text[preamble..], &layout, head.whole);
         if layout.has_serial_dates {
             notes.push(
@@ -327,12 +342,14 @@ impl CsvLayoutDetector<'_> {
         let mut record = CsvRecord::default();
         let mut at = start;
         let mut lines = Vec::new();
+
         while at < text.len() && lines.len() < TITLES + AGREEING {
             let line_end = memchr::memchr(b'\n', &text[at..]).map(|end| at + end + 1);
             if self.options.comments && text[at] == b'#' {
                 at = line_end.unwrap_or(text.len());
                 continue;
             }
+
             let start = at;
             match record.split(&marks, &text[at..], whole) {
                 CsvSplitResult::Part => break,
@@ -372,10 +389,12 @@ impl CsvLayoutDetector<'_> {
                 let titles = self.are_titles(&rows, &sample.lines[line + 1..], &places);
                 return titles.then_some(Header { line, places });
             }
+
             let all_strings = self.fields.iter().all(|field| is_text(&field.ty));
             if all_strings && !self.options.header {
                 return None;
             }
+
             if !all_strings && self.is_row(found) {
                 rows.push(found);
                 if rows.len() > AGREEING {
@@ -414,6 +433,7 @@ impl CsvLayoutDetector<'_> {
             let most = found == 0 || (wanted - found > found && wanted - found > 1);
             line.filled == wanted && full && !values && places.twofold.is_none() && own && most
         };
+
         samples.iter().find_map(|sample| {
             let line = sample.lines.iter().take(TITLES).position(is_header)?;
             // Wait for the next line: a line that looks like a header may be only a title above the real header.
@@ -432,9 +452,11 @@ impl CsvLayoutDetector<'_> {
                 && lines.iter().all(|line| line.texts.len() >= wanted && line.filled <= wanted)
                 && lines.iter().any(|line| self.is_row(line))
         };
+
         if samples.len() == 1 || fits(&&samples[0]) {
             return &samples[0];
         }
+
         let mut others = samples[1..].iter().filter(fits);
         match (others.next(), others.next()) {
             (Some(only), None) => only,
@@ -481,11 +503,13 @@ impl CsvLayoutDetector<'_> {
                     );
                     return refuse(text, line.start, &reason);
                 }
+
                 if places.found() > best.0 {
                     best = (places.found(), sample, line);
                 }
             }
         }
+
         let (_, sample, line) = best;
         let separator = char::from(sample.delimiter).to_string();
         let names = names.join(&separator);
@@ -525,6 +549,7 @@ pub(super) fn reads(field: &Field, text: &[u8]) -> bool {
         if scalar::append(&mut column, text) {
             return Ok(true);
         }
+
         Ok(if is_number(&field.ty) {
             match number::respelled(text, None) {
                 NormalizedNumber::Plain(text) => scalar::append(&mut column, &text),

@@ -75,6 +75,7 @@ impl CsvDecoder {
                 return CsvRecordKind::Other;
             }
         }
+
         if self.layout.heading > 0 {
             let texts: Vec<String> = self.record.texts().map(name).collect();
             let heading = self.layout.heading;
@@ -85,27 +86,32 @@ impl CsvDecoder {
                 self.note(SkippedLineKind::Units, || UNITS_NOTE.into());
                 return CsvRecordKind::Other;
             }
+
             self.layout.heading = 0;
             if self.is_later {
                 self.keep_layout();
             }
         }
+
         if !clean && self.is_total() {
             let shown: String = String::from_utf8_lossy(record).trim().chars().take(60).collect();
             self.note(SkippedLineKind::Total, || format!("skipped a summary row: {shown:?}"));
             return CsvRecordKind::Other;
         }
+
         // A CSV title line padded with empty fields, such as `Pump 2;;`, would also parse as a row of NULLs.
         let is_padded = || self.record.fields.len() > 1 && (self.record.filled() == 1 || record[0] == b'#');
         if clean && !(self.is_blank && is_padded()) {
             return CsvRecordKind::Row;
         }
+
         if follows {
             let next = || self.fields_of_next(behind);
             if !clean && let Some(layout) = self.other_layout(record, behind.apart.then(next).flatten()) {
                 self.enter(layout, record);
                 return CsvRecordKind::Other;
             }
+
             match self.is_title(behind.input, behind.last) {
                 // More lines are needed to tell a title from a bad row. Wait for them only if the file is complete: in
                 // a growing file they may come much later.
@@ -119,6 +125,7 @@ impl CsvDecoder {
                 _ => {}
             }
         }
+
         if !clean && behind.file_ends && behind.input.trim_ascii().is_empty() && self.is_footer() {
             let shown: String = String::from_utf8_lossy(record).trim().chars().take(60).collect();
             self.note(SkippedLineKind::Footer, || format!("skipped the last line, which holds no values: {shown:?}"));
@@ -143,6 +150,7 @@ impl CsvDecoder {
                 )
             });
         }
+
         self.layout = layout;
         self.follow_layout();
         self.keep_layout();
@@ -215,6 +223,7 @@ impl CsvDecoder {
             [] | [b'\r'] if last => rest.len(),
             _ => return None,
         };
+
         let delimited = rest[..length].contains(&delimiter);
         // If quoting is disabled, a line of only delimiters is a row: a row of NULLs cannot be written in any other way.
         let is_row = (delimited && self.marks.quote.is_none())

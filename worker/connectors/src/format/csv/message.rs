@@ -42,6 +42,7 @@ impl CsvDecoder {
                 Err(_) => {}
             }
         }
+
         self.marks.delimiter = before;
         false
     }

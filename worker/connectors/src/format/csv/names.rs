@@ -53,9 +53,11 @@ pub(super) fn places(columns: &[String], line: &[String]) -> HeaderMatch {
                 (first, _) => found[column] = first,
             }
         }
+
         if places.twofold.is_some() {
             break;
         }
+
         for (column, field) in found.iter().enumerate().filter(|(_, field)| field.is_some()) {
             // A header field that matches two columns is ambiguous too, and stays unmatched.
             if found.iter().filter(|other| *other == field).count() == 1 {

@@ -36,6 +36,7 @@ fn parts(text: &[u8]) -> Option<Parts> {
         negative = signless.is_some();
         text = signless.or_else(|| text.strip_prefix('+')).unwrap_or(text);
     }
+
     let text = text.trim();
     let (body, exponent) = match text.find(['e', 'E']) {
         Some(at) => text.split_at(at),
@@ -45,6 +46,7 @@ fn parts(text: &[u8]) -> Option<Parts> {
     if !exponent.is_empty() && (digits.is_empty() || !digits.bytes().all(|b| b.is_ascii_digit())) {
         return None;
     }
+
     let mark = |c: char| match c {
         '0'..='9' | '.' | ',' => Some(c as u8),
         ' ' | '\u{a0}' | '\u{2009}' | '\u{202f}' | '\'' | '\u{2019}' => Some(b'_'),
@@ -64,12 +66,14 @@ pub(super) fn evidence(text: &[u8]) -> Option<DecimalMark> {
     if count > 1 {
         return groups(&body, Some(last)).then(|| other(last));
     }
+
     let at = body.iter().position(|b| *b == last)?;
     let whole = &body[..at];
     let fraction = &body[at + 1..];
     if !fraction.iter().all(u8::is_ascii_digit) || !groups(whole, None) {
         return None;
     }
+
     // The separator marks a fraction if it follows `0` or more than three digits, or is not followed by exactly three digits.
     let grouped = fraction.len() == 3 && (1..=3).contains(&whole.len()) && whole[0] != b'0';
     (!grouped).then(|| of(last))
@@ -97,6 +101,7 @@ pub(super) fn respelled(text: &[u8], decimal: Option<DecimalMark>) -> Normalized
             false => NormalizedNumber::No,
         };
     };
+
     let mark = if decimal == DecimalMark::Point { b'.' } else { b',' };
     let (whole, fraction) = match body.iter().position(|b| *b == mark) {
         Some(at) => (&body[..at], &body[at + 1..]),

@@ -83,10 +83,12 @@ impl CsvRecord {
         if input[end] != b'\n' || marks.null_literal.is_some() || matches!(marks.delimiter, b'\n' | b'\r') {
             return None;
         }
+
         let line = without_line_end(&input[..=end]);
         self.content.extend_from_slice(line);
         self.content.extend_from_slice(&[!marks.delimiter; 7]);
         self.gap = 1;
+
         let plain = |end| CsvField { end, quoted: false, null: false };
         for (number, word) in self.content.as_chunks::<8>().0.iter().enumerate() {
             // Compare eight bytes at once: the highest bit of each byte that equals the delimiter is set.
@@ -97,6 +99,7 @@ impl CsvRecord {
                 found &= found - 1;
             }
         }
+
         self.fields.push(plain(line.len()));
         Some(end + 1)
     }
@@ -110,6 +113,7 @@ impl CsvRecord {
         if let Some(length) = self.split_plain(marks, input) {
             return CsvSplitResult::Record(length);
         }
+
         self.gap = 0;
         let CsvRecord { content, fields, .. } = self;
         let mut at = 0;
@@ -123,6 +127,7 @@ impl CsvRecord {
                 at += leading_spaces;
                 first = quote;
             }
+
             if quote.is_some() && first == quote {
                 quoted = true;
                 let quote = input[at];
@@ -138,6 +143,7 @@ impl CsvRecord {
                             CsvSplitResult::Part
                         };
                     };
+
                     content.extend_from_slice(&rest[..run]);
                     at += run;
                     match (input[at], input.get(at + 1)) {
@@ -163,6 +169,7 @@ impl CsvRecord {
                         }
                     }
                 }
+
                 if input.get(at) == Some(&b' ') && delimiter != b' ' {
                     at += leading_spaces(&input[at..]);
                 }
@@ -173,6 +180,7 @@ impl CsvRecord {
                         None => memchr::memchr2(delimiter, b'\n', rest),
                         Some(escape) => memchr::memchr3(delimiter, b'\n', escape, rest),
                     };
+
                     let Some(run) = stop else {
                         if !last {
                             return CsvSplitResult::Part;
@@ -181,11 +189,13 @@ impl CsvRecord {
                         at = input.len();
                         break;
                     };
+
                     content.extend_from_slice(&rest[..run]);
                     at += run;
                     if escape != Some(input[at]) {
                         break;
                     }
+
                     match input.get(at + 1) {
                         Some(&next) => content.push(next),
                         None if last => {}
@@ -194,6 +204,7 @@ impl CsvRecord {
                     at = (at + 2).min(input.len());
                 }
             }
+
             // After a field comes the delimiter, the end of the line, or the end of the file.
             let carriage = input.get(at) == Some(&b'\r');
             let ends = match input.get(at + carriage as usize) {
@@ -202,6 +213,7 @@ impl CsvRecord {
                 None if quoted => return CsvSplitResult::Part,
                 _ => None,
             };
+
             if let Some(end) = ends {
                 if !quoted
                     && content.len() > fields.last().map_or(0, |field| field.end)
@@ -213,6 +225,7 @@ impl CsvRecord {
                 fields.push(CsvField { end: content.len(), quoted, null });
                 return CsvSplitResult::Record(end);
             }
+
             if input.get(at) != Some(&delimiter) {
                 let end = memchr::memchr(b'\n', &input[at..]).map(|run| at + run + 1);
                 let Some(end) = end.or(last.then_some(input.len())) else { return CsvSplitResult::Part };
@@ -221,6 +234,7 @@ impl CsvRecord {
                     "after a closing quote, expected a delimiter or the end of the line",
                 );
             }
+
             let null = !quoted && literal == Some(&input[begin..at]);
             fields.push(CsvField { end: content.len(), quoted, null });
             at += 1;
@@ -236,6 +250,7 @@ fn quoted_after_spaces(marks: &CsvSyntax, text: &[u8], last: bool) -> Option<usi
     if text.get(leading_spaces) != Some(&quote) {
         return None;
     }
+
     let mut at = leading_spaces + 1;
     loop {
         match memchr::memchr(quote, &text[at..]) {
@@ -248,6 +263,7 @@ fn quoted_after_spaces(marks: &CsvSyntax, text: &[u8], last: bool) -> Option<usi
             }
         }
     }
+
     at += self::leading_spaces(&text[at..]);
     let ends = text.get(at).is_none_or(|b| *b == marks.delimiter || *b == b'\n' || *b == b'\r');
     ends.then_some(leading_spaces)

@@ -28,6 +28,7 @@ impl CsvEncoder {
         {
             return self.write_text(&[b"'", text].concat(), out);
         }
+
         let special = |b: &u8| *b == delimiter || *b == b'\n' || *b == b'\r' || Some(*b) == quote || Some(*b) == escape;
         let edge = |b: Option<&u8>| b.is_none_or(|b| *b == b' ' || *b == b'#');
         let null = self.options.null_literal.as_deref().is_some_and(|null| null.as_bytes() == text);
@@ -36,6 +37,7 @@ impl CsvEncoder {
             out.extend_from_slice(text);
             return Some(());
         }
+
         match (quote, escape) {
             (Some(quote), escape) => {
                 out.push(quote);
@@ -127,6 +129,7 @@ impl CsvEncoder {
             out.extend_from_slice(self.options.null_literal.as_deref().unwrap_or("").as_bytes());
             return Some(());
         }
+
         match &view.values {
             TypedValuesView::String(v) => return self.write_text(v.value(row).as_bytes(), out),
             TypedValuesView::Boolean(v) => out.extend_from_slice(if v.value(row) { b"true" } else { b"false" }),

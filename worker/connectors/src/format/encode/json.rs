@@ -139,6 +139,7 @@ impl JsonObjectWriter {
         if view.is_null(row) {
             return out.extend_from_slice(b"null");
         }
+
         match &view.values {
             TypedValuesView::Null => out.extend_from_slice(b"null"),
             TypedValuesView::Boolean(v) => out.extend_from_slice(if v.value(row) { b"true" } else { b"false" }),
@@ -178,12 +179,14 @@ impl JsonObjectWriter {
                 let Shape::Map(shapes) = shape else {
                     unreachable!("the JSON writer of a MAP column always has a map shape")
                 };
+
                 let [key_shape, shape] = &**shapes;
                 out.push(b'{');
                 for entry in offsets[row] as usize..offsets[row + 1] as usize {
                     if entry > offsets[row] as usize {
                         out.push(b',');
                     }
+
                     let start = out.len();
                     self.write_value(keys, key_shape, entry, out);
                     if matches!(out[start], b'[' | b'{') {
@@ -193,6 +196,7 @@ impl JsonObjectWriter {
                         out.insert(start, b'"');
                         out.push(b'"');
                     }
+
                     out.push(b':');
                     self.write_value(values, shape, entry, out);
                 }
@@ -218,10 +222,12 @@ pub(crate) fn write_string(out: &mut Vec<u8>, text: &str) {
     out.reserve(bytes.len() + 2);
     out.push(b'"');
     let mut copied = 0;
+
     for (at, byte) in bytes.iter().enumerate() {
         if *byte >= 0x20 && *byte != b'"' && *byte != b'\\' {
             continue;
         }
+
         out.extend_from_slice(&bytes[copied..at]);
         copied = at + 1;
         match byte {
@@ -237,6 +243,7 @@ pub(crate) fn write_string(out: &mut Vec<u8>, text: &str) {
             }
         }
     }
+
     out.extend_from_slice(&bytes[copied..]);
     out.push(b'"');
 }

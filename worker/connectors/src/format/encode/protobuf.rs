@@ -86,6 +86,7 @@ impl Writer<'_> {
                         range.into_iter().try_for_each(|item| self.item(kind, items, item, out))
                     });
                 }
+
                 for item in range {
                     tag(field.number, kind, out);
                     self.item(kind, items, item, out)?;
@@ -112,6 +113,7 @@ impl Writer<'_> {
         if !view.is_null(row) {
             return self.value(kind, view, row, out);
         }
+
         match kind {
             ProtobufType::Double | ProtobufType::Fixed64 | ProtobufType::Sfixed64 => out.extend_from_slice(&[0; 8]),
             ProtobufType::Float | ProtobufType::Fixed32 | ProtobufType::Sfixed32 => out.extend_from_slice(&[0; 4]),
@@ -178,6 +180,7 @@ fn integer(kind: &ProtobufType, value: i128, out: &mut Vec<u8>) -> Written {
     let large = |name| i64::try_from(value).map_err(|_| refused(name));
     let unsigned = |name| u32::try_from(value).map_err(|_| refused(name));
     let positive = |name| u64::try_from(value).map_err(|_| refused(name));
+
     match kind {
         ProtobufType::Int32 => wire::write_varint(out, i64::from(small("int32")?) as u64),
         ProtobufType::Int64 => wire::write_varint(out, large("int64")? as u64),

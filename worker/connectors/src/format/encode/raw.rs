@@ -25,6 +25,7 @@ impl super::RowEncoder for RawEncoder {
         let [field] = &self.fields[..] else {
             return Err(Error::invalid(format!("format 'raw' needs exactly one column, found {}", self.fields.len())));
         };
+
         let view = TypedColumnView::new(batch.column(0), &field.ty)?;
         let big = self.big_endian;
         macro_rules! number {
@@ -32,6 +33,7 @@ impl super::RowEncoder for RawEncoder {
                 $out.extend_from_slice(&if big { $value.to_be_bytes() } else { $value.to_le_bytes() })
             };
         }
+
         for row in 0..batch.num_rows() {
             if !view.is_null(row) {
                 match &view.values {
@@ -72,6 +74,7 @@ impl super::RowEncoder for RawEncoder {
             out.push(b'\n');
             at = out.len();
         })?;
+
         if broken {
             let what = format!(
                 "raw: a value of column `{}` has a line end, and cannot be written as one line",

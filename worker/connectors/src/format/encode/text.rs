@@ -33,6 +33,7 @@ impl PlainTextFormatter {
         if let TypedValuesView::String(texts) = &view.values {
             return out.extend_from_slice(texts.value(row).as_bytes());
         }
+
         let start = out.len();
         self.0.write_field(view, column, row, out);
         // Strip the quotes: the non-string values that JSON quotes contain no escapes.

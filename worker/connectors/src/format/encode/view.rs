@@ -48,6 +48,7 @@ impl<'a> TypedColumnView<'a> {
         fn ticks<T: ArrowPrimitiveType>(array: &dyn Array) -> Option<&[T::Native]> {
             array.as_primitive_opt::<T>().map(|a: &PrimitiveArray<T>| &a.values()[..])
         }
+
         let values = match ty {
             DataType::Null => Some(TypedValuesView::Null),
             DataType::Boolean => array.as_boolean_opt().map(TypedValuesView::Boolean),
@@ -149,6 +150,7 @@ pub(crate) fn write_decimal(out: &mut Vec<u8>, unscaled: i128, scale: i8) {
     if unscaled < 0 {
         out.push(b'-');
     }
+
     let mut buffer = itoa::Buffer::new();
     let digits = buffer.format(unscaled.unsigned_abs()).as_bytes();
     let scale = scale as isize;
@@ -159,6 +161,7 @@ pub(crate) fn write_decimal(out: &mut Vec<u8>, unscaled: i128, scale: i8) {
         }
         return;
     }
+
     let scale = scale as usize;
     if digits.len() > scale {
         out.extend_from_slice(&digits[..digits.len() - scale]);

@@ -96,6 +96,7 @@ impl JsonRunDecoder {
             self.splitter.back_off();
             return (0, 0);
         }
+
         let mut lines = self.splitter.split(input, b',', self.members.len(), (table.rows, bytes));
         for (index, member) in self.members.iter().enumerate() {
             let spans = &mut self.spans;
@@ -104,6 +105,7 @@ impl JsonRunDecoder {
             let spans = &spans[..framed];
             let cursor =
                 |(start, end): ValueSpan| JsonCursor { at: start as usize, ..JsonCursor::new(&input[..end as usize]) };
+
             lines = match &member.column {
                 Some(column) => {
                     append_values(&mut table.columns[*column], input, spans, Quoting::Always, &mut |column, at| {
@@ -118,6 +120,7 @@ impl JsonRunDecoder {
                 }
             };
         }
+
         table.cut(table.rows + lines);
         table.columns.iter_mut().for_each(|column| column.nulls(table.rows - column.len));
         if lines == 0 {
@@ -137,6 +140,7 @@ fn template(table: &mut JsonRowBuilder, input: &[u8]) -> Option<Vec<MemberTempla
     let mut from = 0;
     cursor.space();
     (cursor.peek() == b'{').then(|| cursor.open(1))?.ok()?;
+
     while cursor.more(b'}', &mut first).ok()? {
         cursor.key(&mut name).ok()?;
         let column = table.keys.record_key(&name);
@@ -144,11 +148,13 @@ fn template(table: &mut JsonRowBuilder, input: &[u8]) -> Option<Vec<MemberTempla
         if column.is_some_and(|column| std::mem::replace(&mut is_read[column], true)) {
             return None;
         }
+
         cursor.skip(2).ok()?;
         let end = cursor.at;
         cursor.space();
         let is_last = cursor.literal(b"}");
         cursor.space();
+
         let before = FixedText::new(&input[from..start]);
         let after = FixedText::new(&input[end..cursor.at]);
         members.push(MemberTemplate { before, after, column });

@@ -42,6 +42,7 @@ pub(super) fn decimal(text: &[u8], scale: i16) -> Option<String> {
     if !scalar::base64(text, &mut bytes) || !(1..=BYTES_MAX).contains(&bytes.len()) {
         return None;
     }
+
     let negative = bytes[0] >= 0x80;
     if negative {
         let mut carry = true;
@@ -49,6 +50,7 @@ pub(super) fn decimal(text: &[u8], scale: i16) -> Option<String> {
             (*byte, carry) = (!*byte).overflowing_add(carry.into());
         }
     }
+
     // Convert the integer to decimal digits, nine at a time, the least significant first.
     let mut digits: Vec<u8> = Vec::new();
     while bytes.iter().any(|byte| *byte != 0) {
@@ -62,9 +64,11 @@ pub(super) fn decimal(text: &[u8], scale: i16) -> Option<String> {
             rest /= 10;
         }
     }
+
     while digits.last() == Some(&b'0') {
         digits.pop();
     }
+
     let is_zero = digits.is_empty();
     let decimals = usize::try_from(scale).unwrap_or(0);
     digits.resize(digits.len().max(decimals + 1), b'0');
@@ -74,6 +78,7 @@ pub(super) fn decimal(text: &[u8], scale: i16) -> Option<String> {
     if negative {
         digits.push(b'-');
     }
+
     digits.reverse();
     if scale < 0 && !is_zero {
         digits.resize(digits.len() + usize::from(scale.unsigned_abs()), b'0');
@@ -94,6 +99,7 @@ pub(super) fn variable_decimal(
     let mut text = Vec::new();
     let mut scale = None;
     let mut value = None;
+
     while cursor.more(b'}', &mut first)? {
         cursor.key(&mut name)?;
         match (name.as_slice(), cursor.peek()) {
@@ -108,6 +114,7 @@ pub(super) fn variable_decimal(
             _ => cursor.skip(depth + 2)?,
         }
     }
+
     let decimal = scale.zip(value).and_then(|(scale, ())| decimal(&text, scale));
     Ok(decimal.is_some_and(|decimal| scalar::append(column, decimal.as_bytes())))
 }

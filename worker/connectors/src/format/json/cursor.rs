@@ -139,24 +139,28 @@ impl<'a> JsonCursor<'a> {
             }
             *at - from
         };
+
         let mut at = start + (self.peek() == b'-') as usize;
         let whole = at;
         let count = run(&mut at);
         if count == 0 {
             return Err(self.unexpected("a number"));
         }
+
         if count > 1 && self.input[whole] == b'0' {
             return Err(problem(format!(
                 "a number may not begin with 0: {}",
                 String::from_utf8_lossy(&self.input[start..at.min(start + 40)])
             )));
         }
+
         if self.input.get(at) == Some(&b'.') {
             at += 1;
             if run(&mut at) == 0 {
                 return Err(problem("a number needs a digit after its point"));
             }
         }
+
         if matches!(self.input.get(at), Some(b'e' | b'E')) {
             at += 1;
             if matches!(self.input.get(at), Some(b'+' | b'-')) {
@@ -166,6 +170,7 @@ impl<'a> JsonCursor<'a> {
                 return Err(problem("a number needs a digit in its exponent"));
             }
         }
+
         self.at = at;
         Ok(&self.input[start..at])
     }
@@ -185,6 +190,7 @@ impl<'a> JsonCursor<'a> {
             high |= word & HIGH;
             at += 8;
         }
+
         while let Some(&byte) = self.input.get(at) {
             if byte == b'"' || byte == b'\\' || byte < 0x20 {
                 break;
@@ -225,6 +231,7 @@ impl<'a> JsonCursor<'a> {
             if !ascii {
                 utf8(run)?;
             }
+
             match self.input[at..].first_chunk::<16>() {
                 // Runs between escapes are short, and a copy of fixed size needs no call.
                 Some(sixteen) if run.len() <= 16 => {
@@ -233,6 +240,7 @@ impl<'a> JsonCursor<'a> {
                 }
                 _ => out.extend_from_slice(run),
             }
+
             match self.input.get(end) {
                 Some(b'\\') if self.input.get(end + 1) == Some(&b'"') => {
                     out.push(b'"');
@@ -268,9 +276,11 @@ impl<'a> JsonCursor<'a> {
                     }
                     _ => (first, at + 5),
                 };
+
                 let Some(char) = char::from_u32(code) else {
                     return Err(problem(format!("a JSON string has only half of a surrogate pair: \\u{first:04x}")));
                 };
+
                 out.extend_from_slice(char.encode_utf8(&mut [0; 4]).as_bytes());
                 return Ok(end);
             }
@@ -285,6 +295,7 @@ impl<'a> JsonCursor<'a> {
             }
             other => return Err(broken_string(other)),
         };
+
         out.push(letter);
         Ok(at + 1)
     }
@@ -442,6 +453,7 @@ impl<'a> JsonCursor<'a> {
         if byte != b',' {
             return Err(self.unexpected(if close == b'}' { "a comma or }" } else { "a comma or ]" }));
         }
+
         self.at += 1;
         self.space();
         if self.peek() == close {

@@ -85,6 +85,7 @@ fn change(input: &[u8], at: usize) -> FieldParseResult<(DebeziumEnvelope, usize)
     if cursor.peek() != b'{' {
         return Err(cursor.unexpected("a JSON object"));
     }
+
     cursor.open(1)?;
     let mut first = true;
     let mut name = Vec::new();
@@ -100,6 +101,7 @@ fn change(input: &[u8], at: usize) -> FieldParseResult<(DebeziumEnvelope, usize)
             b"op" if !matches!(cursor.peek(), b'"' | b'n') => return Err(cursor.unexpected("a string").within("op")),
             _ => cursor.skip(2)?,
         }
+
         let value = if null { from..from } else { from..cursor.at };
         match name.as_slice() {
             b"before" => change.before = value,
@@ -248,6 +250,7 @@ impl DebeziumParser {
         if at.is_empty() {
             return Err(problem(describe_missing_row(kind)).within(name));
         }
+
         let Some((op, columns)) = columns.split_last_mut() else { return Err(problem("no columns")) };
         let mut cursor = JsonCursor { at: at.start, lenient: self.lenient, ..JsonCursor::new(&input[..at.end]) };
         let physical_count = columns.len() - self.metadata.len();
@@ -259,9 +262,11 @@ impl DebeziumParser {
                 nulled.first = cursor.first_nulled.map(|problem| problem.within(name));
             }
         }
+
         let ValueBuffers::Int8(kinds) = &mut op.values else {
             return Err(problem("the row kind column `_op` is not a TINYINT"));
         };
+
         kinds.push(kind as i8);
         op.valid();
         Ok(())

@@ -32,6 +32,7 @@ pub(super) fn is_document(head: &[u8], whole: bool, last: bool) -> Option<bool> 
     if !matches!(first, b'{' | b'[') {
         return Some(false);
     }
+
     let line = memchr::memchr(b'\n', &head[start..]).map(|length| start + length);
     let valid = cursor.skip(1).is_ok();
     Some(match line {
@@ -108,6 +109,7 @@ impl JsonDecoder {
         let mut done = 0;
         let in_array = self.form == JsonFileLayout::Items;
         let mut closed = !in_array;
+
         let stop = loop {
             cursor.at = done;
             loop {
@@ -122,6 +124,7 @@ impl JsonDecoder {
                 }
                 cursor.at += 1;
             }
+
             let start = cursor.at;
             if start == input.len() {
                 if !last {
@@ -134,9 +137,11 @@ impl JsonDecoder {
                 let reason = "the file's top-level JSON array is not closed: the file may be cut off".to_owned();
                 break DecodeStopReason::Bad(DecodeError::new(start, line_ends(input), None, reason, &input[rest..]));
             }
+
             if self.table.rows >= BATCH_ROWS || self.meter.is_full(self.bytes + done, &self.table.columns) {
                 break DecodeStopReason::Full;
             }
+
             let rows = self.table.rows;
             cursor.nulled = 0;
             cursor.expansion = Default::default();
@@ -146,11 +151,13 @@ impl JsonDecoder {
             } else {
                 Err(cursor.unexpected("a JSON object"))
             };
+
             // Leave the last row undecoded until the input is complete, so that a missing closing bracket can then be reported.
             if read.is_ok() && !last && cursor.at == input.len() {
                 self.table.cut(rows);
                 break DecodeStopReason::Input;
             }
+
             let Err(problem) = read else {
                 done = cursor.at;
                 if cursor.nulled > 0 {
@@ -161,17 +168,20 @@ impl JsonDecoder {
                 }
                 continue;
             };
+
             self.table.cut(rows);
             let end = if is_value { end_of(input, start) } else { None };
             if end.is_none() && is_value && !last {
                 // The value is incomplete.
                 break DecodeStopReason::Input;
             }
+
             let rest_of_line =
                 || memchr::memchr(b'\n', &input[start..]).map_or(input.len(), |length| start + length + 1);
             done = end.unwrap_or_else(rest_of_line);
             break DecodeStopReason::Bad(problem.of_row(start, line_ends(&input[..start]), &input[start..done]));
         };
+
         self.bytes += done;
         DecodeProgress { consumed: done, lines: line_ends(&input[..done]), stop, nulled }
     }

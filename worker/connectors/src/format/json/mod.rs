@@ -77,6 +77,7 @@ impl JsonDecoder {
         if options.needs_all {
             columns.iter_mut().for_each(DecoderColumn::need);
         }
+
         let table = JsonRowBuilder {
             row_width: limits::sum_widths(&columns),
             columns,
@@ -85,6 +86,7 @@ impl JsonDecoder {
             rows: 0,
             scratch: Vec::new(),
         };
+
         Ok(JsonDecoder {
             schema: schema.to_arrow(),
             table,
@@ -241,10 +243,12 @@ impl RowDecoder for JsonDecoder {
         if self.form != JsonFileLayout::Lines {
             return self.decode_document(input, last);
         }
+
         let end = if last { input.len() } else { memchr::memrchr(b'\n', input).map_or(0, |at| at + 1) };
         let mut cursor = self.cursor(&input[..end]);
         let mut lines = 0;
         let mut nulled = NulledFieldErrors::default();
+
         let stop = loop {
             let start = cursor.at;
             if start >= end {
@@ -253,11 +257,13 @@ impl RowDecoder for JsonDecoder {
             if self.table.rows >= BATCH_ROWS || self.meter.is_full(self.bytes + start, &self.table.columns) {
                 break DecodeStopReason::Full;
             }
+
             if self.runs.splitter.is_due() && matches!(self.rows, JsonRowsLocation::Root) {
                 let (run, length) = self.runs.decode(&mut self.table, &input[start..end], self.bytes + start);
                 (lines, cursor.at) = (lines + run as u64, start + length);
                 continue;
             }
+
             let rows = self.table.rows;
             cursor.nulled = 0;
             cursor.expansion = Default::default();
@@ -269,6 +275,7 @@ impl RowDecoder for JsonDecoder {
                 lines += 1;
                 break DecodeStopReason::Bad(error);
             }
+
             if cursor.nulled > 0 {
                 nulled.fields += cursor.nulled;
                 if let Some(problem) = cursor.first_nulled.take().filter(|_| nulled.first.is_none()) {
@@ -277,11 +284,13 @@ impl RowDecoder for JsonDecoder {
             }
             lines += 1;
         };
+
         // At a last line without a line end the cursor is one byte after the input.
         let consumed = cursor.at.min(end);
         if consumed > 0 && consumed == end && input[end - 1] != b'\n' && lines > 0 {
             lines -= 1;
         }
+
         self.bytes += consumed;
         DecodeProgress { consumed, lines, stop, nulled }
     }
@@ -299,6 +308,7 @@ impl RowDecoder for JsonDecoder {
             self.table.cut(rows);
             return Err(Box::new(problem.of_row(0, 0, payload)));
         }
+
         self.bytes += payload.len();
         if cursor.nulled > 0 {
             let first =

@@ -30,9 +30,11 @@ pub(super) fn place(head: &[u8], whole: bool, keys: &JsonKeyIndex) -> DetectedRo
     if cursor.peek() != b'{' {
         return DetectedRowsPath::Root;
     }
+
     let mut objects = Objects::default();
     let read = objects.look(&mut cursor, keys, &mut Vec::new(), 1, false);
     cursor.space();
+
     // Check whether the file is one JSON value rather than one per row. A value that is longer than the examined bytes
     // counts too: parsing it fails only in their last line.
     let is_one = match read {
@@ -43,6 +45,7 @@ pub(super) fn place(head: &[u8], whole: bool, keys: &JsonKeyIndex) -> DetectedRo
     if at_root || !is_one {
         return DetectedRowsPath::Root;
     }
+
     let most = objects.0.values().map(|(columns, _)| columns.len()).max().unwrap_or(0);
     let best = objects.0.into_iter().filter(|(_, (columns, _))| most > 0 && columns.len() == most);
     let (arrays, others): (Vec<_>, Vec<_>) = best.partition(|(_, (_, in_array))| *in_array);
@@ -50,6 +53,7 @@ pub(super) fn place(head: &[u8], whole: bool, keys: &JsonKeyIndex) -> DetectedRo
     if paths.len() == 1 {
         return DetectedRowsPath::Behind(paths.remove(0));
     }
+
     paths.extend(others.into_iter().map(|(path, _)| path));
     if paths.is_empty() { DetectedRowsPath::Root } else { DetectedRowsPath::Perhaps(paths) }
 }

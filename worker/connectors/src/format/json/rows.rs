@@ -122,6 +122,7 @@ fn behind(
     let mut next = None;
     let mut members = Vec::new();
     cursor.open(depth)?;
+
     while cursor.more(b'}', &mut first)? {
         cursor.key(&mut name)?;
         let at = cursor.at;
@@ -134,6 +135,7 @@ fn behind(
         }
         outer.extend(table.keys.record_key(&name).map(|column| (column, at)));
     }
+
     let end = cursor.at;
     if key == ANY_MEMBER {
         for (name, at) in members {
@@ -144,9 +146,11 @@ fn behind(
         cursor.at = end;
         return Ok(());
     }
+
     let Some(next) = next else {
         return Err(problem("the field is missing, and 'json.records' expects the rows in this field").within(key));
     };
+
     cursor.at = next;
     // A JSON `null` at the rows' location means that there are no rows.
     match cursor.peek() {
@@ -155,6 +159,7 @@ fn behind(
         _ => objects(cursor, depth + 1, &mut |cursor, depth| behind(inner, table, outer, cursor, depth)),
     }
     .map_err(|problem| problem.within(key))?;
+
     outer.truncate(around);
     cursor.at = end;
     Ok(())
@@ -170,10 +175,12 @@ fn arrays(
     if cursor.peek() != b'[' {
         return Err(cursor.unexpected("a JSON array, as 'json.items' is set"));
     }
+
     cursor.open(depth)?;
     let has_rows = matches!(cursor.peek(), b'[' | b']');
     let mut first = true;
     let mut index = 0;
+
     while cursor.more(b']', &mut first)? {
         match table.items.get(index) {
             _ if has_rows => arrays(table, outer, cursor, depth + 1),
@@ -217,6 +224,7 @@ fn complete(
             cursor.expansion.add(cursor.at - at, 0)?;
         }
     }
+
     cursor.at = end;
     value::absent(columns, *rows)?;
     *rows += 1;

@@ -37,6 +37,7 @@ impl SenmlPack {
         let mut has_value = false;
         let record_start = cursor.at;
         cursor.open(depth)?;
+
         while cursor.more(b'}', &mut first)? {
             cursor.key(&mut name)?;
             let start = cursor.at;
@@ -51,14 +52,17 @@ impl SenmlPack {
                 member(&mut text, &name, value);
             }
         }
+
         if !has_value {
             return Ok(());
         }
+
         for (at, (base_name, field)) in BASES.iter().enumerate() {
             let base = self.bases[at].as_deref();
             if let Some(base) = base {
                 member(&mut text, base_name, base);
             }
+
             let whole = match (*field, base, own[at]) {
                 (b"t", base, own) => time(base, own),
                 (_, Some(base), Some(own)) if *field == b"n" => joined(base, own),
@@ -68,10 +72,12 @@ impl SenmlPack {
                 (_, Some(base), Some(own)) => sum(base, own),
                 (_, base, own) => own.or(base).map(<[u8]>::to_vec),
             };
+
             if let Some(whole) = whole {
                 member(&mut text, field, &whole);
             }
         }
+
         text.push(b'}');
         cursor.expansion.add(table.row_width + text.len(), cursor.at - record_start)?;
         let mut resolved = JsonCursor {
@@ -83,6 +89,7 @@ impl SenmlPack {
             first_nulled: cursor.first_nulled.take(),
             ..JsonCursor::new(&text)
         };
+
         let row = table.object(&mut resolved, depth);
         (cursor.nulled, cursor.first_nulled) = (resolved.nulled, resolved.first_nulled);
         row

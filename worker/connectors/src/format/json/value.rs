@@ -43,6 +43,7 @@ pub(super) fn members(
     let mut first = true;
     let mut position = 0;
     let mut filled = 0;
+
     while cursor.more(b'}', &mut first)? {
         match keys.next(cursor, position)? {
             Some(index) => {
@@ -137,6 +138,7 @@ pub(super) fn value(
         }
         _ => {}
     }
+
     cursor.at = start;
     rare(column, cursor, scratch, depth)
 }
@@ -215,6 +217,7 @@ fn exact(
                     }
                 },
             };
+
             if !appended {
                 return Err(refused(column, text, cursor, start));
             }
@@ -276,9 +279,11 @@ fn exact(
         },
         _ => non_finite(column, cursor)?,
     };
+
     if kept {
         return Ok(());
     }
+
     cursor.at = start;
     Err(cursor.unexpected(scalar::expected(&column.ty)))
 }
@@ -318,6 +323,7 @@ fn map(
     let before = keys.len;
     let nulled = cursor.nulled;
     cursor.open(depth)?;
+
     let mut first = true;
     while cursor.more(b'}', &mut first)? {
         key(keys, cursor, scratch)?;
@@ -325,12 +331,14 @@ fn map(
             cursor.keep_nulled(nulled);
             return large_map(keys, values, before, start, cursor, scratch, depth);
         };
+
         let of = |index: usize| &texts.bytes[texts.offsets[index] as usize..texts.offsets[index + 1] as usize];
         let last = keys.len - 1;
         if last - before >= SMALL_MAP || (before..last).any(|index| of(index) == of(last)) {
             cursor.keep_nulled(nulled);
             return large_map(keys, values, before, start, cursor, scratch, depth);
         }
+
         let name = |keys: &DecoderColumn| match &keys.values {
             ValueBuffers::String(texts) => {
                 String::from_utf8_lossy(&texts.bytes[texts.offsets[last] as usize..]).into_owned()
@@ -370,6 +378,7 @@ fn large_map(
     values.truncate(before);
     cursor.at = start;
     cursor.open(depth)?;
+
     let mut entries: Vec<(usize, usize)> = Vec::new();
     let mut places: HashMap<Vec<u8>, usize, foldhash::fast::FixedState> = HashMap::default();
     let mut first = true;
@@ -380,6 +389,7 @@ fn large_map(
             cursor.escaped_string(&mut name)?;
             cursor.at = key_at;
         }
+
         key(keys, cursor, scratch)?;
         keys.truncate(before);
         let entry = (key_at, cursor.at);
@@ -392,6 +402,7 @@ fn large_map(
         }
         cursor.skip(depth + 1)?;
     }
+
     let end = cursor.at;
     for (key_at, value_at) in entries {
         cursor.at = key_at;
@@ -399,6 +410,7 @@ fn large_map(
         cursor.at = value_at;
         append_item(values, cursor, scratch, depth)?;
     }
+
     cursor.at = end;
     Ok(())
 }

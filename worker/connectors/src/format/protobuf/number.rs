@@ -64,6 +64,7 @@ pub(super) fn write_number(kind: &ProtobufType, column: &mut DecoderColumn, numb
             return Err(problem("a number"));
         }
     };
+
     let fits = match &mut column.values {
         ValueBuffers::Int64(values) => {
             values.push(whole);
@@ -74,9 +75,11 @@ pub(super) fn write_number(kind: &ProtobufType, column: &mut DecoderColumn, numb
         ValueBuffers::Int8(values) => i8::try_from(whole).map(|value| values.push(value)).is_ok(),
         _ => false,
     };
+
     if !fits {
         return write_decimal(kind, column, whole.into());
     }
+
     column.valid();
     Ok(())
 }
@@ -91,6 +94,7 @@ fn write_decimal(kind: &ProtobufType, column: &mut DecoderColumn, whole: i128) -
         column.valid();
         return Ok(());
     }
+
     let fitting = match kind {
         ProtobufType::Uint64 | ProtobufType::Fixed64 => "DECIMAL(20, 0)",
         ProtobufType::Int32 | ProtobufType::Sint32 | ProtobufType::Sfixed32 | ProtobufType::Enum(_) => "INT",

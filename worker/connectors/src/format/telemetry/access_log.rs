@@ -41,6 +41,7 @@ fn unescaped(value: &[u8]) -> String {
         plain.push(byte);
         rest = &rest[length..];
     }
+
     let printable = String::from_utf8(plain).ok().filter(|text| !text.contains(char::is_control));
     printable.unwrap_or_else(|| String::from_utf8_lossy(value).into_owned())
 }
@@ -65,6 +66,7 @@ impl AccessLogParser {
             .strip_prefix(self.leading.as_bytes())
             .ok_or_else(|| mismatch(format!("{:?} at its start", self.leading)))?;
         let mut values = Vec::with_capacity(self.variables.len() + 3);
+
         for (name, literal) in &self.variables {
             let end = if literal.is_empty() {
                 memchr::memchr(b' ', rest).unwrap_or(rest.len())
@@ -74,6 +76,7 @@ impl AccessLogParser {
             values.push(&rest[..end]);
             rest = &rest[end + literal.len()..];
         }
+
         if let Some(at) = self.variables.iter().position(|(name, _)| name == "request") {
             let request = values[at];
             let is_space = |byte: &u8| *byte == b' ';
@@ -107,6 +110,7 @@ impl RecordParser for AccessLogParser {
                 let text = unescaped(values[*at]);
                 let time =
                     column.ty.is_timestamp().then(|| DateTime::parse_from_str(&text, "%d/%b/%Y:%H:%M:%S %z").ok());
+
                 // The variable `msec` has seconds with a fraction.
                 let seconds = || {
                     text.parse::<f64>().ok().filter(|_| column.ty.is_timestamp()).map(|it| (it * 1e3).round() as i64)

@@ -54,9 +54,11 @@ impl CborConverter<'_> {
                 }
                 _ => return Err(problem("expected a CBOR string of one type")),
             };
+
             content.extend_from_slice(
                 self.rest.split_off(..length).ok_or_else(|| problem("the CBOR message is truncated"))?,
             );
+
             if !is_chunked {
                 return Ok(content);
             }
@@ -98,6 +100,7 @@ impl CborConverter<'_> {
         if depth > DEPTH_MAX {
             return Err(problem(format!("the CBOR message is nested deeper than {DEPTH_MAX} levels")));
         }
+
         match header {
             Header::Positive(_) | Header::Negative(_) | Header::Tag(tag::BIGPOS | tag::BIGNEG) => {
                 self.number(header)?
@@ -157,6 +160,7 @@ impl CborConverter<'_> {
             if header == Header::Break && length.is_none() {
                 break;
             }
+
             self.json.extend((index > 0).then_some(b','));
             if is_map {
                 let quote = match header {
@@ -171,6 +175,7 @@ impl CborConverter<'_> {
             }
             self.item(header, depth + 1)?;
         }
+
         self.json.push(if is_map { b'}' } else { b']' });
         Ok(())
     }

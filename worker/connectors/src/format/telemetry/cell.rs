@@ -103,6 +103,7 @@ impl CellWriter {
         if !self.is_lenient || !column.nullable {
             return Err(error.within(&column.name));
         }
+
         column.nulls(1);
         nulled.fields += 1;
         nulled.first.get_or_insert(error.within(&column.name));
@@ -144,6 +145,7 @@ fn append(column: &mut DecoderColumn, cell: Cell<'_>) -> bool {
         (_, Cell::Text(text)) => return scalar::append(column, text),
         _ => return convert(column, cell),
     }
+
     column.valid();
     true
 }

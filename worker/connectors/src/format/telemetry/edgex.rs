@@ -103,6 +103,7 @@ fn event(message: &[u8]) -> FieldParseResult<Value> {
             _ => break,
         };
     }
+
     Err(problem(
         "expected an EdgeX event with `readings`; subscribe only to the topics of events, such as 'edgex/events/#'",
     ))
@@ -146,6 +147,7 @@ impl EdgexParser {
             }
             _ => &reading[name],
         };
+
         let json = if value.is_string() { String::new() } else { value.to_string() };
         let text = value.as_str().unwrap_or(&json);
         let cell = match (name, value) {
@@ -165,6 +167,7 @@ impl EdgexParser {
                         nulled,
                     );
                 }
+
                 match typed(text, value_type) {
                     Some(cell) if !cell.is_for(&column.ty) => Cell::Null,
                     cell => cell.unwrap_or(Cell::Text(text.as_bytes())),
@@ -190,12 +193,14 @@ impl RecordParser for EdgexParser {
         if payload.trim_ascii().is_empty() {
             return Ok(0);
         }
+
         let event = event(payload)?;
         let readings = event["readings"].as_array().map_or(&[][..], Vec::as_slice);
         // Each row repeats the event's names and tags.
         let repeated =
             ["id", "deviceName", "profileName", "sourceName", "origin", "tags"].map(|key| event[key].to_string().len());
         check_expansion((repeated.iter().sum::<usize>() + sum_widths(columns)).saturating_mul(readings.len()))?;
+
         for (index, reading) in readings.iter().enumerate() {
             if !reading.is_object() {
                 return Err(problem("expected a reading").at_index(index).within("readings"));

@@ -34,6 +34,7 @@ impl RowDecoder for ImageDecoder {
             // The bad row has no bytes of the image, so that it may leave the site.
             Some(Err(cause)) => DecodeStopReason::Bad(DecodeError::new(0, 0, None, cause, b"")),
         };
+
         DecodeProgress {
             consumed: if last { input.len() } else { 0 },
             lines: 0,

@@ -109,6 +109,7 @@ impl<'a> LineCursor<'a> {
         if is_end(self.peek()) {
             return if word.is_empty() { Err(self.unexpected(what)) } else { Ok(word) };
         }
+
         scratch.clear();
         scratch.extend_from_slice(word);
         while !is_end(self.peek()) {
@@ -145,6 +146,7 @@ impl<'a> LineCursor<'a> {
         if self.skip(b'"') {
             return self.string(scratch).map(Cell::Text);
         }
+
         let start = self.at;
         let cell = match self.word() {
             [digits @ .., b'i'] => integer(digits).map(Cell::Integer),
@@ -156,6 +158,7 @@ impl<'a> LineCursor<'a> {
             b"f" | b"F" | b"false" | b"False" | b"FALSE" => Some(Cell::Boolean(false)),
             _ => None,
         };
+
         cell.ok_or_else(|| {
             LineCursor { at: start, ..*self }.unexpected("a value such as 1.5, 3i, 3u, true or \"text\"")
         })
@@ -217,10 +220,12 @@ impl LineProtocolParser {
         let time = schema.index_of("time");
         let maps = [map("tags"), map("fields")];
         let is_special = |at: usize| [measurement, time, maps[0], maps[1]].contains(&Some(at));
+
         // No key is empty, so the special columns are never matched by name.
         let names =
             schema.fields.iter().enumerate().map(|(at, field)| if is_special(at) { "" } else { field.name.as_str() });
         let keys = JsonKeyIndex::new(names);
+
         LineProtocolParser {
             keys,
             measurement,
@@ -255,6 +260,7 @@ impl LineProtocolParser {
                 }
                 self.writer.put(&mut columns[at], cell, nulled)?;
             }
+
             if map.is_some() {
                 entries.push((start, key.to_vec()));
                 check_expansion(entries.len() * MAP_ENTRY_BYTES)?;
@@ -263,6 +269,7 @@ impl LineProtocolParser {
                 break;
             }
         }
+
         let Some(column) = map.map(|at| &mut columns[at]) else { return Ok(()) };
         let ValueBuffers::Map { offsets, keys, values } = &mut column.values else { return Ok(()) };
         for (at, _) in last_of_each(&entries.iter().collect::<Vec<_>>(), |entry| &entry.1) {
@@ -270,6 +277,7 @@ impl LineProtocolParser {
             self.writer.put(keys, Cell::Text(key), nulled)?;
             self.writer.put(values, if cell.is_for(&values.ty) { cell } else { Cell::Null }, nulled)?;
         }
+
         offsets.push(keys.len as i32);
         column.valid();
         Ok(())
@@ -292,6 +300,7 @@ impl LineProtocolParser {
         if !cursor.skip_spaces() {
             return Err(cursor.unexpected("a space and fields"));
         }
+
         self.pairs::<true>(cursor, columns, row, nulled)?;
         let mut time = self.received_ms.map_or(Cell::Null, |ms| Cell::Nanos(ms.saturating_mul(1_000_000)));
         if cursor.skip_spaces() && !matches!(cursor.peek(), b'\r' | b'\n') {
@@ -303,9 +312,11 @@ impl LineProtocolParser {
             time = Cell::Nanos(found.ok_or_else(|| start.unexpected("a timestamp from the years 1678 to 2261"))?);
             cursor.skip_spaces();
         }
+
         if !cursor.skip_line_end() {
             return Err(cursor.unexpected("the end of the line"));
         }
+
         for (at, column) in columns.iter_mut().enumerate().filter(|(_, column)| column.len == row) {
             self.writer.put(column, if Some(at) == self.time { time } else { Cell::Null }, nulled)?;
         }

@@ -80,6 +80,7 @@ impl MessageLog {
         if journal.next() == 0 && !matches!(journal.write(&journal::seal(0, 1, &[])), JournalWriteResult::Ok) {
             return Err(Error::new(ErrorCode::Unavailable, failed()));
         }
+
         Ok(MessageLog {
             durable: journal.sync().unavailable(failed)?.into(),
             id: journal.id(),
@@ -127,10 +128,12 @@ impl MessageLog {
         if *is_closed {
             return Err(AppendError::Closed);
         }
+
         let number = journal.next();
         let fits = self.budget.left(DiskUse::Unread, journal.bytes()) >= record.len() as u64;
         let written = if fits { journal.write(&journal::seal(number, 1, record)) } else { JournalWriteResult::Full };
         self.budget.changed(counted, journal.bytes());
+
         match written {
             JournalWriteResult::Ok => Ok((number, *failures)),
             JournalWriteResult::Full => {

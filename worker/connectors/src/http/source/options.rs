@@ -101,11 +101,13 @@ impl HttpSourceOptions {
             None => HttpInput::Poll(poll(options)?),
         };
         let mut format = format::source(options, physical)?;
+
         // A message stays in the log after it was acknowledged, so failing on it would fail every restart.
         let is_endless = !matches!(input, HttpInput::Poll(HttpPollOptions { interval_ms: None, .. }));
         if ERROR_TABLE.peek(options).is_some() || is_endless && *format.on_error_mut() == OnError::Fail {
             format.skip_errors();
         }
+
         let size = |text: &str| units::parse_memory_bytes(text).filter(|bytes| (1..=16 << 20).contains(bytes));
         let message_bytes = MAX_SIZE.get(options, size)? as usize;
         let log_bytes =

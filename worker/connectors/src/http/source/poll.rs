@@ -58,11 +58,13 @@ impl UrlPoller {
         let url = http::address(secrets.reveal(&options.url)?.expose(), guard)
             .map_err(|what| Error::invalid(format!("option 'url': {what}")))?;
         add_headers(&mut headers, &options.headers, secrets, |what| Error::invalid(what))?;
+
         let ca = options.ca.as_ref().map(|ca| secrets.reveal(ca)).transpose()?;
         let [connect, request] = [options.connect_timeout_ms, options.request_timeout_ms].map(Duration::from_millis);
         let client = http::client(guard, 1, connect, request, ca.as_ref().map(|ca| ca.expose()), &place.table)?;
         let interval = options.interval_ms.map(Duration::from_millis);
         let stalls = place.stall_reasons.reporter();
+
         Ok(UrlPoller {
             client,
             url,

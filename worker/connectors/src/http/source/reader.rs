@@ -65,6 +65,7 @@ impl IntakeThread {
             .build()
             .unavailable(failed)?;
         let (stop, stopped) = oneshot::channel();
+
         let run = move || {
             runtime.block_on(async {
                 tokio::select! {
@@ -73,6 +74,7 @@ impl IntakeThread {
                 }
             })
         };
+
         let thread = std::thread::Builder::new().name("http-source".into()).spawn(run).unavailable(failed)?;
         Ok(IntakeThread { stop: Some(stop), thread: Some(thread) })
     }
@@ -300,11 +302,13 @@ impl HttpSourceReader {
             self.is_complete = self.is_bounded && !self.polled.last.has_next;
             bytes += chunk.len();
         }
+
         let batch = self.decoder.take()?;
         let mut columns = batch.columns().to_vec();
         for (at, _, column) in &mut self.metadata {
             columns.insert(*at, column.finish()?);
         }
+
         let options = RecordBatchOptions::new().with_row_count(Some(batch.num_rows()));
         let batch = RecordBatch::try_new_with_options(self.schema.clone(), columns, &options)
             .internal(|| "metadata columns".into())?;
@@ -312,6 +316,7 @@ impl HttpSourceReader {
             .first
             .filter(|_| !std::mem::replace(&mut self.has_nulled, true))
             .map(|error| format!("a message: {error}"));
+
         Ok(SourceBatch {
             lane: 0,
             batch,

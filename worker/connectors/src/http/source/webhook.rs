@@ -109,6 +109,7 @@ impl Webhook {
         if token.as_ref().is_some_and(|token| token.expose().trim().is_empty()) {
             return Err(Error::invalid("the secret of option 'listen.token' is empty"));
         }
+
         let tls = options
             .tls
             .as_ref()
@@ -116,6 +117,7 @@ impl Webhook {
         let failed = || format!("cannot listen at {}", options.address);
         let listener = std::net::TcpListener::bind(options.address).unavailable(failed)?;
         listener.set_nonblocking(true).unavailable(failed)?;
+
         Ok(Webhook {
             listener,
             tls: tls.transpose()?,
@@ -150,6 +152,7 @@ impl Webhook {
                 tokio::time::sleep(Duration::from_millis(100)).await;
                 continue;
             };
+
             let permit = webhook.admit_connection().await;
             let webhook = webhook.clone();
             tokio::spawn(async move {

@@ -170,6 +170,7 @@ impl Shared {
         )]
         let started = Instant::now();
         let now_ms = || started.elapsed().as_millis() as u64;
+
         while let Some(job) = self.next(&now_ms) {
             let started_ms = now_ms();
             let done = execute(&mut targets[job.at], &job, &now_ms, &self.stop);
@@ -178,6 +179,7 @@ impl Shared {
             let permitted = state.permitted;
             let slot = &mut state.slots[job.at];
             let rows_were_rejected = matches!(done, Err(KafkaSinkFailure::RowsRejected));
+
             let event = match done {
                 Ok(event) => {
                     targets[job.at].report_stall(None);
@@ -206,6 +208,7 @@ impl Shared {
                     Event::Unknown
                 }
             };
+
             match slot.rules.step(job.action, event, now_ms()) {
                 SlotOutcome::Nothing => {}
                 SlotOutcome::Stored(upto) => {
@@ -238,6 +241,7 @@ impl Shared {
                     return self.fail(state, Error::new(ErrorCode::Conflict, message));
                 }
             }
+
             if matches!(event, Event::Committed { .. }) && slot.tolerance.is_isolating() {
                 slot.tolerance.end_isolation();
                 slot.rules.replace_producer();
@@ -264,6 +268,7 @@ impl Shared {
             if self.stop.load(Ordering::Relaxed) {
                 return None;
             }
+
             let now = now_ms();
             let permitted = state.permitted;
             let live = |slot: &&OwnedSlot| !slot.is_done_with(permitted);
@@ -280,6 +285,7 @@ impl Shared {
                     return Some(SlotWork { at, action, segments, batch_bytes, id: slot.id.clone() });
                 }
             }
+
             let wakes = state.slots.iter().filter(live).filter_map(|slot| slot.rules.wakes_at_ms(permitted)).min();
             let wait = wakes.map_or(60_000, |at| at.saturating_sub(now)).clamp(1, 60_000);
             state = unpoisoned(self.changed.wait_timeout(state, Duration::from_millis(wait))).0;

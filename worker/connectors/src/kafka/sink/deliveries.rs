@@ -252,6 +252,7 @@ impl ProducerContext for KafkaDeliveryReports {
                     lock(&self.refused).push(RefusedRecord { number, fault, key, value });
                     return;
                 }
+
                 self.failures.fetch_add(1, Ordering::Relaxed);
                 if code == Some(RDKafkaErrorCode::MessageSizeTooLarge) {
                     self.too_large.fetch_max(bytes, Ordering::Relaxed);

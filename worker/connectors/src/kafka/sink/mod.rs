@@ -103,6 +103,7 @@ pub fn sink(
     let config = client::config(&options.client, KafkaClientKind::Producer, &place.secrets)?;
     let (mut producer, bytes_max) = producer::complete(config);
     let mut rows = KafkaRecordEncoder::new(options, schema, changelog, bytes_max, place)?;
+
     let whose = KafkaSinkIdentity {
         name: format!("table \"{}\"", place.table),
         topic: options.topic.clone(),
@@ -111,21 +112,25 @@ pub fn sink(
         now_ms: place.now_ms,
         server: Arc::new(place.stall_reasons.reporter()),
     };
+
     let direct = options.guarantee != DeliveryGuarantee::ExactlyOnce;
     let plain = producer.clone();
     let rejected = rows.rejected().clone();
+
     // Without an error table the first refused row fails the job, so the request would save nothing.
     if rejected.has_table() {
         let config = plain.clone();
         let whose = whose.clone();
         rows.check_compaction_with(move || compaction::is_compacted(&config, &whose));
     }
+
     let transaction_ms = number(&producer, "transaction.timeout.ms").unwrap_or(TRANSACTION_TIMEOUT_MS);
     producer.set("transaction.timeout.ms", transaction_ms.to_string());
     producer::end_with_the_transaction(&mut producer, transaction_ms);
     if producer.get("connections.max.idle.ms").is_none() {
         producer.set("connections.max.idle.ms", IDLE_MS);
     }
+
     // Within a transaction, sends are retried until the transaction ends.
     producer.set("acks", "all");
     let fresh = NewSlotSettings {
@@ -140,6 +145,7 @@ pub fn sink(
     if direct {
         slots.iter_mut().for_each(|slot| slot.inherited = true);
     }
+
     let partitioner = options.partitioner;
     let of_slot = whose.clone();
     let connect = move |slot: &OwnedSlot| {
@@ -155,6 +161,7 @@ pub fn sink(
         );
         if bugs.lose_answers { transactions.losing_answers() } else { transactions }
     };
+
     let name = format!("{}/{}", place.table, place.index);
     if direct {
         let left = if slots.iter().all(|slot| slot.segments.is_empty()) {
@@ -168,9 +175,11 @@ pub fn sink(
         let sender = KafkaRecordSender::open(plain, whose, partitions, rows.rejected().clone(), lossy, patience)?;
         return Ok(Box::new(DirectKafkaSink::new(rows, sender, left)));
     }
+
     if let Some(patience) = patience {
         check(&plain, &whose, patience)?;
     }
+
     if !slots.iter().any(|slot| !slot.inherited) {
         let id =
             format!("{}-{}-{}-{}-{}", options.id_prefix, place.job, place.operator, place.index, place.incarnation);
@@ -188,6 +197,7 @@ pub fn sink(
             tolerance: fresh.tolerance,
         });
     }
+
     let moved = restore.blobs.len() as u32 != place.parallelism || slots.iter().any(|slot| slot.inherited);
     let restored = if moved && !restore.blobs.is_empty() { Some(permitted) } else { None };
     let state = KafkaCommitterState { slots, permitted, restored, failed: None };
@@ -275,11 +285,13 @@ impl ExactlyOnceKafkaSink {
         if !is_full() {
             return Ok(());
         }
+
         if disk_is_full() {
             self.shortage.meets(SubtaskStallKind::Disk, self.room.shortage())
         } else {
             self.shortage.meets(SubtaskStallKind::Room, "too many rows wait for Kafka ('sink.spool.max-size')")
         }
+
         let waited = self.committer.wait(&self.left, |state| !is_full() || !state.is_sending());
         self.shortage.clear();
         waited
@@ -318,6 +330,7 @@ fn owned(
         }
         slots.push(slot);
     }
+
     if fresh.bugs.no_fence {
         slots.retain(|slot| !slot.inherited);
     }
@@ -357,11 +370,13 @@ impl Sink for ExactlyOnceKafkaSink {
         let inline: usize =
             state.slots.iter().flat_map(|slot| &slot.segments).map(|segment| segment.inline_bytes()).sum();
         drop(state);
+
         let segment = self.spool.seal(epoch.0, inline < INLINE_BYTES_MAX)?;
         let mut state = self.committer.state();
         if let Some(error) = &state.failed {
             return Err(error.clone());
         }
+
         // Only the subtask's own transactional id gets new rows; ids that were taken over do not.
         let own = state.slots.iter_mut().find(|slot| !slot.inherited);
         let own = own.ok_or_else(|| {
@@ -370,6 +385,7 @@ impl Sink for ExactlyOnceKafkaSink {
         if let Some(segment) = segment {
             own.add(segment);
         }
+
         let mut files = Vec::new();
         let mut uploads = Vec::new();
         let mut segments = Vec::new();
@@ -387,6 +403,7 @@ impl Sink for ExactlyOnceKafkaSink {
                 files.push(StagedFile { name, content });
             }
         }
+
         let committed = own.rules.committed().map(CommitPosition::stored);
         let slot = SlotState {
             id: own.id.clone(),
@@ -398,19 +415,23 @@ impl Sink for ExactlyOnceKafkaSink {
             unchecked: own.rules.unchecked(),
             next_bytes: committed.and_then(|(_, next_bytes)| next_bytes),
         };
+
         if self.commit_early {
             state.permitted = state.permitted.max(epoch.0);
         }
+
         drop(state);
         self.committer.wake();
         let blob = KafkaSinkState::new(vec![slot]).encode();
         if files.is_empty() {
             return Ok((blob, None));
         }
+
         let kept: Vec<&String> = files.iter().map(|file| &file.name).collect();
         self.reusable.retain(|name, _| kept.contains(&name));
         self.sequence += 1;
         self.staged.insert(self.sequence, Upload::InProgress(uploads));
+
         let staged = StagedSnapshot {
             sequence: self.sequence,
             db_uid: self.uid.clone(),

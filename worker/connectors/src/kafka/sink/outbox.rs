@@ -71,10 +71,12 @@ impl UnacknowledgedRecords {
                 waiting.is_acknowledged = true;
             }
         }
+
         while let Some(waiting) = self.records.pop_front_if(|waiting| waiting.is_acknowledged) {
             self.start += waiting.bytes;
             self.first += 1;
         }
+
         if self.start > LEFT_BYTES && self.start > self.bytes.len() / 2 {
             self.bytes.drain(..self.start);
             self.start = 0;

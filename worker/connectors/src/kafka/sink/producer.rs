@@ -30,12 +30,14 @@ pub fn complete(mut config: ClientConfig) -> (ClientConfig, usize) {
         None => QUEUE_KBYTES.max(2 * least),
     };
     config.set("queue.buffering.max.kbytes", queue.to_string());
+
     let defaults = [
         // The default of Java's client, so that all producers put a key into the same partition.
         ("partitioner", "murmur2_random"),
         ("linger.ms", "5"),
         ("compression.type", "lz4"),
     ];
+
     for (name, value) in defaults {
         if config.get(name).is_none() {
             config.set(name, value);

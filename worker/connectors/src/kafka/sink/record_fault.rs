@@ -51,6 +51,7 @@ impl RecordFault {
             }
             RecordFault::Invalid => "the broker refuses the record as invalid".to_owned(),
         };
+
         // The reason includes the key, because the value may lack its columns.
         let shown =
             |key: &[u8]| String::from_utf8_lossy(&key[..key.len().min(KEY_BYTES_MAX)]).replace(char::is_control, " ");

@@ -151,6 +151,7 @@ impl KafkaRecordEncoder {
         if let Some(key) = &mut self.key {
             key.encode(batch)?;
         }
+
         self.value.encode(batch)?;
         for row in 0..batch.num_rows() {
             let kind = |row: usize| kinds.as_ref().and_then(|kinds| kinds.get(row).copied());

@@ -65,16 +65,19 @@ impl KafkaRecordSender {
                 config.set("message.timeout.ms", "0");
             }
         }
+
         let producer = connect(&config, &whose, &rejected)?;
         if patience.is_some() || partitions.by != SinkPartitioner::Default {
             let count = partition_count(&producer, &whose.topic, patience.unwrap_or(START));
             partitions.count = count.map_err(|e| producer.context().explain(&whose, &e))?;
         }
+
         #[expect(
             clippy::disallowed_methods,
             reason = "the wait for an unknown topic is measured in real time, not with the job's clock"
         )]
         let started = Instant::now();
+
         Ok(KafkaRecordSender {
             tolerance: RejectionRetryState::new(batch_bytes(&config)),
             config,
@@ -102,11 +105,13 @@ impl KafkaRecordSender {
             self.lost += u64::from(sent.is_err());
             return Ok(());
         }
+
         while self.outbox.bytes() > OUTBOX_BYTES {
             self.producer.poll(PIECE);
             self.check()?;
             self.stay()?;
         }
+
         let number = self.outbox.push(partition, &record);
         match send(&self.producer, &self.whose.topic, partition, record, number, &self.left) {
             Ok(()) => Ok(()),
@@ -144,6 +149,7 @@ impl KafkaRecordSender {
         } else {
             deliveries.waits()
         }
+
         match deliveries.failure() {
             Some(error) if !self.lossy => self.begin_again(error),
             // The lost rows are counted, and sending continues.
@@ -208,12 +214,14 @@ impl KafkaRecordSender {
                     if self.tolerance.allows(refusal, self.started.elapsed().as_millis() as u64) => {}
                 _ => return Err(deliveries.explain(&self.whose, &error)),
             }
+
             deliveries.context().warn(&format!("rows are sent again by another producer: {error}"));
             // Replace the producer. Delivery reports that the old one has not received by now are abandoned.
             self.take_reports()?;
             self.replace_producer()?;
             self.outbox.acknowledge(deliveries.take_acknowledged());
             self.refused_upto = self.outbox.next();
+
             let producer = &self.producer;
             let topic = &self.whose.topic;
             let left = &self.left;

@@ -250,6 +250,7 @@ impl TransactionSlot {
         if now_ms < self.not_before_ms {
             return None;
         }
+
         let refresh = self.committed.is_some() && self.refresh_at_ms.is_some_and(|at| at <= now_ms);
         let wanted = !self.settled || self.may_send(permitted) || refresh;
         match self.phase {
@@ -313,6 +314,7 @@ impl TransactionSlot {
         if self.bugs.no_marker || (self.bugs.blind_retry && known_before) {
             return SlotOutcome::Nothing;
         }
+
         // If the progress recorded in Kafka names an epoch that is still pending here, this job wrote it after the
         // checkpoint. It is then no sign of a restore to an outdated checkpoint. But a job that is restored from a backup
         // uses epoch numbers again, so an epoch that it cannot have sent yet does not count. After a second restart, not even
@@ -320,6 +322,7 @@ impl TransactionSlot {
         let ours = |found: CommitPosition| {
             Some(found.epoch) <= self.sent && self.pending.iter().any(|(epoch, _)| *epoch == found.epoch)
         };
+
         if let (Some(found), Some(restored)) = (found, self.unchecked)
             && found.epoch > restored
             && (self.allows_rewind || !ours(found))
@@ -332,6 +335,7 @@ impl TransactionSlot {
             (self.phase, self.settled) = (Phase::Cold, false);
             return SlotOutcome::Rewound { restored, found };
         }
+
         self.unchecked = None;
         self.refresh_at_ms.get_or_insert(now_ms + REFRESH_FIRST_MS);
         match (found, self.committed) {

@@ -86,6 +86,7 @@ impl KafkaSpool {
             })?;
             self.file = Some((file, path));
         }
+
         let (file, path) = self.file.as_mut().expect("just put there");
         file.write_all(&self.buffer)
             .unavailable(|| format!("cannot write the Kafka sink's buffered rows to `{}`", path.display()))?;
@@ -100,6 +101,7 @@ impl KafkaSpool {
         if self.rows == 0 {
             return Ok(None);
         }
+
         let content = if inline && self.file.is_none() && self.buffer.len() <= INLINE_BYTES {
             self.crc.update(&self.buffer);
             Content::Inline(Bytes::copy_from_slice(&self.buffer))
@@ -108,6 +110,7 @@ impl KafkaSpool {
             let (_, path) = self.file.take().expect("it has been written to");
             Content::File(path)
         };
+
         self.buffer.clear();
         let crc32 = std::mem::take(&mut self.crc).finalize();
         let rows = std::mem::take(&mut self.rows);
@@ -145,15 +148,18 @@ impl SpoolSegment {
             if !from.exists() {
                 return Err(missing());
             }
+
             if let Some(directory) = path.parent() {
                 ef_store::create_directory(directory).unavailable(|| {
                     format!("cannot create the directory `{}` for the Kafka sink's buffered rows", directory.display())
                 })?;
             }
+
             std::fs::rename(&from, &path)
                 .unavailable(|| format!("cannot move `{}` to `{}`", from.display(), path.display()))?;
             Content::File(path)
         };
+
         held.fetch_add(bytes, Ordering::Relaxed);
         Ok(SpoolSegment { epoch, rows, bytes, crc32, content, held, is_intact: AtomicBool::new(false) })
     }
@@ -197,6 +203,7 @@ impl SpoolSegment {
                 self.epoch
             )));
         }
+
         self.is_intact.store(true, Ordering::Relaxed);
         Ok(())
     }
@@ -233,16 +240,19 @@ impl SpoolSegment {
                 let mut file = File::open(path).unavailable(failed)?;
                 file.seek(SeekFrom::Start(from)).unavailable(failed)?;
                 let mut buffer = vec![0; BUFFER_BYTES];
+
                 // The unprocessed bytes are `buffer[..tail]`.
                 let mut tail = 0;
                 while at < upto {
                     if tail == buffer.len() {
                         buffer.resize(tail * 2, 0);
                     }
+
                     let count = file.read(&mut buffer[tail..]).unavailable(failed)?;
                     if count == 0 {
                         break;
                     }
+
                     read(&buffer[tail..tail + count]);
                     tail += count;
                     let head = KafkaProducerRecord::each(&buffer[..tail], upto - at, &mut f)?;
@@ -252,6 +262,7 @@ impl SpoolSegment {
                 }
             }
         }
+
         if at < upto.min(self.bytes) {
             return Err(torn());
         }

@@ -83,10 +83,12 @@ impl TransactionalProducer {
             let wanted_ms: u64 = number(&producer, name).unwrap_or_default();
             producer.set(name, wanted_ms.max(REPEATS_MS).to_string());
         }
+
         // Set explicitly, or the long retry backoff would also delay the discovery of new partition leaders.
         producer.set("topic.metadata.refresh.fast.interval.ms", "100");
         consumer.set("group.id", marker_group(&whose.id)).set("isolation.level", "read_committed");
         consumer.set("enable.auto.commit", "false");
+
         TransactionalProducer {
             whose,
             producer_config: producer,
@@ -129,6 +131,7 @@ impl TransactionalProducer {
             let count = partition_count(&producer, &self.whose.topic, PIECE * 40);
             self.partitions.count = count.map_err(|e| producer.context().why(&self.whose, &e))?;
         }
+
         self.producer = Some(producer);
         Ok(())
     }
@@ -142,6 +145,7 @@ impl TransactionalProducer {
         let consumer: BaseConsumer<KafkaClientContext> =
             created.map_err(|e| KafkaSinkFailure::Forever(client::not_created(&e)))?;
         self.group = consumer.group_metadata();
+
         let mut wanted = TopicPartitionList::new();
         wanted.add_partition(&self.whose.topic, 0);
         let failed = |error: KafkaError| {
@@ -155,6 +159,7 @@ impl TransactionalProducer {
             }
             self.whose.failed(&error, consumer.context(), 0)
         };
+
         let found = consumer.committed_offsets(wanted, PIECE * 40).map_err(&failed)?;
         let marker = found.find_partition(&self.whose.topic, 0);
         let marker = marker.ok_or_else(|| {
@@ -163,6 +168,7 @@ impl TransactionalProducer {
                 self.whose.id
             ))
         })?;
+
         marker.error().map_err(&failed)?;
         match marker.offset() {
             Offset::Offset(offset) => match parse_marker(offset, marker.metadata()) {
@@ -251,6 +257,7 @@ impl TransactionalProducer {
                 return Err(KafkaSinkFailure::ForNow("the broker's response was lost".into()));
             }
         }
+
         (self.producer, self.group) = (Some(producer), Some(group));
         Ok(reached)
     }
@@ -302,6 +309,7 @@ impl TransactionalProducer {
         producer.begin_transaction().map_err(|e| deliveries.why(&self.whose, &e))?;
         let mut rows = 0;
         let mut reached = upto;
+
         // A record's number is the count of bytes between the first record of the transaction and this one.
         let mut next_number = 0;
         for (at, segment) in segments.iter().enumerate() {
@@ -316,6 +324,7 @@ impl TransactionalProducer {
                 if self.omitted.fault(row).is_some() {
                     return Ok(());
                 }
+
                 match send(producer, &self.whose.topic, self.partitions.pick(), record, number, stop) {
                     Ok(()) => rows += 1,
                     // The producer's limit was lowered after the row's checkpoint. The transaction is not affected.
@@ -329,6 +338,7 @@ impl TransactionalProducer {
                 }
                 Ok(())
             });
+
             match (sent, refused) {
                 (_, Some(error)) => return Err(deliveries.why(&self.whose, &error)),
                 // The locally buffered rows cannot be read, so another attempt would fail as well. A restart restores
@@ -340,6 +350,7 @@ impl TransactionalProducer {
                 }
             }
         }
+
         // A slow link may take any time: only a transaction without progress times out.
         let mut seen = deliveries.delivered();
         loop {
@@ -354,6 +365,7 @@ impl TransactionalProducer {
                 flushed => break flushed?,
             }
         }
+
         if let Some(error) = deliveries.failure() {
             // Wait briefly for the remaining delivery reports, because one of them may name the cause of the failure.
             let _ = producer.flush(PIECE);
@@ -363,6 +375,7 @@ impl TransactionalProducer {
             let cause = if purged { producer.send_offsets_to_transaction(&marker, group, PIECE).err() } else { None };
             return Err(deliveries.why(&self.whose, &cause.unwrap_or(error)));
         }
+
         let delivered = deliveries.delivered() - before;
         if delivered != rows {
             return Err(KafkaSinkFailure::ForNow(format!("only {delivered} of {rows} rows were delivered to Kafka")));
@@ -384,6 +397,7 @@ impl TransactionalProducer {
         let whose = self.whose.clone();
         let abandoned_call = Arc::new(AtomicBool::new(false));
         let (answer, answered) = mpsc::sync_channel(1);
+
         let call = {
             let abandoned_call = abandoned_call.clone();
             move || {
@@ -394,6 +408,7 @@ impl TransactionalProducer {
                 let _ = answer.send(sent.map(|()| (producer, group)));
             }
         };
+
         let thread = std::thread::Builder::new().name("commit marker".into()).spawn(call);
         thread.map_err(|e| KafkaSinkFailure::ForNow(format!("cannot start a thread: {e}")))?;
         for _ in 0..self.patience.marker {
@@ -410,6 +425,7 @@ impl TransactionalProducer {
                 }
             }
         }
+
         abandoned_call.store(true, Ordering::Relaxed);
         Err(self.whose.not_answered(deliveries.context(), stop))
     }
@@ -448,6 +464,7 @@ fn insist(
             }
             Err(error) => error,
         };
+
         let again = match &error {
             KafkaError::Transaction(error) => error.is_retriable(),
             KafkaError::Flush(code) => *code == RDKafkaErrorCode::OperationTimedOut,
@@ -459,6 +476,7 @@ fn insist(
         if stop.load(Ordering::Relaxed) {
             break;
         }
+
         // Report the stall to the user before the call times out.
         producer.poll(EVENTS);
         producer.context().waits();

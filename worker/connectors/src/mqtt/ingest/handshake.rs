@@ -18,9 +18,11 @@ impl Connection {
         if let Some(group) = self.group.as_mut().filter(|_| !ack.session_present) {
             group.forget_deliveries();
         }
+
         for action in self.inbox.step(Event::Connected { session: ack.session_present }) {
             self.record_change(&action, now_ms);
         }
+
         self.look_at(ack);
         if !ack.session_present && (self.welcome || seen > 0) {
             tracing::warn!(
@@ -29,11 +31,13 @@ impl Connection {
                 self.name
             );
         }
+
         tracing::info!("{}: connected, session {}", self.name, if ack.session_present { "resumed" } else { "new" });
         let MqttSubscription { filters, old_filters, qos, overlapping, .. } = &self.subscription;
         let identified = overlapping.is_some() && ack.subscription_ids;
         self.filter_ids = if identified { subscription_ids(filters) } else { Vec::new() };
         self.answered = 0;
+
         // A 3.1.1 broker sends retained messages after every SUBSCRIBE, so a session that has the filters does not
         // subscribe again.
         let known = self.welcome && ack.session_present && version == MqttVersion::V311;
@@ -48,6 +52,7 @@ impl Connection {
         if !identified {
             return Some(packet::subscribe(version, SUBSCRIBE_ID, filters, *qos, None));
         }
+
         // Each filter has its own SUBSCRIBE, because a packet can carry only one subscription identifier.
         let each = filters.iter().zip(&self.filter_ids).zip(FILTER_ID..).flat_map(|((filter, id), pkid)| {
             packet::subscribe(version, pkid, std::slice::from_ref(filter), *qos, Some(*id))
@@ -72,6 +77,7 @@ impl Connection {
         if ack.max_qos.is_some_and(|most| most < self.subscription.qos) {
             tracing::warn!("{name}: the broker offers QoS {} at most", ack.max_qos.unwrap_or(0));
         }
+
         let kept = ack.session_expiry.filter(|seconds| u64::from(*seconds) < asked.session_expiry_ms / 1_000);
         if let Some(seconds) = kept.filter(|_| self.logged_expiry != kept) {
             self.logged_expiry = kept;
@@ -81,6 +87,7 @@ impl Connection {
                 asked.session_expiry_ms / 1_000
             );
         }
+
         if self.subscription.overlapping.is_some() && !ack.subscription_ids && !self.welcome {
             tracing::warn!(
                 "{name}: some topics are matched by several filters of 'topic', and the broker may send \
@@ -97,6 +104,7 @@ impl Connection {
         let forget = self.shared.forgotten.get();
         let mut last = link.unsent().to_vec();
         let MqttSubscription { filters, new_filters, .. } = &self.subscription;
+
         let gone: &[String] = match (forget, version) {
             // Sessions of 3.1.1 do not expire by themselves. Without subscriptions they get no messages.
             (true, MqttVersion::V311) => filters,
@@ -105,9 +113,11 @@ impl Connection {
             (false, _) if !self.shared.completed.get() => new_filters,
             _ => &[],
         };
+
         if !gone.is_empty() {
             last.extend_from_slice(&packet::unsubscribe(version, UNSUBSCRIBE_ID, gone));
         }
+
         last.extend_from_slice(&packet::disconnect(version, forget));
         let goodbye = async {
             link.writing.write_all(&last).await?;

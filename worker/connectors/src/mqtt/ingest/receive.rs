@@ -19,6 +19,7 @@ impl Connection {
         let now_ms = self.now_ms();
         let mut at = 0;
         let ring_has_space = self.is_open();
+
         let result = loop {
             let skipped = self.skip.min(input.len() - at);
             at += skipped;
@@ -26,6 +27,7 @@ impl Connection {
             if self.skip > 0 || !ring_has_space || self.chunk.len() >= CHUNK_BYTES {
                 break Ok(());
             }
+
             let rest = &input[at..];
             let frame = match FixedHeader::of(rest) {
                 Ok(Some(frame)) => frame,
@@ -40,9 +42,11 @@ impl Connection {
                     frame.body
                 )));
             }
+
             if rest.len() < needed {
                 break Ok(());
             }
+
             let body = &rest[frame.head..needed];
             let taken = if frame.is_publish() {
                 packet::publish(version, frame.first, body).map_err(MqttConnectionError::from).and_then(
@@ -59,11 +63,13 @@ impl Connection {
                     .map_err(MqttConnectionError::from)
                     .and_then(|packet| self.control(packet, now_ms))
             };
+
             if let Err(link_error) = taken {
                 break Err(link_error);
             }
             self.skip = frame.bytes();
         };
+
         input.advance(at);
         if input.is_empty() && input.capacity() > 8 * READ_BYTES {
             *input = BytesMut::with_capacity(READ_BYTES);
@@ -82,12 +88,14 @@ impl Connection {
             self.inbox.owe(publish.qos, publish.pkid);
             return Ok(());
         }
+
         if let Some(group) = self.group.as_mut().filter(|_| publish.qos == 1)
             && !group.record_delivery(publish.pkid, fingerprint(publish.topic, publish.payload), publish.dup)
         {
             self.inbox.owe(publish.qos, publish.pkid);
             return Ok(());
         }
+
         let content = if publish.qos == 2 { fingerprint(publish.topic, publish.payload) } else { 0 };
         match self.inbox.publish(publish.qos, publish.pkid, publish.dup, content) {
             Action::Record => {}
@@ -98,6 +106,7 @@ impl Connection {
             }
             _ => return Ok(()),
         }
+
         self.qos0 += u64::from(publish.qos == 0);
         let MqttPublish { dup, qos, retain, pkid, topic, properties, payload } = *publish;
         let kind = IngestRecordKind::Message;
@@ -113,6 +122,7 @@ impl Connection {
         let Some(first) = first.and_then(|at| self.filter_ids.get(at)) else { return false };
         let mut properties = MqttProperties(publish.properties);
         let mut of_others = false;
+
         while let Ok(Some((id, value))) = properties.read() {
             if let (property::SUBSCRIPTION, MqttPropertyValue::Number(of)) = (id, value) {
                 if of == *first {
@@ -145,6 +155,7 @@ impl Connection {
                 if let Some(text) = text {
                     words += &format!(", `{text}`");
                 }
+
                 if reason == 0x8e {
                     words += &format!(
                         "; another client uses the id `{}`: is this job running twice, or is the same \
@@ -152,6 +163,7 @@ impl Connection {
                         self.dialler.client_id
                     );
                 }
+
                 Err(if reason::stays_refused(reason) {
                     MqttConnectionError::Lasting(words)
                 } else {
@@ -172,6 +184,7 @@ impl Connection {
             SUBSCRIBE_ID => &all[..],
             one => all.get(usize::from(one.wrapping_sub(FILTER_ID))).map(std::slice::from_ref).unwrap_or_default(),
         };
+
         for (filter, code) in asked.iter().zip(codes) {
             if *code >= 0x80 {
                 let meaning = reason::meaning(version, *code);
@@ -184,11 +197,13 @@ impl Connection {
                 tracing::warn!("{}: the broker grants QoS {code} for `{filter}`", self.name);
             }
         }
+
         if codes.len() != asked.len() {
             return Err(MqttConnectionError::Passing(
                 "the broker's SUBACK has a different number of topic filters than the SUBSCRIBE".into(),
             ));
         }
+
         self.answered += codes.len();
         self.welcome |= self.answered >= all.len();
         Ok(())

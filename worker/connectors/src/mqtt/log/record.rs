@@ -57,6 +57,7 @@ impl IngestRecord<'_> {
         let topic = none;
         let properties = none;
         let payload = none;
+
         IngestRecord {
             kind,
             qos: 0,
@@ -174,6 +175,7 @@ pub fn record(chunk: &[u8], at: usize) -> Option<(IngestRecord<'_>, usize)> {
         2 => IngestRecordKind::SessionLost,
         _ => return None,
     };
+
     let (topic, rest) = rest.split_at_checked(u16::from_le_bytes(head[12..14].try_into().ok()?).into())?;
     let (properties, payload) = rest.split_at_checked(u32::from_le_bytes(head[14..18].try_into().ok()?) as usize)?;
     let record = IngestRecord {

@@ -44,6 +44,7 @@ pub fn source_format(options: &mut TableOptions, physical: &Schema) -> Result<Ta
         );
         return Err(ON_ERROR.error(options, what));
     }
+
     let on_error = format.on_error_mut();
     if errors_have_a_table {
         *on_error = OnError::Skip;

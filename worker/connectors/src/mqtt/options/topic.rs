@@ -11,6 +11,7 @@ pub(super) fn wrong_filter(filter: &str) -> Option<&'static str> {
     if filter.starts_with("$share/") {
         return Some("is a shared subscription; remove the '$share/GROUP/' prefix and set the group in 'shared.group'");
     }
+
     let levels: Vec<&str> = filter.split('/').collect();
     for (at, level) in levels.iter().enumerate() {
         if level.contains('#') && (*level != "#" || at + 1 != levels.len()) {
@@ -43,6 +44,7 @@ pub(super) fn covers(filter: &str, other: &str) -> bool {
     if other.starts_with('$') && filter.starts_with(['+', '#']) {
         return false;
     }
+
     let mut filter = filter.split('/');
     let mut other = other.split('/');
     loop {
@@ -62,6 +64,7 @@ pub(super) fn overlap(one: &str, other: &str) -> bool {
     if (one.starts_with('$') && wildcard(other)) || (other.starts_with('$') && wildcard(one)) {
         return false;
     }
+
     let mut one = one.split('/');
     let mut other = other.split('/');
     loop {

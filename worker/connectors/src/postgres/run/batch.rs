@@ -139,6 +139,7 @@ impl CopyBuffer {
             kept = rows.iter().rev().filter(|row| seen.insert(&lines[row.line.start..row.key_end])).collect();
             kept.reverse();
         }
+
         let mut text = Vec::with_capacity(lines.len() + 3 * kept.len());
         for row in &kept {
             text.extend_from_slice(&lines[row.line.clone()]);
@@ -147,6 +148,7 @@ impl CopyBuffer {
             }
             text.push(b'\n');
         }
+
         let deletes = kept.iter().any(|row| row.deleted);
         CopyChunk { text: text.into(), rows: kept.len() as u64, deletes, packed: false }
     }

@@ -41,6 +41,7 @@ fn elements(mut der: &[u8]) -> impl Iterator<Item = Element<'_>> {
             }
             _ => return None,
         };
+
         let (content, rest) = rest.split_at_checked(length)?;
         let encoded = &der[..der.len() - rest.len()];
         der = rest;
@@ -60,6 +61,7 @@ impl<'a> CertificateFields<'a> {
         let mut certificate = elements(elements(der).next()?.content);
         let signed = certificate.next()?;
         let algorithm = certificate.next()?;
+
         // The subject follows the serial number, the algorithm, the issuer and the validity.
         let mut fields = elements(signed.content).filter(|field| field.tag != VERSION).skip(4);
         let subject = fields.next()?;

@@ -54,6 +54,7 @@ impl PostgresDialler {
             has_connected: false,
             runtime: runtime.unavailable(|| "cannot prepare connections to PostgreSQL".into())?,
         };
+
         dialler.reveal(&server.username)?;
         dialler.reveal(&server.password)?;
         dialler.tls()?;
@@ -116,6 +117,7 @@ impl PostgresDialler {
             (Err(error), ..) | (_, Err(error), _) | (.., Err(error)) => return Err(self.later(error)),
         };
         self.masks = SecretMasks::new(password.iter().map(|password| password.expose().to_owned()));
+
         let mut config = Config::new();
         config.dbname(&self.server.database).application_name(&self.application).ssl_mode(SslMode::Disable);
         // A proxy that terminates TLS breaks channel binding, so it is used only on request.
@@ -127,6 +129,7 @@ impl PostgresDialler {
         if let Some(password) = &password {
             config.password(password.expose());
         }
+
         let limit = Duration::from_millis(self.server.connect_timeout_ms);
         let client = self.run(within(limit, self.dial(&config, tls)))?;
         self.has_connected = true;
@@ -138,6 +141,7 @@ impl PostgresDialler {
         let Some(tls) = tls else { return plain(config, socket).await };
         let is_optional = self.server.ssl_mode == PostgresSslMode::Prefer;
         socket.write_all(&SSL_REQUEST).await?;
+
         match socket.read_u8().await? {
             b'S' => {}
             b'N' if is_optional => return plain(config, socket).await,
@@ -146,12 +150,14 @@ impl PostgresDialler {
             }
             _ => return Err(PostgresCallError::Io("the server has refused the connection".into())),
         }
+
         let failure = match self.encrypted(config, socket, tls).await {
             Err(failure) if is_optional && failure.server_error().is_none_or(|error| is_unlisted(error.code())) => {
                 failure
             }
             done => return done,
         };
+
         // As libpq does, try again without TLS: the handshake has failed, or pg_hba.conf has `hostnossl`.
         match plain(config, self.socket().await?).await {
             Err(second) if second.server_error().is_some_and(|error| is_unlisted(error.code())) => Err(failure),

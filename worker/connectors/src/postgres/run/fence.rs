@@ -39,6 +39,7 @@ impl ConnectionFence {
         let ConnectionFence { family, incarnation, subtask } = self;
         // An idle connection of a pool keeps the name of its last client, but does not belong to it.
         let in_use = if is_pooled { "xact_start IS NOT NULL" } else { "true" };
+
         let sql = format!(
             "SELECT count(CASE WHEN incarnation < {incarnation} OR incarnation = {incarnation} AND subtask = {subtask} \
                           THEN pg_terminate_backend(pid) END), \
@@ -47,6 +48,7 @@ impl ConnectionFence {
                           split_part(application_name, ':', 4)::bigint AS subtask \
                    FROM pg_stat_activity WHERE application_name LIKE $1 AND pid <> pg_backend_pid() AND {in_use}) others"
         );
+
         for _ in 0..LOOKS {
             let found = session.read(&sql, &[format!("{family}%")]).await?;
             let ended: i64 = found[0].get(0);
@@ -57,6 +59,7 @@ impl ConnectionFence {
                 );
                 return Err(Error::new(ErrorCode::Conflict, what).into());
             }
+
             if ended == 0 {
                 return Ok(());
             }

@@ -67,11 +67,13 @@ impl Postgres {
         let mut casts = vec![];
         let mut same = vec![];
         let mut is_uuid = vec![];
+
         for (at, field) in self.keys.iter().enumerate() {
             // The key's type may be narrower or wider than the column's.
             let fits = |way| check(&table, std::slice::from_ref(field), way);
             fits(TransferDirection::Written).or_else(|_| fits(TransferDirection::Read))?;
             let column = table.column(&field.name)?;
+
             let key = match &field.ty {
                 DataType::Array(_) if item(&field.ty).is_some() => {
                     let what = format!("column `{}` is an ARRAY, expected a single value as a lookup key", field.name);
@@ -80,12 +82,14 @@ impl Postgres {
                 DataType::Bytes => format!("decode(k.k{at}, 'base64')"),
                 _ => from_text(&format!("k.k{at}"), column),
             };
+
             arrays.push(format!("${}", at + 1));
             names.push(format!("k{at}"));
             casts.push(format!("count({key})"));
             same.push(format!("{} = {key}", column.of_t()));
             is_uuid.push(column.ty == "uuid");
         }
+
         let keys = format!("unnest({}) WITH ORDINALITY AS k({}, n)", arrays.join(", "), names.join(", "));
         let row = json_row(&table, &self.values)?;
         let same = same.join(" AND ");
@@ -106,6 +110,7 @@ impl Connection {
             }
             rows => rows?,
         };
+
         let mut found: Vec<Vec<u8>> = vec![Vec::new(); keys.len()];
         for row in rows {
             let number: i64 = row.get(0);
@@ -114,6 +119,7 @@ impl Connection {
             array.push(if array.is_empty() { b'[' } else { b',' });
             array.extend_from_slice(object.as_bytes());
         }
+
         let raw = |mut array: Vec<u8>| {
             if array.is_empty() {
                 RawLookupValue::Missing

@@ -62,6 +62,7 @@ impl CommitMarksTable {
         if self.exists(session).await? {
             return Ok(());
         }
+
         // The advisory lock keeps two subtasks from creating the table concurrently.
         let create = format!(
             "SELECT pg_advisory_xact_lock({}); \
@@ -70,6 +71,7 @@ impl CommitMarksTable {
             hash_bytes(b"edgeflow marks") as i64,
             self.0
         );
+
         session.begin_write().await?;
         session.execute(&create).await
     }

@@ -47,9 +47,11 @@ fn words(message: &str, detail: Option<&str>, context: Option<&str>, column: Opt
         (None, Some(column)) if !message.contains(column) => text = format!("column {column}: {text}"),
         _ => {}
     }
+
     if let Some(detail) = detail {
         text += &format!("; {detail}");
     }
+
     match code.code() {
         "42P10" => text += "; expected a PRIMARY KEY or UNIQUE constraint on the columns of the table's PRIMARY KEY",
         "28000" => {

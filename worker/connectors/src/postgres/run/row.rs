@@ -75,6 +75,7 @@ impl Cell {
         if matches!(self, Cell::Array(_)) {
             return self.write(items, at, out);
         }
+
         let mut text = Vec::new();
         self.write(items, at, &mut text);
         out.push(b'"');
@@ -129,6 +130,7 @@ impl CopyRowEncoder {
                     refuse(&line, &format!("column `{name}` has the character U+0000, which PostgreSQL cannot store"))?;
                 }
             }
+
             if kind != RowKind::UpdateBefore {
                 full(pending)?;
             }
@@ -144,6 +146,7 @@ impl CopyRowEncoder {
             if at > 0 {
                 out.push(b'\t');
             }
+
             if view.is_null(row) || deleted && at >= self.keys {
                 out.extend_from_slice(b"\\N");
             } else {
@@ -153,6 +156,7 @@ impl CopyRowEncoder {
                     self.has_nul = Some(at);
                 }
             }
+
             if at < self.keys {
                 key_end = out.len();
             }
@@ -177,10 +181,12 @@ fn escape(value: &[u8], out: &mut Vec<u8>) -> bool {
             }
             _ => continue,
         };
+
         out.extend_from_slice(&value[copied..at]);
         out.extend_from_slice(&[b'\\', letter]);
         copied = at + 1;
     }
+
     out.extend_from_slice(&value[copied..]);
     is_storable
 }

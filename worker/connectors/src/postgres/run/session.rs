@@ -100,6 +100,7 @@ impl PostgresSession {
         if let Some(path) = &server.search_path {
             begin += &format!("; SELECT set_config('search_path', {}, true)", literal(path));
         }
+
         // The server does not notice that a client has stopped waiting, so it must end the statement by itself. A COPY
         // over a slow link may take longer than the timeout, so only a writer's wait for a lock is limited.
         let timeout_ms = server.command_timeout_ms.min(i32::MAX as u64);

@@ -73,6 +73,7 @@ impl PostgresSink {
         let outbox = start(writer, RetryPolicy { retries_max: settings.sink.max_retries }, place, "postgres")?;
         let is_restored = !restored.is_empty();
         let mut first = vec![PostgresWriteBatch::default()];
+
         // The empty first batch opens the connection, so that a mismatched table is detected at once.
         first.extend(restored);
         outbox.preload(first);
@@ -124,6 +125,7 @@ fn restored(place: &SubtaskContext, restore: &SinkRestore<'_>) -> Result<Vec<Pos
         })?;
         std::fs::read(&path).unavailable(|| format!("cannot read `{}`", path.display()))
     };
+
     let batches = mine.map(|blob| UncommittedEpochs::decode(blob, file)).collect::<Result<Vec<_>>>()?;
     Ok(batches.into_iter().flatten().collect())
 }
@@ -136,10 +138,12 @@ impl Sink for PostgresSink {
         let rows_max = settings.sink.flush_rows;
         let bytes_max = settings.sink.flush_bytes;
         let refuse = |line: &[u8], why: &str| rejected.reject(&layout.describe(line), why);
+
         rows.each(batch, pending, refuse, |pending| {
             if pending.rows() < rows_max && pending.bytes() < bytes_max {
                 return Ok(());
             }
+
             let chunk = pending.take();
             *bytes_written += chunk.text.len() as u64;
             let Some(held) = held else { return outbox.push(PostgresWriteBatch::unmarked(chunk)) };
@@ -151,6 +155,7 @@ impl Sink for PostgresSink {
             }
             if held.bytes() > BYTES_MAX { Err(too_much(table)) } else { Ok(()) }
         })?;
+
         self.since_ms = (self.pending.rows() > 0).then(|| self.since_ms.unwrap_or(self.now_ms));
         self.newest_ms = self.now_ms;
         Ok(())
@@ -170,11 +175,13 @@ impl Sink for PostgresSink {
             self.outbox.settle()?;
             return Ok((Vec::new(), None));
         }
+
         // Write the restored rows first: if the next checkpoint completed before that, another subtask could write
         // newer rows of the same keys ahead of them.
         if std::mem::take(&mut self.restored) {
             self.outbox.settle()?;
         }
+
         let chunk = self.take();
         let held = self.held.as_mut().expect("looked at above");
         held.add(chunk)?;
@@ -185,6 +192,7 @@ impl Sink for PostgresSink {
             head.extend_from_slice(&rows);
             return Ok((head, None));
         }
+
         let name = format!("{}.{:020}.rows", self.uid, epoch.0);
         let (head, rows) = held.encode(Some(name.clone()))?;
         self.sequence += 1;

@@ -51,10 +51,12 @@ impl SnapshotSource {
             check_version(&format!("source `{table}`"), (*version).into(), VERSION.into())?;
             rows = serde_json::from_slice(&zstd::decode_all(stored).corrupt(damaged)?).corrupt(damaged)?;
         }
+
         let columns = Schema::new(source.physical.fields[..source.physical.len() - 1].to_vec());
         let is_read =
             |field: &&Field| columns.index_of(&field.name).is_some() || opening.table.primary_key.contains(&field.name);
         let fields = opening.table.columns.fields.iter().filter(is_read).cloned().collect();
+
         Ok(SnapshotSource {
             table,
             schema: source.physical.to_arrow(),
@@ -77,11 +79,13 @@ impl SnapshotSource {
                 return Err(Error::invalid(what));
             }
         }
+
         let (kinds, rows): (Vec<i8>, Vec<&str>) =
             changes(&self.rows, &next).map(|(kind, row)| (kind as i8, row)).unzip();
         let bytes = rows.iter().map(|row| row.len() as u64).sum();
         let mut columns = batch(self.decoder.as_mut(), &rows, &self.table, None)?.columns().to_vec();
         columns.push(Arc::new(Int8Array::from(kinds)));
+
         let failed = || format!("cannot encode the rows of table `{}`", self.table);
         let batch = RecordBatch::try_new(self.schema.clone(), columns).internal(failed)?;
         let json = serde_json::to_vec(&next).internal(failed)?;

@@ -57,6 +57,7 @@ impl PostgresSource {
             position = serde_json::from_slice(blob).corrupt(what)?;
             check_version(&format!("source `{}`", source.table), position.version, VERSION)?;
         }
+
         let phase = if place.index > 0 {
             Phase::Idle(false)
         } else if position.ended {
@@ -64,6 +65,7 @@ impl PostgresSource {
         } else {
             Phase::Unopened(scan(settings, opening, source, source.physical.fields.clone(), position.clone())?)
         };
+
         let decoder = decoder(&TableFormat::Json(JsonOptions::default()), &source.physical)?;
         Ok(PostgresSource {
             table: source.table.clone(),
@@ -134,6 +136,7 @@ pub(super) fn batch(
             }
         }
     }
+
     batches.push(decoder.take()?);
     let schema = batches[0].schema();
     if batches.len() == 1 {
@@ -176,10 +179,12 @@ impl Source for PostgresSource {
                         return Ok(PollResult::Wait(5));
                     }
                 };
+
                 let mut errors = ErrorRows::default();
                 let batch =
                     batch(self.decoder.as_mut(), &page.rows, &self.table, self.keeps_errors.then_some(&mut errors))?;
                 self.phase = if page.position.ended { Phase::Closed } else { Phase::Running(reading) };
+
                 let bytes = page.rows.iter().map(|row| row.len() as u64).sum();
                 self.position = page.position;
                 Ok(PollResult::Batch(SourceBatch {

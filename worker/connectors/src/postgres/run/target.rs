@@ -63,6 +63,7 @@ impl WriteTarget {
         if keys.is_empty() && table.accepts_copy {
             return Ok(WriteTarget { omitted, copy: format!("COPY {target} ({all}) FROM STDIN"), stage: None });
         }
+
         // The stage has the base types of domains, because a deleted row is NULL in all but its key.
         let define = |column: &DatabaseColumn| {
             let collation = column.loose_collation.as_ref().map(|name| format!(" COLLATE {name}")).unwrap_or_default();
@@ -72,11 +73,13 @@ impl WriteTarget {
         let mut definition: Vec<String> = columns.iter().map(define).collect();
         definition.push(format!("{OP_COLUMN} boolean DEFAULT false"));
         definition.extend(has_spellings.then(|| format!("{ORDINAL} bigserial")));
+
         let definition = definition.join(", ");
         let stage = format!("pg_temp.edgeflow_rows_{:016x}", hash_bytes(definition.as_bytes()));
         // Creating a table for each transaction bloats the catalog, so a connection that is not shared keeps its stage.
         let on_commit = if is_pooled { "DROP" } else { "DELETE ROWS" };
         let key = names(keys);
+
         // One key may have several spellings, as a uuid has. Only the server knows which rows have the same key.
         let rows = if has_spellings {
             format!("(SELECT DISTINCT ON ({key}) * FROM {stage} ORDER BY {key}, {ORDINAL} DESC)")
@@ -91,6 +94,7 @@ impl WriteTarget {
             (_, []) => (format!(", {OP_COLUMN}"), format!(" ON CONFLICT ({key}) DO NOTHING")),
             _ => (format!(", {OP_COLUMN}"), format!(" ON CONFLICT ({key}) DO UPDATE SET {}", set.join(", "))),
         };
+
         let statements = Stage {
             create: format!(
                 "SET LOCAL client_min_messages = warning; \

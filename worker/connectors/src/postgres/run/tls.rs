@@ -62,6 +62,7 @@ impl Trusted {
                 roots.add_parsable_certificates(rustls_native_certs::load_native_certs().certs);
             }
         }
+
         if roots.is_empty() {
             let what = "there are no root certificates; put the server's CA certificate in 'tls.ca.pem'";
             return Err(Error::new(ErrorCode::NotFound, what));
@@ -93,17 +94,20 @@ impl ServerCertVerifier for Verifier {
         let chain = parsed.as_ref().map_err(Clone::clone).and_then(|parsed| {
             verify_server_cert_signed_by_trust_anchor(parsed, roots, intermediates, now, self.algorithms.all)
         });
+
         // A certificate that the user has given needs no chain. A self-signed one has none that rustls accepts.
         let is_given = given.iter().any(|given| given.as_ref() == certificate.as_ref());
         if !is_given || chain.as_ref().is_err_and(is_out_of_date) {
             chain?;
         }
+
         let checks_name = match self.mode {
             PostgresSslMode::Require => !is_given,
             // Any domain owner can get a certificate from the system's roots, so they prove nothing without the name.
             PostgresSslMode::VerifyCa => given.is_empty(),
             _ => true,
         };
+
         let only_name = CertificateFields::parse(certificate).and_then(|fields| fields.only_name);
         let is_named =
             !given.is_empty() && only_name.is_some_and(|name| name.eq_ignore_ascii_case(host.to_str().as_bytes()));

@@ -47,6 +47,7 @@ fn fits(declared: &DataType, real: &str, way: TransferDirection) -> bool {
         "bigint" => Some(64),
         _ => None,
     };
+
     // Whether a `numeric` can store integers of this many digits, or holds nothing but integers.
     let integral = |digits: i32| {
         name == "numeric"
@@ -56,6 +57,7 @@ fn fits(declared: &DataType, real: &str, way: TransferDirection) -> bool {
                 _ => true,
             }
     };
+
     // Whether the database column can store this many fractional digits of a second. Checked only for writing.
     let precise = |digits: i32| !written || numbers.first().is_none_or(|real| digits <= *real);
     let timestamp = |unit: &TimestampUnit| match unit {
@@ -63,6 +65,7 @@ fn fits(declared: &DataType, real: &str, way: TransferDirection) -> bool {
         TimestampUnit::Micro => precise(6),
         TimestampUnit::Nano => !written,
     };
+
     match declared {
         DataType::Boolean => name == "boolean",
         DataType::Int8 | DataType::Int16 => integer.is_some_and(|bits| ordered(16, bits)) || integral(5),

@@ -138,9 +138,11 @@ impl UncommittedEpochs {
             let chunks = chunks.iter().map(head).collect();
             epochs.push(EpochHead { writer: self.writer.clone(), epoch: *epoch, chunks });
         }
+
         if epochs.is_empty() {
             return Ok((Vec::new(), Bytes::new()));
         }
+
         let head =
             Head { version: VERSION, file, crc32: crc32fast::hash(&body), epochs, layout: Some(self.layout.clone()) };
         let head = serde_json::to_vec(&head).internal(|| "cannot encode the header of the uncommitted rows".into())?;
@@ -152,6 +154,7 @@ impl UncommittedEpochs {
         if blob.is_empty() {
             return Ok(Vec::new());
         }
+
         let damaged = || Error::corrupt("the checkpoint's rows for PostgreSQL cannot be decoded".to_owned());
         let mut heads = serde_json::Deserializer::from_slice(blob).into_iter::<Head>();
         let head = heads.next().and_then(std::result::Result::ok).filter(|head| head.version == VERSION);
@@ -165,6 +168,7 @@ impl UncommittedEpochs {
         {
             return Err(damaged());
         }
+
         let mut batches = Vec::new();
         for EpochHead { writer, epoch, chunks } in head.epochs {
             let mut chunk = |ChunkHead { bytes, rows, deletes }| {

@@ -88,9 +88,11 @@ impl PostgresWriter {
                 self.dialler.run(self.prepare(session))?
             }
         };
+
         if !batch.chunks.is_empty() {
             self.dialler.run(self.write(&mut connection, batch))?;
         }
+
         self.connection = Some(connection);
         if let Some(mark) = batch.mark.as_ref().filter(|mark| Some(&mark.writer) == self.writer.as_ref()) {
             self.written.store(mark.epoch, Ordering::Release);
@@ -108,6 +110,7 @@ impl PostgresWriter {
         target.open(&session).await?;
         target.write(&session, Bytes::new(), false).await?;
         session.execute("ROLLBACK").await?;
+
         let marks = CommitMarksTable(table.name.beside(&self.layout.marks_table));
         if self.writer.is_some() {
             marks.create_if_missing(&session).await?;
@@ -120,6 +123,7 @@ impl PostgresWriter {
         let layout = batch.layout.as_ref().unwrap_or(&self.layout);
         let rejected = &self.rejected;
         let mut write = BatchWrite { session, batch, layout, marks: marks.clone(), rejected };
+
         if *layout != self.layout {
             // A table of marks that no longer exists was renamed to the current one.
             let earlier = CommitMarksTable(marks.0.beside(&layout.marks_table));
@@ -128,6 +132,7 @@ impl PostgresWriter {
             }
             return self.write_restored(&write, *is_pooled).await;
         }
+
         match write.whole(target).await {
             Err(error) if error.server_error().is_some_and(|error| target.blames_row(error)) => {
                 session.execute("ROLLBACK").await?;
@@ -194,13 +199,16 @@ impl BatchWrite<'_> {
         if !self.begin().await? {
             return Ok(());
         }
+
         target.open(session).await?;
         // An error that occurs without any rows, as in a trigger for each statement, is not the fault of one.
         target.write(session, Bytes::new(), false).await?;
+
         // A deferred constraint would fail the COMMIT, which belongs to no part.
         session.execute("SET CONSTRAINTS ALL IMMEDIATE; SAVEPOINT part").await?;
         let mut refused = RefusedRowList::default();
         let mut first = 0;
+
         for chunk in &self.batch.chunks {
             let lines = chunk.lines()?;
             let mut parts = Halving::new(lines.count());
@@ -211,6 +219,7 @@ impl BatchWrite<'_> {
                     parts.done();
                     continue;
                 };
+
                 let (why, sqlstate) = row_refusal(target, error)?;
                 session.execute("ROLLBACK TO part").await?;
                 if let Some(row) = parts.refused() {
@@ -223,9 +232,11 @@ impl BatchWrite<'_> {
             }
             first += chunk.rows;
         }
+
         if let Some(mark) = self.mark() {
             self.marks.record(session, mark, &refused.rows).await?;
         }
+
         session.execute("COMMIT").await?;
         Ok(self.report(&refused.rows)?)
     }
@@ -236,6 +247,7 @@ impl BatchWrite<'_> {
         if self.rejected.fails_job() {
             return Ok(());
         }
+
         let mut first = 0;
         for chunk in &self.batch.chunks {
             let (here, later) = refused.split_at(refused.partition_point(|row| row.number < first + chunk.rows));

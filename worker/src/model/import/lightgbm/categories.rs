@@ -41,9 +41,11 @@ pub fn add(trailer: &str, ranges: &[&str], features: &mut [InputColumn]) -> Resu
     if line("\nparameters:").is_some() && line("\nend of parameters").is_none() {
         return Err("the file is cut short in the section that lists the parameters".into());
     }
+
     let Some(lists) = line("\npandas_categorical:") else { return Ok(()) };
     let lists = parse_lists(lists).map_err(|why| format!("`pandas_categorical` is invalid: {why}"))?;
     let mut evidence: Vec<Evidence> = ranges.iter().map(|range| Evidence::of(range)).collect();
+
     // The parameters also list categorical features that are constant.
     let declared = line("\n[categorical_feature: ").unwrap_or_default().trim_end().trim_end_matches(']').split(',');
     for at in declared.take(ranges.len()).filter_map(|at| at.parse::<usize>().ok()) {
@@ -51,6 +53,7 @@ pub fn add(trailer: &str, ranges: &[&str], features: &mut [InputColumn]) -> Resu
             *unused = Evidence::Categorical(-1.0);
         }
     }
+
     let counts: Vec<f64> = lists.iter().map(|list| list.len() as f64).collect();
     let columns = columns(&evidence, &counts).ok_or(
         "it does not show which features the lists in `pandas_categorical` belong to; give all categorical features, \
@@ -81,6 +84,7 @@ fn parse_lists(text: &str) -> Result<Vec<TensorValues>, String> {
     if let DocumentValue::Null = document {
         return Ok(Vec::new());
     }
+
     let mut lists = Vec::new();
     let mut total = 0;
     for list in document.as_list().ok_or("it is not a list of lists")? {

@@ -18,6 +18,7 @@ pub fn add(tree: &Section, output: usize, forest: &mut Forest, features: &mut [I
     if tree.get("is_linear").is_some_and(|flag| flag != "0") {
         return Err("linear trees are not supported; train without `linear_tree`".into());
     }
+
     let leaves = tree.numbers("leaf_value", tree.count("num_leaves")?)?;
     let splits = leaves.len().saturating_sub(1);
     let per_split = |key: &str| tree.numbers(key, splits);
@@ -27,6 +28,7 @@ pub fn add(tree: &Section, output: usize, forest: &mut Forest, features: &mut [I
     let left = per_split("left_child")?;
     let right = per_split("right_child")?;
     let mut sets = CategorySets::parse(tree)?;
+
     // Leaf n is written as −1 − n. Here, the leaves are numbered after the splits.
     let child = |number: f64| {
         if number < 0.0 {
@@ -35,13 +37,16 @@ pub fn add(tree: &Section, output: usize, forest: &mut Forest, features: &mut [I
             index(number).filter(|split| *split < splits)
         }
     };
+
     forest.add_tree(splits + leaves.len(), |at| {
         if at >= splits {
             return Ok(SavedNode::Leaf { first_output: output, weights: vec![leaves[at - splits]] });
         }
+
         let (Some(feature), Some(left), Some(right)) = (index(tested[at]), child(left[at]), child(right[at])) else {
             return Err("the node's feature index or a child index is not a non-negative integer".into());
         };
+
         let kind = index(kinds[at]).filter(|kind| kind >> 2 <= 2);
         let kind = kind.ok_or_else(|| format!("`decision_type` {} is not supported", kinds[at]))?;
         if kind & CATEGORICAL != 0 {
@@ -52,9 +57,11 @@ pub fn add(tree: &Section, output: usize, forest: &mut Forest, features: &mut [I
                 missing: 0,
             });
         }
+
         if let Some(feature) = features.get_mut(feature) {
             feature.is_double |= !is_between_floats(thresholds[at]);
         }
+
         let (cuts, missing) = numeric_split(thresholds[at], kind);
         Ok(SavedNode::Split { feature, cuts, children: [left, right], missing })
     })
@@ -71,6 +78,7 @@ fn numeric_split(threshold: f64, kind: usize) -> (Vec<f64>, usize) {
     };
     let side_of_zero = usize::from(threshold < 0.0);
     let side_of_missing = usize::from(kind & MISSING_IS_LEFT == 0);
+
     match kind >> 2 {
         // Training saw no missing value. NaN counts as zero.
         0 => (vec![threshold], side_of_zero),

@@ -59,6 +59,7 @@ impl SavedTree {
             numbers => Err(format!("`{name}` has {} entries for {} nodes", numbers.len(), left.len())),
         };
         let split_types = tree.get("split_type").map(|_| tree.numbers("split_type")).transpose()?.unwrap_or_default();
+
         let vector_leaves = match tree.field("tree_param")?.count("size_leaf_vector")? {
             Some(width @ 2..) => {
                 let is_by_leaf = tree.get("leaf_weights").is_some();
@@ -67,6 +68,7 @@ impl SavedTree {
             }
             _ => None,
         };
+
         Ok(SavedTree {
             first_output,
             weight,
@@ -97,6 +99,7 @@ impl SavedTree {
             let weights = values.iter().map(|value| value * self.weight).collect();
             return Ok(SavedNode::Leaf { first_output: self.first_output, weights });
         }
+
         let cuts = match if self.split_types.is_empty() { Some(&0.0) } else { self.split_types.get(at) } {
             Some(0.0) => vec![condition.next_down()],
             Some(1.0) => {
@@ -106,10 +109,12 @@ impl SavedTree {
             Some(other) => return Err(format!("`split_type` {other} is not supported")),
             None => return Err("the node's `split_type` is missing".into()),
         };
+
         let [Some(feature), Some(left), Some(right)] = [self.features[at], self.left[at], self.right[at]].map(index)
         else {
             return Err("the node's feature index or a child index is not a non-negative integer".into());
         };
+
         let missing = usize::from(self.missing_is_left[at] == 0.0);
         Ok(SavedNode::Split { feature, cuts, children: [left, right], missing })
     }
@@ -126,6 +131,7 @@ fn categories(tree: &DocumentValue) -> Result<HashMap<usize, Vec<usize>>, String
     let segments = indexes("categories_segments")?.into_iter().zip(indexes("categories_sizes")?);
     let mut by_node = HashMap::new();
     let mut end = 0;
+
     for (node, (start, size)) in nodes.into_iter().zip(segments) {
         let segment = codes.get(start..start + size).filter(|_| start >= end);
         let mut segment = segment.ok_or("the ranges in `categories_segments` do not match `categories`")?.to_vec();

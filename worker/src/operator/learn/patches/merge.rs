@@ -146,6 +146,7 @@ impl StreamOperator for PatchMergeOperator {
                 );
                 continue;
             };
+
             self.state.change(slot, |state| {
                 // Until a version knows a new site, all of its parts may look defective. So that version is due at once.
                 if state.sites.insert(site.into(), vectors).is_none() {

@@ -23,6 +23,7 @@ impl ModelFunctionCall<'_> {
                 "accepted: a model with 'provider' = 'learn', without a version",
             );
         };
+
         let inputs = self.inputs(&declared.model)?;
         let keys = self.keys()?;
         let label = self.label(&training)?;
@@ -31,6 +32,7 @@ impl ModelFunctionCall<'_> {
         if !keys.is_empty() {
             self.check_keyed(&training)?;
         }
+
         let TrainingSpec { learner, model, publish, federated_rows } = training;
         let follows_time = learner.window_ms.is_some() || publish.as_ref().is_some_and(|it| it.every_ms.is_some());
         let time = follows_time.then(|| self.find_event_time()).transpose()?;
@@ -40,6 +42,7 @@ impl ModelFunctionCall<'_> {
             min_rows,
             reference: scoring.score.reference.clone(),
         });
+
         let is_given = |column: &Option<ColumnArgument>| column.as_ref().map(|_| 0);
         let learn = Learn {
             model,
@@ -54,6 +57,7 @@ impl ModelFunctionCall<'_> {
             site: is_given(&site),
             federation,
         };
+
         let wanted = inputs.into_iter().chain(label).chain(time).chain(reset).chain(site).chain(keys).collect();
         self.node(Arc::new(LearnTableFunction { learn, slow_ms: scoring.score.slow_ms }), wanted)
     }
@@ -70,9 +74,11 @@ impl ModelFunctionCall<'_> {
             };
             return self.refuse(format!("ML_LEARN of {name} {with} a label is not supported"), hint);
         }
+
         if !has_label {
             return Ok(None);
         }
+
         let (ident, column, ty) = self.single("label")?;
         let is_text = ty == DataType::String;
         if learner.numbered_classes().is_none() && !is_text || is_text && learner.classes.is_empty() {

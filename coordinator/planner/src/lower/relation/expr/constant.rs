@@ -38,6 +38,7 @@ pub fn check(builtin: Builtin, args: &[Expr]) -> Result<(), (String, String)> {
         Some(ExprKind::Literal(LiteralValue::String(text))) => Some(text.as_str()),
         _ => None,
     };
+
     let unit = |known: &[&[&str]]| {
         let Some(found) = text(0) else { return Ok(()) };
         // Accept units like `SECOND(2)`, which the planner itself generates for a cast to TIMESTAMP(2).
@@ -50,6 +51,7 @@ pub fn check(builtin: Builtin, args: &[Expr]) -> Result<(), (String, String)> {
             format!("accepted: {}", known.concat().join(", ")),
         ))
     };
+
     for place in 0..args.len() {
         let Some(pattern) = text(place) else { continue };
         match builtin.kind(place) {
@@ -58,6 +60,7 @@ pub fn check(builtin: Builtin, args: &[Expr]) -> Result<(), (String, String)> {
             _ => {}
         }
     }
+
     match builtin {
         Builtin::TimestampDiff => unit(&[LENGTHS]),
         Builtin::FloorTime | Builtin::CeilTime => unit(&[LENGTHS, ROUNDED]),

@@ -53,6 +53,7 @@ impl ExprLowering<'_> {
             let digits: Option<Vec<u8>> = typed.map(|place| self.typed_digits(place)).collect();
             digits.map(|digits| digits.into_iter().max().unwrap_or(0))
         };
+
         match expr {
             DfExpr::Alias(alias) => self.typed_digits(&alias.expr),
             DfExpr::Column(_) => self.declared_digits(expr),
@@ -84,12 +85,14 @@ impl ExprLowering<'_> {
             let ty = DataType::Timestamp(TimestampUnit::Milli);
             moment = Expr { kind: ExprKind::Cast { input: Box::new(moment), safe }, ty };
         }
+
         if !moment.ty.is_timestamp() {
             return self.cast(input, DataType::Time, safe, at);
         }
         if digits < 3 {
             moment = cut(moment, &format!("SECOND({digits})"));
         }
+
         let second = whole_second(moment.clone());
         let fraction = Expr::binary(BinaryOp::Sub, moment.clone(), second, DataType::Interval);
         let time = Expr { kind: ExprKind::Cast { input: Box::new(moment), safe }, ty: DataType::Time };

@@ -32,6 +32,7 @@ pub fn lower(expr: &DfExpr, schema: &DFSchema) -> LoweredExprResult {
     if size::depth(expr, 4 * DEPTH_MAX) > 4 * DEPTH_MAX {
         return Err(limits::too_deep(SqlSpan::UNKNOWN));
     }
+
     let lowered = ExprLowering { schema }.expr(expr)?;
     match lowered.depth() {
         depth if depth > DEPTH_MAX => {
@@ -179,6 +180,7 @@ impl ExprLowering<'_> {
                 return Err(PlannerError::new(format!("operator `{other}` is not supported"), span_of(whole)));
             }
         };
+
         let (left, right, ty) = match op {
             BinaryOp::And | BinaryOp::Or => {
                 (to_type(left, &DataType::Boolean), to_type(right, &DataType::Boolean), DataType::Boolean)
@@ -253,6 +255,7 @@ impl ExprLowering<'_> {
             };
             branches.push((condition, to_type(self.expr(then)?, &ty)));
         }
+
         let otherwise = case.else_expr.as_ref().map(|other| Ok::<_, PlannerError>(to_type(self.expr(other)?, &ty)));
         Ok(Expr::case(branches, otherwise.transpose()?, ty))
     }
@@ -294,6 +297,7 @@ impl ExprLowering<'_> {
                 _ => Err(fail(format!("{name} with {} arguments is not supported", call.args.len()))),
             };
         }
+
         if let Some(own) = udf::of_scalar(&call.func) {
             let args = call.args.iter().zip(&own.arguments).map(|(arg, ty)| Ok(to_type(self.expr(arg)?, ty)));
             return Ok(Expr::call(&own.reference, args.collect::<Result<_, PlannerError>>()?, own.result.clone()));
@@ -301,6 +305,7 @@ impl ExprLowering<'_> {
         if name == "get_field" {
             return self.get_field(&call.args).map_err(|error| error.or_at(span_of(whole)));
         }
+
         let mut args = call.args.iter().map(|arg| self.expr(arg)).collect::<Result<Vec<_>, _>>()?;
         let ty = self.ty(whole)?;
         let builtin = match name {
@@ -315,10 +320,12 @@ impl ExprLowering<'_> {
             }
             name => Builtin::by_name(name),
         };
+
         if let Some(op) = builtin.and_then(operator) {
             let [left, right] = two(args);
             return Ok(Expr::binary(op, left, right, ty));
         }
+
         match (builtin, name, args.len()) {
             (Some(builtin), ..) => {
                 let args = untyped_nulls(builtin, args, &ty);
@@ -357,6 +364,7 @@ impl ExprLowering<'_> {
         let Some((input, path)) = args.split_first() else {
             return Err(PlannerError::new("a field access has no ROW value to read the field from", SqlSpan::UNKNOWN));
         };
+
         let mut value = self.expr(input)?;
         for step in path {
             let key = self.expr(step)?;
@@ -395,6 +403,7 @@ fn unsupported(expr: &DfExpr) -> PlannerError {
          LIMIT, OVER and window functions a subquery cannot read columns of the outer query";
         return PlannerError::new("this subquery is not supported", span_of(expr)).hint(hint);
     }
+
     let what = match expr {
         DfExpr::SimilarTo(_) => "SIMILAR TO",
         DfExpr::AggregateFunction(_) => "an aggregate function outside of SELECT, HAVING and ORDER BY of a GROUP BY",
@@ -416,6 +425,7 @@ fn alike(left: Expr, right: Expr, op: &Operator) -> Result<(Expr, Expr), String>
     if left.ty == right.ty {
         return Ok((left, right));
     }
+
     let is_null = |expr: &Expr| matches!(expr.kind, ExprKind::Literal(LiteralValue::Null));
     if is_null(&left) {
         return Ok((to_type(left, &right.ty), right));
@@ -424,6 +434,7 @@ fn alike(left: Expr, right: Expr, op: &Operator) -> Result<(Expr, Expr), String>
         let right = to_type(right, &left.ty);
         return Ok((left, right));
     }
+
     // Compared as doubles, because no decimal has the range of a double.
     if let (DataType::Decimal { .. }, DataType::Float32 | DataType::Float64)
     | (DataType::Float32 | DataType::Float64, DataType::Decimal { .. }) = (&left.ty, &right.ty)
@@ -431,6 +442,7 @@ fn alike(left: Expr, right: Expr, op: &Operator) -> Result<(Expr, Expr), String>
     {
         return Ok((to_type(left, &DataType::Float64), to_type(right, &DataType::Float64)));
     }
+
     let l = left.ty.to_arrow();
     let r = right.ty.to_arrow();
     let common = BinaryTypeCoercer::new(&l, op, &r).get_input_types();

@@ -39,10 +39,12 @@ impl ExprLowering<'_> {
             );
             return Err(error.hint("accepted: (time, time), (time, INTERVAL '1' HOUR)"));
         }
+
         if other.ty == DataType::Interval {
             let ty = one.ty.clone();
             other = Expr::binary(BinaryOp::Add, one.clone(), other, ty);
         }
+
         // Cast both bounds to the more precise type, so that neither is truncated.
         let (one, other) = same_type(one, other, &Operator::LtEq)?;
         let in_order = Expr::binary(BinaryOp::LtEq, one.clone(), other.clone(), DataType::Boolean);

@@ -18,6 +18,7 @@ fn scalar(value: &ScalarValue) -> Result<LiteralValue, String> {
     if value.is_null() {
         return Ok(LiteralValue::Null);
     }
+
     let missing = || format!("a constant of type {} is not supported", value.data_type());
     Ok(match value {
         ScalarValue::Boolean(Some(v)) => LiteralValue::Boolean(*v),

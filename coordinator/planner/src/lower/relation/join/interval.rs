@@ -21,6 +21,7 @@ pub fn interval(conditions: &[Expr], times: &[usize], width: usize) -> Option<Jo
     conditions.iter().for_each(|condition| read(condition, times, width, &mut all));
     let found = all.into_iter().find_map(|(columns, bounds)| Some((columns, bounds.least?, bounds.most?)));
     let ((left, right), least, most) = found.filter(|(_, least, most)| least <= most)?;
+
     // Event time has millisecond precision, so round the bounds outwards.
     let least_ms = least.div_euclid(NANOS);
     let most_ms = -(-most).div_euclid(NANOS);
@@ -40,6 +41,7 @@ fn read(condition: &Expr, times: &[usize], width: usize, into: &mut Vec<((usize,
         read(right, times, width, into);
         return;
     }
+
     let time = |expr| shifted(expr).filter(|(column, _)| times.contains(column));
     let (Some((a, a_ns)), Some((b, b_ns))) = (time(left), time(right)) else { return };
     // Turn the comparison into a bound on the time difference: a + a_ns ≤ b + b_ns means that a - b is at most b_ns - a_ns.
@@ -49,6 +51,7 @@ fn read(condition: &Expr, times: &[usize], width: usize, into: &mut Vec<((usize,
         BinaryOp::Eq => (true, true),
         _ => return,
     };
+
     let (columns, most, least) = match (a < width, b < width) {
         (true, false) => ((a, b), below.then_some(b_ns - a_ns), above.then_some(b_ns - a_ns)),
         (false, true) => ((b, a), above.then_some(a_ns - b_ns), below.then_some(a_ns - b_ns)),

@@ -68,6 +68,7 @@ impl LookupSide {
         let all: Vec<usize> = (0..table.columns.len()).collect();
         let mut columns = Vec::new();
         let mut names = Vec::new();
+
         for at in scan.projection.as_ref().unwrap_or(&all) {
             let column = &table.columns[*at];
             let field = &column.field;
@@ -77,6 +78,7 @@ impl LookupSide {
                 PlannerError::new(message, table.span)
                     .hint("accepted: physical columns, and columns computed from physical columns")
             };
+
             columns.push(match &column.kind {
                 ColumnKind::Physical => {
                     let index = physical.index_of(&field.name).expect("declared by the same table");
@@ -241,6 +243,7 @@ fn comparisons(
             None => conjuncts.push(Expr::binary(BinaryOp::Eq, value, shifted(r), DataType::Boolean)),
         }
     }
+
     right.filters.iter().for_each(|filter| split(shifted(filter.clone()), &mut conjuncts));
     if let Some(filter) = &join.filter {
         let mut joined = join.left.schema().as_ref().clone();
@@ -248,6 +251,7 @@ fn comparisons(
         // Merging the two sides' schemas drops columns with duplicate names, which the join condition could not
         // distinguish anyway.
         let filter = to_type(expr::lower(filter, &joined)?, &DataType::Boolean);
+
         let places = joined.iter().map(|(qualifier, field)| {
             let find = |schema: &DFSchema| schema.index_of_column_by_name(qualifier, field.name());
             match (find(join.left.schema()), find(join.right.schema())) {
@@ -256,9 +260,11 @@ fn comparisons(
                 (None, None) => unreachable!("the column belongs to neither side of the join"),
             }
         });
+
         let places: Vec<Expr> = places.collect();
         split(filter.substitute(&places), &mut conjuncts);
     }
+
     let mut residual = Vec::new();
     for conjunct in conjuncts {
         match constant(&conjunct, visible) {
@@ -303,6 +309,7 @@ fn keys(
     let of = |at: usize| compared.iter().position(|one| one.column == at);
     let found = physical.fields.iter().enumerate().filter(|(at, _)| of(*at).is_some());
     let names: Vec<String> = found.map(|(_, field)| field.name.clone()).collect();
+
     // If the join condition does not cover a lookup key column, the likely reason is that the comparison casts that
     // column, so report that.
     let cast = |name: Option<&str>| {
@@ -318,18 +325,21 @@ fn keys(
         );
         Some(PlannerError::new(message, SqlSpan::UNKNOWN).hint(format!("accepted: CAST(… AS {ty}) = {name}")))
     };
+
     if names.is_empty() {
         let message =
             format!("a lookup of table `{}` without an equality with one of its columns is not supported", table.name);
         let error = PlannerError::new(message, SqlSpan::UNKNOWN).hint("accepted: ON o.device_id = d.id");
         return Err(cast(None).unwrap_or(error));
     }
+
     let literal = |at: usize| matches!(compared[at].value.kind, ExprKind::Literal(_));
     let joined = names.iter().filter(|name| {
         let at = physical.index_of(name).and_then(of);
         at.is_some_and(|at| !literal(at))
     });
     let joined: Vec<String> = joined.cloned().collect();
+
     let wanted = connector.keys(&table.primary_key, &names, &joined).map_err(|missing| {
         let message = format!(
             "`{missing}` is part of the key of table `{}`, and the join does not compare it: a lookup needs \
@@ -339,6 +349,7 @@ fn keys(
         let error = PlannerError::new(message, SqlSpan::UNKNOWN).hint(format!("accepted: … AND o.x = d.{missing}"));
         cast(Some(&missing)).unwrap_or(error)
     })?;
+
     let mut chosen = Vec::with_capacity(wanted.len());
     for name in wanted {
         let at = physical.index_of(&name).expect("a connector takes only the table's columns");

@@ -49,23 +49,28 @@ impl RelationLowering<'_> {
         if let Some(right) = lookup::right(&join.right)? {
             return self.lookup_join(join, right);
         }
+
         let (kind, is_swapped) = kind(join)?;
         let plans: [&LogicalPlan; 2] = if is_swapped { [&join.right, &join.left] } else { [&join.left, &join.right] };
         let mut left = self.plan(plans[0])?;
         let mut right = self.plan(plans[1])?;
+
         // Compute expensive column expressions in a Calc first, so that one used by both the join condition and the
         // output is evaluated once.
         self.made_if_costly(&mut left)?;
         self.made_if_costly(&mut right)?;
+
         let mut equal = Vec::with_capacity(join.on.len());
         for (l, r) in &join.on {
             let (l, r) = if is_swapped { (r, l) } else { (l, r) };
             equal.push((expr::lower(l, plans[0].schema())?, expr::lower(r, plans[1].schema())?));
         }
+
         let inputs = JoinInputs { join, kind, plans, left, right, equal };
         if let Some(areas) = self.areas_of(&inputs) {
             return self.spatial_join(inputs, areas);
         }
+
         match inputs.windowing()? {
             Some(windowing) => self.window_join(inputs, windowing),
             None => self.regular_join(inputs),
@@ -142,6 +147,7 @@ impl JoinInputs<'_> {
         let both = MaterializedJoinInputs::make(sides, lowering)?;
         let place = |pair| both.pair(pair);
         let mut filter = condition(join, plans, &both)?;
+
         // NOT IN: a right row excludes the left row unless the values definitely differ, so a NULL on either side
         // excludes the left row.
         if let Some((l, r)) = excluding.map(place) {
@@ -149,6 +155,7 @@ impl JoinInputs<'_> {
             let matches = Expr::unary(UnaryOp::IsNotFalse, equal, DataType::Boolean);
             filter = filter.into_iter().chain([matches]).reduce(Expr::and);
         }
+
         let [keys, others] = [keys, others].map(|pairs| pairs.into_iter().map(place).collect());
         Ok(PreparedJoin { both, keys, others, filter })
     }
@@ -163,6 +170,7 @@ fn condition(
     let Some(filter) = &join.filter else { return Ok(None) };
     let mut joined = plans[0].schema().as_ref().clone();
     joined.merge(plans[1].schema());
+
     // Merging the two sides' schemas drops columns with duplicate names, which the join filter could not distinguish anyway.
     let filter = to_type(expr::lower(filter, &joined)?, &DataType::Boolean);
     let columns = joined.iter().map(|(qualifier, field)| {

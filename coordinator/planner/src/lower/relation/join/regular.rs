@@ -21,6 +21,7 @@ impl RelationLowering<'_> {
         let kind = inputs.kind;
         let mut keys = inputs.keys();
         let excluding = inputs.excluding(&mut keys)?;
+
         if keys.is_empty() {
             let ends =
                 |rel: &PendingRelation, plan: &LogicalPlan| self.graph.ends(&rel.ports) || subquery::has_one_row(plan);
@@ -33,11 +34,13 @@ impl RelationLowering<'_> {
                      one side must be bounded, as files are",
                 ));
             }
+
             // The join has no equi-join key, so give all rows the same constant key. This is allowed only if one input
             // is bounded, or for NOT IN, where a NULL in the subquery must exclude every row.
             let one = Expr::literal(LiteralValue::Int(1), DataType::Int32);
             keys.push((one.clone(), one));
         }
+
         let left_ttl_ms = self.ttl_ms(&inputs.left);
         let right_ttl_ms = self.ttl_ms(&inputs.right);
         let left_retracting = inputs.left.changelog;
@@ -45,6 +48,7 @@ impl RelationLowering<'_> {
         let matches_nulls = join.null_equality == NullEquality::NullEqualsNull;
         let equal = std::mem::take(&mut inputs.equal);
         let PreparedJoin { both, keys, filter, .. } = inputs.paired(keys, excluding, &[], self)?;
+
         let interval = if left_retracting || right_retracting || matches_nulls || join.null_aware {
             None
         } else {
@@ -61,6 +65,7 @@ impl RelationLowering<'_> {
                 ..interval
             })
         };
+
         let node = Join {
             kind,
             keys,
@@ -72,10 +77,12 @@ impl RelationLowering<'_> {
             right_ttl_ms: (left_ttl_ms != right_ttl_ms && interval.is_none()).then(|| right_ttl_ms.unwrap_or(0)),
             interval,
         };
+
         let inserts = both.left.inserts && both.right.inserts && node.appends();
         let changelog = node.updates();
         let mut out = both.joined(kind, OperatorKind::Join(node), changelog, &mut self.graph);
         out.inserts = inserts;
+
         // After an interval join, a time column remains a time attribute only if its values cannot be behind the join's
         // output watermark.
         if let Some(interval) = interval {

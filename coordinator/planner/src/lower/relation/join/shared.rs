@@ -23,6 +23,7 @@ impl RelationLowering<'_> {
         if left.changelog {
             return Err(takes_no_changelog("a join with FOR SYSTEM_TIME AS OF", node.span));
         }
+
         let windowing = left.windowing.clone();
         let changelog = right.changelog;
         let is_single_row = changelog && key.is_empty() && subquery::has_one_row(&node.right);
@@ -31,6 +32,7 @@ impl RelationLowering<'_> {
              that table";
             return Err(PlannerError::new(message, node.span).hint("accepted: PRIMARY KEY (id) NOT ENFORCED"));
         }
+
         let pairs = keys(node, &left, &right)?;
         let right_columns = right.columns.clone();
         let mut sides = [JoinInputColumns::of(left), JoinInputColumns::of(right)];
@@ -40,9 +42,11 @@ impl RelationLowering<'_> {
             let at = node.right.schema().index_of_column(column).map_err(datafusion)?;
             own.push(sides[1].push(right_columns[at].clone()));
         }
+
         if is_single_row {
             own.push(sides[1].push(Expr::literal(LiteralValue::Int(1), DataType::Int32)));
         }
+
         let both = MaterializedJoinInputs::make(sides, self)?;
         let join = TemporalJoin {
             outer: node.outer,

@@ -121,6 +121,7 @@ impl MaterializedJoinInputs {
                 _ => false,
             };
         }
+
         let inputs = vec![self.left.ports.clone(), self.right.ports.clone()];
         let port = graph.add(node, inputs, schema.clone(), changelog);
         let mut out = PendingRelation::of(vec![port], schema, changelog);

@@ -49,14 +49,17 @@ impl RelationLowering<'_> {
         if !is_spatial || left.changelog || right.changelog {
             return None;
         }
+
         // The positions wait until the areas have been read, so the two must not come from the same source.
         if !upstream(&self.graph, &left.ports).is_disjoint(&upstream(&self.graph, &right.ports)) {
             return None;
         }
+
         let is_table =
             |rel: &PendingRelation| self.graph.ends(&rel.ports) && !rel.roles.contains(&ColumnTimeRole::Rowtime);
         // With an equality, a regular join is efficient too, and takes tables of any size.
         let needs_broadcast = |positions: &PendingRelation| join.on.is_empty() || !is_table(positions);
+
         match kind {
             JoinKind::Inner
                 if is_table(left) && (!is_table(right) || contains_from_left(inputs)) && needs_broadcast(right) =>
@@ -75,10 +78,12 @@ impl RelationLowering<'_> {
             inputs.plans.reverse();
             inputs.equal.iter_mut().for_each(|(left, right)| std::mem::swap(left, right));
         }
+
         let kind = inputs.kind;
         let keys = inputs.keys();
         let windowing = inputs.left.windowing.clone();
         let PreparedJoin { mut both, keys, filter, .. } = inputs.paired(keys, None, &[], self)?;
+
         let join = TemporalJoin {
             outer: kind == JoinKind::Left,
             keys,
@@ -89,11 +94,13 @@ impl RelationLowering<'_> {
             shared: Some(Vec::new()),
             copied: false,
         };
+
         both.right.ports = self.graph.with_op(std::mem::take(&mut both.right.ports), &both.right.schema);
         let mut out = both.joined(kind, OperatorKind::TemporalJoin(join), false, &mut self.graph);
         for (at, role) in both.visible.iter().zip(&both.roles).take(both.of_left) {
             out.roles[*at] = *role;
         }
+
         out.windowing = windowing;
         if areas == 0 {
             out.columns.rotate_left(both.of_left);

@@ -25,12 +25,14 @@ impl RelationLowering<'_> {
         let refuse = |what: &str, hint: &str| Err(PlannerError::new(what, node.span).hint(hint));
         let mut left = self.final_rows(&node.left, "a join with FOR SYSTEM_TIME AS OF", node.span)?;
         self.assign_windows(&mut left)?;
+
         let left_time = node.left.schema().index_of_column(left_time).map_err(datafusion)?;
         let left_time = left.columns[left_time].clone();
         let mut right = self.plan(&node.right)?;
         let keys = keys(node, &left, &right)?;
         const ACCEPTED: &str = "accepted: ON with `=` for each column of the versioned table's PRIMARY KEY \
          (or PARTITION BY), and for no other column";
+
         let version_time = match right.numbering.take() {
             Some(numbering) => {
                 let Some((time, keyed)) = numbering.versions() else {
@@ -40,10 +42,12 @@ impl RelationLowering<'_> {
                         "accepted: ROW_NUMBER() OVER (PARTITION BY key ORDER BY ts DESC) AS n … WHERE n = 1",
                     );
                 };
+
                 // The right side keeps only the latest row per key, so its ROW_NUMBER column is always 1. Drop it.
                 right.base.fields.pop();
                 right.roles.pop();
                 right.changelog = false;
+
                 let mut found: Vec<usize> = keys.iter().filter_map(|(_, r)| column_of(r)).collect();
                 let mut wanted = keyed.to_vec();
                 found.sort_unstable();
@@ -68,6 +72,7 @@ impl RelationLowering<'_> {
                         ACCEPTED,
                     );
                 }
+
                 let Some(time) = right.with_role(ColumnTimeRole::Rowtime) else {
                     return refuse(
                         "FOR SYSTEM_TIME AS OF a table whose rows have no event time is not supported",
@@ -77,6 +82,7 @@ impl RelationLowering<'_> {
                 right.base.column(time)
             }
         };
+
         // In a temporal join, apply the right side's filter only after the row version is chosen: a version that fails
         // the filter must still supersede the older one.
         let passes = right.filter.take();
@@ -90,6 +96,7 @@ impl RelationLowering<'_> {
         let both = MaterializedJoinInputs::make(sides, self)?;
         let passes = passes.map(|passes| Expr::column(both.width() + both.right.at[passes], DataType::Boolean));
         let filter = condition(node, &both)?.into_iter().chain(passes).reduce(Expr::and);
+
         let join = TemporalJoin {
             outer: node.outer,
             keys: pairs.into_iter().map(|pair| both.pair(pair)).collect(),
@@ -130,11 +137,13 @@ impl RelationLowering<'_> {
         } else {
             self.graph.with_op(ports, &both.right.schema)
         };
+
         let kind = if node.outer { JoinKind::Left } else { JoinKind::Inner };
         let mut out = both.joined(kind, OperatorKind::TemporalJoin(join), false, &mut self.graph);
         for (at, role) in both.visible.iter().zip(both.roles).take(both.of_left) {
             out.roles[*at] = role;
         }
+
         out.windowing = windowing;
         for (name, shown) in out.names.iter_mut().zip(fields(&node.schema)) {
             name.nullable = shown.nullable;

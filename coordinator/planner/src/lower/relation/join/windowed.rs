@@ -20,6 +20,7 @@ impl JoinInputs<'_> {
         if !is_windowed || self.join.null_equality == NullEquality::NullEqualsNull {
             return Ok(None);
         }
+
         let refuse = |message: String, hint: &str| Err(PlannerError::new(message, span(self.join)).hint(hint));
         if l.window != r.window {
             return refuse(
@@ -30,6 +31,7 @@ impl JoinInputs<'_> {
                 "accepted: the same window function on both sides",
             );
         }
+
         let clocks = |windowing: &RelationWindowing| windowing.zone.clone().unwrap_or_else(|| "UTC".into());
         if clocks(l) != clocks(r) {
             return refuse(
@@ -37,6 +39,7 @@ impl JoinInputs<'_> {
                 "accepted: time columns of one type on both sides",
             );
         }
+
         if l.processing || r.processing {
             return refuse(
                 "a window join on processing time is not supported".into(),
@@ -58,6 +61,7 @@ impl RelationLowering<'_> {
         keys.retain(|pair| {
             !matches!(inputs.role(pair), Some(ColumnTimeRole::Start | ColumnTimeRole::End | ColumnTimeRole::WindowTime))
         });
+
         let excluding = inputs.excluding(&mut keys)?;
         let bound = |role: ColumnTimeRole| {
             let place = |rel: &PendingRelation| rel.with_role(role).expect("checked to carry windows");
@@ -65,6 +69,7 @@ impl RelationLowering<'_> {
         };
         let bounds = [bound(ColumnTimeRole::Start), bound(ColumnTimeRole::End)];
         let PreparedJoin { both, keys, others: bounds, filter } = inputs.paired(keys, excluding, &bounds, self)?;
+
         let node = OperatorKind::WindowJoin(WindowJoin {
             kind,
             keys,
@@ -73,6 +78,7 @@ impl RelationLowering<'_> {
             filter,
             zone: windowing.zone.clone(),
         });
+
         let mut out = both.joined(kind, node, false, &mut self.graph);
         // A window join's output takes its window columns from the side that is never padded with NULLs.
         let columns = match kind {
@@ -85,6 +91,7 @@ impl RelationLowering<'_> {
             out.roles[both.visible[column]] =
                 if role == ColumnTimeRole::Rowtime { ColumnTimeRole::Plain } else { role };
         }
+
         out.windowing = Some(windowing);
         Ok(out)
     }

@@ -25,6 +25,7 @@ pub fn check(
                     window_start, window_end";
         return Err(PlannerError::new(message, call.span).hint(hint));
     }
+
     // A constant is meaningful with a single key, or with `max_age`: it measures how long a device has been reporting.
     let is_uptime = call.value.columns().is_empty() && (keys.len() < 2 || call.spec.max_age_ms.is_some());
     if !is_uptime && is_determined_by(&call.value, keys) {
@@ -51,6 +52,7 @@ fn is_computed_from(graph: &OperatorGraph, ports: &[OutputPort], values: Vec<&Ex
     if values.iter().any(|value| contains(value, time)) {
         return true;
     }
+
     let (Some(time), [port]) = (column_of(time), ports) else { return false };
     let node = &graph.nodes[port.node.0];
     let (project, inputs) = match &node.kind {

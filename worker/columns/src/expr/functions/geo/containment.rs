@@ -64,6 +64,7 @@ fn positions(geometry: &Geometry, other: &Geometry) -> Vec<CoordPos> {
             |at: Coord| if x.abs() > y.abs() { (at.x - edge.start.x) / x } else { (at.y - edge.start.y) / y };
         let mut cuts = vec![0.0, 1.0];
         let mut shared = Vec::new();
+
         for meeting in borders.iter().filter_map(|border| line_intersection(edge, *border)) {
             match meeting {
                 LineIntersection::SinglePoint { intersection, .. } => cuts.push(fraction(intersection)),
@@ -75,6 +76,7 @@ fn positions(geometry: &Geometry, other: &Geometry) -> Vec<CoordPos> {
                 }
             }
         }
+
         cuts.sort_by(f64::total_cmp);
         cuts.dedup();
         // The middle of a shared piece is rounded, and may miss the edge that it lies on.

@@ -82,6 +82,7 @@ fn parse(json: &str) -> Result<Vec<u8>, String> {
     if !geometries.iter().all(|geometry| has_whole_positions(&geometry.value)) {
         return Err("a position has fewer than two numbers".into());
     }
+
     let mut bytes = Vec::new();
     wkb::write(&Geometry::try_from(document).map_err(|error| error.to_string())?, &mut bytes);
     wkb::validate(&bytes)?;
@@ -135,6 +136,7 @@ fn distance(a: &Geometry, b: &Geometry) -> Option<f64> {
         Closest::SinglePoint(closest) => Some(Haversine.distance(point, closest)),
         Closest::Indeterminate => None,
     };
+
     match (a, b) {
         (Geometry::Point(a), Geometry::Point(b)) => Some(Haversine.distance(*a, *b)),
         _ if a.intersects(b) => Some(0.0),

@@ -17,13 +17,16 @@ pub fn write(geometry: &Geometry, out: &mut Vec<u8>) {
         out.extend(kind.to_le_bytes());
         out.extend(count.iter().flat_map(|count| (*count as u32).to_le_bytes()));
     }
+
     fn coords(coords: &[Coord], out: &mut Vec<u8>) {
         coords.iter().flat_map(|coord| [coord.x, coord.y]).for_each(|value| out.extend(value.to_le_bytes()));
     }
+
     fn parts<T: Clone + Into<Geometry>>(kind: u32, parts: &[T], out: &mut Vec<u8>) {
         header(kind, Some(parts.len()), out);
         parts.iter().for_each(|part| write(&part.clone().into(), out));
     }
+
     match geometry {
         Geometry::Point(point) => {
             header(1, None, out);
@@ -110,14 +113,17 @@ impl WkbReader<'_> {
         if depth > DEPTH_MAX {
             return Err("collections are nested more than 16 deep");
         }
+
         self.is_big_endian = match self.take()? {
             [order @ (0 | 1)] => order == 0,
             _ => return Err("its byte order is neither 0 nor 1"),
         };
+
         let kind = u32::from_le_bytes(self.take()?);
         if kind & HAS_SRID != 0 {
             self.take::<4>()?;
         }
+
         Ok(match kind & !HAS_SRID {
             1 => Point(self.coord()?).into(),
             2 => self.line(2)?.into(),

@@ -89,10 +89,12 @@ fn merged<'a>(objects: impl Iterator<Item = &'a str>, out: &mut Vec<u8>) -> Resu
         let key: String = serde_json::from_str(key).map_err(|error| error.to_string())?;
         fields.push((key, field));
     }
+
     fields.sort_by(|(a, _), (b, _)| document::compare(a, b));
     if let Some(twice) = fields.windows(2).find(|pair| pair[0].0 == pair[1].0) {
         return Err(format!("JSON_OBJECTAGG has key '{}' twice; expected unique keys", twice[0].0));
     }
+
     out.push(b'{');
     write_joined(out, ",", fields, |(_, field), out| out.extend_from_slice(field.as_bytes()));
     out.push(b'}');
@@ -180,6 +182,7 @@ fn object(types: &[DataType], literals: &LiteralArguments) -> Result<Kernel, Str
         let is_once = order.windows(2).all(|pair| keys[pair[0]] != keys[pair[1]]);
         is_once.then(|| order.into_iter().map(|field| (field, quoted(keys[field]))).collect::<Vec<_>>())
     });
+
     Ok(Box::new(move |args, rows| {
         let columns: Vec<ArrayRef> = args[1..].iter().skip(1).step_by(2).map(|arg| arg.to_array(rows)).collect();
         let keys: Vec<CellReader<&StringArray>> = args[1..].iter().step_by(2).map(ColumnOrConstant::texts).collect();
@@ -195,6 +198,7 @@ fn object(types: &[DataType], literals: &LiteralArguments) -> Result<Kernel, Str
                     out.truncate(before);
                 }
             };
+
             if let Some(sorted) = &sorted {
                 sorted.iter().for_each(|(place, key)| field(*place, key, out));
             } else {
@@ -210,6 +214,7 @@ fn object(types: &[DataType], literals: &LiteralArguments) -> Result<Kernel, Str
                 fields.dedup_by_key(|(key, _)| *key);
                 fields.into_iter().for_each(|(key, place)| field(place, &quoted(key), out));
             }
+
             close(out, b'}');
             Ok(true)
         })

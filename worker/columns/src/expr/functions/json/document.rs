@@ -32,6 +32,7 @@ fn levels(text: &str) -> usize {
     let mut deepest = 0;
     let mut in_string = false;
     let mut is_escaped = false;
+
     for byte in text.bytes() {
         match byte {
             _ if is_escaped => is_escaped = false,
@@ -254,6 +255,7 @@ pub fn write_number(number: &str, out: &mut Vec<u8>) {
     {
         return out.extend_from_slice(number.as_bytes());
     }
+
     let (mantissa, exponent) = digits.split_once(['e', 'E']).unwrap_or((digits, ""));
     let (whole, fraction) = mantissa.split_once('.').unwrap_or((mantissa, ""));
     let is_whole = whole.len() == digits.len();
@@ -262,6 +264,7 @@ pub fn write_number(number: &str, out: &mut Vec<u8>) {
     else {
         return out.extend_from_slice(number.as_bytes());
     };
+
     let all = format!("{whole}{fraction}");
     let all = all.trim_start_matches('0');
     let all = if all.is_empty() { "0" } else { all };
@@ -271,6 +274,7 @@ pub fn write_number(number: &str, out: &mut Vec<u8>) {
     if !is_zero {
         out.extend_from_slice(sign.as_bytes());
     }
+
     let text = match () {
         () if is_whole || scale == 0 => all.to_string(),
         () if scale > 0 && magnitude >= -6 => {

@@ -73,6 +73,7 @@ impl DocumentIndex {
         if !steps.iter().all(|step| matches!(step, Step::Key(_) | Step::Index(0..))) {
             return None;
         }
+
         for step in steps {
             let outer = &self.values[at];
             let end = self.values[at].next as usize;
@@ -153,6 +154,7 @@ impl DocumentScan<'_> {
             b'{' | b'[' => self.members(at, level + 1),
             _ => self.number(at),
         }?;
+
         (self.values[number].text.end, self.values[number].next) = (end as u32, self.values.len() as u32);
         Some(end)
     }
@@ -164,6 +166,7 @@ impl DocumentScan<'_> {
         if let Some(end) = self.byte(at, close) {
             return Some(end);
         }
+
         loop {
             let mut key = 0..0;
             if close == b'}' {

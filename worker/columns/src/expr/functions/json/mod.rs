@@ -74,6 +74,7 @@ fn value(literals: &LiteralArguments) -> Result<Kernel, String> {
         let paths = args[1].texts();
         let index = DocumentIndex::of(args[0].array());
         let mut prepared = ParsedArgumentCache::new(fixed.as_ref(), JsonPath::parse);
+
         build_texts(rows, |row, out| {
             let Some((text, path)) = texts.get(row).zip(paths.get(row)) else { return Ok(false) };
             let (clause, what) = match find_scalar(&index, row, text, prepared.of(path)?) {
@@ -84,6 +85,7 @@ fn value(literals: &LiteralArguments) -> Result<Kernel, String> {
                 Err(Miss::Empty) => (2, "there is nothing"),
                 Err(Miss::Wrong) => (4, "there is no scalar value"),
             };
+
             match word(args, clause, row, "NULL") {
                 "ERROR" => Err(format!("{what} at '{path}' of {}", excerpt(text))),
                 "DEFAULT" => Ok(write_some(args[clause + 1].texts().get(row), out)),
@@ -100,6 +102,7 @@ fn query(literals: &LiteralArguments) -> Result<Kernel, String> {
         let paths = args[1].texts();
         let index = DocumentIndex::of(args[0].array());
         let mut prepared = ParsedArgumentCache::new(fixed.as_ref(), JsonPath::parse);
+
         build_texts(rows, |row, out| {
             let Some((text, path)) = texts.get(row).zip(paths.get(row)) else { return Ok(false) };
             let path_of_row = prepared.of(path)?;
@@ -112,12 +115,14 @@ fn query(literals: &LiteralArguments) -> Result<Kernel, String> {
                 PathMatch::Many(_) => (true, true),
                 PathMatch::Nothing => (false, false),
             };
+
             let is_null = matches!(&found, PathMatch::One(value) if document::kind(value) == JsonValueKind::Null);
             let wraps = match word(args, 2, row, "WITHOUT") {
                 "UNCONDITIONAL" => true,
                 "CONDITIONAL" => !is_list,
                 _ => false,
             };
+
             if !matches!(found, PathMatch::Nothing) && !is_null && (wraps || is_nested) {
                 if wraps {
                     out.push(b'[');
@@ -132,6 +137,7 @@ fn query(literals: &LiteralArguments) -> Result<Kernel, String> {
                 }
                 return Ok(true);
             }
+
             let clause = if path_of_row.is_lax || is_null { 3 } else { 4 };
             match word(args, clause, row, "NULL") {
                 "ERROR" => Err(format!("there is no object or array at '{path}' of {}", excerpt(text))),
@@ -184,11 +190,13 @@ fn exists(literals: &LiteralArguments) -> Result<Kernel, String> {
         let index = DocumentIndex::of(args[0].array());
         let mut prepared = ParsedArgumentCache::new(fixed.as_ref(), JsonPath::parse);
         let mut out = BooleanArray::builder(rows);
+
         for row in 0..rows {
             let Some((text, path)) = texts.get(row).zip(paths.get(row)) else {
                 out.append_null();
                 continue;
             };
+
             let path_of_row = prepared.of(path)?;
             let found = find(&index, row, text, path_of_row);
             match found {
@@ -238,6 +246,7 @@ fn quoted(text: &str) -> String {
             _ => out.push_str(&format!("\\u{unit:04x}")),
         }
     }
+
     out.push('"');
     out
 }

@@ -193,6 +193,7 @@ fn steps<'t>(mut rest: &'t str, ends: &[char], levels: usize) -> Option<(Vec<Ste
             }
             (None, after) => after,
         };
+
         match after_dots {
             // `$.['key']` is `$['key']`.
             Some(after) if after.starts_with('[') => rest = after,
@@ -282,6 +283,7 @@ fn one(text: &str, levels: usize) -> Option<(PathFilter, &str)> {
         let (test, after) = any(after, levels)?;
         return Some((test, after.strip_prefix(')')?));
     }
+
     let ends = ['.', '[', ' ', '=', '!', '<', '>', '&', '|', ')'];
     let (steps, rest) = steps(text.strip_prefix('@')?, &ends, levels)?;
     let rest = rest.trim_start();

@@ -23,6 +23,7 @@ pub(super) fn parse(lenient: bool) -> Kernel {
             let Some(allows_repeated) = repeated.as_ref().map_or(Some(false), |flags| flags.get(row)) else {
                 return Ok(false);
             };
+
             let written = match document::read(text) {
                 Some(value) => write(value, allows_repeated, out),
                 None => Err("the text is not JSON".into()),
@@ -53,6 +54,7 @@ fn write(value: &RawValue, allows_repeated: bool, out: &mut Vec<u8>) -> Result<(
             fields.sort_by(|(a, _), (b, _)| document::compare(a, b));
             out.push(b'{');
             let mut is_first = true;
+
             for (at, (name, value)) in fields.iter().enumerate() {
                 // If a JSON object has duplicate field names, the last one wins.
                 if fields.get(at + 1).is_some_and(|(next, _)| next == name) {

@@ -104,6 +104,7 @@ pub(crate) fn compile(
             _ => cast(name, arg, place, node)?,
         });
     }
+
     Ok(Some(CompiledCall::Kernel {
         kernel,
         args: nodes,
@@ -128,6 +129,7 @@ fn kernel(function: StandardFunction, args: &[Expr], ty: &DataType) -> Option<(K
     let are_numbers = types.iter().all(|ty| ty.is_numeric() || **ty == T::Null);
     let array = |item: &DataType| T::Array(Box::new(item.clone()));
     let map = |key: &DataType, value: &DataType| vec![T::Map(Box::new(key.clone()), Box::new(value.clone()))];
+
     Some(match (function, types.as_slice(), ty) {
         (StandardFunction::Text(least, most, write), _, T::String)
             if are_texts && (least..=most).contains(&types.len()) =>

@@ -80,6 +80,7 @@ fn visit(
     if depth > DEPTH_MAX {
         return Err(problem(format!("templates are nested deeper than {DEPTH_MAX} levels")));
     }
+
     for metric in metrics {
         let joined;
         let (name, mut datatype) = match metric.alias.filter(|_| metric.name.is_empty()) {
@@ -94,12 +95,14 @@ fn visit(
                 (&joined[..], 0)
             }
         };
+
         if metric.datatype != 0 {
             datatype = metric.datatype;
         } else if datatype == 0 {
             let declared = birth.zip(str::from_utf8(name).ok()).and_then(|(birth, name)| birth.datatypes.get(name));
             datatype = declared.copied().unwrap_or(0);
         }
+
         each(name, &Metric { datatype, ..*metric })?;
         if let MetricValue::Template(template) = metric.value {
             let mut members = Payload::members(template)?;
@@ -257,6 +260,7 @@ impl SparkplugParser {
             let number = |number: Option<u64>| {
                 number.map_or(Cell::Null, |it| i64::try_from(it).map_or(Cell::Unsigned(it), Cell::Integer))
             };
+
             for (column, at) in columns.iter_mut().zip(&self.positions) {
                 let cell = match *at {
                     0 => Cell::Text(topic.group.as_bytes()),
@@ -285,6 +289,7 @@ impl SparkplugParser {
             }
             Ok(())
         };
+
         match topic.message_type {
             "NDEATH" => {
                 // The payload of a will dates from the start of its session.

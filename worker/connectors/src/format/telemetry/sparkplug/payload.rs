@@ -186,6 +186,7 @@ fn write_array(bytes: &[u8], item_type: u32, json: &mut Vec<u8>) -> FieldParseRe
         }
         _ => return Err(malformed()),
     };
+
     let item = |bytes: &[u8]| match (item_type, bytes.iter().rfold(0, |bits, byte| bits << 8 | u64::from(*byte))) {
         (FLOAT, bits) => Cell::Float(f32::from_bits(bits as u32)),
         (DOUBLE, bits) => Cell::Double(f64::from_bits(bits)),
@@ -232,9 +233,11 @@ fn write_data_set(bytes: &[u8], json: &mut Vec<u8>) -> FieldParseResult<()> {
                 }
                 Ok(())
             })?;
+
             cells.push(cell);
             Ok(())
         })?;
+
         json.extend((index > 0).then_some(b','));
         write_list(cells.into_iter(), json);
     }

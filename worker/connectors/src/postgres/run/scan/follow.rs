@@ -81,6 +81,7 @@ impl FollowingScan {
         if !position.has_begun() {
             reader.order = declared.followed_order(&reader.table, &reader.serial)?;
         }
+
         if position.cursor.is_some() {
             let what = format!(
                 "{} was being read once by a cursor, and polling for new rows ('scan.interval') cannot \
@@ -89,6 +90,7 @@ impl FollowingScan {
             );
             return Err(Error::invalid(what).into());
         }
+
         let mut scan = FollowingScan { reader, settings: settings.clone(), notices: Vec::new(), has_polled: false };
         scan.warn_of_missed_rows(declared).await?;
         Ok(scan)
@@ -100,6 +102,7 @@ impl FollowingScan {
         let name = &order[0].name;
         let has_delay = self.settings.delay_ms > 0;
         let hidden: Option<String> = self.catalog(HIDDEN_WRITERS).await?[0].get(0);
+
         let notice = if declared.growing(table, serial)? != order.first() {
             format!(
                 "the restored position is a value of column `{name}`, and new rows with a smaller `{name}` \
@@ -117,6 +120,7 @@ impl FollowingScan {
         } else {
             return Ok(());
         };
+
         self.notices.push(notice);
         Ok(())
     }
@@ -193,12 +197,14 @@ impl FollowingScan {
             *waited_ms += LOOK_MS;
             return Ok(ScanStep { wait_ms: LOOK_MS, ..ScanStep::default() });
         }
+
         let mut page = self.reader.page(position, bound).await?;
         if storage_files(&self.reader).await?.has_changed_since(files) {
             // The page may be from after a reset. The next poll decides.
             *pending = None;
             return Ok(ScanStep::default());
         }
+
         if page.position.after != position.after {
             let value = page.position.after[0].clone();
             page.position.anchor = Some(ScanAnchor { value, version: String::new(), files: files.clone() });
@@ -220,9 +226,11 @@ impl FollowingScan {
             "timestamp without time zone" | "date" => Some("localtimestamp + interval '14 hours'"),
             _ => None,
         };
+
         let ahead =
             |margin: &str| now.map_or("false".to_owned(), |now| format!("{column} > {now} + interval '{margin}'"));
         let select = format!("SELECT {column}::text, {}, {} {rows}", ahead("0"), ahead("1 minute"));
+
         // NULLs come first in this order.
         let found = session.read_typed(&format!("{select} ORDER BY {column} DESC LIMIT 1"), &[]).await?;
         let Some(row) = found.first() else { return Ok(None) };
@@ -242,9 +250,11 @@ impl FollowingScan {
         let (Some(at), previous) = (position.after.first(), position.anchor.as_ref()) else {
             return Ok(position.clone());
         };
+
         let Some(evidence) = ResetEvidence::gather(&self.reader, &position.after, previous, files).await? else {
             return Ok(position.clone());
         };
+
         let name = &self.reader.order[0].name;
         let table = &self.reader.table.name;
         let what = format!(
@@ -252,6 +262,7 @@ impl FollowingScan {
              which the table was already read"
         );
         let mut position = ScanPosition { anchor: Some(evidence.anchor.clone()), ..position.clone() };
+
         match (evidence.verdict(previous), self.settings.on_reset) {
             (ResetVerdict::No, _) => {}
             (ResetVerdict::Possibly, _) => self.notices.push(format!(

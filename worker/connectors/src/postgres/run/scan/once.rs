@@ -35,6 +35,7 @@ impl BoundedScan {
             }
             by_cursor = by_cursor || reader.order.is_empty() || has_nulls(&reader).await?;
         }
+
         if by_cursor {
             let order =
                 if reader.order.is_empty() { String::new() } else { format!(" ORDER BY {}", reader.ordering("")) };
@@ -97,6 +98,7 @@ async fn fetch(
     let ended = (rows.len() as u64) < wanted;
     fetched.rows += rows.len() as u64;
     fetched.checksum = rows.iter().fold(fetched.checksum, |sum, row| sum.wrapping_add(hash_bytes(row.as_bytes())));
+
     if to_skip > 0 && (ended || fetched.rows == read.rows) && *fetched != read {
         return Err(Error::invalid(format!(
             "the scan of {} cannot resume after {} rows, because these rows or the selected columns have changed; start the job \
@@ -105,9 +107,11 @@ async fn fetch(
         ))
         .into());
     }
+
     if ended {
         reader.session.execute("COMMIT").await?;
     }
+
     let position = ScanPosition { ended, cursor: Some(*fetched), ..reader.named(position) };
     Ok((to_skip == 0).then_some(ScanPage { rows, position }))
 }

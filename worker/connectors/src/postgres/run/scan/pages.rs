@@ -62,12 +62,14 @@ impl TableReader {
                 format!("{} was read by another PRIMARY KEY or 'scan.column', expected the same as before", table.name);
             return Err(Error::invalid(what).into());
         }
+
         let range = match &settings.range {
             Some((name, range)) => {
                 format!("{} BETWEEN {} AND {}", table.column(name)?.of_t(), range.start(), range.end())
             }
             None => "true".to_owned(),
         };
+
         // Sorted, so that the checksum of a cursor does not depend on the order in which the columns are declared.
         let mut fields = declared.fields.clone();
         fields.sort_by(|a, b| a.name.cmp(&b.name));
@@ -132,12 +134,14 @@ impl TableReader {
         let (rows, values) = self.between(&position.after, bound);
         let order = self.ordering("");
         let width = self.order.len();
+
         // The declared PRIMARY KEY is not enforced, so only an index shows that no two rows are equal in the order.
         let is_unique = self.table.is_unique(&self.order);
         // Equal rows have the same rank. Their text may differ, as that of 1.0 and 1.00 does.
         let rank = if is_unique { String::new() } else { format!(", rank() OVER (ORDER BY {order} ROWS CURRENT ROW)") };
         let select = format!("SELECT {}, {}{rank} {rows} ORDER BY {order}", self.row, self.ordering("::text"));
         let mut limit = self.fetch_rows;
+
         loop {
             let found = self.session.read(&format!("{select} LIMIT {limit}"), &values).await?;
             for column in (1..width).filter(|column| !self.order[*column].not_null) {
@@ -145,12 +149,14 @@ impl TableReader {
                     return Err(self.null_error(column));
                 }
             }
+
             let is_last = found.len() < limit;
             // Never split equal rows across pages: the position could not distinguish them.
             let whole = match found.last() {
                 Some(last) if !is_last && !is_unique => last.get::<_, i64>(width + 1) as usize - 1,
                 _ => found.len(),
             };
+
             if whole == 0 && !is_last {
                 if limit >= ROWS_MAX {
                     let what = format!("more than {ROWS_MAX} rows have the same `{}`", self.order[0].name);
@@ -161,6 +167,7 @@ impl TableReader {
                 limit *= 2;
                 continue;
             }
+
             let mut position = ScanPosition { ended: is_last, ..self.named(position) };
             if let Some(last) = found[..whole].last() {
                 position.after = (1..=width).map(|at| last.get(at)).collect();

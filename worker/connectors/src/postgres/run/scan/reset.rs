@@ -49,13 +49,16 @@ impl ResetEvidence {
             reader.order_values(2),
             reader.ordering(" DESC"),
         );
+
         let earlier = previous.map_or(&after[0], |anchor| &anchor.value);
         let values: Vec<_> = std::iter::once(earlier).chain(after).collect();
         let found = reader.session.read(&sql, &values).await?;
+
         // The row and the files must be from the same side of a reset: it is recognized by both changing at once.
         if storage_files(reader).await?.has_changed_since(files) {
             return Ok(None);
         }
+
         let Some(row) = found.first() else { return Ok(None) };
         let anchor = ScanAnchor { value: row.get(0), version: row.get(1), files: files.clone() };
         let is_behind: bool = row.get(3);
@@ -70,12 +73,14 @@ impl ResetEvidence {
         let has_new_sequence = previous.is_some_and(|previous| previous.files.sequences != files.sequences);
         let is_altered = previous.is_some_and(|previous| files.is_altered_since(&previous.files));
         let versioned = previous.filter(|previous| !previous.version.is_empty() && !version.is_empty());
+
         // VACUUM FULL moves rows to a new file, and keeps their versions.
         let is_rewritten = versioned.map_or(has_new_files, |previous| previous.version != *version);
         let has_moved = previous.is_none_or(|previous| previous.value != self.anchor.value);
         if self.has_risen && self.is_behind || has_moved && self.is_sequence_behind == Some(true) {
             return ResetVerdict::Yes;
         }
+
         // Rewriting the table and deleting its last row between two polls looks the same, except that the sequence stays ahead.
         let looks_truncated = is_rewritten && has_new_files && has_moved && self.is_behind;
         // Altering an identity column gives new versions, files and a new sequence, exactly as RESTART IDENTITY does.
@@ -83,6 +88,7 @@ impl ResetEvidence {
         {
             return ResetVerdict::Yes;
         }
+
         let may_be_refilled = looks_truncated || is_rewritten && has_new_files && files.sequences.is_empty();
         let may_be_restored = has_moved && self.is_behind && self.is_sequence_behind.is_none();
         let may_be_restarted = has_new_sequence && (is_rewritten || versioned.is_none());
@@ -108,6 +114,7 @@ pub async fn storage_files(reader: &TableReader) -> CallResult<StorageFiles> {
            array_to_string(ARRAY(SELECT concat(c.oid, ':', a.atttypid, c.relpersistence) FROM stored c
              LEFT JOIN pg_attribute a ON a.attrelid = c.oid AND a.attname::text = $2 WHERE NOT is_partition ORDER BY c.oid), ' ')"
     );
+
     let found = reader.session.read(&sql, &[&reader.table.name.to_string(), &reader.order[0].name]).await?;
     let row = &found[0];
     Ok(StorageFiles { tables: row.get(0), sequences: row.get(1), partitions: row.get(2), definitions: row.get(3) })

@@ -89,6 +89,7 @@ impl TableScanner {
         let mut warned = Vec::new();
         let mut attempts = RetryAttempts::new(RetryPolicy { retries_max: None });
         let waits = |ms| matches!(left.recv_timeout(Duration::from_millis(ms)), Err(RecvTimeoutError::Timeout));
+
         while !self.position.ended {
             let wait_ms = match self.step(&mut scan, &mut pending) {
                 Ok(ScanStep { page, notices, wait_ms }) => {
@@ -97,16 +98,19 @@ impl TableScanner {
                     } else {
                         self.server.clear()
                     }
+
                     attempts.failures = 0;
                     if let Some(page) = &page {
                         self.position = page.position.clone();
                     }
+
                     // A lasting condition returns the same notice at each poll.
                     let fresh: Vec<String> =
                         notices.iter().filter(|notice| !warned.contains(*notice)).cloned().collect();
                     if !notices.is_empty() {
                         warned = notices;
                     }
+
                     let mut all =
                         fresh.into_iter().map(ScanEvent::Notice).chain(page.map(Box::new).map(ScanEvent::Page));
                     if all.any(|event| events.send(event).is_err()) {
@@ -129,6 +133,7 @@ impl TableScanner {
                     wait_ms
                 }
             };
+
             if !waits(wait_ms) {
                 return;
             }

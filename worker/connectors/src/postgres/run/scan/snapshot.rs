@@ -40,6 +40,7 @@ impl SnapshotScan {
         let summary = session.read_typed(&sql, &[]).await?;
         let checksum: String = summary[0].get(0);
         let bytes: i64 = summary[0].get(1);
+
         if bytes > TABLE_BYTES_MAX {
             return Err(Error::invalid(format!(
                 "{} has {} MiB as JSON, and 'scan.mode' = 'snapshot' reads at most {} MiB; use a lookup join, or change \
@@ -50,10 +51,12 @@ impl SnapshotScan {
             ))
             .into());
         }
+
         let mut step = ScanStep { wait_ms: self.interval_ms, ..ScanStep::default() };
         if self.checksum.as_ref() == Some(&checksum) {
             return Ok(step);
         }
+
         // The table may have changed again, so the rows bring their own checksum.
         let found = session.read_typed(&format!("SELECT k, r, ({CHECKSUM} OVER ())::text FROM {rows}"), &[]).await?;
         self.checksum = Some(found.first().map_or_else(|| "0".into(), |row| row.get(2)));
