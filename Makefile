@@ -75,7 +75,7 @@ FULL_TESTS := $(SMALL_TESTS) --features ef-tiers/full
 TEST_CARGO := $(call rocksdb_in,$(DEMO)) RUSTC_WRAPPER="$(CURDIR)/.cargo/unit-test-rustc.sh" $(CARGO)
 # The crates whose tests are the same in the small and the full build, and the others.
 COMMON_CRATES := $(addprefix --package ef-,logs planner proto registry scan tls vision)
-FEATURE_CRATES := $(addprefix --package ef-,client columns connectors coordinator store tests worker)
+FEATURE_CRATES := $(addprefix --package ef-,client columns connectors coordinator formats models store tests worker)
 # Tests that read public data sets are marked `#[ignore]`. TEST=word selects tests by name.
 SELECTED = $(if $(wildcard ../shared/data),--include-ignored) $(TEST)
 # End-to-end tests spend half of their time waiting, so two of them share a core.
@@ -94,8 +94,8 @@ test:
 
 ## the full tier: the unit tests that depend on features, tests/full, and tests/quick again on RocksDB
 # `make test` has run the other unit tests. Those of models and functions run again, as features add engines to them.
-SKIP_REPEATED = $$($(TEST_CARGO) test --quiet $(SMALL_TESTS) $(addprefix --package ef-,columns connectors coordinator worker) --lib -- --list | \
-	sed -n -E '/^(model|learn|expr::tests::functions)::/d; s/(.*): test$$/--skip \1/p')
+SKIP_REPEATED = $$($(TEST_CARGO) test --quiet $(SMALL_TESTS) $(addprefix --package ef-,columns connectors coordinator formats worker) --lib -- --list | \
+	sed -n -E '/^expr::tests::functions::/d; s/(.*): test$$/--skip \1/p')
 test-full: test-binaries
 	$(TEST_CARGO) test $(FULL_TESTS) $(FEATURE_CRATES) --lib --bins -- $(SELECTED) $(if $(TEST),,--exact $(SKIP_REPEATED))
 	$(PROMISES) --test-threads $(THREADS) --skip long:: --skip quick::tidy:: $(SELECTED)

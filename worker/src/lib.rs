@@ -10,8 +10,6 @@ pub mod config;
 pub mod exchange;
 #[cfg(feature = "program")]
 mod faults;
-pub mod learn;
-pub mod model;
 pub mod operator;
 #[cfg(feature = "program")]
 mod probes;
@@ -23,3 +21,4 @@ mod testing;
 pub use ef_columns::{debloat, error, expr, frame, keys, module, time};
 pub use ef_connectors as connector;
 pub use ef_connectors::{codec, disk_budget, format, journal, lookup, metrics, resources, secrets};
+pub use ef_models::{learn, model};

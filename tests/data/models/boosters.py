@@ -5,7 +5,7 @@
 
 `record` writes FOLDER/LIBRARY-VERSION.jsonl.zst, with one case per line, and skips the cases that the version cannot train. SIZE
 multiplies the numbers of trees, leaves and rows. Run it once for each version of a library. The recordings for CI are in
-worker/src/model/import/testdata; with EDGEFLOW_BOOSTER_RECORDINGS=FOLDER, the unit tests read others.
+worker/models/src/model/import/testdata; with EDGEFLOW_BOOSTER_RECORDINGS=FOLDER, the unit tests read others.
 `check` converts each recorded file with efctl, and runs the result in ONNX Runtime.
 
 Needs the `zstd` command, pandas and scikit-learn; `check` needs onnx and onnxruntime.

@@ -11,4 +11,5 @@ pub mod module;
 pub mod row_format;
 pub mod select;
 pub mod short_copy;
+pub mod sync;
 pub mod time;

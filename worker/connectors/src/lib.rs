@@ -21,7 +21,6 @@ mod delivery;
 pub mod disk_budget;
 mod elasticsearch;
 pub mod filesystem;
-pub mod format;
 pub mod format_factory;
 mod format_list;
 mod generate;
@@ -58,7 +57,6 @@ mod source_trait;
 pub mod staged;
 mod stdout;
 mod subtask_context;
-pub mod sync;
 #[cfg(test)]
 mod testing;
 
@@ -76,7 +74,9 @@ pub use source_trait::{EventTimeExtractor, PartitionTimes, PollResult, Source, S
 pub use subtask_context::SubtaskContext;
 
 pub use ef_columns::expr::pattern as time_pattern;
+pub use ef_columns::sync;
 use ef_columns::{error, expr, frame, time};
+pub use ef_formats as format;
 use ef_proto::features::{CLUSTER, Feature};
 use source_trait::check_version;
 
