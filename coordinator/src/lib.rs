@@ -6,9 +6,11 @@ pub mod api;
 pub mod apply;
 mod audit;
 pub mod autoscale;
+pub mod checkpoint_machine;
 #[cfg(feature = "cluster")]
 pub mod cli;
 pub mod device;
+pub mod failure;
 pub mod file_log;
 #[cfg(feature = "cluster")]
 mod first_start;
@@ -22,6 +24,7 @@ pub mod insight;
 pub mod launcher_state;
 pub mod leader;
 mod log;
+pub mod losses;
 pub mod manifests;
 pub mod meta;
 pub mod models;
@@ -35,7 +38,10 @@ pub mod scheduler;
 pub mod security;
 #[cfg(feature = "cluster")]
 pub mod shared_secrets;
+pub mod stall;
 pub mod system_clock;
+#[cfg(test)]
+mod test_plans;
 pub mod upgrade_waves;
 pub mod uplink;
 pub mod workers;

@@ -3,6 +3,8 @@
 //! Windows and timers cannot roll back a time that they have seen, so a large step of the system clock is followed only once it
 //! has lasted for some seconds. Until then, and while the clock is implausible, time continues at full speed.
 
+use chrono::DateTime;
+
 /// A step of at most this size is followed at once if it is forward, and else absorbed by running at half speed.
 pub const SMALL_STEP_MS: i64 = 10_000;
 
@@ -80,6 +82,12 @@ impl MonotonicTime {
         let lead_ms = self.lead_halves / 2;
         (lead_ms > SMALL_STEP_MS).then_some(lead_ms.unsigned_abs())
     }
+}
+
+/// Formats milliseconds since 1970 in UTC: `2026-03-14 06:59:00`.
+pub fn format_timestamp(millis: i64) -> String {
+    let time = DateTime::from_timestamp_millis(millis);
+    time.map_or_else(|| format!("{millis} ms"), |time| time.format("%Y-%m-%d %H:%M:%S%.f").to_string())
 }
 
 #[cfg(test)]

@@ -4,6 +4,7 @@
 //! Names, values and defaults are Flink's where Flink has the option. Options that only affect planning
 //! (`parallelism.default`, `table.exec.…`) are read by the planner.
 
+mod checkpoints;
 mod restart;
 mod scheduling;
 #[cfg(test)]
@@ -13,8 +14,8 @@ pub use scheduling::{AutoscaleOptions, JobPriority, SchedulingOptions};
 
 use crate::connector::parse_duration_ms;
 use crate::features::{CLUSTER, Feature};
-use crate::machine::checkpoint::CheckpointConfig;
 use crate::placement::Tier;
+pub use checkpoints::CheckpointConfig;
 use std::collections::BTreeMap;
 
 pub const INTERVAL: &str = "execution.checkpointing.interval";

@@ -1,5 +1,5 @@
 //! Definitions that two EdgeFlow processes must agree on: ids, types, typed expressions, connector options, the
-//! operator graph, key groups, the checkpoint manifest, a job's options and the checkpoint state machine.
+//! operator graph, key groups, the checkpoint manifest and a job's options.
 //!
 //! Nothing here reads a clock, a file or the network. Every type that crosses a process boundary has its protobuf
 //! conversion in `wire`, and a round-trip test.
@@ -12,7 +12,6 @@ pub mod connector;
 pub mod counters;
 pub mod error;
 pub mod expr;
-pub mod failure;
 pub mod features;
 pub mod function;
 pub mod guarantees;
@@ -20,8 +19,6 @@ pub mod ids;
 pub mod job_config;
 pub mod job_state;
 pub mod keys;
-pub mod losses;
-pub mod machine;
 pub mod model;
 pub mod model_steps;
 pub mod placement;
@@ -29,11 +26,8 @@ pub mod plan;
 pub mod rpc;
 pub mod schema;
 pub mod secret;
-pub mod stall;
 pub mod state_loss;
 pub mod state_transfer;
-#[cfg(test)]
-mod testing;
 pub mod wire;
 pub mod zone;
 

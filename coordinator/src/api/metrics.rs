@@ -15,8 +15,8 @@ pub use group::render_group;
 pub use health::HealthMetrics;
 
 use super::process::ProcessMetrics;
+use crate::stall;
 use ef_proto::counters::{Counter, CounterKind, CounterUnit, CounterValues};
-use ef_proto::stall;
 use ef_proto::wire::generated::control::{
     Backlog, Checkpoint, CheckpointCounts, ClusterResponse, Job, OperatorStatus, Site, SlowestTask, Worker, WorkerPool,
 };

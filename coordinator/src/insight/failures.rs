@@ -1,8 +1,8 @@
 //! A job's failures and their causes, parsed from the job's events, which are in the replicated log and so survive a
 //! leader change.
 
+use crate::failure::{FailureDetail, JobFailure};
 use crate::meta::{EventDetail, JobEventRecord};
-use ef_proto::failure::{FailureDetail, JobFailure};
 use ef_proto::wire::generated::control::Failure;
 
 /// Lists the failures, newest first. Consecutive identical failures are merged into one entry.

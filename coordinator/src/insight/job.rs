@@ -3,12 +3,12 @@
 use super::bottleneck::JobLoad;
 use super::finding::{self, FindingSeverity, FindingSubject};
 use super::formatting::counted;
+use crate::stall::StallKind;
 use ef_proto::counters::{Counter, CounterKind};
 use ef_proto::error::ErrorKind;
 use ef_proto::job_state::JobState;
 use ef_proto::plan::Plan;
 use ef_proto::rpc::InputWarning;
-use ef_proto::stall::StallKind;
 use ef_proto::wire::generated::control::Finding;
 
 /// The facts about one job from which `efctl why` diagnoses it.

@@ -2,8 +2,8 @@
 
 use super::finding::{FindingSeverity, FindingSubject};
 use super::formatting::{percent, quoted, size, span};
+use crate::stall::StallKind;
 use ef_proto::backlog::{BacklogAccuracy, by_now, full_in_ms};
-use ef_proto::stall::StallKind;
 use ef_proto::wire::generated::control::{Finding, Site, SiteJob, SiteRow};
 
 /// An offline site's disk is reported as a problem when its space is estimated to run out within this time.
@@ -44,7 +44,7 @@ pub fn slow_clock_message(site: &str, time_ms: i64) -> String {
     format!(
         "the clock of site `{site}` is far in the past: its event time was {}. Windows do not wait for the site \
          ('watermark.max-behind'), and its rows are late until the clock is set",
-        ef_proto::losses::shown(time_ms.saturating_sub(time_ms.rem_euclid(1000)))
+        ef_proto::clock::format_timestamp(time_ms.saturating_sub(time_ms.rem_euclid(1000)))
     )
 }
 

@@ -3,11 +3,11 @@
 //! The lost coordinators may have done more than the metadata shows: completed checkpoints whose rows the sinks have
 //! committed, deleted older checkpoints, and used more epochs and incarnations.
 
+use crate::failure::JobFailure;
 use crate::manifests::replacement;
 use crate::meta::{CheckpointRecord, ClusterMetadata, JobState, MetaCommand};
 use ef_proto::checkpoint::Manifest;
 use ef_proto::error::ErrorKind;
-use ef_proto::failure::JobFailure;
 use ef_proto::ids::{Epoch, Incarnation, JobId};
 use ef_proto::plan::Plan;
 

@@ -6,8 +6,8 @@ use super::{
     ClusterMetadata, ENDED_MAX, ENDED_PREVIEWS_MAX, JobState, MetaCommand, PlanChange, SavepointRecord, SavepointState,
     SitePartsMode, SubmittedJob,
 };
+use crate::failure::{FailureDetail, JobFailure};
 use ef_proto::compact::CompactSort;
-use ef_proto::failure::{FailureDetail, JobFailure};
 use ef_proto::features::{CLUSTER, Feature};
 use ef_proto::ids::{Epoch, Incarnation, JobId};
 use ef_proto::plan::Plan;

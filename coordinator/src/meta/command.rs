@@ -6,7 +6,7 @@ use super::fleet::FleetChange;
 use super::group::GroupChange;
 use super::job::{CheckpointRecord, DeployedRegion, RunTotals, StopParameters};
 use super::{JobOwnership, JobState, ModelAssignmentChange, OwnedSubmission, SiteRecord, TierSplit, hex};
-use ef_proto::failure::{FailureDetail, JobFailure};
+use crate::failure::{FailureDetail, JobFailure};
 use ef_proto::ids::{Epoch, JobId, OperatorId, WorkerId};
 use ef_proto::placement::Tier;
 use serde::{Deserialize, Serialize};

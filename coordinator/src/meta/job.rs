@@ -2,10 +2,10 @@
 
 use super::change::{PlanChange, ReplacementStatus};
 use super::{JobModelVersions, JobOwnership, SitePartsMode, TierSplit, hex};
+use crate::failure::{FailureDetail, JobFailure};
 use ef_proto::checkpoint::{Manifest, path};
 use ef_proto::counters::CounterValues;
 use ef_proto::error::ErrorKind;
-use ef_proto::failure::{FailureDetail, JobFailure};
 use ef_proto::ids::{Epoch, Incarnation, JobId, OperatorId, SubtaskId, WorkerId};
 use ef_proto::job_state::JobState;
 use ef_proto::wire::generated::control::Losses;

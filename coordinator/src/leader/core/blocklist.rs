@@ -1,10 +1,10 @@
 //! Moves a job off the workers on which it keeps failing, whatever the cause. Not in the decision log.
 
 use super::LeaderCore;
+use crate::failure::FailureDetail;
 use crate::insight::finding::{FindingSeverity, FindingSubject};
 use crate::insight::formatting::quoted;
 use ef_proto::error::ErrorKind;
-use ef_proto::failure::FailureDetail;
 use ef_proto::ids::{JobId, WorkerId};
 use ef_proto::plan::OperatorKind;
 use ef_proto::wire::generated::control::Finding;

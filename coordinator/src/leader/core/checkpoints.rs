@@ -2,13 +2,13 @@
 
 use super::run::{ChangePhase, CheckpointPhase, CheckpointView, PendingCheckpoint, SuspendPhase, sinks};
 use super::{LeaderCore, LeaderEffect};
+use crate::checkpoint_machine::{Action, CheckpointCause, CheckpointMachine, Event as Step, ManifestParts};
+use crate::failure::JobFailure;
 use crate::insight::traces::TraceStep as Traced;
 use crate::meta::{CheckpointRecord, JobRecord, JobState, MetaCommand};
 use ef_proto::checkpoint::{Manifest, OperatorState, StateFile};
 use ef_proto::error::{Error, ErrorCode, ErrorKind};
-use ef_proto::failure::JobFailure;
 use ef_proto::ids::{Epoch, JobId, OperatorId};
-use ef_proto::machine::checkpoint::{Action, CheckpointCause, CheckpointMachine, Event as Step, ManifestParts};
 use ef_proto::placement::Tier;
 use ef_proto::rpc;
 use std::collections::{BTreeMap, HashSet};

@@ -2,8 +2,8 @@
 
 use super::LeaderCore;
 use super::run::{JobEndPhase, RegionPhase};
+use crate::failure::JobFailure;
 use crate::meta::{JobState, MetaCommand, StopParameters};
-use ef_proto::failure::JobFailure;
 use ef_proto::ids::{Epoch, JobId};
 use ef_proto::rpc;
 

@@ -3,12 +3,12 @@
 use super::LeaderCore;
 use super::run::{JobExecution, JobRowRates};
 use crate::insight::sites::slow_clock_message;
+use crate::losses;
 use crate::meta::MetaCommand;
+use crate::stall::waits_for_time;
 use ef_proto::compact::CompactCollect;
 use ef_proto::features::CLUSTER;
 use ef_proto::ids::JobId;
-use ef_proto::losses;
-use ef_proto::stall::waits_for_time;
 use std::collections::{BTreeMap, BTreeSet};
 
 /// The kind of job events that concern sites.
@@ -65,7 +65,7 @@ impl LeaderCore {
         }
 
         let message = |((site, let_go, joined, _), (since_ms, late_rows)): ((&str, bool, bool, bool), (i64, u64))| {
-            let since = losses::shown(since_ms - since_ms.rem_euclid(1000));
+            let since = ef_proto::clock::format_timestamp(since_ms - since_ms.rem_euclid(1000));
             match let_go {
                 _ if late_rows > 0 => format!(
                     "site `{site}` is back. As of {since}, it has sent {late_rows} rows or partial results \

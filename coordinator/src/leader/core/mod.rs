@@ -61,13 +61,13 @@ pub use view::JobProgress;
 use super::mailbox::{LeaderRequest, LeaderResponse, SessionId, SiteChannel, SiteJobListUpdate};
 use crate::access::ApiCaller;
 use crate::audit::AuditAuthor;
+use crate::failure::JobFailure;
 use crate::meta::access::SharedToken;
 use crate::meta::fleet::FleetChange;
 use crate::meta::{ClusterMetadata, MetaCommand, OwnedSubmission, PlanBasis, PlanChange, SubmittedJob};
 use crate::planner::JobPartSpec;
 use ef_proto::checkpoint::Manifest;
 use ef_proto::error::Error;
-use ef_proto::failure::JobFailure;
 use ef_proto::features::{CLUSTER, Feature};
 use ef_proto::ids::{Epoch, JobId, WorkerId};
 use ef_proto::placement::Tier;
@@ -566,7 +566,7 @@ impl LeaderCore {
             self.region_failed(job, number, JobFailure::worker_lost(&worker, cause), now);
         }
 
-        self.step_machine(job, ef_proto::machine::checkpoint::Event::Tick, now);
+        self.step_machine(job, crate::checkpoint_machine::Event::Tick, now);
         if CLUSTER {
             self.advance_prefetch(job, now);
         }

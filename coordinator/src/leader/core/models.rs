@@ -7,19 +7,19 @@
 
 use super::run::{CheckpointPhase, JobExecution};
 use super::{LeaderCore, RequestId};
+use crate::checkpoint_machine::CheckpointCause;
+use crate::failure::JobFailure;
 use crate::leader::mailbox::{DesiredModelVersions, LeaderResponse, ModelJob, RejectedModelVersions};
 use crate::meta::{JobRecord, MetaCommand, ModelAssignmentChange};
+use crate::stall::{StallKind, StallReason};
 use ef_proto::compact::CompactCollect;
 use ef_proto::error::ErrorSubject;
 use ef_proto::error::{Error, ErrorCode, ErrorKind};
-use ef_proto::failure::JobFailure;
 use ef_proto::features::Feature;
 use ef_proto::ids::{DeploymentId, JobId, WorkerId};
-use ef_proto::machine::checkpoint::CheckpointCause;
 use ef_proto::model::{ModelAssignment, ModelReference, PARENT_MIRROR, REGISTRY, ServedModel, TALLIES};
 use ef_proto::plan::OperatorKind;
 use ef_proto::rpc::{self, CoordinatorMessageBody};
-use ef_proto::stall::{StallKind, StallReason};
 use ef_proto::wire::generated::control::{Tallies, Tally};
 use prost::Message;
 use std::collections::{BTreeMap, BTreeSet};

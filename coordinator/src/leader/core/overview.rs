@@ -8,9 +8,9 @@ use crate::insight::history::{self, ChartValues, values};
 use crate::insight::subtask_rates::rounded;
 use crate::insight::{cluster, sites, upgrades};
 use crate::meta::{JobRecord, JobState};
+use crate::stall::StallKind;
 use ef_proto::backlog::by_now;
 use ef_proto::counters::Counter;
-use ef_proto::stall::StallKind;
 use ef_proto::wire::generated::control::{ClusterResponse, Finding, Findings, JobRow, Overview, Site};
 
 /// A failed job is reported by `efctl why` for this long, unless a newer job has the same name.

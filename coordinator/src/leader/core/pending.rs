@@ -3,10 +3,10 @@
 
 use super::LeaderCore;
 use super::run::{ChangePhase, RegionExecution, RegionPhase, sinks, subtasks};
+use crate::checkpoint_machine::Event as Step;
 use crate::meta::{JobState, MetaCommand};
 use ef_proto::features::CLUSTER;
 use ef_proto::ids::{Epoch, JobId, SubtaskId};
-use ef_proto::machine::checkpoint::Event as Step;
 use ef_proto::plan::Plan;
 use ef_proto::rpc::{self, CoordinatorMessageBody};
 use std::sync::Arc;

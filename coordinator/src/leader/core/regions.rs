@@ -8,18 +8,18 @@ use super::run::{
     SuspendPhase, sinks, subtasks,
 };
 use super::{LeaderCore, stall_detection};
+use crate::checkpoint_machine::{CheckpointMachine, Event as Step};
+use crate::failure::JobFailure;
 use crate::meta::{JobState, MetaCommand};
+use crate::stall::SourceWatermarks;
 use ef_proto::compact::CompactCollect;
 use ef_proto::error::ErrorKind;
-use ef_proto::failure::JobFailure;
 use ef_proto::features::{CLUSTER, Feature};
 use ef_proto::ids::{DeploymentId, Epoch, JobId, SubtaskId, WorkerId};
 use ef_proto::job_config::{JobConfig, RestartTracker};
-use ef_proto::machine::checkpoint::{CheckpointMachine, Event as Step};
 use ef_proto::placement::Tier;
 use ef_proto::plan::Plan;
 use ef_proto::rpc::{self, CoordinatorMessageBody, DeploymentPhase, HeldDeployment};
-use ef_proto::stall::SourceWatermarks;
 use rand::Rng;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;

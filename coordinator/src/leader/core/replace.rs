@@ -7,6 +7,7 @@
 use super::run::{ChangePhase, SuspendPhase};
 use super::sites::show_part;
 use super::{LeaderCore, LeaderEffect, RequestId};
+use crate::checkpoint_machine::Event as Step;
 use crate::insight::traces::TraceStep as Traced;
 use crate::leader::mailbox::LeaderResponse;
 use crate::manifests::{replacement, savepoint};
@@ -18,7 +19,6 @@ use ef_proto::connector::SourceConnector;
 use ef_proto::error::{Error, ErrorCode};
 use ef_proto::features::CLUSTER;
 use ef_proto::ids::{Epoch, JobId};
-use ef_proto::machine::checkpoint::Event as Step;
 use ef_proto::plan::{self, OperatorKind, Plan};
 use ef_proto::rpc;
 use ef_proto::wire::generated::control::{SubmitRequest, SubmitResponse};

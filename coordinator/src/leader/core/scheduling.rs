@@ -2,12 +2,12 @@
 
 use super::run::{ChangePhase, RegionExecution, RegionPhase, WorkerDeployState};
 use super::{LeaderCore, replace};
+use crate::failure::JobFailure;
 use crate::meta::{DeployedRegion, JobState, MetaCommand};
 use crate::scheduler::{PlacementError, SchedulerPlacement, WorkerView, place};
 use ef_proto::checkpoint::Manifest;
 use ef_proto::compact::{CompactCollect, CompactSort};
 use ef_proto::error::{Error, ErrorKind};
-use ef_proto::failure::JobFailure;
 use ef_proto::features::CLUSTER;
 use ef_proto::ids::{Epoch, Incarnation, JobId, WorkerId};
 use ef_proto::job_config::JobPriority;

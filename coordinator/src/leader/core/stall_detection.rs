@@ -6,11 +6,11 @@ use super::LeaderCore;
 use super::run::{CheckpointPhase, JobEndPhase, JobExecution, PendingCheckpoint};
 use super::sites::reads_here;
 use crate::meta::{JobRecord, JobState, MetaCommand};
+use crate::stall::{JobStallTracker, StallKind, StallReason, at_sites, event_time, failure, obstacle, since};
 use ef_proto::compact::CompactCollect;
 use ef_proto::error::ErrorKind;
 use ef_proto::ids::{JobId, OperatorId};
 use ef_proto::rpc::SubtaskLoad;
-use ef_proto::stall::{JobStallTracker, StallKind, StallReason, at_sites, event_time, failure, obstacle, since};
 use ef_proto::wire::generated::control::SiteJob;
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -7,6 +7,7 @@ use super::{LeaderCore, parts, tasks};
 use crate::access::{CallerRole, UserRole};
 use crate::manifests::contents;
 use crate::meta::{self, CheckpointRecord, JobState};
+use crate::stall::{StallKind, StallReason, failure};
 use ef_proto::checkpoint::{Manifest, OperatorState};
 use ef_proto::counters::Counter;
 use ef_proto::error::{Error, ErrorKind};
@@ -14,7 +15,6 @@ use ef_proto::features::CLUSTER;
 use ef_proto::ids::{Epoch, JobId, SubtaskId, WorkerId};
 use ef_proto::plan::{self, Plan};
 use ef_proto::secret::looks_like_credential;
-use ef_proto::stall::{StallKind, StallReason, failure};
 use ef_proto::wire::generated::control::*;
 use std::collections::{BTreeMap, BTreeSet};
 

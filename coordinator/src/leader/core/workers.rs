@@ -2,14 +2,14 @@
 
 use super::shutdown::WorkerShutdown;
 use super::{LeaderCore, LeaderEffect};
+use crate::checkpoint_machine::Event as Step;
+use crate::failure::{FailureDetail, JobFailure};
 use crate::leader::SessionId;
 use crate::scheduler::WorkerView;
 use ef_proto::counters::Counter;
 use ef_proto::error::{Error, ErrorCode, ErrorKind};
-use ef_proto::failure::{FailureDetail, JobFailure};
 use ef_proto::features::{CLUSTER, Feature};
 use ef_proto::ids::{DeploymentId, JobId, OperatorId, WorkerId};
-use ef_proto::machine::checkpoint::Event as Step;
 use ef_proto::plan::OperatorKind;
 use ef_proto::rpc::{
     AgentCommand, CoordinatorMessageBody, DeploymentReport, HeldDeployment, LogLine, SubtaskLoad, WorkerHello,

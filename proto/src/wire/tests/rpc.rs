@@ -6,7 +6,6 @@ use crate::counters::Counter;
 use crate::error::{Error, ErrorCode};
 use crate::ids::{DeploymentId, Epoch, Incarnation, JobId, OperatorId, SubtaskId, WorkerId};
 use crate::rpc::*;
-use crate::testing;
 use crate::wire::WireError;
 use crate::wire::generated::control::Losses;
 use crate::wire::generated::{agent, checkpoint};
@@ -39,12 +38,12 @@ proptest! {
 #[test]
 fn versions_before_the_table_of_counters_write_and_read_their_own_fields() {
     let counts = [(Counter::LateRows, 3), (Counter::LostRows, 4), (Counter::Duplicates, 5)];
-    let load = counts.into_iter().fold(testing::load(1), |load, (counter, value)| load.with(counter, value));
+    let load = counts.into_iter().fold(create_idle_load(), |load, (counter, value)| load.with(counter, value));
     let message = agent::SubtaskLoad::from(&load);
     assert_eq!((message.late_rows, message.losses.as_ref().map(|losses| losses.lost_rows)), (3, Some(4)));
     assert_eq!(message.counters, [("duplicates".to_string(), 5)].into());
     let older = agent::SubtaskLoad { counters: Default::default(), losses: None, ..message };
-    assert_eq!(SubtaskLoad::try_from(older), Ok(testing::load(1).with(Counter::LateRows, 3)));
+    assert_eq!(SubtaskLoad::try_from(older), Ok(create_idle_load().with(Counter::LateRows, 3)));
 
     let losses = Losses::new(&load.counts);
     assert_eq!((losses.late_rows, losses.lost_rows, losses.counts()), (3, 4, load.counts));
@@ -282,4 +281,9 @@ fn command(g: &mut RandomPlanGenerator) -> AgentCommand {
             registry: g.text(),
         })),
     }
+}
+
+fn create_idle_load() -> SubtaskLoad {
+    let deployment = DeploymentId { job: JobId("j".into()), region: 0, incarnation: Incarnation(1) };
+    SubtaskLoad::new(deployment, SubtaskId { operator: OperatorId(1), index: 0 })
 }

@@ -4,9 +4,9 @@
 use super::revisions;
 use super::world::{SITES, SimFleet, YearCheckResult};
 use ef_coordinator::leader::{LeaderRequest, SiteChannel, SiteJobListUpdate};
+use ef_coordinator::stall;
 use ef_proto::ids::SubtaskId;
 use ef_proto::rpc::{SubtaskLoad, SubtaskStall, SubtaskStallKind};
-use ef_proto::stall;
 use ef_proto::wire::generated::bridge::down::Answer;
 use ef_proto::wire::generated::control::*;
 use ef_worker::connector::bridge_rules::above::{self, Action, ReceivedChunk};

@@ -4,8 +4,8 @@
 use super::super::LeaderCore;
 use super::KnownSite;
 use crate::meta::{DescendantSite, JobRecord};
+use crate::stall::since;
 use ef_proto::placement::is_within;
-use ef_proto::stall::since;
 use ef_proto::wire::generated::control::Site;
 
 impl KnownSite {

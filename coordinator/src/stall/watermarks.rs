@@ -1,11 +1,11 @@
 //! Tracks each source's watermark, and when it last advanced.
 
 use super::{LONGER_MS, SILENT_MS};
-use crate::connector::SourceConnector;
-use crate::counters::Counter;
-use crate::ids::OperatorId;
-use crate::plan::{OperatorKind, Plan, PlanOperator, Source, WatermarkProgress};
-use crate::rpc::SubtaskLoad;
+use ef_proto::connector::SourceConnector;
+use ef_proto::counters::Counter;
+use ef_proto::ids::OperatorId;
+use ef_proto::plan::{OperatorKind, Plan, PlanOperator, Source, WatermarkProgress};
+use ef_proto::rpc::SubtaskLoad;
 use std::collections::BTreeMap;
 
 /// The assumed pause between a table's watermarks, until one has been measured.

@@ -1,7 +1,7 @@
 //! Table tests of single rules, then random histories against a checker that knows only the invariants.
 
 use super::*;
-use crate::ids::OperatorId;
+use ef_proto::ids::OperatorId;
 use proptest::prelude::*;
 
 fn subtask(operator: u64, index: u32) -> SubtaskId {

@@ -2,13 +2,13 @@
 
 use super::watermarks::END_OF_TIME;
 use super::*;
-use crate::connector::{BridgeGapPolicy, BridgeSourceOptions, NexmarkOptions};
-use crate::counters::Counter;
-use crate::expr::Expr;
-use crate::plan::{Sink, WatermarkProgress, WatermarkSpec};
-use crate::rpc::SubtaskStall;
-use crate::schema::DataType;
-use crate::testing::{self, load, nexmark, source, window};
+use crate::test_plans::{self, load, nexmark, source, window};
+use ef_proto::connector::{BridgeGapPolicy, BridgeSourceOptions, NexmarkOptions};
+use ef_proto::counters::Counter;
+use ef_proto::expr::Expr;
+use ef_proto::plan::{Sink, WatermarkProgress, WatermarkSpec};
+use ef_proto::rpc::SubtaskStall;
+use ef_proto::schema::DataType;
 
 const OSLO: u64 = 1;
 const BERGEN: u64 = 2;
@@ -51,7 +51,7 @@ fn plan(oslo: OperatorKind, bergen: OperatorKind, time: TimeDomain) -> Plan {
     let (connector, format, changelog, keys) = (SinkConnector::Blackhole, None, false, vec![]);
     let sink = OperatorKind::Sink(Sink { table: "totals".into(), connector, format, changelog, keys });
     let operators = [(OSLO, oslo), (BERGEN, bergen), (WINDOW, window(time)), (TOTALS, sink)];
-    testing::plan(operators, &[(OSLO, WINDOW), (BERGEN, WINDOW), (WINDOW, TOTALS)])
+    test_plans::plan(operators, &[(OSLO, WINDOW), (BERGEN, WINDOW), (WINDOW, TOTALS)])
 }
 
 fn union() -> Plan {

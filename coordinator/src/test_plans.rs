@@ -1,12 +1,12 @@
 //! Small plans for unit tests, and the metrics of a subtask that has done nothing yet.
 
-use crate::connector::{NexmarkOptions, SourceConnector};
-use crate::ids::{DeploymentId, Incarnation, JobId, OperatorId, SubtaskId};
-use crate::plan::{
+use ef_proto::connector::{NexmarkOptions, SourceConnector};
+use ef_proto::ids::{DeploymentId, Incarnation, JobId, OperatorId, SubtaskId};
+use ef_proto::plan::{
     AggregationPhase, EdgeOutput, ExchangeStrategy, OperatorKind, Plan, PlanEdge, PlanOperator, Source, TimeDomain,
     WatermarkSpec, WindowAggregate, WindowKind,
 };
-use crate::rpc::SubtaskLoad;
+use ef_proto::rpc::SubtaskLoad;
 use std::collections::BTreeMap;
 
 /// Options of an unbounded Nexmark source, for tests.

@@ -12,34 +12,14 @@
 //! with an unknown outcome counts as failed: if the manifest exists after all, it is consistent, and the next completed
 //! epoch is newer.
 
-use crate::checkpoint::SubtaskState;
-use crate::compact::CompactCollect;
-use crate::ids::{Epoch, SubtaskId};
+use ef_proto::checkpoint::SubtaskState;
+use ef_proto::compact::CompactCollect;
+use ef_proto::ids::{Epoch, SubtaskId};
+use ef_proto::job_config::CheckpointConfig;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 #[cfg(test)]
 mod tests;
-
-/// The settings for a job's checkpoints: their interval, timeout, tolerated failures and retention.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct CheckpointConfig {
-    /// Time between triggers. `None`: checkpoints are taken only on request, and at the end of a bounded job.
-    pub interval_ms: Option<u64>,
-    /// Maximum time from triggering a checkpoint to the last subtask's acknowledgement.
-    pub timeout_ms: u64,
-    /// Minimum time from the end of one checkpoint to the trigger of the next periodic one.
-    pub min_pause_ms: u64,
-    /// The job fails if more than this many checkpoints fail in a row.
-    pub tolerable_failures: u32,
-    /// How many completed checkpoints are kept; at least 1.
-    pub retained: usize,
-}
-
-impl Default for CheckpointConfig {
-    fn default() -> CheckpointConfig {
-        CheckpointConfig { interval_ms: None, timeout_ms: 600_000, min_pause_ms: 0, tolerable_failures: 0, retained: 1 }
-    }
-}
 
 /// An input event of the checkpoint state machine, such as a timer tick or a subtask's acknowledgement.
 #[derive(Clone, Debug, PartialEq)]

@@ -8,13 +8,13 @@
 mod reporter;
 mod watermarks;
 
-use crate::connector::{SinkConnector, SourceConnector};
-use crate::error::ErrorKind;
-use crate::ids::OperatorId;
-use crate::losses::shown;
-use crate::placement::is_within;
-use crate::plan::{OperatorKind, Plan, PlanEdge, PlanOperator, TimeDomain};
-use crate::rpc::{LaggingSite, SubtaskLoad, SubtaskStallKind};
+use ef_proto::clock::format_timestamp;
+use ef_proto::connector::{SinkConnector, SourceConnector};
+use ef_proto::error::ErrorKind;
+use ef_proto::ids::OperatorId;
+use ef_proto::placement::is_within;
+use ef_proto::plan::{OperatorKind, Plan, PlanEdge, PlanOperator, TimeDomain};
+use ef_proto::rpc::{LaggingSite, SubtaskLoad, SubtaskStallKind};
 use std::collections::{BTreeMap, BTreeSet};
 
 pub use reporter::JobStallTracker;
@@ -126,7 +126,7 @@ impl StallReason {
 
 /// Formats a time for a stall message: `2026-03-14 06:59:00`, in UTC.
 pub fn since(ms: u64) -> String {
-    shown((ms - ms % 1000) as i64)
+    format_timestamp((ms - ms % 1000) as i64)
 }
 
 /// Formats a duration of several minutes or more in its largest unit, so that a message rarely changes: `56 years`.

@@ -4,7 +4,7 @@
 //! Workers, logs and snapshots of release 0.1.0 have only the message. [`FailureDetail::from_legacy_message`] is the one place
 //! that searches it.
 
-use crate::error::ErrorKind;
+use ef_proto::error::ErrorKind;
 use serde::{Deserialize, Serialize};
 
 /// The structured details of a job's failure: its kind, and the worker and operator that reported it. They are stored

@@ -195,12 +195,12 @@ mod tests {
             assert!(watch.now().is_some());
             assert_eq!(told(&mut watch, start + 4..start + 30, Some("a")), [""; 0]);
         }
-        watch.away(Some(super::super::failure("c", crate::error::ErrorKind::Other)), 70_000);
+        watch.away(Some(super::super::failure("c", ef_proto::error::ErrorKind::Other)), 70_000);
         assert_eq!(told(&mut watch, 71..99, None), ["resumed after 1m15s"]);
         assert_eq!(told(&mut watch, 99..110, Some("b")).len(), 1);
         watch.forget();
         assert_eq!(told(&mut watch, 110..199, None), [""; 0]);
-        watch.away(Some(super::super::failure("c", crate::error::ErrorKind::Other)), 200_000);
+        watch.away(Some(super::super::failure("c", ef_proto::error::ErrorKind::Other)), 200_000);
         assert_eq!(told(&mut watch, 201..203, None), [""; 0]);
         assert_eq!(watch.now().map(|now| now.text.as_str()), Some("c"), "it may fail again at once");
         assert_eq!(told(&mut watch, 203..230, None), [""; 0]);

@@ -1,11 +1,11 @@
 //! Builds notices from the counters of rows that contribute to no result: late rows, bad rows and rows without a time.
 //! A notice is shown once if they exceed 5 % of a source's rows, with details of the first such row.
 
-use crate::counters::Counter;
-use crate::ids::OperatorId;
-use crate::plan::{AggregationPhase, OperatorKind, Plan};
-use crate::rpc::{InputWarning, SiteAbsence, SiteRewind, SubtaskLoad};
-use chrono::DateTime;
+use ef_proto::clock::format_timestamp;
+use ef_proto::counters::Counter;
+use ef_proto::ids::OperatorId;
+use ef_proto::plan::{AggregationPhase, OperatorKind, Plan};
+use ef_proto::rpc::{InputWarning, SiteAbsence, SiteRewind, SubtaskLoad};
 use std::collections::BTreeSet;
 
 /// Users are warned if more than one in this many of a source's rows is late, bad or without a time.
@@ -21,12 +21,6 @@ pub struct LossNotice {
     /// message begins with it.
     pub key: String,
     pub message: String,
-}
-
-/// Formats milliseconds since 1970 in UTC: `2026-03-14 06:59:00`.
-pub fn shown(millis: i64) -> String {
-    let time = DateTime::from_timestamp_millis(millis);
-    time.map_or_else(|| format!("{millis} ms"), |time| time.format("%Y-%m-%d %H:%M:%S%.f").to_string())
 }
 
 /// Returns the warnings about lost rows for a job with these counters. Sources with fewer than `rows_min` rows produce none yet.
@@ -107,7 +101,8 @@ pub fn notices(plan: &Plan, loads: &[&SubtaskLoad], rows_min: u64) -> Vec<LossNo
         let first_late = mine.iter().find_map(|load| load.first_late);
         let is_of_clock =
             first_late.is_some_and(|late| late.event_time_ms.saturating_sub(late.window_end_ms) > WRONG_CLOCK_MS);
-        let first_late = first_late.map(|late| (shown(late.window_end_ms), shown(late.event_time_ms)));
+        let first_late =
+            first_late.map(|late| (format_timestamp(late.window_end_ms), format_timestamp(late.event_time_ms)));
 
         let is_in_order = matches!(
             op.kind,
@@ -177,14 +172,17 @@ fn rewound(SiteAbsence { site, since_ms, rewind, .. }: &SiteAbsence, table: &str
     };
 
     let repeats = match arrived_ms {
-        Some(ms) => format!("Its rows up to event time {} had arrived, and are dropped if they come again", shown(ms)),
+        Some(ms) => format!(
+            "Its rows up to event time {} had arrived, and are dropped if they come again",
+            format_timestamp(ms)
+        ),
         None if has_positions => {
             "Rows from file and Kafka offsets that had arrived are dropped if they come again".into()
         }
         None => "Its rows have no usable event time, so those that come again count twice".into(),
     };
 
-    let key = format!("table {table}: site `{site}` {what}, as noticed at {}", shown(*since_ms));
+    let key = format!("table {table}: site `{site}` {what}, as noticed at {}", format_timestamp(*since_ms));
     Some(LossNotice { message: format!("{key}. {repeats}. {lost}"), key })
 }
 
@@ -207,22 +205,22 @@ fn sources_of(plan: &Plan, id: OperatorId) -> Vec<(OperatorId, &str)> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::connector::SourceConnector;
-    use crate::plan::{Calc, Over, TimeDomain};
-    use crate::rpc::{LateRow, SinkBacklog};
-    use crate::testing;
+    use crate::test_plans;
+    use ef_proto::connector::SourceConnector;
+    use ef_proto::plan::{Calc, Over, TimeDomain};
+    use ef_proto::rpc::{LateRow, SinkBacklog};
 
     /// A test plan in which two sources feed one window, and one of the sources also feeds a second window.
     fn plan() -> Plan {
-        let source = |table| testing::source(table, SourceConnector::Nexmark(testing::nexmark()), None);
-        let window = || testing::window(TimeDomain::Event { column: 0 });
+        let source = |table| test_plans::source(table, SourceConnector::Nexmark(test_plans::nexmark()), None);
+        let window = || test_plans::window(TimeDomain::Event { column: 0 });
         let calc = OperatorKind::Calc(Calc { filter: None, project: vec![] });
         let operators = [(1, source("a")), (2, source("b")), (3, calc), (4, window()), (5, window())];
-        testing::plan(operators, &[(1, 3), (3, 4), (2, 4), (2, 5)])
+        test_plans::plan(operators, &[(1, 3), (3, 4), (2, 4), (2, 5)])
     }
 
     fn load(operator: u64, rows_in: u64) -> SubtaskLoad {
-        testing::load(operator).with(Counter::RowsIn, rows_in)
+        test_plans::load(operator).with(Counter::RowsIn, rows_in)
     }
 
     fn messages(loads: &[SubtaskLoad], rows_min: u64) -> Vec<String> {
