@@ -4,13 +4,12 @@ use arrow_array::RecordBatch;
 use criterion::{Criterion, Throughput, criterion_group, criterion_main};
 use ef_benches::stage::{OperatorHarness, count, deliver};
 use ef_benches::{sensor, sql};
-use ef_proto::connector::{
-    AvroOptions, CsvOptions, DebeziumJsonOptions, OnError, ProtobufOptions, TableFormat, protobuf,
-};
+use ef_proto::connector::{AvroOptions, CsvOptions, DebeziumJsonOptions, OnError, ProtobufOptions, TableFormat};
 use ef_proto::plan::Source;
 use ef_proto::schema::Schema;
 use ef_worker::format::decode::HEAD_BYTES;
 use ef_worker::format::encode::encoder;
+use ef_worker::format::protobuf_schema;
 use ef_worker::format::{DecodeStartPosition, DecodeStopReason, FileHead, NulledFieldErrors, RowDecoder, decoder};
 use ef_worker::frame::BATCH_ROWS;
 use std::hint::black_box;
@@ -79,7 +78,7 @@ fn reading(folder: &std::path::Path) -> TableFormat {
     let mut compiler = protox::Compiler::new([folder]).expect("a folder");
     compiler.include_imports(true).open_file("reading.proto").expect("a message");
     let message = "Reading".to_string();
-    let descriptor = protobuf::prune(&compiler.encode_file_descriptor_set(), &message)
+    let descriptor = protobuf_schema::prune(&compiler.encode_file_descriptor_set(), &message)
         .expect("the message is in the descriptor set");
     let on_error = OnError::Fail;
     let null_string = String::new();

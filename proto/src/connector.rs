@@ -1,11 +1,11 @@
 //! The options of connectors and formats, as a plan stores them, and the tools that parse a table's `WITH (…)` map.
 //!
 //! Parsing checks every key and value: an unknown key, a missing one or a bad value is an [`OptionError`] that names
-//! the key, what was found and what would be accepted. Each connector's parser is in its folder of `ef_connectors`.
+//! the key, what was found and what would be accepted. Each connector's parser is in its folder of `ef_connectors`,
+//! and those of formats are in `ef_formats::options`.
 
 use serde::{Deserialize, Serialize};
 
-pub mod avro;
 mod bridge;
 mod broadcast;
 mod canal;
@@ -17,7 +17,7 @@ mod debezium_metadata;
 mod deferred;
 mod described;
 pub mod filesystem;
-pub mod format;
+mod format;
 mod guarantees;
 mod http_sink;
 mod json;
@@ -27,10 +27,8 @@ pub mod kafka_source;
 pub mod lookup;
 mod mqtt;
 mod option;
-pub mod option_lists;
 mod options;
 mod properties;
-pub mod protobuf;
 mod records;
 mod redis;
 mod redis_sink;
@@ -44,7 +42,7 @@ pub use bridge::{
 pub use broadcast::{BROADCAST, BroadcastOptions, COPY_BYTES_MAX, TableCompletion};
 pub use canal::CanalJsonOptions;
 pub use charset::TextCharset;
-pub use common::{CommonTableOptions, DataResidency, ERROR_TABLE, ImageResidency};
+pub use common::{CommonTableOptions, DataResidency, ERROR_TABLE, ImageResidency, OPTIONS as COMMON_OPTIONS};
 pub use crossing::{crossing, crossing_name, sent_as};
 pub use csv::{CsvOptions, CsvReadOptions, DecimalMark};
 pub use debezium_metadata::DebeziumMetadata;
@@ -66,12 +64,12 @@ pub use mqtt::{
 pub use option::{OptionSpec, word, word_in_any_case};
 pub use options::{OptionError, TableOptions, distance};
 pub use records::{
-    AvroConfluentOptions, AvroOptions, DebeziumAvroOptions, DebeziumJsonOptions, ProtobufOptions, RawOptions,
-    SchemaRegistryAuth,
+    AvroConfluentOptions, AvroOptions, DEBEZIUM_AVRO, DebeziumAvroOptions, DebeziumJsonOptions, ProtobufOptions,
+    RawOptions, SchemaRegistryAuth,
 };
 pub use redis::RedisServerOptions;
 pub use redis_sink::{RedisMode, RedisSinkOptions};
-pub use telemetry::{IMAGE_FORMAT, TelemetryFormat, TelemetryOptions};
+pub use telemetry::{IMAGE_FORMAT, SparkplugOptions, TelemetryFormat, TelemetryOptions};
 pub use time_parsing::{DateOrder, EpochUnit, TimeParseOptions};
 pub use units::{MEMORY_ACCEPTED, MEMORY_BYTES_MIN, parse_state_memory};
 pub use units::{parse_boolean, parse_duration_ms, parse_duration_us, parse_instant_ms, parse_memory_bytes};

@@ -1,7 +1,6 @@
 //! Planning on the machine that has the job's files: its models, modules and descriptors.
 
 use ef_coordinator::planner::{self, JobPartSpec, PlanOptions, PlannedJob, PlannerEdition};
-use ef_proto::connector::protobuf;
 use ef_proto::function::module::MODULE_BYTES_MAX;
 use ef_proto::ids::OperatorId;
 use ef_proto::placement::Tier;
@@ -9,6 +8,7 @@ use ef_proto::plan::{ModelSpec, Plan};
 use ef_proto::schema::Schema;
 use ef_proto::wire::generated;
 use ef_worker::connector::sync::{lock, unpoisoned};
+use ef_worker::format::protobuf_schema;
 use ef_worker::model::OnnxModelInspector;
 use ef_worker::module::native;
 use prost::Message;
@@ -161,8 +161,8 @@ impl planner::ModelInspector for RecordingInspector {
     }
 
     fn descriptor(&self, path: &str, message: &str) -> Result<String, String> {
-        let bytes = read(path, protobuf::FILE_BYTES_MAX)?;
-        let descriptor = protobuf::prune(&bytes, message)?;
+        let bytes = read(path, protobuf_schema::FILE_BYTES_MAX)?;
+        let descriptor = protobuf_schema::prune(&bytes, message)?;
         let mut files = lock(&self.0);
         files.descriptors.insert(planner::descriptor_key(path, message), descriptor.clone());
         Ok(descriptor)

@@ -1,7 +1,5 @@
 //! `'csv.charset'`, `'json.charset'`: the character encoding of text that is read.
 
-use super::OptionSpec;
-use super::options::{OptionError, TableOptions};
 use serde::{Deserialize, Serialize};
 
 /// The character encoding of input text. A byte order mark in the text overrides it.
@@ -19,14 +17,6 @@ pub enum TextCharset {
     Windows1252,
 }
 
-pub(super) const CHARSET: OptionSpec = OptionSpec::new(
-    "charset",
-    "'auto', 'utf-8', 'utf-16', 'utf-16le', 'utf-16be', 'windows-1252' or 'latin-1' \
-     (others: convert the file, as in iconv -f windows-1250 -t utf-8)",
-    "Encoding of the input text; with auto it is detected.",
-)
-.or("auto");
-
 impl TextCharset {
     pub fn parse(name: &str) -> Option<TextCharset> {
         let name = name.trim().to_ascii_lowercase().replace('_', "-");
@@ -40,9 +30,4 @@ impl TextCharset {
             _ => return None,
         })
     }
-}
-
-/// Parses the charset option. `format` is the format's name, which prefixes its options.
-pub(super) fn charset(options: &mut TableOptions, format: &str) -> Result<TextCharset, OptionError> {
-    CHARSET.of_format(format).get(options, TextCharset::parse)
 }

@@ -1,20 +1,6 @@
 //! Options for times whose text is ambiguous: `'<format>.date-order'`, `'<format>.epoch-unit'`.
 
-use super::OptionSpec;
-use super::options::{OptionError, TableOptions};
 use serde::{Deserialize, Serialize};
-
-pub(super) const DATE_ORDER: OptionSpec = OptionSpec::new(
-    "date-order",
-    "'day-first' or 'month-first'",
-    "Whether the day or the month comes first in a date like 01/02/2026; if unset, the order is detected \
-     from unambiguous dates.",
-);
-pub(super) const EPOCH_UNIT: OptionSpec = OptionSpec::new(
-    "epoch-unit",
-    "'s', 'ms', 'us', 'ns' or 'spreadsheet'",
-    "Unit of numeric (epoch) timestamps; if unset, it is inferred from their magnitude.",
-);
 
 /// Options for parsing ambiguous dates and times. A field is `None` if its option is not set.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -40,20 +26,4 @@ pub enum EpochUnit {
     Nanos,
     /// The serial dates of spreadsheets: days since 30 December 1899.
     SpreadsheetDays,
-}
-
-/// Parses the time options. `format` is the format's name, which prefixes its options.
-pub(super) fn spelling(options: &mut TableOptions, format: &str) -> Result<TimeParseOptions, OptionError> {
-    let date_order = DATE_ORDER
-        .of_format(format)
-        .one_of(options, [("day-first", DateOrder::DayFirst), ("month-first", DateOrder::MonthFirst)])?;
-    Ok(TimeParseOptions { date_order, epoch_unit: epoch_unit(options, format)? })
-}
-
-pub(super) const UNITS: [(&str, EpochUnit); 4] =
-    [("s", EpochUnit::Seconds), ("ms", EpochUnit::Millis), ("us", EpochUnit::Micros), ("ns", EpochUnit::Nanos)];
-
-pub(super) fn epoch_unit(options: &mut TableOptions, format: &str) -> Result<Option<EpochUnit>, OptionError> {
-    let [s, ms, us, ns] = UNITS;
-    EPOCH_UNIT.of_format(format).one_of(options, [s, ms, us, ns, ("spreadsheet", EpochUnit::SpreadsheetDays)])
 }

@@ -7,7 +7,7 @@ use crate::error::Result;
 use crate::format::encode::avro_layout::{AvroLayoutEncoder, AvroMessageKind};
 use crate::format::encode::{self, RowEncoder};
 use crate::format::{self, MessageDecoder, SchemaRegistry};
-use ef_proto::connector::avro::schema::derive_envelope;
+use ef_formats::avro_schema::schema::derive_envelope;
 use ef_proto::connector::{AvroConfluentOptions, TableFormat};
 use ef_proto::features::Feature;
 use ef_proto::schema::Schema;

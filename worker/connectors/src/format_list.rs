@@ -3,7 +3,8 @@
 use crate::connector::TableUse::{LookedUp, Read, Written};
 use crate::connector::{ConnectorInfo, TableUse};
 use crate::filesystem::{images, parquet};
-use ef_proto::connector::{OptionSpec, option_lists};
+use ef_formats::options::lists as option_lists;
+use ef_proto::connector::OptionSpec;
 
 const fn describe_format(
     name: &'static str,

@@ -1,6 +1,7 @@
 //! Converts bytes to columns and back. Decoders write directly into column builders; connectors provide the bytes.
 
 mod avro;
+pub mod avro_schema;
 mod bulk;
 mod charset;
 mod column;
@@ -12,7 +13,9 @@ mod limits;
 mod message;
 pub mod metadata;
 mod notation;
+pub mod options;
 mod protobuf;
+pub mod protobuf_schema;
 mod raw;
 mod records;
 mod scalar;

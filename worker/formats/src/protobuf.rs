@@ -9,10 +9,10 @@ use super::column::{DecoderColumn, ValueBuffers, pay_nulls};
 use super::limits::{check_expansion, check_items};
 use super::records::{FieldParseResult, NulledFields, RecordDecoder, RecordParser, last_of_each, problem};
 use crate::error::{Error, Result};
-use crate::time::civil;
-use ef_proto::connector::protobuf::{
+use crate::protobuf_schema::{
     self, FieldTarget, MessageField, ProtobufDefault, ProtobufEnum, ProtobufFieldShape, ProtobufMessage, ProtobufType,
 };
+use crate::time::civil;
 use ef_proto::connector::{OnError, ProtobufOptions as Options};
 use ef_proto::schema::{Schema, TimestampUnit};
 use number::write_number;
@@ -39,7 +39,7 @@ pub(crate) fn decoder(schema: &Schema, options: &Options) -> Result<RecordDecode
 }
 
 pub(super) fn compile(schema: &Schema, options: &Options) -> Result<ProtobufMessage> {
-    protobuf::compile(&options.descriptor, &options.message, schema)
+    protobuf_schema::compile(&options.descriptor, &options.message, schema)
         .map_err(|what| Error::invalid(format!("protobuf message '{}': {what}", options.message)))
 }
 

@@ -5,8 +5,9 @@ use super::get::{ListFormat, document};
 use clap::builder::PossibleValuesParser;
 use ef_client::show::human::or_nothing;
 use ef_client::show::table::Table;
-use ef_proto::connector::{OptionSpec, SITE, option_lists};
+use ef_proto::connector::{OptionSpec, SITE};
 use ef_worker::connector::{ConnectorInfo, FORMATS, TableUse, all, find_connector};
+use ef_worker::format::options::lists as option_lists;
 use serde_json::{Value, json};
 
 #[derive(clap::Args)]

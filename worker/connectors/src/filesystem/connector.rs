@@ -12,9 +12,9 @@ use crate::connector::{
 use crate::error::Error;
 use crate::guarantee::Guarantee;
 use crate::{Sink, Source};
+use ef_formats::options as format_options;
 use ef_proto::connector::{
     ConnectorSpec, ERROR_TABLE, IMAGE_FORMAT, OptionError, SinkConnector, SinkGuarantee, SourceConnector, TableOptions,
-    format,
 };
 use ef_proto::features::CLUSTER;
 use std::mem::discriminant;
@@ -56,8 +56,8 @@ impl Connector for FilesystemConnector {
         }
 
         let files = FilesystemOptions::parse(options)?;
-        let mut format = format::source(options, table.columns)?;
-        format.check_lines(options, table.columns)?;
+        let mut format = format_options::source(options, table.columns)?;
+        format_options::check_lines(&format, options, table.columns)?;
         if ERROR_TABLE.peek(options).is_some() {
             format.skip_errors();
         }
@@ -70,8 +70,8 @@ impl Connector for FilesystemConnector {
         }
 
         let files = FilesystemOptions::parse(options)?;
-        let format = format::sink(options, table.columns, table.changelog)?;
-        format.check_lines(options, table.columns)?;
+        let format = format_options::sink(options, table.columns, table.changelog)?;
+        format_options::check_lines(&format, options, table.columns)?;
         Ok(PlannedSink::Typed(SinkConnector::Filesystem(files.sink), Some(format)))
     }
 

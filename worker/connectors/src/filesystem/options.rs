@@ -1,9 +1,10 @@
 //! `'connector' = 'filesystem'`: options for reading and writing files.
 
 use super::parquet::options as parquet;
+use ef_formats::options as format_options;
 use ef_proto::connector::{
-    FileCompression, FilesystemSinkOptions, FilesystemSourceOptions, OptionError, OptionSpec, TableOptions, format,
-    units, word_in_any_case,
+    FileCompression, FilesystemSinkOptions, FilesystemSourceOptions, OptionError, OptionSpec, TableOptions, units,
+    word_in_any_case,
 };
 
 pub const PATH: OptionSpec = OptionSpec::new(
@@ -12,7 +13,7 @@ pub const PATH: OptionSpec = OptionSpec::new(
     "File, directory or glob that is read, or directory that is written.",
 )
 .required();
-const FORMAT: OptionSpec = format::FORMAT;
+const FORMAT: OptionSpec = format_options::FORMAT;
 const COMPRESSION: OptionSpec = OptionSpec::new(
     "compression",
     "'auto', 'none', 'gzip' or 'zstd'",

@@ -3,7 +3,8 @@
 use super::lookup_options::RESPONSE_BYTES;
 use super::sink_options as sink;
 use super::source::options as source;
-use ef_proto::connector::{MAX_RETRIES, ON_CLIENT_ERROR, OptionError, OptionSpec, TableOptions, format};
+use ef_formats::options as format_options;
+use ef_proto::connector::{MAX_RETRIES, ON_CLIENT_ERROR, OptionError, OptionSpec, TableOptions};
 use ef_proto::secret::SecretTemplate;
 
 pub(super) const URL: OptionSpec = OptionSpec::new(
@@ -19,7 +20,7 @@ const CA: OptionSpec = OptionSpec::new(
     "PEM text",
     "CA certificates for verifying the server; defaults to the system's root certificates.",
 );
-pub(super) const FORMAT: OptionSpec = format::FORMAT.accepting("'json'");
+pub(super) const FORMAT: OptionSpec = format_options::FORMAT.accepting("'json'");
 pub(super) const CONNECT: OptionSpec =
     OptionSpec::new("connect.timeout", OptionSpec::DURATION, "Timeout for connecting.").or("10 s");
 pub(super) const REQUEST: OptionSpec = OptionSpec::new(

@@ -3,9 +3,10 @@
 //! Delivery is at least once: a request whose response was lost is sent again with the same idempotency key.
 
 use super::options as http;
+use ef_formats::options as format_options;
 use ef_proto::connector::{
     HttpBody, HttpMethod, HttpSinkOptions, MAX_RETRIES, OnClientError, OptionError, OptionSpec, TableFormat,
-    TableOptions, format, units, word_in_any_case,
+    TableOptions, units, word_in_any_case,
 };
 use ef_proto::schema::Schema;
 
@@ -83,7 +84,7 @@ pub(super) fn parse_sink_options(
 
 fn json(options: &mut TableOptions, schema: &Schema) -> Result<TableFormat, OptionError> {
     match http::FORMAT.peek(options) {
-        Some("json") | None => format::sink(options, schema, false),
+        Some("json") | None => format_options::sink(options, schema, false),
         Some(other) => Err(http::FORMAT.unaccepted(options, other)),
     }
 }

@@ -6,10 +6,9 @@
 
 use super::sink_options as sink;
 use super::source_options as source;
+use ef_formats::options as format_options;
 use ef_proto::connector::kafka::IGNORED_PROPERTIES;
-use ef_proto::connector::{
-    KafkaClientOptions, OptionError, OptionSpec, TableOptions, distance, format, parse_duration_ms,
-};
+use ef_proto::connector::{KafkaClientOptions, OptionError, OptionSpec, TableOptions, distance, parse_duration_ms};
 use ef_proto::secret::SecretTemplate;
 
 const PREFIX: &str = "properties.";
@@ -31,7 +30,7 @@ const CLIENT: OptionSpec = OptionSpec::new(
     "A Kafka client property, such as linger.ms, named as in Kafka's Java client.",
 );
 pub(super) const FORMAT: OptionSpec =
-    OptionSpec { help: "Format of the record's value; value.format is an alias.", ..format::FORMAT };
+    OptionSpec { help: "Format of the record's value; value.format is an alias.", ..format_options::FORMAT };
 pub(super) const VALUE_FORMAT: OptionSpec = OptionSpec {
     name: "value.format",
     required: false,

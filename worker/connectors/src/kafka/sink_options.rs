@@ -4,9 +4,10 @@
 //! `'sink.delivery-guarantee'` is `at-least-once`.
 
 use super::options::{KEY_FIELDS, KEY_FORMAT, KEY_PREFIX, TOPIC, VALUE_FIELDS, VALUE_FORMAT, parse_client_options};
+use ef_formats::options as format_options;
 use ef_proto::connector::{
     DeliveryGuarantee, KafkaSinkOptions, MarkerLostPolicy, OptionError, OptionSpec, SinkPartitioner, TableFormat,
-    TableOptions, format, word_in_any_case,
+    TableOptions, word_in_any_case,
 };
 use ef_proto::schema::Schema;
 
@@ -146,7 +147,7 @@ pub(super) fn parse_sink_options(
     let value_format = if VALUE_FORMAT.peek(options).is_some() {
         side(options, "value.", &value_schema, in_value, subject)?
     } else {
-        format::parse_sink_format(options, &value_schema, in_value, Some(subject))?
+        format_options::parse_sink_format(options, &value_schema, in_value, Some(subject))?
     };
     let guarantee = GUARANTEE.get(options, |text| match text.to_ascii_lowercase().replace('_', "-").as_str() {
         "exactly-once" => Some(DeliveryGuarantee::ExactlyOnce),
@@ -212,7 +213,7 @@ fn side(
 ) -> Result<TableFormat, OptionError> {
     let of_side = options.with_prefix(prefix).into_iter().collect();
     let mut of_side = TableOptions::new(options.table(), of_side);
-    let parsed = format::parse_sink_format(&mut of_side, schema, changelog, Some(default_subject));
+    let parsed = format_options::parse_sink_format(&mut of_side, schema, changelog, Some(default_subject));
     options.take_over(prefix, &of_side);
     let parsed = parsed.and_then(|format| of_side.finish().map(|()| format));
     parsed.map_err(|error| OptionError {

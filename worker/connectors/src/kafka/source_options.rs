@@ -5,9 +5,10 @@
 use super::options::{
     FORMAT, KEY_FIELDS, KEY_FORMAT, KEY_PREFIX, TOPIC, VALUE_FIELDS, VALUE_FORMAT, parse_client_options,
 };
+use ef_formats::options as format_options;
 use ef_proto::connector::{
     DebeziumMetadata, ERROR_TABLE, KafkaBoundedMode, KafkaKeyOptions, KafkaOffsetReset, KafkaSourceOptions,
-    KafkaStartupMode, KafkaTopics, OptionError, OptionSpec, TableFormat, TableOptions, format, units,
+    KafkaStartupMode, KafkaTopics, OptionError, OptionSpec, TableFormat, TableOptions, units,
 };
 use ef_proto::schema::{DataType, Field, Schema};
 use std::collections::BTreeMap;
@@ -368,7 +369,7 @@ fn formats(
             Field { name: field.name[prefix.len()..].to_owned(), ..field.clone() }
         });
         let fields = Schema::new(fields.collect());
-        let format = options.scoped("key.", |options| format::source(options, &fields))?;
+        let format = options.scoped("key.", |options| format_options::source(options, &fields))?;
         if format.reads_changelog() {
             let what =
                 "option 'key.format': a changelog cannot be a key; use an insert-only format like 'raw' or 'json'";
@@ -386,8 +387,8 @@ fn formats(
             let what = "options 'format' and 'value.format' are both given, expected one of them";
             return Err(VALUE_FORMAT.error(options, what));
         }
-        (true, false) => options.scoped("value.", |options| format::source(options, &value))?,
-        (false, _) => format::source(options, &value)?,
+        (true, false) => options.scoped("value.", |options| format_options::source(options, &value))?,
+        (false, _) => format_options::source(options, &value)?,
     };
 
     if upsert.is_some() && format.reads_changelog() {

@@ -1,9 +1,10 @@
 //! The options that the lookup tables of several connectors parse alike.
 
-use ef_proto::connector::{JsonOptions, OnError, OptionError, OptionSpec, TableFormat, TableOptions, format};
+use ef_formats::options as format_options;
+use ef_proto::connector::{JsonOptions, OnError, OptionError, OptionSpec, TableFormat, TableOptions};
 use ef_proto::schema::Schema;
 
-pub const FORMAT: OptionSpec = format::FORMAT.accepting("'json' (for a table that is looked up)");
+pub const FORMAT: OptionSpec = format_options::FORMAT.accepting("'json' (for a table that is looked up)");
 
 /// Parses a lookup table's JSON format options. An undecodable response always fails the lookup; it cannot be skipped.
 pub fn parse_json_format(options: &mut TableOptions, physical: &Schema) -> Result<TableFormat, OptionError> {
@@ -12,7 +13,7 @@ pub fn parse_json_format(options: &mut TableOptions, physical: &Schema) -> Resul
         Some(other) => return Err(FORMAT.unaccepted(options, other)),
         None => return Err(FORMAT.missing(options)),
     }
-    let format = format::source(options, physical)?;
+    let format = format_options::source(options, physical)?;
     if let TableFormat::Json(JsonOptions { on_error: OnError::Null | OnError::Skip, .. }) = format {
         let what = "option 'json.ignore-parse-errors': found 'true', expected 'false' (for a table that is looked up)";
         return Err(options.error("json.ignore-parse-errors", what.into()));

@@ -1,9 +1,10 @@
 //! Options of `'connector' = 'redis'` that sinks and lookups share: the server, the login, and how a key is made of values.
 
 use super::sink_options as sink;
+use ef_formats::options as format_options;
 use ef_proto::connector::units::host_and_port;
 use ef_proto::connector::{
-    MAX_RETRIES, ON_CLIENT_ERROR, OptionError, OptionSpec, RedisServerOptions, TableOptions, format, parse_duration_ms,
+    MAX_RETRIES, ON_CLIENT_ERROR, OptionError, OptionSpec, RedisServerOptions, TableOptions, parse_duration_ms,
 };
 
 const URL: OptionSpec = OptionSpec::new(
@@ -31,7 +32,7 @@ const FORMAT: OptionSpec = OptionSpec {
     required: false,
     help: "Format that encodes the whole row as the Redis value; if unset, the value is the text of the only \
      non-key column.",
-    ..format::FORMAT
+    ..format_options::FORMAT
 };
 
 /// All options of the connector.

@@ -4,9 +4,9 @@
 //! accept only inserts. Option names are those of Flink's JDBC sink where they mean the same.
 
 use super::options::{parse_key_layout, parse_server_options};
+use ef_formats::options as format_options;
 use ef_proto::connector::{
-    MAX_RETRIES, OnClientError, OptionError, OptionSpec, RedisMode, RedisSinkOptions, TableFormat, TableOptions,
-    format, units,
+    MAX_RETRIES, OnClientError, OptionError, OptionSpec, RedisMode, RedisSinkOptions, TableFormat, TableOptions, units,
 };
 use ef_proto::schema::Schema;
 
@@ -172,7 +172,7 @@ fn parse_format(
     primary_key: &[String],
 ) -> Result<Option<TableFormat>, OptionError> {
     let mode = sink.mode.name();
-    let found = format::FORMAT.peek(options).map(str::to_owned);
+    let found = format_options::FORMAT.peek(options).map(str::to_owned);
     let Some(found) = found else {
         let values = schema.fields.iter().filter(|field| !primary_key.contains(&field.name));
         let names: Vec<&str> = values.map(|field| field.name.as_str()).collect();
@@ -191,7 +191,7 @@ fn parse_format(
             _ => return Ok(None),
         };
 
-        let wrong = if sink.mode == RedisMode::Hash { MODE } else { format::FORMAT };
+        let wrong = if sink.mode == RedisMode::Hash { MODE } else { format_options::FORMAT };
         return Err(wrong.error(options, what));
     };
 
@@ -200,13 +200,15 @@ fn parse_format(
             "option 'format': found '{found}', but a Redis hash takes no format: its fields are text, so \
              remove the option"
         );
-        return Err(format::FORMAT.error(options, what));
+        return Err(format_options::FORMAT.error(options, what));
     }
 
     if matches!(found.as_str(), "changelog-json" | "debezium-json" | "debezium-avro-confluent" | "canal-json") {
-        return Err(format::FORMAT.accepting("a format of the row itself like 'json'").unaccepted(options, &found));
+        return Err(format_options::FORMAT
+            .accepting("a format of the row itself like 'json'")
+            .unaccepted(options, &found));
     }
-    format::sink(options, schema, false).map(Some)
+    format_options::sink(options, schema, false).map(Some)
 }
 
 #[cfg(test)]

@@ -3,10 +3,10 @@
 use crate::FORMATS;
 use crate::connector::{ConnectorInfo, TableUse};
 use crate::{parse_lookup, parse_sink, parse_source};
+use ef_formats::options::lists as option_lists;
+use ef_formats::protobuf_schema;
 use ef_proto::connector::lookup::LookupOptions;
-use ef_proto::connector::{
-    CommonTableOptions, DeferredOptions, OptionError, OptionSpec, TableOptions, option_lists, protobuf,
-};
+use ef_proto::connector::{CommonTableOptions, DeferredOptions, OptionError, OptionSpec, TableOptions};
 use ef_proto::schema::{DataType, Field, Schema, TimestampUnit};
 use std::collections::BTreeSet;
 
@@ -202,7 +202,7 @@ fn each_format_lists_the_options_that_its_parser_asks_for() {
     let file = protox::file::File::from_source("one.proto", "syntax = \"proto3\"; message One { string X = 1; }");
     let file = file.expect("the test's own source").file_descriptor_proto().clone();
     let set = prost::Message::encode_to_vec(&prost_reflect::prost_types::FileDescriptorSet { file: vec![file] });
-    let descriptor = protobuf::prune(&set, "One").expect("the message is there");
+    let descriptor = protobuf_schema::prune(&set, "One").expect("the message is there");
     for about in FORMATS {
         let more: Pairs = match about.name {
             "protobuf" => &[("protobuf.message-class-name", "One"), ("protobuf.descriptor", &descriptor)],

@@ -8,13 +8,13 @@ use super::declared::DeclaredType;
 use super::resolve::{ResolvedAvroRecord, find_root_fields, resolve_record};
 use super::wire::AvroWireReader;
 use super::{AvroDatumReader, SchemaRegistry};
+use crate::avro_schema::schema::{AvroNamedType, AvroType, ParsedAvroSchema};
 use crate::column::{DecoderColumn, ValueBuffers};
 use crate::decode::RowDecoder;
 use crate::error::{self, Error};
 use crate::json::debezium::describe_missing_row;
 use crate::records::{FieldParseResult, NulledFields, RecordDecoder, RecordParser, problem};
 use ef_proto::connector::DebeziumAvroOptions;
-use ef_proto::connector::avro::schema::{AvroNamedType, AvroType, ParsedAvroSchema};
 use ef_proto::schema::{Field, OP_COLUMN, RowKind, Schema};
 
 /// Creates the decoder. The last column of `schema` must be the row kind, `_op`.

@@ -1,7 +1,7 @@
 //! The declared schema of a source, which is Avro's reader schema: it supplies the aliases and default values of fields.
 
 use super::wire::{write_bytes, write_long};
-use ef_proto::connector::avro::schema::{AvroFieldFallback, AvroNamedType, AvroType, ParsedAvroSchema};
+use crate::avro_schema::schema::{AvroFieldFallback, AvroNamedType, AvroType, ParsedAvroSchema};
 use serde_json::Value;
 
 /// A type in the declared schema. If it is the type of a field, it has that field's aliases and default.

@@ -5,7 +5,7 @@
 //! when that branch occurs. A declared schema adds aliases and default values.
 
 use super::declared::DeclaredType;
-use ef_proto::connector::avro::schema::{AvroLogicalType, AvroNamedType, AvroType, ParsedAvroSchema};
+use crate::avro_schema::schema::{AvroLogicalType, AvroNamedType, AvroType, ParsedAvroSchema};
 use ef_proto::schema::{DataType, Field, TimestampUnit};
 
 /// How an Avro value is converted to the type of its table column.

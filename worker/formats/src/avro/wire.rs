@@ -1,8 +1,8 @@
 //! Avro's binary encoding. Each length is checked against the available bytes.
 
+use crate::avro_schema::schema::{AvroNamedType, AvroType, ParsedAvroSchema};
 use crate::records::{FieldParseResult, problem};
 use crate::varint::{self, unzigzag, zigzag};
-use ef_proto::connector::avro::schema::{AvroNamedType, AvroType, ParsedAvroSchema};
 
 /// A datum may have at most this many more array or map items than it has bytes. Some items (NULLs, empty records) take
 /// no bytes, so a corrupt count could otherwise be unbounded.

@@ -8,10 +8,10 @@ use super::json::{kind, kinds};
 use super::view::{TypedColumnView, TypedValuesView};
 use crate::avro::MAGIC;
 use crate::avro::wire::{write_bytes, write_long};
+use crate::avro_schema::layout::{AvroEncoding, AvroFieldLayout, AvroLayout, match_envelope, match_rows};
 use crate::error::{self, Error};
 use crate::records::{FieldParseResult, problem};
 use arrow_array::RecordBatch;
-use ef_proto::connector::avro::layout::{AvroEncoding, AvroFieldLayout, AvroLayout, match_envelope, match_rows};
 use ef_proto::schema::{DataType, RowKind, Schema};
 
 /// The content of each message.

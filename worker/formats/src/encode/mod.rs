@@ -4,9 +4,9 @@
 //! Encoders do not buffer rows. The sink writes the [`RowEncoder::header`] at the beginning of each file.
 
 use super::decode::NO_REGISTRY;
+use crate::avro_schema::schema::derive;
 use crate::error::{Error, Result};
 use arrow_array::RecordBatch;
-use ef_proto::connector::avro::schema::derive;
 use ef_proto::connector::{AvroOptions, TableFormat};
 use ef_proto::error::ErrorCode;
 use ef_proto::features::Feature;

@@ -4,11 +4,11 @@
 use super::view::{TypedColumnView, TypedValuesView};
 use crate::error::{Error, Result};
 use crate::protobuf::{compile, wire};
+use crate::protobuf_schema::{MessageField, ProtobufFieldShape, ProtobufMessage, ProtobufType};
 use crate::records::{FieldParseError, problem};
 use crate::time::civil;
 use arrow_array::RecordBatch;
 use ef_proto::connector::ProtobufOptions;
-use ef_proto::connector::protobuf::{MessageField, ProtobufFieldShape, ProtobufMessage, ProtobufType};
 use ef_proto::schema::{Schema, TimestampUnit};
 
 /// Encodes each row as one protobuf message.

@@ -10,7 +10,7 @@ use ef_proto::schema::Field;
 fn decode_all(format: &str, message: &str) -> (Vec<i64>, usize) {
     let schema = Schema::new(vec![Field::new("v", DataType::Int64, true)]);
     let mut options = TableOptions::new("t", [("format".into(), format.into())].into());
-    let mut format = ef_proto::connector::format::source(&mut options, &schema).unwrap();
+    let mut format = crate::options::source(&mut options, &schema).unwrap();
     format.skip_errors();
     let mut decoder = MessageDecoder::new(crate::decoder(&format, &schema).unwrap(), &format, &schema);
 

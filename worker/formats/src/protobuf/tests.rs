@@ -6,8 +6,9 @@ mod unsigned;
 use crate::decode::{DecodeError, NulledFieldErrors, RowDecoder};
 use crate::decoder;
 use crate::encode::{encoder, view};
+use crate::protobuf_schema;
 use arrow_array::RecordBatch;
-use ef_proto::connector::{JsonOptions, OnError, ProtobufOptions, TableFormat, protobuf};
+use ef_proto::connector::{JsonOptions, OnError, ProtobufOptions, TableFormat};
 use ef_proto::schema::{DataType, Field, Schema, TimestampUnit};
 use proptest::prelude::*;
 use prost::Message as _;
@@ -97,7 +98,7 @@ fn options(source: &str, message: &str) -> ProtobufOptions {
     ProtobufOptions {
         on_error: OnError::Skip,
         message: message.into(),
-        descriptor: protobuf::prune(&descriptor_set(source), message).expect("the message is there"),
+        descriptor: protobuf_schema::prune(&descriptor_set(source), message).expect("the message is there"),
         read_defaults: false,
         null_string: "nil".into(),
     }

@@ -1,9 +1,9 @@
 //! Protobuf's wire format: varints, fixed numbers and byte ranges, each checked against the available bytes.
 
+use crate::protobuf_schema::ProtobufType;
 use crate::records::{FieldParseError, FieldParseResult, problem};
 use crate::varint;
 pub(crate) use crate::varint::{unzigzag, write as write_varint, zigzag};
-use ef_proto::connector::protobuf::ProtobufType;
 
 pub const VARINT: u8 = 0;
 pub const FIXED64: u8 = 1;

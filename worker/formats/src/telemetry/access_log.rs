@@ -3,9 +3,9 @@
 use super::cell::{Cell, CellWriter, positions};
 use crate::column::DecoderColumn;
 use crate::error::{Error, Result};
+use crate::options::telemetry::{log_format_columns, log_format_pieces};
 use crate::records::{FieldParseResult, NulledFields, RecordParser, problem};
 use chrono::DateTime;
-use ef_proto::connector::telemetry::{log_format_columns, log_format_pieces};
 use ef_proto::schema::{DataType, Schema};
 
 /// Parses the lines of an access log. Whatever follows the pattern in a line is ignored, because servers append fields.

@@ -3,10 +3,10 @@
 use crate::column::{DecoderColumn, ValueBuffers};
 use crate::encode::view;
 use crate::error::{Error, Result};
+use crate::options::telemetry::position_of;
 use crate::records::{FieldParseResult, NulledFields, problem};
 use crate::time::civil::{self, FractionDigits};
 use crate::{json, scalar};
-use ef_proto::connector::telemetry::position_of;
 use ef_proto::schema::{DataType, Schema, TimestampUnit};
 
 /// A value as a message has it.

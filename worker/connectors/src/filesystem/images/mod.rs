@@ -14,10 +14,10 @@ use super::options::{FILE_NAME, MAX_AGE, MAX_SIZE, MONITOR_INTERVAL, PATH, RETEN
 use crate::connector::{
     Connector, ConnectorInfo, PlannedSink, PlannedSource, SinkProperties, SourceProperties, TableDeclaration, TableUse,
 };
-use ef_proto::connector::telemetry::{bad_images, image_source};
+use ef_formats::options::lists as option_lists;
+use ef_formats::options::telemetry::{bad_images, image_source};
 use ef_proto::connector::{
-    IMAGE_FORMAT, OptionError, SinkChangelogMode, SinkGuarantee, TableOptions, option_lists, parse_duration_ms,
-    parse_memory_bytes,
+    IMAGE_FORMAT, OptionError, SinkChangelogMode, SinkGuarantee, TableOptions, parse_duration_ms, parse_memory_bytes,
 };
 use ef_proto::schema::{DataType, Schema};
 use name::FileNameTemplate;

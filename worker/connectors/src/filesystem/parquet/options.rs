@@ -1,7 +1,7 @@
 //! Options of `'connector' = 'filesystem'` with `'format' = 'parquet'`, whose files may also be in an object store.
 
 use crate::filesystem::options::{MONITOR_INTERVAL, PATH, ROLLING_INTERVAL, ROLLING_SIZE};
-use ef_proto::connector::format::FORMAT;
+use ef_formats::options::FORMAT;
 use ef_proto::connector::{OptionError, OptionSpec, PARTITION_KEYS, TableOptions, units, word_in_any_case};
 use ef_proto::schema::{DataType, Schema, TimestampUnit};
 use ef_proto::secret::SecretTemplate;

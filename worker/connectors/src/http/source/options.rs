@@ -1,7 +1,8 @@
 //! Options of `'connector' = 'http'` as a source: a webhook (`'listen'`), or a URL that is polled (`'url'`).
 
 use crate::http::options as http;
-use ef_proto::connector::{ERROR_TABLE, OnError, OptionError, OptionSpec, TableFormat, TableOptions, format, units};
+use ef_formats::options as format_options;
+use ef_proto::connector::{ERROR_TABLE, OnError, OptionError, OptionSpec, TableFormat, TableOptions, units};
 use ef_proto::schema::{DataType, Field, Schema};
 use ef_proto::secret::SecretTemplate;
 use std::net::SocketAddr;
@@ -100,7 +101,7 @@ impl HttpSourceOptions {
             Some(address) => HttpInput::Webhook(webhook(options, address)?),
             None => HttpInput::Poll(poll(options)?),
         };
-        let mut format = format::source(options, physical)?;
+        let mut format = format_options::source(options, physical)?;
 
         // A message stays in the log after it was acknowledged, so failing on it would fail every restart.
         let is_endless = !matches!(input, HttpInput::Poll(HttpPollOptions { interval_ms: None, .. }));

@@ -1,12 +1,13 @@
 //! Format defaults of MQTT tables: undecodable messages do not fail the job, and `raw` values are text.
 
+use ef_formats::options as format_options;
 use ef_proto::connector::ERROR_TABLE;
 use ef_proto::connector::word;
-use ef_proto::connector::{OnError, OptionSpec, TableFormat, format, parse_boolean};
+use ef_proto::connector::{OnError, OptionSpec, TableFormat, parse_boolean};
 use ef_proto::connector::{OptionError, TableOptions};
 use ef_proto::schema::Schema;
 
-pub(super) const FORMAT: OptionSpec = format::FORMAT;
+pub(super) const FORMAT: OptionSpec = format_options::FORMAT;
 pub(super) const ON_ERROR: OptionSpec = OptionSpec::new(
     "on-error",
     "'skip' or 'fail'",
@@ -25,13 +26,15 @@ pub(super) fn on_error(options: &mut TableOptions) -> Result<Option<OnError>, Op
 pub fn source_format(options: &mut TableOptions, physical: &Schema) -> Result<TableFormat, OptionError> {
     let wanted = on_error(options)?;
     let name = FORMAT.peek(options).unwrap_or_default().to_owned();
-    let ignores = format::IGNORE_ERRORS.of_format(&name);
+    let ignores = format_options::IGNORE_ERRORS.of_format(&name);
     let ignored = ignores.peek(options).and_then(parse_boolean);
     let errors_have_a_table = ERROR_TABLE.peek(options).is_some();
     let mut format = match name.as_str() {
         // Only this connector has the topic, which names the edge node, and checkpoints the aliases.
-        "sparkplug" => FORMAT.text(options).and_then(|name| format::telemetry_source(options, &name, physical))?,
-        _ => format::source(options, physical)?,
+        "sparkplug" => {
+            FORMAT.text(options).and_then(|name| format_options::telemetry_source(options, &name, physical))?
+        }
+        _ => format_options::source(options, physical)?,
     };
     let contradiction = match wanted {
         Some(OnError::Fail) if errors_have_a_table => Some(ERROR_TABLE.name),
@@ -56,7 +59,7 @@ pub fn source_format(options: &mut TableOptions, physical: &Schema) -> Result<Ta
 }
 
 pub fn sink_format(options: &mut TableOptions, schema: &Schema, changelog: bool) -> Result<TableFormat, OptionError> {
-    format::sink(options, schema, changelog).map(with_text)
+    format_options::sink(options, schema, changelog).map(with_text)
 }
 
 /// In the `raw` format, BOOLEAN and numbers default to text, as devices send them (`ON`, `21.5`), unless the table sets

@@ -1,6 +1,6 @@
 //! Avro schemas: read from a writer's JSON, and derived from a table's columns as Flink derives them.
 
-use crate::schema::{DataType, Field, Schema as Columns, TimestampUnit};
+use ef_proto::schema::{DataType, Field, Schema as Columns, TimestampUnit};
 use serde_json::{Map, Value, json};
 use std::collections::HashMap;
 

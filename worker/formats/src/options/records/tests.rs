@@ -1,8 +1,8 @@
 //! Tests of message formats: accepted options, and errors at planning time.
 
-use crate::connector::format::{sink, source};
-use crate::connector::{OptionError, SchemaRegistryAuth, TableFormat, TableOptions};
-use crate::schema::{DataType, Field, Schema, TimestampUnit};
+use crate::options::{sink, source};
+use ef_proto::connector::{OptionError, SchemaRegistryAuth, TableFormat, TableOptions};
+use ef_proto::schema::{DataType, Field, Schema, TimestampUnit};
 
 fn columns(types: &[DataType]) -> Schema {
     let field = |(i, ty): (usize, &DataType)| Field::new(format!("c{i}"), ty.clone(), true);

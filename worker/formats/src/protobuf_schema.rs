@@ -3,8 +3,8 @@
 //! The planner compiles it to check that the columns fit; a worker compiles it again to read or write. The plan carries
 //! the descriptor, reduced to the message and its dependencies ([`prune`]).
 
-use crate::schema::{DataType, Schema};
 use descriptor::{DescriptorFieldType, DescriptorIndex, DescriptorLabel, FieldDescriptor, ProtobufSyntax};
+use ef_proto::schema::{DataType, Schema};
 use std::collections::HashMap;
 
 mod default;

@@ -1,7 +1,7 @@
 //! Tests with descriptors from protox: pruning keeps a message's dependencies, and errors name the columns that do not fit.
 
 use super::{DESCRIPTOR_BYTES_MAX, ProtobufDefault, ProtobufFieldShape, ProtobufType, compile, prune, prune_text};
-use crate::schema::{DataType, Field, Schema, TimestampUnit};
+use ef_proto::schema::{DataType, Field, Schema, TimestampUnit};
 use prost_reflect::DescriptorPool;
 
 const SOURCE: &str = r#"

@@ -4,7 +4,7 @@
 //! paired by name, and each must have a partner.
 
 use super::schema::{self, AvroLogicalType, AvroNamedType, AvroType, ParsedAvroSchema};
-use crate::schema::{DataType, Field, Schema};
+use ef_proto::schema::{DataType, Field, Schema};
 
 /// How a value that may be nullable is written.
 #[derive(Debug)]
