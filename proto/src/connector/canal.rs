@@ -1,7 +1,6 @@
 //! Options of `'format' = 'canal-json'`, with Flink's names.
 
 use super::JsonOptions;
-use super::json::json;
 use serde::{Deserialize, Serialize};
 
 /// Options of `canal-json`, whose change events look like `{"data":[…],"old":[…],"type":"UPDATE"}`.

@@ -1,9 +1,8 @@
 //! Options of `'format' = 'csv'`.
 
 use super::OnError;
-use super::charset::{TextCharset, charset};
-use super::format::on_error;
-use super::time_parsing::{TimeParseOptions, spelling};
+use super::charset::TextCharset;
+use super::time_parsing::TimeParseOptions;
 use serde::{Deserialize, Serialize};
 
 /// The options of a table in the CSV format.

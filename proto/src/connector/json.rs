@@ -1,9 +1,8 @@
 //! Options of `'format' = 'json'`, which `changelog-json` and `debezium-json` share.
 
 use super::OnError;
-use super::charset::{TextCharset, charset};
-use super::format::on_error;
-use super::time_parsing::{TimeParseOptions, spelling};
+use super::charset::TextCharset;
+use super::time_parsing::TimeParseOptions;
 use serde::{Deserialize, Serialize};
 
 /// The step `.*` in the path of [`JsonOptions::records`]: every member that is an object.

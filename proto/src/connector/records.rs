@@ -4,8 +4,6 @@
 //! the format's name, which prefixes its options.
 
 use super::charset::TextCharset;
-use super::format::on_error;
-use super::json::json;
 use super::{JsonOptions, OnError};
 use crate::secret::SecretTemplate;
 use serde::{Deserialize, Serialize};

@@ -1,7 +1,6 @@
 //! Options of the formats that devices and their agents send, and that are only read: `influx`, `cbor`, `edgex`,
 //! `sparkplug`, `access-log` and `image`.
 
-use super::format::on_error;
 use super::{EpochUnit, OnError};
 use serde::{Deserialize, Serialize};
 

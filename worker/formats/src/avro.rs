@@ -7,10 +7,11 @@
 
 use super::column::{DecoderColumn, ValueBuffers, pay_nulls};
 use super::limits::check_items;
-use super::records::{FieldParseResult, NulledFields, RecordDecoder, RecordParser, last_of_each, problem};
+use super::records::{RecordDecoder, RecordParser, last_of_each};
 use super::scalar;
 use crate::avro_schema::schema::{self, ParsedAvroSchema};
 use crate::error::{Error, Result};
+use crate::field_error::{FieldParseResult, NulledFields, problem};
 use confluent::{ReaderCache, split_schema_id};
 use declared::DeclaredType;
 use ef_proto::connector::{AvroConfluentOptions, AvroOptions as Options};

@@ -4,9 +4,9 @@
 //! bitmap is allocated only at the first NULL of a batch. The fields of a ROW are separate columns; NULL rows are
 //! counted and appended to them lazily, in bulk.
 
-use super::json::JsonKeyIndex;
 use super::notation::ValueNotation;
 use crate::error::{ErrorContext, Result};
+use crate::key_index::JsonKeyIndex;
 use arrow_array::types::*;
 use arrow_array::{
     ArrayRef, ArrowPrimitiveType, BinaryArray, BooleanArray, ListArray, MapArray, NullArray, PrimitiveArray,

@@ -19,7 +19,7 @@ mod number;
 mod record;
 mod units;
 
-pub use layout::CsvLayout;
+use crate::file_layout::CsvLayout;
 
 use super::column::{DecoderColumn, ValueBuffers, take_batch};
 use super::decode::{

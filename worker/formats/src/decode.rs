@@ -11,21 +11,14 @@
 //! of a file is read the same way, even after a restore and by other subtasks. Messages have no such detected format.
 
 use super::charset::TextEncoding;
-use super::csv::{CsvDecoder, CsvLayout};
-use super::json::{self, JsonDecoder, canal, debezium};
-use super::transcoded::TranscodingDecoder;
-use super::{avro, protobuf, raw, telemetry};
-use crate::error::{Error, ErrorContext, Result};
+use crate::error::{ErrorContext, Result};
+use crate::file_layout::CsvLayout;
+use crate::file_layout::JsonFileLayout;
 use arrow_array::builder::{Int64Builder, StringBuilder};
 use arrow_array::{ArrayRef, RecordBatch};
-use ef_proto::connector::{
-    AvroConfluentOptions, DebeziumJsonOptions, DebeziumMetadata, DecimalMark, OnError, TableFormat,
-};
-use ef_proto::error::ErrorCode;
-use ef_proto::features::Feature;
+use ef_proto::connector::{DecimalMark, OnError};
 use ef_proto::plan::error_schema;
 use ef_proto::rpc::InputWarning;
-use ef_proto::schema::{DataType, Schema};
 use std::fmt;
 use std::sync::{Arc, OnceLock};
 
@@ -139,7 +132,7 @@ pub struct DetectedFileFormat {
     pub(super) preamble: u64,
     pub(super) preamble_lines: u64,
     pub(super) csv: Option<CsvLayout>,
-    pub(super) json: json::JsonFileLayout,
+    pub(super) json: JsonFileLayout,
     /// The path of keys to the rows of a JSON file, if it was detected from the file's first bytes.
     pub(super) records: Vec<String>,
     /// The file's decimal separator, if its first bytes did not reveal it but a later number has.
@@ -156,7 +149,7 @@ impl DetectedFileFormat {
 
     /// Whether rows are lines, and every byte `\n` is a line end, so that the file can be read in parts.
     pub fn splits(&self) -> bool {
-        self.coding.splits() && self.json == json::JsonFileLayout::Lines
+        self.coding.splits() && self.json == JsonFileLayout::Lines
     }
 }
 
@@ -267,61 +260,6 @@ pub trait RowDecoder: Send {
     fn take(&mut self) -> Result<RecordBatch>;
 
     fn on_error(&self) -> OnError;
-}
-
-/// The decoder for a source's format. `schema`: the columns to decode, without METADATA columns.
-pub fn decoder(format: &TableFormat, schema: &Schema) -> Result<Box<dyn RowDecoder>> {
-    Ok(match format {
-        TableFormat::Json(options) => {
-            TranscodingDecoder::boxed(JsonDecoder::new(schema, options)?, options.charset, Some("json.charset"))
-        }
-        TableFormat::Csv(options) => {
-            TranscodingDecoder::boxed(CsvDecoder::new(schema, options)?, options.reading.charset, Some("csv.charset"))
-        }
-        TableFormat::ChangelogJson(_) => {
-            return Err(Error::invalid("format 'changelog-json' can be written, not read; use 'json'"));
-        }
-        TableFormat::Raw(options) => match schema.fields.first().map(|field| &field.ty) {
-            Some(ty) if *ty == DataType::String || (options.text == Some(true) && *ty != DataType::Bytes) => {
-                TranscodingDecoder::boxed(raw::decoder(schema, options)?, options.charset, Some("raw.charset"))
-            }
-            _ => Box::new(raw::decoder(schema, options)?),
-        },
-        TableFormat::DebeziumJson(options) => create_debezium_json_decoder(options, schema, &[])?,
-        TableFormat::CanalJson(options) => TranscodingDecoder::boxed(
-            canal::create_decoder(schema, options)?,
-            options.json.charset,
-            Some("canal-json.charset"),
-        ),
-        TableFormat::Protobuf(_) if !Feature::Protobuf.is_built() => return Err(Feature::Protobuf.missing()),
-        TableFormat::Avro(_) if !Feature::Avro.is_built() => return Err(Feature::Avro.missing()),
-        TableFormat::Protobuf(options) => Box::new(protobuf::decoder(schema, options)?),
-        TableFormat::Avro(options) => Box::new(avro::decoder(schema, options)?),
-        TableFormat::AvroConfluent(_) | TableFormat::DebeziumAvro(_) => {
-            return Err(Error::new(ErrorCode::Internal, NO_REGISTRY));
-        }
-        TableFormat::Telemetry(_) if !Feature::Telemetry.is_built() => return Err(Feature::Telemetry.missing()),
-        TableFormat::Telemetry(options) => telemetry::decoder(schema, options)?,
-    })
-}
-
-/// Creates the decoder for `debezium-json`. `schema` ends with the columns of `metadata` and the row kind `_op`.
-pub(crate) fn create_debezium_json_decoder(
-    options: &DebeziumJsonOptions,
-    schema: &Schema,
-    metadata: &[DebeziumMetadata],
-) -> Result<Box<dyn RowDecoder>> {
-    let decoder = debezium::decoder(schema, options, metadata)?;
-    Ok(TranscodingDecoder::boxed(decoder, options.json.charset, Some("debezium-json.charset")))
-}
-
-/// The decoder for `avro-confluent`, with the registry of its schemas.
-pub fn registered(
-    options: &AvroConfluentOptions,
-    schema: &Schema,
-    registry: Box<dyn avro::SchemaRegistry>,
-) -> Result<Box<dyn RowDecoder>> {
-    Ok(Box::new(avro::registered(schema, options, registry)?))
 }
 
 /// The undecodable rows that a source has skipped since its last batch, collected for the error table.

@@ -5,11 +5,16 @@ pub mod avro_schema;
 mod bulk;
 mod charset;
 mod column;
-pub mod csv;
+mod csv;
 pub mod decode;
 pub mod encode;
+mod factory;
+mod field_error;
+mod file_layout;
 pub mod json;
+mod key_index;
 mod limits;
+mod literal;
 mod message;
 pub mod metadata;
 mod notation;
@@ -35,12 +40,14 @@ pub use avro::{RegistryError, SchemaRegistry};
 pub use charset::document;
 pub use decode::{
     DecodeError, DecodeProgress, DecodeStartPosition, DecodeStopReason, DetectedFileFormat, ErrorRows, FileHead,
-    NulledFieldErrors, RowDecoder, decoder, registered,
+    NulledFieldErrors, RowDecoder,
 };
+pub use factory::{create_debezium_json_decoder, decoder, registered};
+pub use file_layout::CsvLayout;
+pub use literal::decimal as parse_decimal;
+pub use literal::expected;
 pub use message::MessageDecoder;
 pub use message::{GzipFault, inflate, is_gzip};
-pub use scalar::decimal as parse_decimal;
-pub use scalar::expected;
 pub use telemetry::parse_precision;
 
 /// Parses strings into a column; None is NULL. The inner error is the index of the first string that is not a valid

@@ -2,7 +2,7 @@
 //! of the input is no measure.
 
 use super::column::{DecoderColumn, ValueBuffers};
-use super::records::{FieldParseError, FieldParseResult, problem};
+use crate::field_error::{FieldParseError, FieldParseResult, problem};
 use crate::frame::BATCH_BYTES;
 
 /// A batch is full when its columns have this size.

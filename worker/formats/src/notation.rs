@@ -6,7 +6,7 @@
 //! refused with the name of the option, and so is a date whose day and month could be exchanged. Databases read through
 //! Debezium have earlier and later times than devices, and more often need a schema or an option.
 
-use super::scalar;
+use crate::literal;
 use crate::time::civil::{self, SECONDS_PER_DAY};
 use crate::time::lenient::{self, ParsedDateTime};
 use ef_proto::connector::{self, DateOrder, EpochUnit};
@@ -39,7 +39,7 @@ const SHEET_EPOCH_DAYS: i64 = 25_569;
 /// that is within the precision of its digits.
 fn serial_date_ms(text: &[u8]) -> Option<i64> {
     let plain: Vec<u8> = text.iter().map(|byte| if *byte == b',' { b'.' } else { *byte }).collect();
-    let millis = scalar::float::<f64>(&plain).filter(|days| (0.0..3e6).contains(days))? * 86_400_000.0;
+    let millis = literal::float::<f64>(&plain).filter(|days| (0.0..3e6).contains(days))? * 86_400_000.0;
     let digits = plain.iter().rev().position(|byte| *byte == b'.').unwrap_or(0);
     let second = (millis / 1_000.0 + 0.5) as i64 * 1_000;
     let precision = 43_200_000 / 10_i64.pow(digits.min(9) as u32);
@@ -195,7 +195,7 @@ impl ValueNotation {
     pub fn date(&self, text: &[u8]) -> Result<i32, TimeRejection> {
         if self.debezium
             && self.logical != ConnectLogicalType::Instant
-            && let Some(days) = scalar::integer(text)
+            && let Some(days) = literal::integer(text)
         {
             return days.try_into().map_err(|_| TimeRejection::Form);
         }
@@ -213,7 +213,7 @@ impl ValueNotation {
         if let Some(millis) = serial_date_ms(text).filter(|_| self.unit == Some(EpochUnit::SpreadsheetDays)) {
             return if millis < civil::MILLIS_PER_DAY { Ok(millis as i32) } else { Err(TimeRejection::Form) };
         }
-        if let Some(number) = scalar::integer(text).filter(|_| self.unit.is_some() || self.debezium) {
+        if let Some(number) = literal::integer(text).filter(|_| self.unit.is_some() || self.debezium) {
             return self.time_of_number(number);
         }
 
@@ -252,7 +252,7 @@ impl ValueNotation {
     /// Seconds since 1970, and nanoseconds.
     fn instant(&self, text: &[u8]) -> Result<(i64, u32), TimeRejection> {
         if self.logical == ConnectLogicalType::Days
-            && let Some(days) = scalar::integer(text)
+            && let Some(days) = literal::integer(text)
         {
             return Ok((days.checked_mul(SECONDS_PER_DAY).ok_or(TimeRejection::Form)?, 0));
         }
@@ -265,7 +265,7 @@ impl ValueNotation {
             );
         }
 
-        let Some(scaled) = scalar::decimal(text, 38, 9) else { return self.moment(text) };
+        let Some(scaled) = literal::decimal(text, 38, 9) else { return self.moment(text) };
         let unit = match self.unit {
             Some(unit) => unit,
             // `20260314070000` is a date and time here; as milliseconds it would be in the year 2612.
@@ -343,7 +343,7 @@ impl ValueNotation {
                 let or = other_than_number(text.trim_ascii());
                 format!("a number whose unit is set by '{format}.epoch-unit' = 's', 'ms', 'us' or 'ns'{or}").into()
             }
-            _ => scalar::expected(ty).into(),
+            _ => literal::expected(ty).into(),
         }
     }
 }

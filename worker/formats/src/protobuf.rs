@@ -7,8 +7,9 @@
 
 use super::column::{DecoderColumn, ValueBuffers, pay_nulls};
 use super::limits::{check_expansion, check_items};
-use super::records::{FieldParseResult, NulledFields, RecordDecoder, RecordParser, last_of_each, problem};
+use super::records::{RecordDecoder, RecordParser, last_of_each};
 use crate::error::{Error, Result};
+use crate::field_error::{FieldParseResult, NulledFields, problem};
 use crate::protobuf_schema::{
     self, FieldTarget, MessageField, ProtobufDefault, ProtobufEnum, ProtobufFieldShape, ProtobufMessage, ProtobufType,
 };

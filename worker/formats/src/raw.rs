@@ -7,9 +7,11 @@
 //! the first such payload, unless the table explicitly selects binary numbers.
 
 use super::column::{DecoderColumn, ValueBuffers};
-use super::records::{FieldParseResult, NulledFields, RecordDecoder, RecordParser, problem};
+use super::records::{RecordDecoder, RecordParser};
 use super::scalar;
 use crate::error::{Error, Result};
+use crate::field_error::{FieldParseResult, NulledFields, problem};
+use crate::literal;
 use ef_proto::connector;
 use ef_proto::schema::Schema;
 
@@ -148,7 +150,7 @@ fn text(column: &mut DecoderColumn, payload: &[u8]) -> FieldParseResult<()> {
     }
 
     let binary = if is_plain(text) { "" } else { "; 'raw.encoding' = 'binary' reads binary numbers" };
-    Err(problem(format!("expected {} as text, found {}{binary}", scalar::expected(&column.ty), shown(payload))))
+    Err(problem(format!("expected {} as text, found {}{binary}", literal::expected(&column.ty), shown(payload))))
 }
 
 fn is_plain(text: &[u8]) -> bool {
@@ -177,7 +179,7 @@ fn looks_written_out(payload: &[u8]) -> bool {
     let number = |byte: &u8| byte.is_ascii_digit() || matches!(byte, b'+' | b'-' | b'.');
     payload.first().is_some_and(number)
         && payload.iter().any(u8::is_ascii_digit)
-        && scalar::float::<f64>(payload).is_some()
+        && literal::float::<f64>(payload).is_some()
 }
 
 /// Returns a warning if the last value came from digits that were read as a binary number.

@@ -10,6 +10,7 @@ use super::decode::{
 use super::limits::{BatchMeter, count_bytes};
 use super::notation::ValueNotation;
 use crate::error::Result;
+use crate::field_error::{FieldParseResult, NulledFields, problem};
 use crate::frame::BATCH_ROWS;
 use arrow_array::RecordBatch;
 use arrow_schema::SchemaRef;
@@ -19,51 +20,6 @@ use ef_proto::schema::Schema;
 use foldhash::fast::FixedState;
 use std::collections::HashMap;
 use std::hash::Hash;
-
-/// Why a record cannot be decoded: the field as a dotted path, and the reason.
-#[derive(Debug, PartialEq, Eq)]
-pub(crate) struct FieldParseError {
-    pub field: String,
-    pub reason: String,
-    /// Whether the error is not the row's fault, so that the job fails even if it is configured to skip bad rows.
-    pub fatal: bool,
-}
-
-/// The result of parsing a value of a record; the error names the field and the reason.
-pub(crate) type FieldParseResult<T> = std::result::Result<T, Box<FieldParseError>>;
-
-#[cold]
-pub(crate) fn problem(reason: impl Into<String>) -> Box<FieldParseError> {
-    Box::new(FieldParseError { field: String::new(), reason: reason.into(), fatal: false })
-}
-
-impl FieldParseError {
-    /// Prepends the enclosing field `name` to the error's path.
-    #[cold]
-    pub fn within(mut self: Box<Self>, name: &str) -> Box<Self> {
-        let dot = if self.field.is_empty() || self.field.starts_with('[') { "" } else { "." };
-        self.field = format!("{name}{dot}{}", self.field);
-        self
-    }
-
-    #[cold]
-    pub fn at_index(self: Box<Self>, index: usize) -> Box<Self> {
-        self.within(&format!("[{index}]"))
-    }
-
-    /// Converts this into the error of the row `payload`, which begins at this offset and line.
-    pub fn of_row(self, offset: usize, line: u64, payload: &[u8]) -> DecodeError {
-        let column = (!self.field.is_empty()).then_some(self.field);
-        DecodeError { fatal: self.fatal, ..DecodeError::new(offset, line, column, self.reason, payload) }
-    }
-}
-
-/// Counts the fields that were set to NULL because they could not be read, and keeps the first error.
-#[derive(Default)]
-pub(crate) struct NulledFields {
-    pub fields: u64,
-    pub first: Option<Box<FieldParseError>>,
-}
 
 /// Duplicate keys of a MAP are found by comparing up to this many entries with each other; larger maps use hashing.
 const SMALL_MAP: usize = 8;

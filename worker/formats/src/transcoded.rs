@@ -5,12 +5,12 @@
 //! buffer, and the decoder's offsets are converted back to those of the file.
 
 use super::charset::{self, DetectedEncoding, TextEncoding};
-use super::csv::CsvLayout;
 use super::decode::{
     DecodeError, DecodeProgress, DecodeStartPosition, DecodeStopReason, DetectedFileFormat, FileHead,
     NulledFieldErrors, RowDecoder,
 };
 use crate::error::Result;
+use crate::file_layout::CsvLayout;
 use arrow_array::RecordBatch;
 use ef_proto::connector::{OnError, TextCharset};
 use ef_proto::rpc::InputWarning;

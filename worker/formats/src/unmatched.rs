@@ -1,7 +1,7 @@
 //! Finds the columns for which no record had a key. They are NULL in every row, which a misspelled name would hide.
 
 use super::column::{DecoderColumn, ValueBuffers};
-use crate::json::JsonKeyIndex;
+use crate::key_index::JsonKeyIndex;
 use ef_proto::rpc::InputWarning;
 
 const COLUMNS_MAX: usize = 8;

@@ -130,3 +130,13 @@ fn digits(input: &[u8], mut at: usize) -> (u64, usize) {
     }
     (value, at - start)
 }
+
+/// Sets the highest bit of each byte that is a quote, a backslash or a control character. Bytes after the first such one
+/// may be marked wrongly.
+#[inline(always)]
+pub fn special_bytes(word: u64) -> u64 {
+    let quote = word ^ (ONES * b'"' as u64);
+    let back = word ^ (ONES * b'\\' as u64);
+    (quote.wrapping_sub(ONES) & !quote | back.wrapping_sub(ONES) & !back | word.wrapping_sub(ONES * 0x20) & !word)
+        & HIGH
+}

@@ -5,7 +5,7 @@
 //! subtasks read the same region of a file at the same time and their watermarks stay close.
 
 use super::listing::{FileCodec, ListedFile};
-use crate::format::csv::CsvLayout;
+use crate::format::CsvLayout;
 use serde::{Deserialize, Serialize};
 
 /// The `end` of a chunk that extends to the end of its file.

@@ -10,7 +10,7 @@ use super::metadata::KafkaMetadataColumn;
 use super::queue::KafkaConsumerRecord;
 use crate::SourceBatch;
 use crate::error::{Error, ErrorContext, Result};
-use crate::format::decode::create_debezium_json_decoder;
+use crate::format::create_debezium_json_decoder;
 use crate::format::{DecodeError, ErrorRows, MessageDecoder, NulledFieldErrors};
 use crate::frame::{BATCH_BYTES, BATCH_ROWS};
 use crate::{SubtaskContext, format_factory};

@@ -18,9 +18,9 @@ mod table;
 
 pub use table::{LookupResponse, LookupTable, REQUESTS_MAX};
 
+use super::SubtaskContext;
 #[cfg(any(feature = "redis", feature = "http"))]
 use super::net::retry::RetryAttempts;
-use super::{ProcessingClock, SubtaskContext};
 use crate::error::{Error, ErrorCode, ErrorContext, Result};
 use crate::format::encode::text::PlainTextFormatter;
 use crate::metrics::StallReporter;
@@ -119,8 +119,12 @@ pub(crate) fn final_error(attempts: &RetryAttempts, error: Error) -> Error {
     }
 }
 
-/// Opens the lookup table for one subtask. `clock` measures the timeout of a key.
-pub fn lookup(spec: &LookupJoin, place: &SubtaskContext, clock: ProcessingClock) -> Result<Box<dyn LookupTable>> {
+/// Starts the I/O thread of a lookup table. `open_server` returns the closure that serves its requests.
+pub(crate) fn start_lookup(
+    spec: &LookupJoin,
+    place: &SubtaskContext,
+    open_server: impl FnOnce(LookupChannels) -> Result<Box<dyn FnOnce() + Send>>,
+) -> Result<Box<dyn LookupTable>> {
     let shared = Arc::new(SharedLookupState {
         table: spec.table.clone(),
         names: spec.keys.iter().map(|key| key.field.name.clone()).collect(),
@@ -132,7 +136,7 @@ pub fn lookup(spec: &LookupJoin, place: &SubtaskContext, clock: ProcessingClock)
     // The queue holds one response for each request that may be open, so it is never full.
     let (answers, from_server) = sync_channel(REQUESTS_MAX);
     let driver = LookupChannels { requests: from_task, answers, shared: shared.clone() };
-    let run = crate::registry::open::open_lookup(spec, place, clock, driver)?;
+    let run = open_server(driver)?;
     let thread = std::thread::Builder::new().name(format!("lookup {}/{}", spec.table, place.index));
     thread.spawn(run).unavailable(|| format!("cannot start a thread for lookups of table `{}`", spec.table))?;
     Ok(Box::new(AsyncLookup {

@@ -4,7 +4,7 @@ use super::find_connector;
 use crate::bugs::PlantedWorkerBugs;
 use crate::connector::{Connector, LookupArguments, OpenContext, SinkArguments, SourceArguments, TableDeclaration};
 use crate::error::{Error, Result};
-use crate::lookup::LookupChannels;
+use crate::lookup::{LookupTable, start_lookup};
 use crate::not_null::{NotNullAction, enforced};
 use crate::{ProcessingClock, Sink, SinkRestore, Source, SubtaskContext};
 use ef_proto::connector::lookup::LookupConnector;
@@ -89,17 +89,18 @@ pub fn source(
     })
 }
 
-/// Returns the closure that serves the requests of a lookup join.
-pub(crate) fn open_lookup(
+/// Opens the lookup table for one subtask. `clock` measures the timeout of a key.
+pub fn lookup(
     join: &plan::LookupJoin,
-    place: &SubtaskContext,
+    context: &SubtaskContext,
     clock: ProcessingClock,
-    channels: LookupChannels,
-) -> Result<Box<dyn FnOnce() + Send>> {
+) -> Result<Box<dyn LookupTable>> {
     let described =
         if let LookupConnector::Described(lookup) = &join.connector { Some(&lookup.connector) } else { None };
-    let opening = build_context(&join.table, described, false, place);
-    find_for_table(join.connector.name(), &join.table)?.open_lookup(LookupArguments { opening, join, clock, channels })
+    let opening = build_context(&join.table, described, false, context);
+    let connector = find_for_table(join.connector.name(), &join.table)?;
+
+    start_lookup(join, context, |channels| connector.open_lookup(LookupArguments { opening, join, clock, channels }))
 }
 
 fn find_for_table(connector: &str, table: &str) -> Result<&'static dyn Connector> {

@@ -1,7 +1,7 @@
 //! Confluent's wire format: the schema id before each datum, and a cache of the readers for those schemas.
 
 use super::{MAGIC, RegistryError, SchemaRegistry};
-use crate::records::{FieldParseError, FieldParseResult, problem};
+use crate::field_error::{FieldParseError, FieldParseResult, problem};
 use std::collections::HashMap;
 use std::sync::Arc;
 

@@ -12,8 +12,9 @@ use crate::avro_schema::schema::{AvroNamedType, AvroType, ParsedAvroSchema};
 use crate::column::{DecoderColumn, ValueBuffers};
 use crate::decode::RowDecoder;
 use crate::error::{self, Error};
+use crate::field_error::{FieldParseResult, NulledFields, problem};
 use crate::json::debezium::describe_missing_row;
-use crate::records::{FieldParseResult, NulledFields, RecordDecoder, RecordParser, problem};
+use crate::records::{RecordDecoder, RecordParser};
 use ef_proto::connector::DebeziumAvroOptions;
 use ef_proto::schema::{Field, OP_COLUMN, RowKind, Schema};
 

@@ -1,7 +1,7 @@
 //! Avro's binary encoding. Each length is checked against the available bytes.
 
 use crate::avro_schema::schema::{AvroNamedType, AvroType, ParsedAvroSchema};
-use crate::records::{FieldParseResult, problem};
+use crate::field_error::{FieldParseResult, problem};
 use crate::varint::{self, unzigzag, zigzag};
 
 /// A datum may have at most this many more array or map items than it has bytes. Some items (NULLs, empty records) take

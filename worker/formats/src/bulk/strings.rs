@@ -2,9 +2,9 @@
 
 use super::ValueSpan;
 use crate::column::VarLengthBuilder;
-use crate::json::special_bytes;
 use ef_columns::short_copy::{COPY_SLACK, copy_prefix};
 use ef_scan::separators::positions_of;
+use ef_scan::short_number::special_bytes;
 
 /// So many strings are copied first, and then checked together.
 const GROUP: usize = 32;

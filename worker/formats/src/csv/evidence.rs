@@ -1,8 +1,9 @@
 //! Infers a file's decimal separator, its order of day and month, and its notation of times from its values.
 
-use super::layout::{CsvLayout, CsvLayoutDetector, is_number};
+use super::layout::{CsvLayoutDetector, is_number};
 use super::number;
 use super::record::{CsvRecord, CsvSplitResult};
+use crate::file_layout::CsvLayout;
 use crate::notation::is_serial_date;
 use crate::time::lenient;
 use ef_proto::connector::{DateOrder, DecimalMark};

@@ -5,10 +5,11 @@
 //! instead of having other values in them.
 
 use super::cell::is_null_word;
-use super::layout::{ABSENT, CsvLayout, DELIMITERS, is_text, name, reads};
+use super::layout::{ABSENT, DELIMITERS, is_text, name, reads};
 use super::names;
 use super::record::{CsvRecord, CsvSplitResult, CsvSyntax, without_line_end};
 use super::{CsvDecoder, CsvFieldError};
+use crate::file_layout::CsvLayout;
 use ef_proto::schema::{DataType, Field};
 
 /// Maximum number of lines between two tables in a CSV file that may be skipped as title lines of the second table.

@@ -1,9 +1,10 @@
 //! Lines of a file that are not rows: empty lines, headers with titles and units, and a final line of text.
 
 use super::CsvDecoder;
-use super::layout::{CsvLayout, HEADING, UNITS_NOTE, is_text, name};
+use super::layout::{HEADING, UNITS_NOTE, is_text, name};
 use super::record::without_line_end;
 use super::units::is_units_line;
+use crate::file_layout::CsvLayout;
 use crate::notation::ValueNotation;
 use ef_proto::connector::EpochUnit;
 

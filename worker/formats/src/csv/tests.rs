@@ -2,7 +2,8 @@
 
 mod tables;
 
-use super::super::decode::{HEAD_BYTES, decoder};
+use super::super::decode::HEAD_BYTES;
+use super::super::factory::decoder;
 use super::*;
 use arrow_array::Array;
 use arrow_array::cast::AsArray;

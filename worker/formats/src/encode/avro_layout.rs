@@ -10,7 +10,7 @@ use crate::avro::MAGIC;
 use crate::avro::wire::{write_bytes, write_long};
 use crate::avro_schema::layout::{AvroEncoding, AvroFieldLayout, AvroLayout, match_envelope, match_rows};
 use crate::error::{self, Error};
-use crate::records::{FieldParseResult, problem};
+use crate::field_error::{FieldParseResult, problem};
 use arrow_array::RecordBatch;
 use ef_proto::schema::{DataType, RowKind, Schema};
 

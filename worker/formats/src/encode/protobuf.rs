@@ -3,9 +3,9 @@
 
 use super::view::{TypedColumnView, TypedValuesView};
 use crate::error::{Error, Result};
+use crate::field_error::{FieldParseError, problem};
 use crate::protobuf::{compile, wire};
 use crate::protobuf_schema::{MessageField, ProtobufFieldShape, ProtobufMessage, ProtobufType};
-use crate::records::{FieldParseError, problem};
 use crate::time::civil;
 use arrow_array::RecordBatch;
 use ef_proto::connector::ProtobufOptions;

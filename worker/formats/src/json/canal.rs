@@ -5,10 +5,12 @@
 
 use super::super::column::{DecoderColumn, ValueBuffers};
 use super::super::notation::ValueNotation;
-use super::super::records::{FieldParseResult, NulledFields, RecordDecoder, RecordParser, problem};
+use super::super::records::{RecordDecoder, RecordParser};
 use super::cursor::JsonCursor;
-use super::{JsonKeyIndex, value};
+use super::value;
 use crate::error::{Error, Result};
+use crate::field_error::{FieldParseResult, NulledFields, problem};
+use crate::key_index::JsonKeyIndex;
 use crate::limits::{RecordExpansion, check_expansion, sum_widths};
 use crate::unmatched::report_unmatched;
 use ef_proto::connector::{CanalJsonOptions, OnError};

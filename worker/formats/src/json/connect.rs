@@ -5,7 +5,8 @@ use super::super::column::{DecoderColumn, ValueBuffers};
 use super::super::notation::{ConnectLogicalType, ValueNotation};
 use super::super::scalar;
 use super::cursor::JsonCursor;
-use crate::records::FieldParseResult;
+use crate::field_error::FieldParseResult;
+use crate::literal;
 use serde_json::Value;
 
 /// Maximum size in bytes of a decimal's unscaled integer; more than any database supports.
@@ -39,7 +40,7 @@ pub(super) fn field_of<'a>(schema: &'a Value, name: &str) -> &'a Value {
 #[cold]
 pub(super) fn decimal(text: &[u8], scale: i16) -> Option<String> {
     let mut bytes = Vec::new();
-    if !scalar::base64(text, &mut bytes) || !(1..=BYTES_MAX).contains(&bytes.len()) {
+    if !literal::base64(text, &mut bytes) || !(1..=BYTES_MAX).contains(&bytes.len()) {
         return None;
     }
 
@@ -104,7 +105,7 @@ pub(super) fn variable_decimal(
         cursor.key(&mut name)?;
         match (name.as_slice(), cursor.peek()) {
             (b"scale", b'-' | b'0'..=b'9') => {
-                scale = scalar::integer(cursor.number()?).and_then(|scale| i16::try_from(scale).ok());
+                scale = literal::integer(cursor.number()?).and_then(|scale| i16::try_from(scale).ok());
             }
             (b"value", b'"') => {
                 text.clear();

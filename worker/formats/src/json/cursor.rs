@@ -1,10 +1,10 @@
 //! Scans JSON text: white space, digits, strings, values to be skipped. It is strict. In files a line end is not white
 //! space, so that a broken row ends with its line; in messages it is.
 
+use crate::field_error::{FieldParseError, FieldParseResult, problem};
 use crate::limits::RecordExpansion;
-use crate::records::{FieldParseError, FieldParseResult, problem};
 use ef_proto::connector::NonFinitePolicy;
-use ef_scan::short_number::{HIGH, ONES, ShortJsonNumber, parse_short_number, read_word};
+use ef_scan::short_number::{HIGH, ShortJsonNumber, parse_short_number, read_word, special_bytes};
 use std::fmt::Write;
 
 /// Largest depth of arrays and objects.
@@ -28,16 +28,6 @@ pub(crate) struct JsonCursor<'a> {
     pub nulled: u64,
     pub first_nulled: Option<Box<FieldParseError>>,
     pub expansion: RecordExpansion,
-}
-
-/// Sets the highest bit of each byte that is a quote, a backslash or a control character. Bytes after the first such one
-/// may be marked wrongly.
-#[inline(always)]
-pub(crate) fn special_bytes(word: u64) -> u64 {
-    let quote = word ^ (ONES * b'"' as u64);
-    let back = word ^ (ONES * b'\\' as u64);
-    (quote.wrapping_sub(ONES) & !quote | back.wrapping_sub(ONES) & !back | word.wrapping_sub(ONES * 0x20) & !word)
-        & HIGH
 }
 
 impl<'a> JsonCursor<'a> {

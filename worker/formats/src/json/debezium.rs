@@ -9,10 +9,12 @@ mod metadata;
 
 use super::super::column::{DecoderColumn, ValueBuffers};
 use super::super::notation::ValueNotation;
-use super::super::records::{FieldParseResult, NulledFields, RecordDecoder, RecordParser, problem};
+use super::super::records::{RecordDecoder, RecordParser};
 use super::cursor::JsonCursor;
-use super::{JsonKeyIndex, connect, value};
+use super::{connect, value};
 use crate::error::{Error, Result};
+use crate::field_error::{FieldParseResult, NulledFields, problem};
+use crate::key_index::JsonKeyIndex;
 use crate::unmatched::report_unmatched;
 use ef_proto::connector::{DebeziumJsonOptions, DebeziumMetadata, OnError};
 use ef_proto::rpc::InputWarning;

@@ -8,18 +8,8 @@ use super::super::decode::{DecodeError, DecodeProgress, DecodeStopReason, FileHe
 use super::JsonDecoder;
 use super::cursor::JsonCursor;
 use super::rows::JsonRowsLocation;
+use crate::file_layout::JsonFileLayout;
 use crate::frame::BATCH_ROWS;
-
-/// How the rows of a JSON file are arranged, such as one per line or as the items of an array.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(crate) enum JsonFileLayout {
-    #[default]
-    Lines,
-    /// A sequence of top-level JSON values that may span lines: objects, or arrays that are each read as one value.
-    Values,
-    /// The file is one JSON array, whose items are the rows.
-    Items,
-}
 
 /// Whether a JSON file with this beginning is a multi-line document rather than one value per line, because its first
 /// value continues after the first line. None: more bytes are needed. `whole`: the file has no more bytes; `last`: no

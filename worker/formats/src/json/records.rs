@@ -3,9 +3,9 @@
 //! The option `'json.records'` gives their position. Without it the root is a row; but if the root has none of the
 //! table's columns, and the objects of an array in it have some, these are the rows.
 
-use super::JsonKeyIndex;
 use super::cursor::JsonCursor;
-use crate::records::FieldParseResult;
+use crate::field_error::FieldParseResult;
+use crate::key_index::JsonKeyIndex;
 use std::collections::{BTreeMap, BTreeSet};
 
 /// Where the rows of a JSON file are, as detected from its head.

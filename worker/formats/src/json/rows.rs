@@ -4,8 +4,9 @@
 use super::super::column::DecoderColumn;
 use super::cursor::JsonCursor;
 use super::senml::SenmlPack;
-use super::{JsonKeyIndex, value};
-use crate::records::{FieldParseResult, problem};
+use super::value;
+use crate::field_error::{FieldParseResult, problem};
+use crate::key_index::JsonKeyIndex;
 use ef_proto::connector::{ANY_MEMBER, JsonOptions};
 
 /// The column builders of a JSON decoder, with the state needed to fill them.

@@ -5,10 +5,10 @@
 //! columns can have them too. A time that is relative to the time of arrival is omitted, because the decoder has no
 //! clock. Records without a value, which only have base fields, are skipped.
 
-use super::super::scalar;
 use super::cursor::JsonCursor;
 use super::rows::JsonRowBuilder;
-use crate::records::FieldParseResult;
+use crate::field_error::FieldParseResult;
+use crate::literal;
 
 /// SenML times below this one (2^28 s) are relative to the present.
 const RELATIVE: i128 = (1 << 28) * UNITS;
@@ -119,11 +119,11 @@ fn joined(base: &[u8], own: &[u8]) -> Option<Vec<u8>> {
 
 /// The sum of two numbers, exact if they have few enough digits.
 fn sum(base: &[u8], own: &[u8]) -> Option<Vec<u8>> {
-    let exact = |text| scalar::decimal(text, 38, DECIMALS);
+    let exact = |text| literal::decimal(text, 38, DECIMALS);
     if let (Some(base), Some(own)) = (exact(base), exact(own)) {
         return base.checked_add(own).map(written);
     }
-    match (scalar::float::<f64>(base), scalar::float::<f64>(own)) {
+    match (literal::float::<f64>(base), literal::float::<f64>(own)) {
         (Some(base), Some(own)) => Some((base + own).to_string().into_bytes()),
         _ => Some(own.to_vec()),
     }
@@ -134,7 +134,7 @@ fn time(base: Option<&[u8]>, own: Option<&[u8]>) -> Option<Vec<u8>> {
         (Some(base), Some(own)) => sum(base, own)?,
         (base, own) => base.or(own)?.to_vec(),
     };
-    let relative = scalar::decimal(&whole, 38, DECIMALS).is_some_and(|time| time < RELATIVE);
+    let relative = literal::decimal(&whole, 38, DECIMALS).is_some_and(|time| time < RELATIVE);
     (!relative).then_some(whole)
 }
 

@@ -5,8 +5,9 @@ use super::super::notation::ConnectLogicalType;
 use super::super::scalar;
 use super::connect;
 use super::cursor::JsonCursor;
-use super::keys::JsonKeyIndex;
-use crate::records::{FieldParseError, FieldParseResult, problem};
+use crate::field_error::{FieldParseError, FieldParseResult, problem};
+use crate::key_index::JsonKeyIndex;
+use crate::literal;
 use crate::time::civil;
 use ef_proto::connector::NonFinitePolicy;
 use std::collections::HashMap;
@@ -285,7 +286,7 @@ fn exact(
     }
 
     cursor.at = start;
-    Err(cursor.unexpected(scalar::expected(&column.ty)))
+    Err(cursor.unexpected(literal::expected(&column.ty)))
 }
 
 /// Reads `NaN`, `-inf` and the like as the option `'json.nan'` specifies. False: they are not allowed, or the cursor is
@@ -359,7 +360,7 @@ fn key(keys: &mut DecoderColumn, cursor: &mut JsonCursor, scratch: &mut Vec<u8>)
     let text = cursor.string(scratch)?;
     if !scalar::append(keys, text) {
         cursor.at = start;
-        return Err(cursor.unexpected(&format!("a key that is {}", scalar::expected(&keys.ty))));
+        return Err(cursor.unexpected(&format!("a key that is {}", literal::expected(&keys.ty))));
     }
     cursor.colon()
 }

@@ -1,6 +1,7 @@
 //! Tests how a number's time unit is inferred, what the options change, and the wording of errors.
 
 use super::*;
+use crate::literal;
 
 const MILLI: TimestampUnit = TimestampUnit::Milli;
 
@@ -130,7 +131,7 @@ fn a_refusal_names_the_option_that_would_help() {
         "a date with its month first, as 'json.date-order' specifies"
     );
     assert_eq!(words(&unknown, &time, "soon"), "a timestamp");
-    assert_eq!(words(&unknown, &DataType::Int32, "01/02/2026"), scalar::expected(&DataType::Int32));
+    assert_eq!(words(&unknown, &DataType::Int32, "01/02/2026"), literal::expected(&DataType::Int32));
     assert_eq!(words(&ValueNotation::default(), &time, "01/02/2026"), "a timestamp");
 }
 

@@ -2,8 +2,8 @@
 
 use super::wire;
 use crate::column::{DecoderColumn, ValueBuffers};
+use crate::field_error::{FieldParseResult, problem};
 use crate::protobuf_schema::{ProtobufEnum, ProtobufType};
-use crate::records::{FieldParseResult, problem};
 
 /// Appends a value of this kind, given as its bits on the wire.
 #[inline]

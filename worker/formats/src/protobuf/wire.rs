@@ -1,7 +1,7 @@
 //! Protobuf's wire format: varints, fixed numbers and byte ranges, each checked against the available bytes.
 
+use crate::field_error::{FieldParseError, FieldParseResult, problem};
 use crate::protobuf_schema::ProtobufType;
-use crate::records::{FieldParseError, FieldParseResult, problem};
 use crate::varint;
 pub(crate) use crate::varint::{unzigzag, write as write_varint, zigzag};
 

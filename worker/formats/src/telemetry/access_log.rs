@@ -3,8 +3,9 @@
 use super::cell::{Cell, CellWriter, positions};
 use crate::column::DecoderColumn;
 use crate::error::{Error, Result};
+use crate::field_error::{FieldParseResult, NulledFields, problem};
 use crate::options::telemetry::{log_format_columns, log_format_pieces};
-use crate::records::{FieldParseResult, NulledFields, RecordParser, problem};
+use crate::records::RecordParser;
 use chrono::DateTime;
 use ef_proto::schema::{DataType, Schema};
 

@@ -3,9 +3,9 @@
 use super::cell::Cell;
 use crate::decode::{DecodeError, DecodeProgress, DecodeStopReason, NulledFieldErrors, RowDecoder};
 use crate::error::Result;
+use crate::field_error::{FieldParseResult, problem};
 use crate::json::JsonDecoder;
 use crate::limits::check_expansion;
-use crate::records::{FieldParseResult, problem};
 use arrow_array::RecordBatch;
 use ciborium_ll::{Decoder, Header, simple, tag};
 use ef_proto::connector::{JsonOptions, OnError, TelemetryOptions, TimeParseOptions};

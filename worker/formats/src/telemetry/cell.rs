@@ -3,8 +3,9 @@
 use crate::column::{DecoderColumn, ValueBuffers};
 use crate::encode::view;
 use crate::error::{Error, Result};
+use crate::field_error::{FieldParseResult, NulledFields, problem};
+use crate::literal;
 use crate::options::telemetry::position_of;
-use crate::records::{FieldParseResult, NulledFields, problem};
 use crate::time::civil::{self, FractionDigits};
 use crate::{json, scalar};
 use ef_proto::schema::{DataType, Schema, TimestampUnit};
@@ -98,7 +99,7 @@ impl CellWriter {
         let error = match (cell, &column.ty) {
             (Cell::Null, _) => problem("the value is missing, and the column is NOT NULL"),
             (_, DataType::String) => problem(format!("expected UTF-8, found {found:?}")),
-            (_, ty) => problem(format!("expected {}, found {found:?}", scalar::expected(ty))),
+            (_, ty) => problem(format!("expected {}, found {found:?}", literal::expected(ty))),
         };
         if !self.is_lenient || !column.nullable {
             return Err(error.within(&column.name));

@@ -7,11 +7,12 @@ use super::cbor;
 use super::cell::{Cell, CellWriter, positions};
 use crate::column::DecoderColumn;
 use crate::error::Result;
+use crate::field_error::{FieldParseResult, NulledFields, problem};
 use crate::json::measure_value;
 use crate::limits::{check_expansion, sum_widths};
+use crate::literal;
 use crate::options::telemetry::EDGEX_COLUMNS;
-use crate::records::{FieldParseResult, NulledFields, RecordParser, problem};
-use crate::scalar;
+use crate::records::RecordParser;
 use ef_proto::schema::{DataType, Schema};
 use serde_json::{Map, Value};
 use std::borrow::Cow;
@@ -85,7 +86,7 @@ fn convert_array<'a>(text: &'a str, item_type: &str, column: &DataType) -> Optio
 
 fn base64(text: &str, field: &str) -> FieldParseResult<Vec<u8>> {
     let mut bytes = Vec::new();
-    if scalar::base64(text.as_bytes(), &mut bytes) { Ok(bytes) } else { Err(problem("expected Base64").within(field)) }
+    if literal::base64(text.as_bytes(), &mut bytes) { Ok(bytes) } else { Err(problem("expected Base64").within(field)) }
 }
 
 /// Unwraps the event of a message. EdgeX 2 capitalizes the envelope's fields.

@@ -5,10 +5,11 @@
 
 use super::cell::{Cell, CellWriter};
 use crate::column::{DecoderColumn, ValueBuffers};
-use crate::json::JsonKeyIndex;
+use crate::field_error::{FieldParseError, FieldParseResult, NulledFields, problem};
+use crate::key_index::JsonKeyIndex;
 use crate::limits::check_expansion;
-use crate::records::{FieldParseError, FieldParseResult, NulledFields, RecordParser, last_of_each, problem};
-use crate::scalar;
+use crate::literal;
+use crate::records::{RecordParser, last_of_each};
 use crate::unmatched::report_unmatched;
 use ef_proto::connector::EpochUnit;
 use ef_proto::rpc::InputWarning;
@@ -152,7 +153,7 @@ impl<'a> LineCursor<'a> {
             [digits @ .., b'i'] => integer(digits).map(Cell::Integer),
             [digits @ .., b'u'] => unsigned(digits).map(Cell::Unsigned),
             number @ [b'-' | b'.' | b'0'..=b'9', ..] => {
-                scalar::float(number).filter(|it: &f64| it.is_finite()).map(Cell::Double)
+                literal::float(number).filter(|it: &f64| it.is_finite()).map(Cell::Double)
             }
             b"t" | b"T" | b"true" | b"True" | b"TRUE" => Some(Cell::Boolean(true)),
             b"f" | b"F" | b"false" | b"False" | b"FALSE" => Some(Cell::Boolean(false)),

@@ -1,6 +1,7 @@
 //! Binds a model's declared output columns to the outputs of its ONNX graph, and converts tensors to columns.
 
-use super::graph::{ModelGraph, shown};
+use super::graph::ModelGraph;
+use super::graph_input::shown;
 use super::tensor::{Tensor, TensorElementType, TensorValues};
 use crate::error::{Error, Result};
 use arrow_array::builder::{ListBuilder, PrimitiveBuilder};

@@ -1,6 +1,6 @@
 //! The second input of DETR and its relatives, which marks the pixels that show the image rather than padding.
 
-use super::graph::ModelGraphInput;
+use super::graph_input::ModelGraphInput;
 use super::tensor::{Tensor, TensorElementType};
 use ef_vision::{ImagePlacement, InputGeometry};
 

@@ -1,7 +1,7 @@
 //! Binds a model's declared input columns to the inputs of its ONNX graph, and converts rows to tensors.
 
 use super::arrays;
-use super::graph::ModelGraphInput;
+use super::graph_input::ModelGraphInput;
 use super::tensor::{INPUT_VALUES_MAX, Tensor, TensorElementType, TensorValues, value_count_within};
 use crate::error::{Error, Result};
 use arrow_array::cast::AsArray;

@@ -5,7 +5,7 @@
 //! switched at barriers (`assigned`). `import` reads the files of other tools; `write` exports them and learned models.
 //! Trees, linear models and small dense networks run on the built-in `interpreter` with its `operators`, other models on
 //! tract (feature `onnx`), ONNX Runtime or LiteRT (`runtime`). An `image` model has steps around its graph (`stored_steps`).
-//! Operators that tract miscomputes are refused at plan time (`graph`).
+//! Operators that tract miscomputes are refused at plan time (`support`).
 //! A graph's memory is bounded (`budget`, `tract::memory`), and a large file is checked before it is decoded (`outline`).
 //! A row's result does not depend on the other rows of its batch (`batching`). A row with a NULL in any input has NULL in
 //! every output, unless the model takes NULL as a missing value (`inputs`).
@@ -24,7 +24,9 @@ mod binding;
 mod budget;
 mod dense;
 pub mod embedded_models;
+mod engine;
 mod graph;
+mod graph_input;
 #[cfg(feature = "vision")]
 mod image;
 #[cfg(feature = "vision")]
@@ -45,6 +47,7 @@ mod scores;
 pub mod shared;
 mod steps;
 pub mod stored_steps;
+mod support;
 mod tensor;
 #[cfg(feature = "vision")]
 mod tensor_names;
@@ -63,7 +66,7 @@ pub use assigned::{ActiveModelVersions, LoadedVersions, ModelGeneration, Offered
 pub use backbone::PatchBackbone;
 pub use binding::bound_columns;
 pub use ef_registry::FILE_BYTES_MAX;
-pub use graph::needs_tract;
+pub use engine::needs_tract;
 #[cfg(feature = "vision")]
 pub use image::ImageModel;
 pub use import::ImportedModel;

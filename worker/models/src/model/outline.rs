@@ -4,9 +4,10 @@
 //! The checks run on the file's outline: a copy without the values of large tensors and lists. They find damaged constants,
 //! unsupported operators, undefined tensors and, with tract, shapes that do not fit. Faults in the values show only later.
 
-use super::graph::{port, refuse};
+use super::graph_input::port;
 use super::interpreter::GraphInterpreter;
 use super::onnx::{OnnxGraph, OnnxInitializer, OnnxModel, raw_length};
+use super::support::refuse;
 use super::tensor::check_rank;
 use super::wire::{self, MESSAGE_BYTES, OnnxMessageType, STRING_BYTES, TOO_MANY_PARTS, WireField};
 use ef_proto::features::CLUSTER;

@@ -5,7 +5,7 @@ use super::outline;
 use ef_proto::plan::ModelSpec;
 #[cfg(feature = "vision")]
 use {
-    super::graph::choose_runtime,
+    super::engine::choose_runtime,
     super::stored_steps,
     ef_proto::model_steps::{ModelSteps, RuntimeChoice},
 };

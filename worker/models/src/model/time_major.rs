@@ -6,26 +6,10 @@
 use super::arrays;
 use super::graph::ModelGraph;
 use super::inputs::declared_shape;
-use super::onnx::OnnxGraph;
 use super::runtime::{InferencePlan, InferenceRuntime, InferenceSession};
 use super::tensor::Tensor;
 use ef_proto::plan::ModelSpec;
-use std::collections::HashSet;
 use std::sync::Arc;
-
-/// Whether an input reaches a recurrent layer with its axes in their order. In ONNX, such a layer takes time first.
-pub fn feeds_recurrent_layer(graph: &OnnxGraph, input: &str) -> bool {
-    let mut in_order = HashSet::from([input]);
-    for node in &graph.node {
-        match node.op_type.as_str() {
-            _ if !node.input.iter().any(|name| in_order.contains(name.as_str())) => {}
-            "LSTM" | "GRU" | "RNN" => return in_order.contains(node.input[0].as_str()) && !node.flag("layout"),
-            "Transpose" | "Reshape" | "Unsqueeze" | "Squeeze" | "Shape" => {}
-            _ => in_order.extend(node.output.iter().map(String::as_str)),
-        }
-    }
-    false
-}
 
 /// Puts the batch axis first, if the graph and the declared ARRAY show that it is second.
 pub fn with_batch_first(mut graph: ModelGraph, model: &ModelSpec) -> ModelGraph {

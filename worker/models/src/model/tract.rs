@@ -10,8 +10,9 @@ mod nan_origin;
 mod outline;
 mod row_wise;
 
-use super::graph::{self, OTHER_RUNTIME};
+use super::graph_input;
 use super::runtime::{InferencePlan as SharedPlan, InferenceRuntime, InferenceSession};
+use super::support::OTHER_RUNTIME;
 use super::tensor::{FLOAT16, Tensor as Plain, TensorElementType};
 use super::{onnx, operators};
 use convert::{datum_type, from_tract, to_input};
@@ -66,7 +67,7 @@ impl TractEngine {
         let mut proto = ModelProto::decode(bytes).map_err(|_| "is not an ONNX model: it is damaged")?;
         nan::keep(&mut proto, &mut onnx)?;
         let nodes = NodeNames(graph.node.iter().map(|node| (node.label().to_string(), node.shown())).collect());
-        let declared = graph::inputs(graph)?.iter().map(|input| input.declared).collect();
+        let declared = graph_input::inputs(graph)?.iter().map(|input| input.declared).collect();
         Ok(TractEngine { proto, onnx, nodes, file_bytes: bytes.len(), declared })
     }
 

@@ -8,7 +8,7 @@
 use super::FilesystemSource;
 use crate::error::{ErrorContext, Result};
 use crate::filesystem::listing;
-use crate::format::csv::CsvLayout;
+use crate::format::CsvLayout;
 use crate::format::{DecodeStartPosition, DetectedFileFormat, RowDecoder, decoder};
 use std::fs;
 use std::os::unix::fs::FileExt;

@@ -1,8 +1,9 @@
 //! Fills the METADATA columns of `debezium-json` from a change event's `ts_ms` and `source` fields.
 
 use crate::column::{DecoderColumn, ValueBuffers};
+use crate::field_error::{FieldParseResult, problem};
 use crate::json::cursor::JsonCursor;
-use crate::records::{FieldParseResult, problem};
+use crate::literal;
 use crate::scalar;
 use ef_proto::connector::DebeziumMetadata;
 
@@ -69,7 +70,7 @@ fn find_field<'a>(object: &'a [u8], name: &str, key: &mut Vec<u8>) -> FieldParse
 /// Appends one value, or returns false. Timestamps are always milliseconds, regardless of the table's `epoch-unit`.
 fn append_text(column: &mut DecoderColumn, text: &[u8]) -> bool {
     let ValueBuffers::Timestamp { values, unit } = &mut column.values else { return scalar::append(column, text) };
-    let Some(ticks) = scalar::integer(text).and_then(|millis| millis.checked_mul(unit.per_milli())) else {
+    let Some(ticks) = literal::integer(text).and_then(|millis| millis.checked_mul(unit.per_milli())) else {
         return false;
     };
 

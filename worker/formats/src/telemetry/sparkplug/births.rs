@@ -1,7 +1,7 @@
 //! What the birth certificates of edge nodes and devices have declared: the names of aliases, and the data types.
 
 use super::sequence::MessageSequence;
-use crate::records::{FieldParseResult, problem};
+use crate::field_error::{FieldParseResult, problem};
 use foldhash::HashMap;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;

@@ -1,8 +1,8 @@
 //! Reads the protobuf payload of Sparkplug B, and interprets a metric's value by its data type.
 
+use crate::field_error::{FieldParseResult, problem};
 use crate::limits::check_expansion;
 use crate::protobuf::wire::{FIXED32, FIXED64, ProtobufWireReader, SPAN, VARINT};
-use crate::records::{FieldParseResult, problem};
 use crate::telemetry::cell::Cell;
 
 /// The names of the data types, by number.

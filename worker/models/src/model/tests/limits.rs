@@ -1,7 +1,8 @@
 //! Tests that graphs and files which need too much memory or work are refused before they take it.
 
 use super::*;
-use crate::model::graph::{EngineChoice, ModelGraph};
+use crate::model::engine::EngineChoice;
+use crate::model::graph::ModelGraph;
 use crate::model::import::tests::memory::measured;
 use onnx::OnnxInitializer;
 

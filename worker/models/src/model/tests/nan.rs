@@ -1,7 +1,8 @@
 //! Tests that tract keeps NaN, and that ordinary rows do not pay for it.
 
 use super::*;
-use crate::model::graph::{EngineChoice, ModelGraph};
+use crate::model::engine::EngineChoice;
+use crate::model::graph::ModelGraph;
 use crate::model::runtime::InferencePlan;
 use crate::model::tract::TractPlan;
 

@@ -2,7 +2,8 @@
 //! `EDGEFLOW_MODEL_RECORDING` names a larger recording than the committed one.
 
 use super::{array, schema};
-use crate::model::graph::{EngineChoice, ModelGraph};
+use crate::model::engine::EngineChoice;
+use crate::model::graph::ModelGraph;
 use crate::model::onnx::{OnnxGraph, OnnxModel};
 use crate::model::{ModelRunner, Tensor, TensorValues, needs_tract};
 use arrow_array::cast::AsArray;

@@ -2,7 +2,7 @@
 
 use super::memory::{self, ShapeFault};
 use super::{TractEngine, caught, register};
-use crate::model::graph::{ModelGraphInput, port};
+use crate::model::graph_input::{ModelGraphInput, port};
 use crate::model::onnx::{OnnxDimension, OnnxInitializer, OnnxModel, OnnxShape, OnnxType, OnnxValueInfo, TensorType};
 use prost::Message;
 use std::collections::HashSet;
