@@ -44,6 +44,7 @@ pub mod scene;
 pub mod seed;
 pub mod servers;
 pub mod shared;
+pub mod sqllogictest;
 pub mod table;
 pub mod wait;
 pub mod web;

@@ -5,3 +5,4 @@ pub mod ordered_aggregates;
 pub mod plant_sql;
 pub mod random_queries;
 pub mod readings;
+mod sqllogictest;

@@ -1,4 +1,4 @@
-//! SQL for the plant floor: waveforms, areas, statistics, calendar months and nested messages. `references/functions.py`
+//! SQL for the plant floor: waveforms, and statistics in calendar windows. `references/functions.py`
 //! compares the functions with numpy, SciPy and Shapely on random input.
 
 use ef_tests::recorded::{difference, left};
@@ -7,7 +7,6 @@ use ef_tests::servers::duckdb::DuckDb;
 use ef_tests::table::objects;
 use ef_tests::{EfctlRun, FinishedRun, shared};
 use rand::rngs::SmallRng;
-use rand::{Rng, SeedableRng};
 use serde_json::json;
 use std::f64::consts::TAU;
 
@@ -15,13 +14,9 @@ use std::f64::consts::TAU;
 fn run(columns: &str, lines: &str, query: &str) -> FinishedRun {
     let work = tempfile::tempdir().expect("a temporary directory");
     std::fs::write(work.path().join("t"), lines).expect("writable");
-    std::fs::write(work.path().join("areas"), AREAS).expect("writable");
-    let table = |name, columns| {
-        format!(
-            "CREATE TABLE {name} ({columns}) WITH ('connector' = 'filesystem', 'path' = '{name}', 'format' = 'json');"
-        )
-    };
-    let sql = format!("{} {} {query}", table("t", columns), table("areas", "name STRING, geometry STRING"));
+    let sql = format!(
+        "CREATE TABLE t ({columns}) WITH ('connector' = 'filesystem', 'path' = 't', 'format' = 'json'); {query}"
+    );
     EfctlRun::sql(work.path(), &sql).args(&["-p", "2"]).done()
 }
 
@@ -42,26 +37,6 @@ fn a_modulated_tone_has_its_known_bands_and_envelope() {
     let expected =
         r#"{"rms":0.8155,"kurtosis":2.13,"low":0.7071,"high":0.4062,"fault":107.0,"depth":0.4,"raw":[-2.0,1.0]}"#;
     gives("a ARRAY<FLOAT>", &json!({"a": wave}).to_string(), query, expected);
-}
-
-const AREAS: &str = r#"{"name":"yard","geometry":{"type":"Polygon","coordinates":[[[0,0],[6,0],[6,6],[4,6],[4,3],[2,3],[2,6],[0,6],[0,0]]]}}
-{"name":"dock","geometry":{"type":"Polygon","coordinates":[[[0,4],[3.5,4],[3.5,6],[0,6],[0,4]]]}}"#;
-
-#[test]
-fn a_join_with_areas_keeps_event_time() {
-    let positions = [(0, 1.0, 5.0), (1, 3.0, 5.0), (61, 5.0, 1.0), (62, 9.0, 9.0), (63, 999.0, 0.0)];
-    let lines: String = positions
-        .map(|(s, lon, lat)| format!("{}\n", json!({"ts": 1_773_471_600 + s, "lon": lon, "lat": lat})))
-        .concat();
-    let inside = "ST_CONTAINS(ST_GEOMFROMGEOJSON(geometry), ST_POINT(lon, lat))";
-    for join in [format!("t JOIN areas ON {inside}"), format!("areas, t WHERE {inside}")] {
-        let query = format!(
-            "CREATE VIEW visits AS SELECT name, ts FROM {join}; SELECT name, MINUTE(window_start) AS m, COUNT(*) AS n
-             FROM TUMBLE(TABLE visits, DESCRIPTOR(ts), INTERVAL '1' MINUTE) GROUP BY name, window_start, window_end"
-        );
-        let expected = "{\"name\":\"yard\",\"m\":0,\"n\":1}\n{\"name\":\"dock\",\"m\":0,\"n\":2}\n{\"name\":\"yard\",\"m\":1,\"n\":1}";
-        gives("ts TIMESTAMP(3), lon DOUBLE, lat DOUBLE, WATERMARK FOR ts AS ts", &lines, &query, expected);
-    }
 }
 
 const READINGS: &str = "id INT, x DOUBLE, y DOUBLE, ts TIMESTAMP(3), WATERMARK FOR ts AS ts";
@@ -112,70 +87,6 @@ fn statistics_in_calendar_windows_and_over_updates_match_duckdb() {
 }
 
 #[test]
-fn a_counter_is_divided_among_local_months_and_misleading_groupings_are_refused() {
-    // One unit per hour from 2026-02-01 00:00 to 2026-04-01 00:00 in Berlin. March lacks the hour of the change to summer time.
-    let lines: String = (0..=1_415)
-        .map(|hour| format!("{}\n", json!({"id": 1, "x": hour, "ts": 1_769_900_400 + hour * 3_600})))
-        .collect();
-    let columns = READINGS.replace("TIMESTAMP", "TIMESTAMP_LTZ");
-    let months = "SET 'table.local-time-zone' = 'Europe/Berlin'; SELECT MONTH(window_start) AS m, COUNTER_INCREASE(x, ts) AS used
-        FROM TUMBLE(TABLE t, DESCRIPTOR(ts), INTERVAL '1' MONTH) GROUP BY id, window_start, window_end HAVING COUNTER_INCREASE(x, ts) > 0";
-    gives(&columns, &lines, months, "{\"m\":2,\"used\":672.0}\n{\"m\":3,\"used\":743.0}");
-    for (query, cause) in [
-        (
-            "SELECT COUNTER_INCREASE(x, ts) FROM t GROUP BY id, DATE_FORMAT(ts, 'yyyy-MM')",
-            "grouped by a value of its time column",
-        ),
-        ("SELECT TIME_IN_STATE(y IS NOT NULL, ts) FROM t GROUP BY id, y", "every group would get the whole time"),
-        (
-            "SELECT * FROM HOP(TABLE t, DESCRIPTOR(ts), INTERVAL '7' DAY, INTERVAL '1' MONTH)",
-            "a multiple of a step in months",
-        ),
-    ] {
-        let refused = run(&columns, &lines, query).stderr;
-        assert!(refused.contains(cause), "{query}: {refused}");
-    }
-}
-
-#[test]
-fn nested_arrays_become_rows() {
-    let columns = "r ROW<e ROW<items ARRAY<ROW<name STRING, inside ROW<ns ARRAY<INT>>>>>>, s STRING";
-    let line =
-        r#"{"r":{"e":{"items":[{"name":"a","inside":{"ns":[1,2]}}]}},"s":"{\"a\":[1,\"x\",{\"b\":null},null]}"}"#;
-    for (outer, inner) in [("t.r.e.items", "i.inside.ns"), ("r.e.items", "inside.ns")] {
-        let query = format!(
-            "SELECT name, n FROM t CROSS JOIN UNNEST({outer}) AS i (name, inside) CROSS JOIN UNNEST({inner}) AS u (n)"
-        );
-        gives(columns, line, &query, "{\"name\":\"a\",\"n\":1}\n{\"name\":\"a\",\"n\":2}");
-    }
-    let query = "SELECT JSON_QUERY(s, '$.a' RETURNING ARRAY<STRING>) AS items FROM t";
-    gives(columns, line, query, r#"{"items":["1","x","{\"b\":null}",null]}"#);
-}
-
-#[test]
-fn spreadsheet_exports_are_read_and_formulas_stay_text() {
-    let work = tempfile::tempdir().expect("a temporary directory");
-    let export = "ts;note;v\n-;-;°C\n46095;=1+1;1,5\n46095,29167;@x;-2\nTotal;;-0,5\n";
-    std::fs::write(work.path().join("in.csv"), export).expect("writable");
-    let table = |name, options| {
-        format!(
-            "CREATE TABLE {name} (ts TIMESTAMP(3), note STRING, v DOUBLE) WITH ('connector' = 'filesystem', 'format' = 'csv', {options});"
-        )
-    };
-    let sql = [
-        table("t", "'path' = 'in.csv'"),
-        table("o", "'path' = 'out', 'csv.escape-formulas' = 'true'"),
-        "INSERT INTO o SELECT * FROM t".into(),
-    ]
-    .concat();
-    EfctlRun::sql(work.path(), &sql).args(&["-p", "1"]).done().success();
-    let written = ef_tests::rows::directory(&work.path().join("out"));
-    assert_eq!(written, "2026-03-14 00:00:00.000,'=1+1,1.5\n2026-03-14 07:00:00.000,'@x,-2.0\n");
-    std::fs::write(work.path().join("in.csv"), b"PK\x03\x04\x14\0\x06\0").expect("writable");
-    assert!(EfctlRun::sql(work.path(), &sql).done().stderr.contains("the file is a spreadsheet"));
-}
-
-#[test]
 fn line_protocol_and_vibration_bursts_give_their_recorded_results() {
     for (case, input) in [("72-line-protocol-as-input", "metrics.lp"), ("74-vibration-bursts", "bursts.ndjson")] {
         let case = ef_tests::data("cases").join(case);
@@ -188,17 +99,4 @@ fn line_protocol_and_vibration_bursts_give_their_recorded_results() {
             Ok(())
         );
     }
-}
-
-#[test]
-fn each_object_among_the_members_of_a_message_is_a_row() {
-    let work = tempfile::tempdir().expect("a temporary directory");
-    std::fs::write(work.path().join("t"), r#"{"P-1":{"Id":"a"},"Unit":"C","P-2":{"Id":"b"},"List":[1]} {"Unit":"F"}"#)
-        .expect("writable");
-    let sql = "CREATE TABLE t (Id STRING, Unit STRING) WITH ('connector' = 'filesystem', 'path' = 't', 'format' = 'json', 'json.records' = '$.*');
-        SELECT * FROM t";
-    assert_eq!(
-        EfctlRun::sql(work.path(), sql).done().success().stdout,
-        "{\"Id\":\"a\",\"Unit\":\"C\"}\n{\"Id\":\"b\",\"Unit\":\"C\"}\n"
-    );
 }

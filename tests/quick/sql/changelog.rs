@@ -180,23 +180,6 @@ fn a_changelog_goes_into_files_as_changelog_json() {
 }
 
 #[test]
-fn repeated_delete_is_applied_once_despite_a_ttl() {
-    let work = tempfile::tempdir().expect("a temporary directory");
-    let inserts = (1..=3).map(|id| format!(r#"{{"op":"c","after":{{"id":{id},"k":1}}}}"#));
-    let deletes = vec![r#"{"op":"d","before":{"id":1,"k":1}}"#.to_string(); 2];
-    std::fs::write(work.path().join("changes.json"), Vec::from_iter(inserts.chain(deletes)).join("\n"))
-        .expect("writable");
-
-    let sql = "SET 'table.exec.state.ttl' = '1 d';
-        CREATE TABLE t (id INT, k INT, PRIMARY KEY (id) NOT ENFORCED)
-        WITH ('connector' = 'filesystem', 'path' = 'changes.json', 'format' = 'debezium-json');
-        SELECT k, COUNT(*) AS n FROM t GROUP BY k;";
-    let results = objects(&EfctlRun::sql(work.path(), sql).done().success().stdout);
-
-    assert_eq!(results.last().expect("a result")["n"], 2);
-}
-
-#[test]
 fn delete_of_an_unknown_key_is_reported_despite_a_ttl() {
     let work = tempfile::tempdir().expect("a temporary directory");
     let changes = [r#"{"op":"c","after":{"id":1,"k":1}}"#, r#"{"op":"d","before":{"id":2,"k":1}}"#];

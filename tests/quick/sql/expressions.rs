@@ -1,5 +1,5 @@
-//! An expression's value does not depend on where it appears: a cast behaves the same in WHERE, on a constant and on a
-//! column. NOT NULL constraints of tables are enforced.
+//! An expression's value does not depend on where it appears: a cast behaves the same in WHERE and in SELECT.
+//! NOT NULL constraints of tables are enforced.
 
 use ef_tests::EfctlRun;
 use ef_tests::rows::directory;
@@ -53,76 +53,6 @@ fn a_filter_keeps_the_rows_that_its_condition_shows_as_true() {
 }
 
 #[test]
-fn added_milliseconds_and_unions_raise_the_precision_of_a_timestamp() {
-    let work = work();
-    std::fs::write(work.path().join("s.csv"), "2025-12-31 00:00:00,2025-12-31 00:00:00.456,25\n").expect("writable");
-    let table = "CREATE TABLE s (t0 TIMESTAMP(0), t3 TIMESTAMP(3), n INT, later AS TIMESTAMPADD(MILLISECOND, 500, t0))
-        WITH ('connector' = 'filesystem', 'path' = 's.csv', 'format' = 'csv');";
-    for (time, fraction) in [
-        ("TIMESTAMPADD(MILLISECOND, 500, TIMESTAMP '2025-12-31 00:00:00')", ".500"),
-        ("TIMESTAMPADD(MILLISECOND, n, TIMESTAMP '2025-12-31 00:00:00.1')", ".125"),
-        ("TIMESTAMPADD(MILLISECOND, 1, TIMESTAMP '2025-12-31 00:00:00.1234')", ".1244"),
-        ("TIMESTAMPADD(MILLISECOND, 0, t0)", ".000"),
-        ("TIMESTAMPADD(MILLISECOND, n, t0)", ".025"),
-        ("COALESCE(TIMESTAMPADD(MILLISECOND, 500, CAST(t3 AS TIMESTAMP(0))), t0)", ".500"),
-        ("later", ".500"),
-        ("TIMESTAMPADD(HOUR, 0, DATE '2025-12-31') + INTERVAL '0.5' SECOND", ".500"),
-        ("COALESCE(t0 + INTERVAL '0.5' SECOND, t3)", ".500"),
-        // As in Flink, an interval does not change the precision.
-        ("t0 + INTERVAL '0.5' SECOND", ""),
-    ] {
-        let query = format!("SELECT CAST(x AS STRING) AS c FROM (SELECT {time} AS x FROM s)");
-        for query in [query, format!("SELECT CAST({time} AS STRING) AS c FROM s")] {
-            let found = rows(work.path(), &format!("{table}{query}"));
-            assert_eq!(found[0]["c"], format!("2025-12-31 00:00:00{fraction}"), "{query}");
-        }
-    }
-    for [first, second] in [["t0", "t3"], ["t3", "t0"]] {
-        let union = format!("SELECT {first} AS x FROM s UNION ALL SELECT {second} FROM s");
-        let found = rows(work.path(), &format!("{table} SELECT CAST(x AS STRING) AS c FROM ({union})"));
-        let mut found: Vec<&str> = found.iter().filter_map(|row| row["c"].as_str()).collect();
-        found.sort_unstable();
-        assert_eq!(found, ["2025-12-31 00:00:00.000", "2025-12-31 00:00:00.456"], "{union}");
-    }
-}
-
-#[test]
-fn a_constant_is_cast_as_a_column_is() {
-    let work = work();
-    for (expr, expected) in [
-        ("CAST(TIMESTAMP '2024-01-01 00:00:00.000' AS STRING)", json!("2024-01-01 00:00:00.000")),
-        ("CAST(TRUE AS STRING)", json!("TRUE")),
-        ("CAST(1e10 AS STRING)", json!("1.0E10")),
-        ("'a%b' LIKE 'a\\%b'", json!(false)),
-        ("CAST(CAST(' 2024-1-5 3:4:5' AS TIMESTAMP(3)) AS STRING)", json!("2024-01-05 03:04:05.000")),
-        ("CASE WHEN k = 'zz' THEN CAST('x' AS INT) ELSE 0 END", json!(0)),
-        ("CAST('abc' AS VARCHAR(2))", json!("ab")),
-        ("CAST('a' AS CHAR(3))", json!("a  ")),
-        ("CAST('abcd' AS CHAR(3))", json!("abc")),
-        ("CAST(CAST(ts AS TIMESTAMP(0)) AS STRING)", json!("2024-01-01 00:00:01")),
-    ] {
-        let found = rows(work.path(), &format!("SELECT {expr} AS c FROM t WHERE i = 1"));
-        assert_eq!(found[0]["c"], expected, "{expr}");
-    }
-}
-
-#[test]
-fn integer_average_is_truncated_towards_zero() {
-    let work = work();
-    let average = |arg: &str| {
-        let sql = format!(
-            "SELECT AVG({arg}) AS a FROM TABLE(TUMBLE(TABLE t, DESCRIPTOR(ts), INTERVAL '1' HOUR)) GROUP BY window_start, window_end"
-        );
-        let done = EfctlRun::sql(work.path(), &format!("{TABLE}{sql};")).args(&["-p", "2"]).done().success();
-        objects(&done.stdout)[0]["a"].clone()
-    };
-    for ty in ["TINYINT", "SMALLINT", "INT", "BIGINT"] {
-        assert_eq!(average(&format!("CAST(0 - i * i AS {ty})")), json!(-13), "{ty}");
-    }
-    assert_eq!(average("f"), json!(1.75));
-}
-
-#[test]
 fn null_in_not_null_column_fails_or_is_dropped_as_configured() {
     let work = work();
     let work = work.path();
@@ -154,30 +84,4 @@ fn a_chain_of_queries_may_be_deeper_than_one_expression() {
 
     let total = rows(work.path(), &chain(200, &format!("SELECT SUM(b{}) AS total", " + i".repeat(100))));
     assert_eq!(total.last().expect("a row")["total"], 5_000_000_012i64 + 300 * (1 + 2 - 6));
-}
-
-#[test]
-fn a_timestamp_keeps_its_precision_through_views_and_aggregates() {
-    let work = work();
-    let literal = "TIMESTAMP '2025-12-31 00:00:00'";
-    for (source, expected) in [
-        (format!("(SELECT {literal} AS x FROM t)"), "2025-12-31 00:00:00"),
-        (format!("(VALUES ({literal}), ({literal})) AS v (x)"), "2025-12-31 00:00:00"),
-        (
-            format!("(SELECT {literal} AS x FROM t UNION ALL SELECT TIMESTAMP '2025-12-31 00:00:00.0' FROM t)"),
-            "2025-12-31 00:00:00.0",
-        ),
-        ("(SELECT CAST(ts AS TIMESTAMP(2)) AS x FROM t)".into(), "2024-01-01 00:00:01.50"),
-        ("(SELECT MIN(CAST(ts AS TIMESTAMP(0))) AS x FROM t WHERE i = 1 GROUP BY k)".into(), "2024-01-01 00:00:01"),
-        ("(SELECT ts AS x FROM tenths)".into(), "2024-01-01 00:00:01.5"),
-        ("(SELECT whole AS x FROM tenths)".into(), "2024-01-01 00:00:01"),
-        ("(SELECT ts AS x FROM t)".into(), "2024-01-01 00:00:01.500"),
-    ] {
-        let sql = format!(
-            "CREATE TABLE tenths (ts TIMESTAMP(1), whole AS CAST(ts AS TIMESTAMP(0)))
-             WITH ('connector' = 'filesystem', 'path' = 't.ndjson', 'format' = 'json');
-             SELECT CAST(x AS STRING) AS shown FROM {source}"
-        );
-        assert_eq!(rows(work.path(), &sql)[0]["shown"], expected, "{source}");
-    }
 }
