@@ -64,7 +64,7 @@ page:
 	@sh deploy/setup.sh lint
 	cd coordinator/ui && npm run --silent build && npm run --silent check
 
-## the benchmark binaries (ef-bench and others), and the criterion benchmarks
+## ef-bench, and the criterion benchmarks
 bench: rocksdb
 	$(ROCKSDB) $(CARGO) build --release --workspace --bins
 	$(ROCKSDB) $(CARGO) bench --workspace --bench '*'

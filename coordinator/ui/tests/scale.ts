@@ -1,4 +1,4 @@
-// The page over a large cluster, for `ef-bench-coordinator --browser`: the time until each view has its rows, and its longest task.
+// The page over a large cluster, for `ef-bench coordinator --browser`: the time until each view has its rows, and its longest task.
 
 import { setTimeout as sleep } from "node:timers/promises";
 import type { Stage } from "./stage";

@@ -1,4 +1,4 @@
-//! `ef-bench-mqtt --messages N [--inflight N] [--payload BYTES]`: measures the MQTT source as it writes QoS 1 messages
+//! `ef-bench mqtt --messages N [--inflight N] [--payload BYTES]`: measures the MQTT source as it writes QoS 1 messages
 //! to the durable ingest log and decodes them into columns. The publisher is a separate process on another core that
 //! acts as the broker, so a real broker's CPU use does not distort the result. Prints one JSON line: messages/s, CPU
 //! seconds of this process per million messages, the share of fsyncs, and peak RSS.
@@ -6,7 +6,6 @@
 #![expect(clippy::disallowed_methods, reason = "a bench reads the clock")]
 
 use anyhow::{Context, Result, bail};
-use clap::Parser;
 use ef_benches::mqtt::{self, SubscriberConnection};
 use ef_benches::process::pin;
 use ef_benches::stage::{OperatorHarness, place};
@@ -17,12 +16,8 @@ use std::net::TcpListener;
 use std::path::PathBuf;
 use std::time::{Duration, Instant};
 
-/// Benchmarks use the same allocator as efctl, so that their results apply to it.
-#[global_allocator]
-static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
-
-#[derive(Parser)]
-struct Args {
+#[derive(clap::Args)]
+pub struct Args {
     #[arg(long, default_value_t = 2_000_000)]
     messages: u64,
     /// Maximum number of unacknowledged messages: the source's Receive Maximum
@@ -48,8 +43,7 @@ struct Args {
     source: Option<String>,
 }
 
-fn main() -> Result<()> {
-    let args = Args::parse();
+pub fn run(args: Args) -> Result<()> {
     match &args.source {
         _ if args.publisher => publish(&args),
         Some(source) => ingest(&args, source),
@@ -63,6 +57,7 @@ fn plan(args: &Args) -> Result<()> {
     let own = std::env::current_exe()?;
     let numbers = ["--messages", &args.messages.to_string(), "--payload", &args.payload.to_string()].map(String::from);
     let mut publisher = std::process::Command::new(&own)
+        .arg("mqtt")
         .arg("--publisher")
         .args(&numbers)
         .stdout(std::process::Stdio::piped())
@@ -83,6 +78,7 @@ fn plan(args: &Args) -> Result<()> {
 
     let (source, _) = OperatorHarness::source(&sql);
     let mut ingest = std::process::Command::new(&own);
+    ingest.arg("mqtt");
     ingest.args(&numbers).args(["--inflight", &args.inflight.to_string(), "--one-core", &args.one_core.to_string()]);
     ingest.args(args.dedup.then_some("--dedup")).arg("--source").arg(serde_json::to_string(&source)?);
     if let Some(directory) = &args.directory {

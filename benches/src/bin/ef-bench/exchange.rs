@@ -1,11 +1,10 @@
-//! `ef-bench-exchange [--rows N] [--senders K] [--receivers K] [--compression C] [--tls]`: a keyed exchange of sensor
+//! `ef-bench exchange [--rows N] [--senders K] [--receivers K] [--compression C] [--tls]`: a keyed exchange of sensor
 //! readings between two processes over loopback, as tasks do it: partition by key, encode, send with credit-based flow
 //! control, receive, decode. Prints one JSON line: rows/s, and CPU seconds of both processes per million rows. With
 //! `--tls` it prints a second line for the same load over TLS with worker certificates.
 
 use anyhow::{Context, Result, bail};
 use arrow_array::{ArrayRef, Float64Array, RecordBatch, StringArray, TimestampMillisecondArray};
-use clap::Parser;
 use ef_client::resources::usage;
 use ef_proto::ids::{DeploymentId, Incarnation, JobId, OperatorId, SubtaskId, WorkerId};
 use ef_tls::{CertificateAuthority, MemberIdentity, MemberKeyPair, MemberRole, ReloadableCredentials, TlsCredentials};
@@ -24,12 +23,8 @@ use std::process::{Command, Stdio};
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
-/// Benchmarks use the same allocator as efctl, so that their results apply to it.
-#[global_allocator]
-static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
-
-#[derive(Clone, Parser)]
-struct Args {
+#[derive(Clone, clap::Args)]
+pub struct Args {
     #[arg(long, default_value_t = 20_000_000)]
     rows: u64,
     /// Number of sending tasks; each has a channel to every receiving task
@@ -55,8 +50,7 @@ struct Args {
 const SENDER: &str = "sender";
 const RECEIVER: &str = "receiver";
 
-fn main() -> Result<()> {
-    let args = Args::parse();
+pub fn run(args: Args) -> Result<()> {
     let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(2).enable_all().build()?;
     let _inside = runtime.enter();
     let exchange = |own: Option<TlsCredentials>| -> Result<Arc<NetworkExchange>> {

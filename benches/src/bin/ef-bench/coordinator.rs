@@ -1,4 +1,4 @@
-//! `ef-bench-coordinator [--workers N] [--jobs M] [--seconds S]`: measures the coordinator's cost with many workers and
+//! `ef-bench coordinator [--workers N] [--jobs M] [--seconds S]`: measures the coordinator's cost with many workers and
 //! jobs. Starts the real `ef-coordinator` from the directory of this binary. The workers are simulated: control streams
 //! of this process that send Hello, send a heartbeat with their task metrics every second, and answer deployments,
 //! checkpoints and commits as a worker would, with empty state. Prints one JSON line: the coordinator's share of one
@@ -6,8 +6,8 @@
 //!
 //! With `--viewers N` it measures again while N tabs of the web UI are open. `--browser` times the web UI in Chromium.
 
+use crate::now;
 use anyhow::{Result, bail};
-use clap::Parser;
 use ef_benches::process::{cpu_seconds, peak_rss_mb};
 use ef_client::remote::Client;
 use ef_proto::checkpoint::SubtaskState;
@@ -30,13 +30,13 @@ use ef_tests::scene::UiSceneRunner;
 use std::collections::BTreeMap;
 use std::io::Write;
 use std::net::{Shutdown, TcpStream};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::transport::Channel;
 
-#[derive(Clone, Parser)]
-struct Args {
+#[derive(Clone, clap::Args)]
+pub struct Args {
     #[arg(long, default_value_t = 1000)]
     workers: u32,
     #[arg(long, default_value_t = 500)]
@@ -71,8 +71,7 @@ struct Args {
     browser: bool,
 }
 
-fn main() -> Result<()> {
-    let args = Args::parse();
+pub fn run(args: Args) -> Result<()> {
     tokio::runtime::Builder::new_multi_thread().worker_threads(2).enable_all().build()?.block_on(bench(args))
 }
 
@@ -216,11 +215,6 @@ async fn await_running(client: &Client, jobs: u32) -> Result<()> {
         tokio::time::sleep(Duration::from_millis(200)).await;
     }
     bail!("the jobs did not start in time")
-}
-
-fn now() -> Instant {
-    #[expect(clippy::disallowed_methods, reason = "a bench measures time")]
-    Instant::now()
 }
 
 /// The subtasks of one job that a simulated worker pretends to run.

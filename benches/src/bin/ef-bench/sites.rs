@@ -1,13 +1,13 @@
-//! `ef-bench-sites [--sites N] [--rows-per-second R] [--seconds S]`: one `efctl serve` as the parent of simulated
+//! `ef-bench sites [--sites N] [--rows-per-second R] [--seconds S]`: one `efctl serve` as the parent of simulated
 //! sites. Each site has its own control stream, receives a job's SQL, and reports its status. With a rate, each also
 //! sends sensor rows through a bridge with its own log, and the cloud counts them in windows. Prints one JSON line: the
 //! cloud's share of one core, and its memory use over time.
 //!
-//! `ef-bench-sites --gateway`: measures a real gateway instead, before and while it runs the pump job of `efctl demo`
+//! `ef-bench sites --gateway`: measures a real gateway instead, before and while it runs the pump job of `efctl demo`
 //! with its model.
 
+use crate::now;
 use anyhow::{Context, Result, bail};
-use clap::Parser;
 use ef_benches::process::{cpu_seconds, peak_rss_mb, rss_mb};
 use ef_benches::serve::{serve, submit};
 use ef_benches::stage::{OperatorHarness, place};
@@ -30,13 +30,13 @@ use std::collections::BTreeMap;
 use std::path::Path;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, OnceLock};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::transport::Endpoint;
 
-#[derive(Parser)]
-struct Args {
+#[derive(clap::Args)]
+pub struct Args {
     #[arg(long, default_value_t = 200)]
     sites: usize,
     /// Rows per second that each site sends
@@ -54,8 +54,7 @@ const PATIENCE: Duration = Duration::from_secs(120);
 const WARM_UP: Duration = Duration::from_secs(15);
 const SECOND: Duration = Duration::from_secs(1);
 
-fn main() -> Result<()> {
-    let args = Args::parse();
+pub fn run(args: Args) -> Result<()> {
     let scratch = tempfile::tempdir()?;
     let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(2).enable_all().build()?;
     if args.gateway { gateway(&args, scratch.path()) } else { runtime.block_on(sites(&args, scratch.path())) }
@@ -67,9 +66,9 @@ fn gateway(args: &Args, scratch: &Path) -> Result<()> {
     std::thread::sleep(WARM_UP);
     let waiting = rss_mb(gateway.pid())?;
     let here = |name: &str| scratch.join(name).display().to_string();
-    std::fs::write(scratch.join("pumps.onnx"), include_bytes!("../../../client/demo/pumps.onnx"))?;
+    std::fs::write(scratch.join("pumps.onnx"), include_bytes!("../../../../client/demo/pumps.onnx"))?;
 
-    let sql = include_str!("../../../client/demo/pumps.sql")
+    let sql = include_str!("../../../../client/demo/pumps.sql")
         .replace("'datagen'", "'datagen', 'tier' = 'gateway', 'site.key' = 'pump'")
         .replace("'print'", "'blackhole', 'tier' = 'gateway'")
         .replace("${rows_per_second}", "1000")
@@ -301,9 +300,4 @@ fn send(sites: usize, rate: u64, heard: &ReceivedBySites, address: &str, directo
         std::thread::sleep(due.saturating_sub(began.elapsed()));
     }
     Ok(())
-}
-
-fn now() -> Instant {
-    #[expect(clippy::disallowed_methods, reason = "a bench measures time")]
-    Instant::now()
 }

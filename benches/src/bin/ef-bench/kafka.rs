@@ -1,4 +1,4 @@
-//! `ef-bench-kafka [--rows N] [--flink] [--latency SECONDS]`: reads JSON from Kafka, filters, aggregates 5 s windows
+//! `ef-bench kafka [--rows N] [--flink] [--latency SECONDS]`: reads JSON from Kafka, filters, aggregates 5 s windows
 //! and writes back to Kafka exactly once, with `efctl run -p 2` over three partitions of an Apache Kafka broker that it
 //! starts. With `--flink`, Flink (`benches/flink`) runs the same SQL on the same broker and input, and the results are
 //! compared. Prints a JSON line per engine: rows per CPU second of the engine's process, including startup (Flink's
@@ -8,7 +8,6 @@
 #![expect(clippy::disallowed_methods, reason = "a bench reads the clock")]
 
 use anyhow::{Context, Result, bail, ensure};
-use clap::Parser;
 use ef_benches::flink;
 use ef_benches::process::{self, JobResourceUsage};
 use ef_tests::servers::kafka::{
@@ -20,8 +19,8 @@ use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
 use std::time::{Duration, Instant, SystemTime};
 
-#[derive(Parser)]
-struct Args {
+#[derive(clap::Args)]
+pub struct Args {
     #[arg(long, default_value_t = 5_000_000)]
     rows: u64,
     /// Also run Flink; Maven downloads it on first use
@@ -47,8 +46,7 @@ const BASE_MS: i64 = ef_tests::events::BASE_MS;
 /// Number of rows that are generated at a time.
 const CHUNK: u64 = 200_000;
 
-fn main() -> Result<()> {
-    let args = Args::parse();
+pub fn run(args: Args) -> Result<()> {
     let java = vec!["-Xms1g", "-Xmx1g", "-XX:TieredStopAtLevel=4", "-XX:-UseSerialGC", "-XX:+UseParallelGC"];
     let kafka = KafkaServer::start(KafkaServerOptions { java, ..KafkaServerOptions::default() });
     let client = kafka.client();

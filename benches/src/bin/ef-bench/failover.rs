@@ -1,10 +1,9 @@
-//! `ef-bench-failover [--rounds N]`: measures what three coordinators cost, and what a change of leader costs. Needs root,
+//! `ef-bench failover [--rounds N]`: measures what three coordinators cost, and what a change of leader costs. Needs root,
 //! because the coordinators run in network namespaces. Prints one JSON line per measurement.
 
 #![expect(clippy::disallowed_methods, reason = "a bench measures time")]
 
 use anyhow::{Result, anyhow};
-use clap::Parser;
 use ef_client::remote::Client;
 use ef_proto::wire::generated::access::CreateTokenRequest;
 use ef_proto::wire::generated::control::ListCoordinatorsRequest;
@@ -15,8 +14,8 @@ use std::path::Path;
 use std::time::{Duration, Instant};
 use tokio::time::sleep;
 
-#[derive(Parser)]
-struct Args {
+#[derive(clap::Args)]
+pub struct Args {
     /// How often the leader is lost in each way
     #[arg(long, default_value_t = 10)]
     rounds: usize,
@@ -34,8 +33,7 @@ const COMMITS: usize = 500;
 /// How long the output is watched after each fault: longer than a new leader waits for workers.
 const WATCH: Duration = Duration::from_secs(17);
 
-fn main() -> Result<()> {
-    let args = Args::parse();
+pub fn run(args: Args) -> Result<()> {
     let net = NamespaceNetwork::new(4).map_err(|lack| anyhow!(lack))?;
     tokio::runtime::Builder::new_current_thread().enable_all().build()?.block_on(async {
         let one = commit_ms(&net, 1).await?;

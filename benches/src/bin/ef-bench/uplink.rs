@@ -1,11 +1,10 @@
-//! `ef-bench-uplink [--partial] [--digits N] [--seconds S]`: measures the bytes that one site sends to the cloud, as a
+//! `ef-bench uplink [--partial] [--digits N] [--seconds S]`: measures the bytes that one site sends to the cloud, as a
 //! share of the JSON that it reads. The input is twenty pumps with four sensors each, 200 readings per second; the
 //! cloud computes five-second and five-minute windows over them. Prints one JSON line.
 //!
-//! `ef-bench-uplink --idle [--outputs N] [--seconds S]`: measures the traffic of an idle site, including TLS, TCP and IP headers.
+//! `ef-bench uplink --idle [--outputs N] [--seconds S]`: measures the traffic of an idle site, including TLS, TCP and IP headers.
 
 use anyhow::{Context, Result};
-use clap::Parser;
 use ef_benches::idle;
 use ef_benches::serve::{serve, submit};
 use ef_client::remote::Client;
@@ -18,8 +17,8 @@ use std::fmt::Write;
 use std::path::Path;
 use std::time::Duration;
 
-#[derive(Parser)]
-struct Args {
+#[derive(clap::Args)]
+pub struct Args {
     /// The site sends partial window aggregates instead of rows
     #[arg(long)]
     partial: bool,
@@ -60,8 +59,7 @@ const SQL: &str = "
       STDDEV_POP(temperature)
     FROM TABLE(TUMBLE(TABLE readings, DESCRIPTOR(ts), INTERVAL '5' MINUTE)) GROUP BY pump, window_start, window_end;";
 
-fn main() -> Result<()> {
-    let args = Args::parse();
+pub fn run(args: Args) -> Result<()> {
     let scratch = tempfile::tempdir()?;
     if args.idle {
         let bytes = idle::measure(scratch.path(), args.outputs, args.seconds)?;

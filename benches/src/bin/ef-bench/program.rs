@@ -1,4 +1,4 @@
-//! `ef-bench-program [--efctl PATH] [--runtime PATH] [--only run|program] [--ekuiper DIR]`: prints a table of the size
+//! `ef-bench program [--efctl PATH] [--runtime PATH] [--only run|program] [--ekuiper DIR]`: prints a table of the size
 //! and resource use of a job as a standalone binary (`efctl build`) and in `efctl run`. The job reads JSON, filters,
 //! and aggregates 5 s windows per device, with `--state-dir`. Messages have QoS 1 and come from 100 devices. A megabyte
 //! is 1,000,000 bytes.
@@ -40,8 +40,8 @@ const SETTLES: Duration = Duration::from_secs(1);
 const SAMPLE: Duration = Duration::from_millis(20);
 const PATIENCE: Duration = Duration::from_secs(60);
 
-#[derive(Parser)]
-struct Args {
+#[derive(clap::Args)]
+pub struct Args {
     /// Path of efctl; by default it is taken from the directory of this binary
     #[arg(long)]
     efctl: Option<PathBuf>,
@@ -88,8 +88,7 @@ enum Measure {
 /// One column of the printed benchmark results: a label and a value for each row.
 type ResultColumn = Vec<(String, String)>;
 
-fn main() -> Result<()> {
-    let args = Args::parse();
+pub fn run(args: Args) -> Result<()> {
     let efctl = std::path::absolute(args.efctl.clone().map_or_else(serve::program, Ok)?)?;
     let mut columns = Vec::new();
     for (way, name) in [(RunMode::Program, "program"), (RunMode::Run, "efctl run")] {

@@ -1,20 +1,20 @@
-//! `ef-bench-recovery [--keys N] [--changed PERCENT]`: measures incremental checkpoints of a large state, and recovery
+//! `ef-bench recovery [--keys N] [--changed PERCENT]`: measures incremental checkpoints of a large state, and recovery
 //! when its worker dies. Runs a real coordinator and single-slot workers on this machine. One task counts rows by key
 //! in RocksDB, with an incompressible kilobyte per key. Measured: size and duration of a full checkpoint; new bytes of
 //! the checkpoints after some keys change, and while nothing changes; and the time from `kill -9` of the worker until a
 //! checkpoint of the restored job publishes new output rows. Prints one JSON line.
 
+use crate::now;
 use anyhow::{Context, Result, bail};
-use clap::Parser;
 use ef_client::local_cluster::{Cluster, Options};
 use ef_client::remote::Client;
 use ef_proto::wire::generated::control::{Checkpoint, JobRequest, ListJobsRequest, ListWorkersRequest, SubmitRequest};
 use std::io::Write;
 use std::path::{Path, PathBuf};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
-#[derive(Clone, Parser)]
-struct Args {
+#[derive(Clone, clap::Args)]
+pub struct Args {
     #[arg(long, default_value_t = 1_000_000)]
     keys: u64,
     /// Percentage of the keys that change, spread evenly
@@ -32,8 +32,7 @@ const INTERVAL: Duration = Duration::from_millis(500);
 const LOOK: Duration = Duration::from_millis(10);
 const PATIENCE: Duration = Duration::from_secs(600);
 
-fn main() -> Result<()> {
-    let args = Args::parse();
+pub fn run(args: Args) -> Result<()> {
     tokio::runtime::Builder::new_multi_thread().worker_threads(2).enable_all().build()?.block_on(bench(args))
 }
 
@@ -219,9 +218,4 @@ async fn bench(args: Args) -> Result<()> {
 fn kill_9(pid: u32) -> Result<()> {
     let done = std::process::Command::new("kill").args(["-9", &pid.to_string()]).status()?;
     if done.success() { Ok(()) } else { bail!("cannot kill {pid}") }
-}
-
-fn now() -> Instant {
-    #[expect(clippy::disallowed_methods, reason = "a bench measures time")]
-    Instant::now()
 }

@@ -1,10 +1,9 @@
-//! `ef-bench-operators [--events N] [--flink] [QUERY…]`: measures joins, Top-N, deduplication and OVER windows with
+//! `ef-bench operators [--events N] [--flink] [QUERY…]`: measures joins, Top-N, deduplication and OVER windows with
 //! `efctl run -p 2`, on generated files of Nexmark events and sensor readings. With `--flink`, Flink (`benches/flink`)
 //! runs the same SQL on the same files. Prints a JSON line per query and engine: CPU seconds of the engine's process
 //! per million events, including startup (Flink's startup is excluded), and peak RSS.
 
 use anyhow::{Context, Result, ensure};
-use clap::Parser;
 use ef_benches::flink;
 use ef_benches::process::{self, JobResourceUsage};
 use ef_benches::sensor;
@@ -14,8 +13,8 @@ use std::io::{BufRead, BufReader, BufWriter, Write};
 use std::path::Path;
 use std::process::{Command, Stdio};
 
-#[derive(Parser)]
-struct Args {
+#[derive(clap::Args)]
+pub struct Args {
     /// Number of sensor readings, and also of Nexmark events: out of 50 events, 1 is a person, 3 are auctions and the
     /// rest are bids
     #[arg(long, default_value_t = 2_000_000)]
@@ -112,8 +111,7 @@ fn readings(data: &Path, rows: u64) -> Result<()> {
     Ok(files.iter_mut().try_for_each(Write::flush)?)
 }
 
-fn main() -> Result<()> {
-    let args = Args::parse();
+pub fn run(args: Args) -> Result<()> {
     let unknown = args.queries.iter().find(|name| !QUERIES.iter().any(|query| query.0 == **name));
     ensure!(unknown.is_none(), "there is no query {unknown:?}");
     let work = tempfile::tempdir()?;

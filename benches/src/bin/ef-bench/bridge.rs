@@ -1,14 +1,14 @@
-//! `ef-bench-bridge [--rows N] [--link MBIT]`: sends sensor rows over a bridge (the durable row stream from a site to
+//! `ef-bench bridge [--rows N] [--link MBIT]`: sends sensor rows over a bridge (the durable row stream from a site to
 //! its parent). Each end is a process on its own core.
 //! The sender first writes all rows to its log, with an fsync every second and no receiver, like a disconnected site.
 //! Then the receiver starts, drains the log over a link of the given speed, and checks the order of the rows. Prints
 //! one JSON line: rows/s of both ends, and their memory use while the log is drained.
 
+use crate::now;
 use anyhow::{Context, Result, bail, ensure};
 use arrow_array::cast::AsArray;
 use arrow_array::types::TimestampMillisecondType as Timestamp;
 use arrow_array::{Array, RecordBatch};
-use clap::Parser;
 use ef_benches::process::{peak_rss_mb, pin, rss_mb};
 use ef_benches::stage::{OperatorHarness, place};
 use ef_benches::{sensor, sql};
@@ -29,12 +29,8 @@ use std::process::{Child, ChildStdout, Command, Stdio};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-/// Benchmarks use the same allocator as efctl, so that their results apply to it.
-#[global_allocator]
-static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
-
-#[derive(Parser)]
-struct Args {
+#[derive(clap::Args)]
+pub struct Args {
     /// Number of rows, a multiple of 100,000
     #[arg(long, default_value_t = 20_000_000)]
     rows: u64,
@@ -59,8 +55,7 @@ const TS: usize = 1;
 const COLUMNS: &str = "device_id STRING, ts TIMESTAMP_LTZ(3), temperature DOUBLE, vibration DOUBLE, pressure DOUBLE";
 const CHECKPOINT: Duration = Duration::from_secs(1);
 
-fn main() -> Result<()> {
-    let args = Args::parse();
+pub fn run(args: Args) -> Result<()> {
     match (&args.below, &args.above) {
         (Some(plan), _) => below(&args, plan),
         (_, Some(plan)) => above(&args, plan),
@@ -96,7 +91,7 @@ fn both(args: &Args) -> Result<()> {
         std::fs::write(&plan, OperatorHarness::new(sql, |_| true).plan().encode())?;
         let mut command = Command::new(std::env::current_exe()?);
         command
-            .args(["--rows", &args.rows.to_string(), &format!("--{role}")])
+            .args(["bridge", "--rows", &args.rows.to_string(), &format!("--{role}")])
             .arg(plan)
             .arg("--directory")
             .arg(directory);
@@ -253,9 +248,4 @@ fn measurements(rows: u64, began: Instant, cpu_before: f64, mut more: Value) -> 
     more["seconds"] = seconds.into();
     more["peak_rss_mb"] = peak_rss_mb(std::process::id())?.into();
     Ok(more)
-}
-
-fn now() -> Instant {
-    #[expect(clippy::disallowed_methods, reason = "a bench measures time")]
-    Instant::now()
 }

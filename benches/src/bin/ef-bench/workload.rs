@@ -3,21 +3,14 @@
 //! RSS.
 
 use anyhow::{Context, Result, bail};
-use clap::Parser;
 use ef_benches::{sensor, sql};
 use ef_client::embedded::{self, Resume, RunOptions};
 use ef_client::resources::usage;
 use std::collections::BTreeMap;
 use std::path::PathBuf;
 
-/// Benchmarks use the same allocator as efctl, so that their results apply to it.
-#[global_allocator]
-static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
-
-#[derive(Parser)]
-struct Args {
-    /// sensor (from a file), nexmark (from its generator), keys (COUNT and SUM per key), join (two inputs by key)
-    workload: String,
+#[derive(clap::Args)]
+pub struct Args {
     /// sensor: filter, tumble, hop, session; nexmark: q0, q1, q2, q5, q7w, q8; keys and join: memory, rocksdb
     #[arg(long)]
     query: String,
@@ -42,10 +35,9 @@ struct Args {
     data: Option<PathBuf>,
 }
 
-fn main() -> Result<()> {
-    let args = Args::parse();
+pub fn run(workload: &str, args: Args) -> Result<()> {
     let data = args.data.clone().unwrap_or_else(|| std::env::temp_dir().join("ef-bench"));
-    let text = match args.workload.as_str() {
+    let text = match workload {
         "sensor" => {
             let path = sensor::file(&data, args.rows).context("cannot create the sensor file")?;
             sql::sensor(&path.to_string_lossy(), &args.query)
@@ -56,8 +48,8 @@ fn main() -> Result<()> {
         other => bail!("unknown workload `{other}`: sensor, nexmark, keys or join"),
     };
 
-    let Some(mut text) = text else { bail!("unknown query `{}` of {}", args.query, args.workload) };
-    let backend = if matches!(args.workload.as_str(), "keys" | "join") { &args.query } else { &args.backend };
+    let Some(mut text) = text else { bail!("unknown query `{}` of {workload}", args.query) };
+    let backend = if matches!(workload, "keys" | "join") { &args.query } else { &args.backend };
     text.insert_str(0, &format!("SET 'state.backend' = '{backend}';\n"));
     if let Some(interval) = &args.checkpoint {
         text.insert_str(0, &format!("SET 'execution.checkpointing.interval' = '{interval}';\n"));
@@ -90,7 +82,7 @@ fn main() -> Result<()> {
     let rows: u64 = summary.sources.iter().map(|t| t.rows).sum();
     let cpu = after.cpu_seconds - before.cpu_seconds;
     let line = serde_json::json!({
-        "workload": args.workload,
+        "workload": workload,
         "query": args.query,
         "parallelism": args.parallelism,
         "rows_in": rows,

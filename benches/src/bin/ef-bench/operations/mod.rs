@@ -1,4 +1,4 @@
-//! `ef-bench-operations [--flink]`: measures what routine operations cost a job with large state behind a slow S3 server:
+//! `ef-bench operations [--flink]`: measures what routine operations cost a job with large state behind a slow S3 server:
 //! the uploads of many checkpoints, and the pause of the output at a drain, a SIGTERM, new SQL and a rescale. Then, the
 //! duration of checkpoints behind a slow sink. Prints one JSON line per result, and fails unless every count is exact.
 
@@ -7,8 +7,8 @@ mod flink;
 mod throttle;
 mod workload;
 
+use crate::now;
 use anyhow::Result;
-use clap::Parser;
 use ef_tests::s3::TestS3Server;
 use serde_json::json;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -16,8 +16,8 @@ use std::time::Duration;
 use throttle::ThrottledLink;
 use workload::{CountingWorkload, ROW_BYTES};
 
-#[derive(Parser)]
-struct Args {
+#[derive(clap::Args)]
+pub struct Args {
     /// Number of keys, each with a kilobyte of state
     #[arg(long, default_value_t = 1_000_000)]
     keys: u64,
@@ -66,13 +66,7 @@ const BACKLOG_ROWS: u64 = 50_000;
 const ROW_DELAY: Duration = Duration::from_micros(1250);
 const PATIENCE: Duration = Duration::from_secs(900);
 
-#[expect(clippy::disallowed_methods, reason = "a benchmark measures time")]
-fn now() -> std::time::Instant {
-    std::time::Instant::now()
-}
-
-fn main() -> Result<()> {
-    let args = Args::parse();
+pub fn run(args: Args) -> Result<()> {
     let work = tempfile::tempdir()?;
     let server = TestS3Server::start();
     let link = ThrottledLink::start(server.address(), args.bandwidth * 1_000_000)?;
