@@ -2,6 +2,7 @@
 //! stops it. The kernel kills it when the thread that started it ends. Its stdout and stderr are written to two files.
 
 use super::POLL_INTERVAL;
+use rustix::process::{Pid, Signal, kill_process, set_parent_process_death_signal};
 use std::collections::BTreeMap;
 use std::fs::File;
 use std::io::{Read, Seek, SeekFrom};
@@ -114,8 +115,8 @@ impl ClusterProcess {
     /// Sends SIGTERM.
     pub(super) fn terminate(&mut self) {
         if self.runs() {
-            // SAFETY: no memory is involved. The process has not been waited for, so its id is still its own.
-            unsafe { libc::kill(self.child.id() as libc::pid_t, libc::SIGTERM) };
+            // The process has not been waited for, so its id is still its own.
+            let _ = kill_process(Pid::from_child(&self.child), Signal::TERM);
         }
     }
 }
@@ -132,13 +133,10 @@ impl Drop for ClusterProcess {
 
 /// Makes the kernel kill the child process when its parent dies. Runs in the child between fork and exec.
 pub(crate) fn die_with(parent: u32) -> std::io::Result<()> {
-    // SAFETY: system calls that touch no memory.
-    let (set, parent_now) = unsafe { (libc::prctl(libc::PR_SET_PDEATHSIG, libc::SIGKILL), libc::getppid()) };
-    if set != 0 {
-        return Err(std::io::Error::last_os_error());
-    }
+    set_parent_process_death_signal(Some(Signal::KILL))?;
+
     // The parent may have died before the death signal was set.
-    if parent_now as u32 != parent {
+    if std::os::unix::process::parent_id() != parent {
         return Err(std::io::Error::from_raw_os_error(libc::ESRCH));
     }
     Ok(())

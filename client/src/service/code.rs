@@ -30,8 +30,7 @@ fn release() {
 unsafe extern "C" fn release_file(file: *mut libc::dl_phdr_info, _: usize, _: *mut c_void) -> c_int {
     // SAFETY: the loader keeps `file` and its ELF segment headers valid during the callback.
     let (file, headers) = unsafe { (&*file, std::slice::from_raw_parts((*file).dlpi_phdr, (*file).dlpi_phnum.into())) };
-    // SAFETY: `sysconf` only reads a constant.
-    let page = unsafe { libc::sysconf(libc::_SC_PAGESIZE) } as usize;
+    let page = rustix::param::page_size();
 
     for segment in headers.iter().filter(|header| header.p_type == libc::PT_LOAD && header.p_flags & libc::PF_W == 0) {
         let first = file.dlpi_addr as usize + segment.p_vaddr as usize;

@@ -8,6 +8,7 @@ use crate::local_cluster::process::die_with;
 use ef_coordinator::launcher_state::{LauncherState, RESTART, STATE_VARIABLE, TrialProgress, UpgradeFiles};
 use ef_proto::error::{Error, ErrorCode};
 use ef_store::FileLock;
+use rustix::process::{self, Pid, kill_process};
 use std::io::{self, BufRead, BufReader, Read, Write};
 use std::os::unix::process::{CommandExt, ExitStatusExt};
 use std::path::{Path, PathBuf};
@@ -215,8 +216,8 @@ impl Launcher {
 
             let [terminate, interrupt, ended] = &mut self.signals;
             let received = tokio::select! {
-                _ = terminate.recv() => libc::SIGTERM,
-                _ = interrupt.recv() => libc::SIGINT,
+                _ = terminate.recv() => process::Signal::TERM,
+                _ = interrupt.recv() => process::Signal::INT,
                 _ = ended.recv() => continue,
                 () = sleep(POLL), if self.state.trial.is_some() => continue,
                 () = tokio::time::sleep_until(startup_end), if self.state.early_failures > 0 => {
@@ -235,13 +236,13 @@ impl Launcher {
     }
 }
 
-fn send(child: &Child, signal: i32) {
-    // SAFETY: the child has not been reaped, so the id is still its own.
-    unsafe { libc::kill(child.id() as i32, signal) };
+fn send(child: &Child, signal: process::Signal) {
+    // The child has not been reaped, so the id is still its own.
+    let _ = kill_process(Pid::from_child(child), signal);
 }
 
 async fn stop(child: &mut Child) -> io::Result<()> {
-    send(child, libc::SIGTERM);
+    send(child, process::Signal::TERM);
     let ended = async {
         while let Ok(None) = child.try_wait() {
             sleep(POLL / 4).await;

@@ -1,9 +1,7 @@
 //! Disk capacity, free space, and the disk usage of a directory.
 
 use super::walk;
-use std::ffi::CString;
 use std::io;
-use std::os::unix::ffi::OsStrExt;
 use std::os::unix::fs::MetadataExt;
 use std::path::Path;
 
@@ -18,33 +16,20 @@ pub struct DiskSpace {
 /// Returns the size and free space of the directory's disk, or `None` if they cannot be read.
 pub fn space(directory: &Path) -> Option<DiskSpace> {
     let disk = status(directory)?;
-    let blocks = |count: u64| count.saturating_mul(block_bytes(&disk));
+    let blocks = |count: u64| count.saturating_mul(disk.f_frsize);
     Some(DiskSpace { total: blocks(disk.f_blocks), free: blocks(disk.f_bavail) })
 }
 
 /// Bytes that this process can write. For root, that includes the file system's reserved blocks.
 pub fn writable(directory: &Path) -> Option<u64> {
     let disk = status(directory)?;
-    // SAFETY: `geteuid` has no preconditions.
-    let is_root = unsafe { libc::geteuid() } == 0;
-    Some(block_bytes(&disk).saturating_mul(if is_root { disk.f_bfree } else { disk.f_bavail }))
+    let is_root = rustix::process::geteuid().is_root();
+    Some(disk.f_frsize.saturating_mul(if is_root { disk.f_bfree } else { disk.f_bavail }))
 }
 
-#[allow(clippy::unnecessary_cast, reason = "the size has 32 bits on some systems")]
-fn block_bytes(disk: &libc::statvfs64) -> u64 {
-    disk.f_frsize as u64
-}
-
-fn status(directory: &Path) -> Option<libc::statvfs64> {
-    let path = CString::new(directory.as_os_str().as_bytes()).ok()?;
-    // SAFETY: statvfs reads the string, which lives until it returns, and fills the struct it is given, for which all-zero is a
-    // valid value.
-    let (result, disk) = unsafe {
-        let mut disk: libc::statvfs64 = std::mem::zeroed();
-        (libc::statvfs64(path.as_ptr(), &mut disk), disk)
-    };
+fn status(directory: &Path) -> Option<rustix::fs::StatVfs> {
     // Some file systems do not report their size.
-    (result == 0 && disk.f_blocks > 0).then_some(disk)
+    rustix::fs::statvfs(directory).ok().filter(|disk| disk.f_blocks > 0)
 }
 
 /// Disk usage of all files under `directory`; 0 if it does not exist. Files deleted meanwhile are skipped.

@@ -33,17 +33,15 @@ pub fn resident_bytes() -> u64 {
     let pages = std::fs::read_to_string("/proc/self/statm")
         .ok()
         .and_then(|text| text.split_whitespace().nth(1)?.parse::<u64>().ok());
-    // SAFETY: sysconf reads a constant.
-    let page = unsafe { libc::sysconf(libc::_SC_PAGESIZE) };
-    pages.unwrap_or(0) * page.max(0) as u64
+    pages.unwrap_or(0) * rustix::param::page_size() as u64
 }
 
 /// Memory that this process can use: that of the machine, or the limit of its control group if that is lower. 0 if it
 /// cannot be read.
 pub fn machine_memory_bytes() -> u64 {
-    // SAFETY: sysconf reads constants.
-    let (pages, page) = unsafe { (libc::sysconf(libc::_SC_PHYS_PAGES), libc::sysconf(libc::_SC_PAGESIZE)) };
-    let physical = pages.max(0) as u64 * page.max(0) as u64;
+    // SAFETY: sysconf reads a constant.
+    let pages = unsafe { libc::sysconf(libc::_SC_PHYS_PAGES) };
+    let physical = pages.max(0) as u64 * rustix::param::page_size() as u64;
     let membership = std::fs::read_to_string("/proc/self/cgroup").unwrap_or_default();
     match group_memory_bytes(Path::new("/sys/fs/cgroup"), &membership) {
         Some(limit) => physical.min(limit),
@@ -60,17 +58,14 @@ pub fn prioritize_thread(priority: JobPriority) {
     };
     // On other systems, the nice value belongs to the whole process.
     if cfg!(target_os = "linux") {
-        // SAFETY: `nice` has no preconditions.
-        unsafe { libc::nice(increment) };
+        let _ = rustix::process::nice(increment);
     }
 }
 
 /// The name of this host; None if it has none.
 pub fn host_name() -> Option<String> {
-    let mut name = [0u8; 256];
-    // SAFETY: gethostname writes at most the given number of bytes.
-    let result = unsafe { libc::gethostname(name.as_mut_ptr().cast(), name.len()) };
-    let name = std::ffi::CStr::from_bytes_until_nul(&name).ok().filter(|_| result == 0)?;
+    let system = rustix::system::uname();
+    let name = system.nodename();
     // `localhost` is the default name of machines without a configured one.
     name.to_str().ok().filter(|name| !name.is_empty() && !name.starts_with("localhost")).map(String::from)
 }

@@ -60,10 +60,7 @@ impl PipedChild {
 
         // A larger pipe saves context switches. A failure only costs those.
         #[cfg(target_os = "linux")]
-        // SAFETY: the descriptor is open.
-        unsafe {
-            libc::fcntl(first.as_raw_fd(), libc::F_SETPIPE_SZ, 256 << 10)
-        };
+        let _ = rustix::pipe::fcntl_setpipe_size(&first, 256 << 10);
 
         let mut piped = PipedChild { child, outputs: [first, second], stderr: Some(stderr), errors: Vec::new() };
         // A child that has ended early reports why on standard error.

@@ -3,9 +3,9 @@
 use super::listing::FileCodec;
 use crate::resources;
 use flate2::bufread::GzDecoder;
+use rustix::event::{PollFd, PollFlags, Timespec, poll};
 use std::fs;
 use std::io::{self, BufRead, BufReader, ErrorKind, Read};
-use std::os::fd::AsRawFd;
 use std::os::unix::fs::FileExt;
 use std::sync::{Arc, OnceLock};
 
@@ -22,12 +22,8 @@ impl CountingFileReader {
     /// Whether reading the pipe would return at once: with bytes, or because all writers have closed it. A pipe that no
     /// writer has opened yet counts as not ready, although a read would report its end.
     fn ready(&self) -> io::Result<bool> {
-        let mut poll = libc::pollfd { fd: self.file.as_raw_fd(), events: libc::POLLIN, revents: 0 };
-        // SAFETY: one pollfd, which lives through the call; the file keeps its descriptor open.
-        match unsafe { libc::poll(&mut poll, 1, 0) } {
-            -1 => Err(io::Error::last_os_error()),
-            count => Ok(count > 0),
-        }
+        let mut descriptors = [PollFd::new(&self.file, PollFlags::IN)];
+        Ok(poll(&mut descriptors, Some(&Timespec::default()))? > 0)
     }
 }
 

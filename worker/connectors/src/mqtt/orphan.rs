@@ -27,8 +27,7 @@ pub struct LockedClientId {
 
 /// The directory of the files that store client ids, created if necessary.
 pub fn directory() -> io::Result<PathBuf> {
-    // SAFETY: `geteuid` has no preconditions and cannot fail.
-    let user = unsafe { libc::geteuid() };
+    let user = rustix::process::geteuid().as_raw();
     let directory = std::env::temp_dir().join(format!("edgeflow-{user}"));
     match DirBuilder::new().mode(MODE).create(&directory) {
         Err(error) if error.kind() != io::ErrorKind::AlreadyExists => return Err(error),

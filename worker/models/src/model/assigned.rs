@@ -24,7 +24,7 @@ use tokio::sync::{Semaphore, oneshot};
 const QUEUE: usize = 64;
 
 /// The Unix nice value of the thread that loads models, and of the child processes that test-load them.
-const NICE: libc::c_int = 10;
+const NICE: i32 = 10;
 
 type LoaderJob = Box<dyn FnOnce() + Send>;
 
@@ -32,8 +32,8 @@ static LOADER: LazyLock<SyncSender<LoaderJob>> = LazyLock::new(|| {
     let (sender, works) = sync_channel::<LoaderJob>(QUEUE);
     // If the thread cannot start, the channel is closed and each load reports an error.
     let _ = std::thread::Builder::new().name("models".into()).spawn(move || {
-        // SAFETY: on Linux this changes the calling thread only.
-        unsafe { libc::setpriority(libc::PRIO_PROCESS, 0, NICE) };
+        // On Linux this changes the calling thread only.
+        let _ = rustix::process::setpriority_process(None, NICE);
         works.into_iter().for_each(|work| work());
     });
     sender

@@ -9,6 +9,7 @@ use super::runner::{ModelRunner, signature};
 use super::steps::check_outline;
 use crate::error::{Error, ErrorContext, Result};
 use ef_proto::plan::ModelSpec;
+use rustix::process::{Resource, Rlimit, setrlimit};
 use std::io::{Read, Write};
 use std::os::unix::process::ExitStatusExt;
 use std::process::{Child, Command, ExitCode, ExitStatus, Stdio};
@@ -46,9 +47,8 @@ pub fn main() -> Option<ExitCode> {
     #[cfg(feature = "vision")]
     super::runtime::onnxruntime::disable_telemetry();
     std::env::var_os(VARIABLE)?;
-    for (resource, most) in [(libc::RLIMIT_CORE, 0), (libc::RLIMIT_CPU, SECONDS as libc::rlim_t)] {
-        // SAFETY: the pointer is to a live value.
-        unsafe { libc::setrlimit(resource, &libc::rlimit { rlim_cur: most, rlim_max: most }) };
+    for (resource, most) in [(Resource::Core, 0), (Resource::Cpu, SECONDS)] {
+        let _ = setrlimit(resource, Rlimit { current: Some(most), maximum: Some(most) });
     }
 
     // If the machine runs out of memory first, the kernel should kill this process rather than the worker.
@@ -122,8 +122,7 @@ pub fn check(model: Option<&ModelSpec>, file: &[u8]) -> Result<String> {
 
 /// Waits for the child to exit. None if it exceeded the memory limit and was killed.
 fn wait(child: &mut Child, most_bytes: u64) -> std::io::Result<Option<ExitStatus>> {
-    // SAFETY: sysconf reads a constant of the system.
-    let page_bytes = unsafe { libc::sysconf(libc::_SC_PAGESIZE) } as u64;
+    let page_bytes = rustix::param::page_size() as u64;
     let statm = format!("/proc/{}/statm", child.id());
     loop {
         if let Some(status) = child.try_wait()? {
