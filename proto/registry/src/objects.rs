@@ -399,7 +399,7 @@ impl ModelRegistry {
             }
             for (age, number) in self.numbers(&model, VERSIONS).await?.into_iter().rev().enumerate() {
                 if age < newest || is_needed(&model, number) {
-                    drop(files.insert(blob_path(&self.version(&model, number).await?.sha256)?))
+                    files.insert(blob_path(&self.version(&model, number).await?.sha256)?);
                 } else {
                     self.root.delete(&numbered(&model, VERSIONS, number)?).await?
                 }

@@ -64,7 +64,7 @@ pub fn detect(bytes: &[u8], charset: TextCharset) -> std::result::Result<Detecte
 }
 
 /// A document from a server as UTF-8, without a byte order mark.
-pub(crate) fn document(bytes: &[u8]) -> Result<Cow<'_, [u8]>> {
+pub fn document(bytes: &[u8]) -> Result<Cow<'_, [u8]>> {
     let refused = |name| Error::invalid(format!("the text is encoded as {name}, which is not supported"));
     let DetectedEncoding { coding, mark } = detect(bytes, TextCharset::Auto).map_err(refused)?;
     if coding == TextEncoding::Utf8 {

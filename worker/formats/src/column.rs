@@ -151,7 +151,7 @@ pub(crate) enum ValueBuffers {
 
 /// A column builder to which a decoder appends values, and from which a bad row can be removed again.
 #[derive(Debug)]
-pub(crate) struct DecoderColumn {
+pub struct DecoderColumn {
     pub name: String,
     pub ty: DataType,
     pub nullable: bool,
@@ -164,8 +164,8 @@ pub(crate) struct DecoderColumn {
     pub had_values: bool,
     /// The validity bitmap; empty until the first NULL.
     validity: BitmapBuilder,
-    pub values: ValueBuffers,
-    pub spelling: ValueNotation,
+    pub(crate) values: ValueBuffers,
+    pub(crate) spelling: ValueNotation,
     arrow: FieldRef,
 }
 
@@ -235,7 +235,7 @@ impl DecoderColumn {
     }
 
     /// Creates the column builders for a table whose times and decimals are written in the notation `spelling`.
-    pub fn spelled(fields: &[Field], spelling: ValueNotation) -> Result<Vec<DecoderColumn>> {
+    pub(crate) fn spelled(fields: &[Field], spelling: ValueNotation) -> Result<Vec<DecoderColumn>> {
         let spell = |field| {
             let mut column = DecoderColumn::new(field)?;
             column.spell(spelling);
@@ -253,7 +253,7 @@ impl DecoderColumn {
     }
 
     /// Sets the notation in which the input writes times and decimals, for this column and its nested ones.
-    pub fn spell(&mut self, spelling: ValueNotation) {
+    pub(crate) fn spell(&mut self, spelling: ValueNotation) {
         self.spelling = spelling;
         match &mut self.values {
             ValueBuffers::Row { fields, .. } => fields.iter_mut().for_each(|field| field.spell(spelling)),

@@ -127,6 +127,7 @@ impl MessageDecoder {
         self.rest.is_some() || self.skipped.is_some()
     }
 
+    #[inline]
     pub fn is_full(&self) -> bool {
         self.is_full
     }

@@ -13,6 +13,7 @@ pub fn read(input: &[u8]) -> Option<(u64, usize)> {
     None
 }
 
+#[inline]
 pub fn write(out: &mut Vec<u8>, mut value: u64) {
     while value >= 0x80 {
         out.push(value as u8 | 0x80);

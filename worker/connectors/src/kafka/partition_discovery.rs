@@ -185,7 +185,7 @@ impl PartitionDiscovery {
         let mut found: BTreeMap<KafkaTopicPartition, PartitionOffsets> = BTreeMap::new();
         for (of, progress) in self.restored.partitions.iter().filter(|(of, _)| self.owns(of)) {
             if topics.contains(&of.topic) {
-                drop(found.insert(of.clone(), *progress))
+                found.insert(of.clone(), *progress);
             } else {
                 tracing::warn!(
                     "{}: topic {} is not read any more; the saved offset {} of its partition {} is discarded",

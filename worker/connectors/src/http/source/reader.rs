@@ -285,7 +285,7 @@ impl HttpSourceReader {
             };
             for (_, is_path, column) in &mut self.metadata {
                 (0..rows).for_each(|_| {
-                    if is_path {
+                    if *is_path {
                         metadata::text(column, Some(path))
                     } else {
                         metadata::number(column, Some(message.received_ms))

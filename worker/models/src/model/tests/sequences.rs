@@ -66,6 +66,6 @@ fn recurrent_layer_shows_that_time_is_the_first_axis() {
             node: vec![node(op_type, &["x"], &["a"], &[]), node("GRU", &["a", "w"], &["y"], &[])],
             ..OnnxGraph::default()
         };
-        assert_eq!(time_major::feeds_recurrent_layer(&graph, "x"), is_time_major);
+        assert_eq!(graph_input::feeds_recurrent_layer(&graph, "x"), is_time_major);
     }
 }

@@ -142,7 +142,11 @@ impl<'de> Visitor<'de> for Field<'_> {
     fn visit_map<A: MapAccess<'de>>(self, mut map: A) -> Result<Self::Value, A::Error> {
         let mut found = None;
         while let Some(is_it) = map.next_key_seed(KeyEquals(self.0))? {
-            if is_it { found = Some(map.next_value()?) } else { drop(map.next_value::<IgnoredAny>()?) }
+            if is_it {
+                found = Some(map.next_value()?);
+            } else {
+                map.next_value::<IgnoredAny>()?;
+            }
         }
         Ok(found)
     }
