@@ -1,10 +1,14 @@
 //! Event time for operators that generate rows to fill gaps in their input: the instants at which they emit, and how
 //! far they have come.
 
+mod jumps;
+mod progress;
+
+pub use jumps::TimeJumps;
+pub use progress::EventTimeProgress;
+
 use super::window_aggregate::slicer::WindowSlicer;
 use crate::error::{Error, Result};
-use crate::frame::END_OF_TIME;
-use crate::time::IdleEventTime;
 use arrow_array::{ArrayRef, TimestampMicrosecondArray, TimestampMillisecondArray, TimestampNanosecondArray};
 use arrow_schema::{DataType as Arrow, TimeUnit};
 use ef_proto::plan::WindowKind;
@@ -67,56 +71,6 @@ impl SliceBoundaries {
     }
 }
 
-/// How far an operator has emitted rows in event time, and the time of its newest input row.
-pub struct EventTimeProgress {
-    /// The operator has emitted all rows up to this time.
-    pub sent_ms: i64,
-    /// The time of the newest row in the whole input, up to which gaps are filled when the input ends. Sources send it
-    /// as their last watermark, because the row itself may go to another subtask.
-    pub newest_ms: i64,
-    pub watermark: i64,
-    pub pause: IdleEventTime,
-}
-
-/// The format version of the operator's checkpoint blob (its non-keyed state).
-const VERSION: u8 = 1;
-
-impl EventTimeProgress {
-    pub fn new() -> EventTimeProgress {
-        EventTimeProgress {
-            sent_ms: i64::MIN,
-            newest_ms: i64::MIN,
-            watermark: i64::MIN,
-            pause: IdleEventTime::default(),
-        }
-    }
-
-    pub fn advance(&mut self, watermark: i64) {
-        self.pause.end();
-        self.watermark = self.watermark.max(watermark);
-        if watermark != END_OF_TIME {
-            self.newest_ms = self.newest_ms.max(watermark + 1);
-        }
-    }
-
-    pub fn blob(&self) -> Vec<u8> {
-        let times = [self.sent_ms, self.newest_ms, self.watermark];
-        [VERSION].into_iter().chain(times.into_iter().flat_map(i64::to_le_bytes)).collect()
-    }
-
-    /// Restores the progress from the checkpoint state of all old subtasks. None if any of it has an unknown format.
-    pub fn restore(&mut self, blobs: &[Vec<u8>]) -> Option<()> {
-        for blob in blobs {
-            let ([sent, newest, watermark], []) = blob.strip_prefix(&[VERSION])?.as_chunks() else { return None };
-            // Take the maximum, so that no subtask re-emits a row that an old subtask has emitted.
-            self.sent_ms = self.sent_ms.max(i64::from_le_bytes(*sent));
-            self.newest_ms = self.newest_ms.max(i64::from_le_bytes(*newest));
-            self.watermark = self.watermark.max(i64::from_le_bytes(*watermark));
-        }
-        Some(())
-    }
-}
-
 /// Builds a timestamp column of type `ty` from milliseconds.
 pub fn timestamps(times_ms: impl Iterator<Item = i64>, ty: &Arrow) -> ArrayRef {
     let ticks = |per_milli: i64| times_ms.map(move |time| time.saturating_mul(per_milli));
@@ -128,39 +82,5 @@ pub fn timestamps(times_ms: impl Iterator<Item = i64>, ty: &Arrow) -> ArrayRef {
             Arc::new(TimestampMicrosecondArray::from_iter_values(ticks(1_000)).with_data_type(ty.clone()))
         }
         _ => Arc::new(TimestampMillisecondArray::from_iter_values(ticks(1)).with_data_type(ty.clone())),
-    }
-}
-
-/// A gap in a key's readings counts as a jump of event time if it exceeds both limits: a duration, and a number of windows.
-const JUMP_MS: i64 = 5 * 365 * 86_400_000;
-const JUMP_STEPS: i64 = 5_000;
-
-/// Recognises jumps of event time by years, as when a clock that started in 1970 is set. No value is carried across them.
-pub struct TimeJumps {
-    /// The longest gap that is filled.
-    gap_ms: i64,
-    /// The time up to which the input is known to be complete. The operator may not have reached it yet.
-    known_ms: i64,
-    /// Number of values that were not carried across a jump.
-    pub count: u64,
-}
-
-impl TimeJumps {
-    /// `step_ms`: the distance between generated rows. None: all gaps are filled.
-    pub fn new(step_ms: Option<i64>) -> TimeJumps {
-        let gap_ms = step_ms.map_or(i64::MAX, |step_ms| step_ms.saturating_mul(JUMP_STEPS).max(JUMP_MS));
-        TimeJumps { gap_ms, known_ms: i64::MIN, count: 0 }
-    }
-
-    /// Records that the input is complete up to this time.
-    pub fn approach(&mut self, time_ms: i64) {
-        if time_ms != END_OF_TIME {
-            self.known_ms = self.known_ms.max(time_ms);
-        }
-    }
-
-    /// Whether event time jumps after `from_ms`, for a key whose next reading is at `next_ms`.
-    pub fn is_jump(&self, from_ms: i64, next_ms: i64) -> bool {
-        next_ms.min(self.known_ms).saturating_sub(from_ms) > self.gap_ms
     }
 }

@@ -2,8 +2,9 @@
 //! do not cancel out.
 
 use super::AccumulatorRows;
+use super::double_double::DoubleDouble;
 use super::kinds::{AccumulatorKind, needed};
-use super::numbers::{AccumulatorState, DoubleDouble};
+use super::numbers::AccumulatorState;
 use super::value_types::take;
 use crate::error::{Error, Result};
 use arrow_array::cast::AsArray;

@@ -1,7 +1,7 @@
 //! An exact sum of doubles. Its value depends only on which numbers are in it: not on their order, and not on those that were
 //! retracted, however large they were and even if they were NaN.
 
-use super::numbers::DoubleDouble;
+use super::double_double::DoubleDouble;
 use super::value_types::take;
 use crate::error::Result;
 use smallvec::SmallVec;

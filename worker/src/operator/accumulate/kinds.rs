@@ -3,12 +3,10 @@
 
 use super::AccumulatorRows;
 use super::columns::ints;
-use super::numbers::{AccumulatorState, CountState, FixedWidthCell, MinMaxState};
+use super::numbers::{AccumulatorState, CountState};
 use super::value_types::{AccumulatorValue, take};
 use crate::error::{Error, ErrorCode, Result};
-use crate::operator::inline_bytes::InlineBytes;
-use arrow_array::{Array, ArrayRef, Int64Array};
-use ef_proto::plan::AggregateCall;
+use arrow_array::{ArrayRef, Int64Array};
 use std::sync::Arc;
 
 /// The implementation of one aggregate function, which keeps one state value (cell) per group.
@@ -20,7 +18,7 @@ pub trait AccumulatorKind: Send + 'static {
     fn update(&self, cells: &mut [Self::Cell], arg: Option<&ArrayRef>, rows: &AccumulatorRows<'_>) -> Result<isize>;
     fn finish(&self, cells: &mut dyn Iterator<Item = &Self::Cell>) -> Result<ArrayRef>;
 
-    /// Returns the partial results as the planned state columns ([`AggregateCall::state_types`]).
+    /// Returns the partial results as the planned state columns ([`ef_proto::plan::AggregateCall::state_types`]).
     fn states(&self, _cells: &mut dyn Iterator<Item = &Self::Cell>) -> Result<Vec<ArrayRef>> {
         Err(Error::new(
             ErrorCode::Internal,
@@ -69,95 +67,6 @@ impl AccumulatorKind for CountAccumulator {
     }
 }
 
-/// The accumulator for MIN and MAX of fixed-width values.
-pub struct MinMaxAccumulator<T, const MAX: bool> {
-    pub of: AggregateCall,
-    pub value: std::marker::PhantomData<T>,
-}
-
-impl<T: AccumulatorValue + Copy, const MAX: bool> AccumulatorKind for MinMaxAccumulator<T, MAX>
-where
-    for<'a> T: AccumulatorValue<View<'a> = T>,
-{
-    type Cell = MinMaxState<T, MAX>;
-
-    fn update(
-        &self,
-        cells: &mut [MinMaxState<T, MAX>],
-        arg: Option<&ArrayRef>,
-        rows: &AccumulatorRows<'_>,
-    ) -> Result<isize> {
-        T::read(needed(arg)?, |i, value| {
-            if rows.counts(i) {
-                // The result is ignored: updating a minimum or maximum of fixed-width values cannot fail.
-                let _ = cells[rows.groups[i] as usize].add(value);
-            }
-        })?;
-        Ok(0)
-    }
-
-    fn finish(&self, cells: &mut dyn Iterator<Item = &MinMaxState<T, MAX>>) -> Result<ArrayRef> {
-        T::build(&self.of.ty, cells.map(|cell| cell.some.then_some(cell.value)).collect())
-    }
-
-    fn states(&self, cells: &mut dyn Iterator<Item = &MinMaxState<T, MAX>>) -> Result<Vec<ArrayRef>> {
-        Ok(vec![self.finish(cells)?])
-    }
-
-    fn cells(&self, states: &[ArrayRef]) -> Result<Vec<MinMaxState<T, MAX>>> {
-        let mut cells = vec![MinMaxState::default(); states[0].len()];
-        T::read(&states[0], |i, value| {
-            if states[0].is_valid(i) {
-                cells[i] = MinMaxState { value, some: true };
-            }
-        })?;
-        Ok(cells)
-    }
-}
-
-/// The accumulator for MIN and MAX of strings and bytes.
-pub struct BytesMinMaxAccumulator<const MAX: bool> {
-    pub of: AggregateCall,
-}
-
-/// One group's state for MIN or MAX of strings and bytes.
-#[derive(Clone, Default)]
-pub struct BytesMinMaxState<const MAX: bool>(Option<InlineBytes>);
-
-impl<const MAX: bool> BytesMinMaxState<MAX> {
-    /// Updates the minimum or maximum and returns the change in heap bytes.
-    fn add(&mut self, value: &[u8]) -> isize {
-        let before = self.heap_bytes() as isize;
-        let better = self.0.as_deref().is_none_or(|now| if MAX { value > now } else { value < now });
-        if !better {
-            return 0;
-        }
-        self.0 = Some(value.into());
-        self.heap_bytes() as isize - before
-    }
-}
-
-impl<const MAX: bool> AccumulatorState for BytesMinMaxState<MAX> {
-    fn merge(&mut self, other: &Self) -> Result<()> {
-        if let Some(value) = &other.0 {
-            self.add(value);
-        }
-        Ok(())
-    }
-
-    fn put(&self, out: &mut Vec<u8>) {
-        put_option(&self.0, out);
-    }
-
-    fn get(input: &mut &[u8]) -> Result<Self> {
-        get_option(input).map(BytesMinMaxState)
-    }
-
-    fn heap_bytes(&self) -> usize {
-        self.0.as_ref().map_or(0, AccumulatorValue::heap_bytes)
-    }
-}
-
 pub fn put_option<L: AccumulatorValue>(value: &Option<L>, out: &mut Vec<u8>) {
     out.push(u8::from(value.is_some()));
     if let Some(value) = value {
@@ -168,43 +77,6 @@ pub fn put_option<L: AccumulatorValue>(value: &Option<L>, out: &mut Vec<u8>) {
 pub fn get_option<L: AccumulatorValue>(input: &mut &[u8]) -> Result<Option<L>> {
     let [some] = take(input)?;
     if some == 0 { Ok(None) } else { L::get(input).map(Some) }
-}
-
-impl<const MAX: bool> AccumulatorKind for BytesMinMaxAccumulator<MAX> {
-    type Cell = BytesMinMaxState<MAX>;
-
-    fn update(
-        &self,
-        cells: &mut [BytesMinMaxState<MAX>],
-        arg: Option<&ArrayRef>,
-        rows: &AccumulatorRows<'_>,
-    ) -> Result<isize> {
-        let mut added = 0;
-        InlineBytes::read(needed(arg)?, |i, value| {
-            if rows.counts(i) {
-                added += cells[rows.groups[i] as usize].add(value);
-            }
-        })?;
-        Ok(added)
-    }
-
-    fn finish(&self, cells: &mut dyn Iterator<Item = &BytesMinMaxState<MAX>>) -> Result<ArrayRef> {
-        AccumulatorValue::build(&self.of.ty, cells.map(|cell| cell.0.clone()).collect())
-    }
-
-    fn states(&self, cells: &mut dyn Iterator<Item = &BytesMinMaxState<MAX>>) -> Result<Vec<ArrayRef>> {
-        Ok(vec![self.finish(cells)?])
-    }
-
-    fn cells(&self, states: &[ArrayRef]) -> Result<Vec<BytesMinMaxState<MAX>>> {
-        let mut cells = vec![BytesMinMaxState::default(); states[0].len()];
-        InlineBytes::read(&states[0], |i, value| {
-            if states[0].is_valid(i) {
-                cells[i] = BytesMinMaxState(Some(value.into()));
-            }
-        })?;
-        Ok(cells)
-    }
 }
 
 pub fn needed(arg: Option<&ArrayRef>) -> Result<&ArrayRef> {

@@ -1,0 +1,101 @@
+//! Turns an [`AccumulatorKind`], which defines the state ("cell") of one group, into an [`Accumulator`] for all groups.
+
+use super::kinds::AccumulatorKind;
+use super::numbers::AccumulatorState;
+use super::{Accumulator, AccumulatorRows, MergedCells};
+use crate::error::Result;
+use arrow_array::ArrayRef;
+use std::any::Any;
+
+/// The cells of one aggregate function, indexed by group.
+pub(super) struct AccumulatorColumn<K: AccumulatorKind> {
+    pub kind: K,
+    pub cells: Vec<K::Cell>,
+    /// The heap bytes of all groups' states. The sum is updated incrementally and must be exact, because rounding
+    /// errors would accumulate.
+    heap: usize,
+}
+
+impl<K: AccumulatorKind> AccumulatorColumn<K> {
+    /// Merges `other` into a group's state and updates the `heap` total, which costs nothing for state types without heap data.
+    #[inline(always)]
+    fn merge_cell(&mut self, group: u32, other: &K::Cell) -> Result<()> {
+        let cell = &mut self.cells[group as usize];
+        let before = cell.heap_bytes();
+        cell.merge(other)?;
+        self.heap = self.heap + cell.heap_bytes() - before;
+        Ok(())
+    }
+}
+
+impl<K: AccumulatorKind> Accumulator for AccumulatorColumn<K> {
+    fn resize(&mut self, groups: usize) {
+        if self.cells.len() < groups {
+            self.cells.resize(groups, K::Cell::default());
+        }
+    }
+
+    fn update(&mut self, arg: Option<&ArrayRef>, rows: &AccumulatorRows<'_>) -> Result<()> {
+        let added = self.kind.update(&mut self.cells, arg, rows)?;
+        self.heap = self.heap.saturating_add_signed(added);
+        Ok(())
+    }
+
+    fn merge(&mut self, cells: MergedCells<'_>, other: &dyn Accumulator) -> Result<()> {
+        let other: &AccumulatorColumn<K> =
+            (other as &dyn Any).downcast_ref().expect("panes of one operator have the same aggregates");
+        for (i, to) in cells.to.iter().enumerate() {
+            let other = &other.cells[cells.from.at(i)];
+            if K::Cell::SUBTRACTS && cells.subtracts {
+                let cell = &mut self.cells[*to as usize];
+                self.heap -= cell.heap_bytes();
+                cell.subtract(other);
+                self.heap += cell.heap_bytes();
+            } else {
+                self.merge_cell(*to, other)?;
+            }
+        }
+        Ok(())
+    }
+
+    fn merge_states(&mut self, groups: &[u32], states: &[ArrayRef]) -> Result<()> {
+        let cells = self.kind.cells(states)?;
+        groups.iter().zip(&cells).try_for_each(|(to, cell)| self.merge_cell(*to, cell))
+    }
+
+    fn states(&self, groups: &[u32]) -> Result<Vec<ArrayRef>> {
+        self.kind.states(&mut groups.iter().map(|group| &self.cells[*group as usize]))
+    }
+
+    fn finish(&self, groups: &[u32]) -> Result<ArrayRef> {
+        self.kind.finish(&mut groups.iter().map(|group| &self.cells[*group as usize]))
+    }
+
+    fn put(&self, group: u32, out: &mut Vec<u8>) {
+        self.cells[group as usize].put(out);
+    }
+
+    fn merge_bytes(&mut self, group: u32, input: &mut &[u8]) -> Result<u64> {
+        let cell = K::Cell::get(input)?;
+        self.merge_cell(group, &cell)?;
+        Ok(cell.sequence())
+    }
+
+    fn reset(&mut self, group: u32) {
+        let cell = std::mem::take(&mut self.cells[group as usize]);
+        self.heap = self.heap.saturating_sub(cell.heap_bytes());
+    }
+
+    fn clear(&mut self) {
+        self.cells.clear();
+        self.heap = 0;
+    }
+
+    fn memory_bytes(&self) -> usize {
+        self.cells.capacity() * std::mem::size_of::<K::Cell>() + self.heap
+    }
+}
+
+pub(super) fn column<K: AccumulatorKind>(kind: K) -> Box<dyn Accumulator> {
+    Box::new(AccumulatorColumn { kind, cells: Vec::new(), heap: 0 })
+}

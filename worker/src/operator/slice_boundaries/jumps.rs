@@ -1,0 +1,37 @@
+//! Detects gaps in event time that are too long to fill with generated rows.
+
+use crate::frame::END_OF_TIME;
+
+/// A gap in a key's readings counts as a jump of event time if it exceeds both limits: a duration, and a number of windows.
+const JUMP_MS: i64 = 5 * 365 * 86_400_000;
+const JUMP_STEPS: i64 = 5_000;
+
+/// Recognises jumps of event time by years, as when a clock that started in 1970 is set. No value is carried across them.
+pub struct TimeJumps {
+    /// The longest gap that is filled.
+    gap_ms: i64,
+    /// The time up to which the input is known to be complete. The operator may not have reached it yet.
+    known_ms: i64,
+    /// Number of values that were not carried across a jump.
+    pub count: u64,
+}
+
+impl TimeJumps {
+    /// `step_ms`: the distance between generated rows. None: all gaps are filled.
+    pub fn new(step_ms: Option<i64>) -> TimeJumps {
+        let gap_ms = step_ms.map_or(i64::MAX, |step_ms| step_ms.saturating_mul(JUMP_STEPS).max(JUMP_MS));
+        TimeJumps { gap_ms, known_ms: i64::MIN, count: 0 }
+    }
+
+    /// Records that the input is complete up to this time.
+    pub fn approach(&mut self, time_ms: i64) {
+        if time_ms != END_OF_TIME {
+            self.known_ms = self.known_ms.max(time_ms);
+        }
+    }
+
+    /// Whether event time jumps after `from_ms`, for a key whose next reading is at `next_ms`.
+    pub fn is_jump(&self, from_ms: i64, next_ms: i64) -> bool {
+        next_ms.min(self.known_ms).saturating_sub(from_ms) > self.gap_ms
+    }
+}
