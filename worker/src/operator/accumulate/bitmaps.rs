@@ -2,7 +2,7 @@
 //! `bags.rs`).
 
 use super::AccumulatorRows;
-use super::kinds::{AccumulatorKind, get_option, needed, put_option};
+use super::kinds::{AccumulatorKind, decode_option, encode_option, require_argument};
 use super::numbers::AccumulatorState;
 use super::value_types::AccumulatorValue;
 use crate::error::{Error, Result};
@@ -19,22 +19,23 @@ pub const AND: u8 = 1;
 pub const XOR: u8 = 2;
 
 /// The accumulator for BITMAP_OR_AGG, BITMAP_AND_AGG and BITMAP_XOR_AGG.
-pub struct BitmapCombineAccumulator<const HOW: u8>;
+pub struct BitmapCombineAccumulator<const OPERATION: u8>;
 
 /// The accumulator for BITMAP_BUILD_AGG, which builds a bitmap from integers.
 pub struct BitmapBuildAccumulator;
 
 /// One group's bitmap. None if the group has no value yet.
 #[derive(Clone, Default)]
-pub struct BitmapState<const HOW: u8>(Option<RoaringBitmap>);
+pub struct BitmapState<const OPERATION: u8>(Option<RoaringBitmap>);
 
-impl<const HOW: u8> BitmapState<HOW> {
+impl<const OPERATION: u8> BitmapState<OPERATION> {
+    #[deprecated(note = "RENAME add combine_with")]
     fn add(&mut self, other: RoaringBitmap) {
         let Some(bits) = &mut self.0 else {
             self.0 = Some(other);
             return;
         };
-        match HOW {
+        match OPERATION {
             AND => *bits &= other,
             XOR => *bits ^= other,
             _ => *bits |= other,
@@ -42,7 +43,7 @@ impl<const HOW: u8> BitmapState<HOW> {
     }
 }
 
-impl<const HOW: u8> AccumulatorState for BitmapState<HOW> {
+impl<const OPERATION: u8> AccumulatorState for BitmapState<OPERATION> {
     fn merge(&mut self, other: &Self) -> Result<()> {
         if let Some(bits) = &other.0 {
             self.add(bits.clone());
@@ -50,12 +51,12 @@ impl<const HOW: u8> AccumulatorState for BitmapState<HOW> {
         Ok(())
     }
 
-    fn put(&self, out: &mut Vec<u8>) {
-        put_option::<InlineBytes>(&self.0.clone().map(|bits| bitmap::write(bits).as_slice().into()), out);
+    fn encode(&self, out: &mut Vec<u8>) {
+        encode_option::<InlineBytes>(&self.0.clone().map(|bits| bitmap::write(bits).as_slice().into()), out);
     }
 
-    fn get(input: &mut &[u8]) -> Result<Self> {
-        let bytes: Option<InlineBytes> = get_option(input)?;
+    fn decode(input: &mut &[u8]) -> Result<Self> {
+        let bytes: Option<InlineBytes> = decode_option(input)?;
         let bits = bytes.map(|bytes| bitmap::read(&bytes)).transpose();
         Ok(BitmapState(bits.map_err(Error::corrupt)?))
     }
@@ -65,62 +66,64 @@ impl<const HOW: u8> AccumulatorState for BitmapState<HOW> {
     }
 }
 
-fn column<const HOW: u8>(cells: &mut dyn Iterator<Item = &BitmapState<HOW>>) -> Result<ArrayRef> {
+#[deprecated(note = "RENAME column build_bitmap_column")]
+fn column<const OPERATION: u8>(cells: &mut dyn Iterator<Item = &BitmapState<OPERATION>>) -> Result<ArrayRef> {
     let bytes = cells.map(|cell| cell.0.clone().map(bitmap::write));
     Ok(Arc::new(bytes.collect::<BinaryArray>()))
 }
 
-fn cells<const HOW: u8>(states: &[ArrayRef]) -> Result<Vec<BitmapState<HOW>>> {
+#[deprecated(note = "RENAME cells decode_bitmap_column")]
+fn cells<const OPERATION: u8>(states: &[ArrayRef]) -> Result<Vec<BitmapState<OPERATION>>> {
     let mut cells = vec![BitmapState::default(); states[0].len()];
-    let mut found = Ok(());
+    let mut outcome = Ok(());
     InlineBytes::read(&states[0], |row, bytes| {
-        if states[0].is_valid(row) && found.is_ok() {
+        if states[0].is_valid(row) && outcome.is_ok() {
             match bitmap::read(bytes) {
                 Ok(bits) => cells[row] = BitmapState(Some(bits)),
-                Err(error) => found = Err(Error::corrupt(error)),
+                Err(error) => outcome = Err(Error::corrupt(error)),
             }
         }
     })?;
-    found.map(|()| cells)
+    outcome.map(|()| cells)
 }
 
-impl<const HOW: u8> AccumulatorKind for BitmapCombineAccumulator<HOW> {
-    type Cell = BitmapState<HOW>;
+impl<const OPERATION: u8> AccumulatorKind for BitmapCombineAccumulator<OPERATION> {
+    type Cell = BitmapState<OPERATION>;
 
     fn update(
         &self,
-        cells: &mut [BitmapState<HOW>],
+        cells: &mut [BitmapState<OPERATION>],
         arg: Option<&ArrayRef>,
         rows: &AccumulatorRows<'_>,
     ) -> Result<isize> {
-        let mut added = 0;
-        let mut found = Ok(());
-        InlineBytes::read(needed(arg)?, |row, bytes| {
-            if !rows.counts(row) || found.is_err() {
+        let mut heap_growth = 0;
+        let mut outcome = Ok(());
+        InlineBytes::read(require_argument(arg)?, |row, bytes| {
+            if !rows.is_selected(row) || outcome.is_err() {
                 return;
             }
             match bitmap::read(bytes) {
                 Ok(bits) => {
                     let cell = &mut cells[rows.groups[row] as usize];
-                    let before = cell.heap_bytes() as isize;
+                    let bytes_before = cell.heap_bytes() as isize;
                     cell.add(bits);
-                    added += cell.heap_bytes() as isize - before;
+                    heap_growth += cell.heap_bytes() as isize - bytes_before;
                 }
-                Err(error) => found = Err(Error::invalid(error)),
+                Err(error) => outcome = Err(Error::invalid(error)),
             }
         })?;
-        found.map(|()| added)
+        outcome.map(|()| heap_growth)
     }
 
-    fn finish(&self, cells: &mut dyn Iterator<Item = &BitmapState<HOW>>) -> Result<ArrayRef> {
+    fn finish(&self, cells: &mut dyn Iterator<Item = &BitmapState<OPERATION>>) -> Result<ArrayRef> {
         column(cells)
     }
 
-    fn states(&self, cells: &mut dyn Iterator<Item = &BitmapState<HOW>>) -> Result<Vec<ArrayRef>> {
+    fn states(&self, cells: &mut dyn Iterator<Item = &BitmapState<OPERATION>>) -> Result<Vec<ArrayRef>> {
         Ok(vec![column(cells)?])
     }
 
-    fn cells(&self, states: &[ArrayRef]) -> Result<Vec<BitmapState<HOW>>> {
+    fn cells(&self, states: &[ArrayRef]) -> Result<Vec<BitmapState<OPERATION>>> {
         cells(states)
     }
 }
@@ -135,21 +138,21 @@ impl AccumulatorKind for BitmapBuildAccumulator {
         rows: &AccumulatorRows<'_>,
     ) -> Result<isize> {
         // Computing a bitmap's size scans its containers, so do it once per group and batch.
-        let mut touched: Vec<u32> = Vec::new();
-        let mut before = 0;
-        let groups = (0..rows.groups.len()).filter(|row| rows.counts(*row)).map(|row| rows.groups[row]);
-        touched.extend(groups);
-        touched.sort_unstable();
-        touched.dedup();
-        touched.iter().for_each(|group| before += cells[*group as usize].heap_bytes());
-        i64::read(needed(arg)?, |row, number| {
-            if rows.counts(row) {
-                cells[rows.groups[row] as usize].0.get_or_insert_default().insert(number as u32);
+        let mut touched_groups: Vec<u32> =
+            (0..rows.groups.len()).filter(|row| rows.is_selected(*row)).map(|row| rows.groups[row]).collect();
+        touched_groups.sort_unstable();
+        touched_groups.dedup();
+        let bytes_before: usize = touched_groups.iter().map(|group| cells[*group as usize].heap_bytes()).sum();
+
+        i64::read(require_argument(arg)?, |row, number| {
+            if rows.is_selected(row) {
+                let BitmapState(bits) = &mut cells[rows.groups[row] as usize];
+                bits.get_or_insert_default().insert(number as u32);
             }
         })?;
 
-        let after: usize = touched.iter().map(|group| cells[*group as usize].heap_bytes()).sum();
-        Ok(after as isize - before as isize)
+        let bytes_after: usize = touched_groups.iter().map(|group| cells[*group as usize].heap_bytes()).sum();
+        Ok(bytes_after as isize - bytes_before as isize)
     }
 
     fn finish(&self, cells: &mut dyn Iterator<Item = &BitmapState<OR>>) -> Result<ArrayRef> {
@@ -167,13 +170,13 @@ impl AccumulatorKind for BitmapBuildAccumulator {
 
 /// Builds a bitmap from distinct values and their counts: integers are inserted, bitmaps are combined. None if there
 /// are no values.
-pub fn of_values<'a, L: AccumulatorValue>(
+pub fn build_bitmap_from_values<'a, V: AccumulatorValue>(
     function: F,
     distinct: bool,
-    values: impl Iterator<Item = (&'a L, i64)>,
+    values: impl Iterator<Item = (&'a V, i64)>,
 ) -> Result<Option<Vec<u8>>> {
     let mut bits: Option<RoaringBitmap> = None;
-    for (value, times) in values {
+    for (value, count) in values {
         let Some(bytes) = value.as_bytes() else {
             bits.get_or_insert_default().insert(value.to_i128() as u32);
             continue;
@@ -182,14 +185,14 @@ pub fn of_values<'a, L: AccumulatorValue>(
         let other = bitmap::read(bytes).map_err(Error::invalid)?;
         let Some(bits) = &mut bits else {
             // An even number of equal bitmaps cancels out under XOR.
-            let is_there = function != F::BitmapXor || distinct || times % 2 != 0;
-            bits = Some(if is_there { other } else { RoaringBitmap::new() });
+            let contributes = function != F::BitmapXor || distinct || count % 2 != 0;
+            bits = Some(if contributes { other } else { RoaringBitmap::new() });
             continue;
         };
 
         match function {
             F::BitmapAnd => *bits &= other,
-            F::BitmapXor if distinct || times % 2 != 0 => *bits ^= other,
+            F::BitmapXor if distinct || count % 2 != 0 => *bits ^= other,
             F::BitmapXor => {}
             _ => *bits |= other,
         }
@@ -233,9 +236,9 @@ mod tests {
             let mut rng = SmallRng::seed_from_u64(seed);
             let function = [F::BitmapOr, F::BitmapAnd, F::BitmapXor][rng.random_range(0..3)];
             let (arg_ty, ty) = (DataType::Bytes, DataType::Bytes);
-            let of = AggregateCall { own: None, function, arg: Some(0), arg_ty, filter: None, distinct: false, ty };
+            let call = AggregateCall { own: None, function, arg: Some(0), arg_ty, filter: None, distinct: false, ty };
             let make = |retracting| {
-                let mut made = GroupAccumulators::new(std::slice::from_ref(&of), retracting).unwrap();
+                let mut made = GroupAccumulators::new(std::slice::from_ref(&call), retracting).unwrap();
                 made.resize(1);
                 made
             };
@@ -277,8 +280,8 @@ mod tests {
     fn invalid_bitmap_is_refused() {
         let (arg_ty, ty) = (DataType::Bytes, DataType::Bytes);
         let function = F::BitmapOr;
-        let of = AggregateCall { own: None, function, arg: Some(0), arg_ty, filter: None, distinct: false, ty };
-        let mut accumulators = GroupAccumulators::new(&[of], false).unwrap();
+        let call = AggregateCall { own: None, function, arg: Some(0), arg_ty, filter: None, distinct: false, ty };
+        let mut accumulators = GroupAccumulators::new(&[call], false).unwrap();
         accumulators.resize(1);
         let column: ArrayRef = Arc::new(BinaryArray::from_iter_values([b"no bitmap"]));
         let error = accumulators.update(&[0], &[column], None, 0, RowSelection::All(1)).unwrap_err();

@@ -13,17 +13,18 @@ pub(super) struct AccumulatorColumn<K: AccumulatorKind> {
     pub cells: Vec<K::Cell>,
     /// The heap bytes of all groups' states. The sum is updated incrementally and must be exact, because rounding
     /// errors would accumulate.
-    heap: usize,
+    heap_bytes: usize,
 }
 
 impl<K: AccumulatorKind> AccumulatorColumn<K> {
-    /// Merges `other` into a group's state and updates the `heap` total, which costs nothing for state types without heap data.
+    /// Merges `other` into a group's state and updates the `heap_bytes` total, which costs nothing for state types
+    /// without heap data.
     #[inline(always)]
     fn merge_cell(&mut self, group: u32, other: &K::Cell) -> Result<()> {
         let cell = &mut self.cells[group as usize];
-        let before = cell.heap_bytes();
+        let bytes_before = cell.heap_bytes();
         cell.merge(other)?;
-        self.heap = self.heap + cell.heap_bytes() - before;
+        self.heap_bytes = self.heap_bytes + cell.heap_bytes() - bytes_before;
         Ok(())
     }
 }
@@ -36,23 +37,23 @@ impl<K: AccumulatorKind> Accumulator for AccumulatorColumn<K> {
     }
 
     fn update(&mut self, arg: Option<&ArrayRef>, rows: &AccumulatorRows<'_>) -> Result<()> {
-        let added = self.kind.update(&mut self.cells, arg, rows)?;
-        self.heap = self.heap.saturating_add_signed(added);
+        let heap_growth = self.kind.update(&mut self.cells, arg, rows)?;
+        self.heap_bytes = self.heap_bytes.saturating_add_signed(heap_growth);
         Ok(())
     }
 
     fn merge(&mut self, cells: MergedCells<'_>, other: &dyn Accumulator) -> Result<()> {
         let other: &AccumulatorColumn<K> =
             (other as &dyn Any).downcast_ref().expect("panes of one operator have the same aggregates");
-        for (i, to) in cells.to.iter().enumerate() {
+        for (i, group) in cells.to.iter().enumerate() {
             let other = &other.cells[cells.from.at(i)];
             if K::Cell::SUBTRACTS && cells.subtracts {
-                let cell = &mut self.cells[*to as usize];
-                self.heap -= cell.heap_bytes();
+                let cell = &mut self.cells[*group as usize];
+                self.heap_bytes -= cell.heap_bytes();
                 cell.subtract(other);
-                self.heap += cell.heap_bytes();
+                self.heap_bytes += cell.heap_bytes();
             } else {
-                self.merge_cell(*to, other)?;
+                self.merge_cell(*group, other)?;
             }
         }
         Ok(())
@@ -60,7 +61,7 @@ impl<K: AccumulatorKind> Accumulator for AccumulatorColumn<K> {
 
     fn merge_states(&mut self, groups: &[u32], states: &[ArrayRef]) -> Result<()> {
         let cells = self.kind.cells(states)?;
-        groups.iter().zip(&cells).try_for_each(|(to, cell)| self.merge_cell(*to, cell))
+        groups.iter().zip(&cells).try_for_each(|(group, cell)| self.merge_cell(*group, cell))
     }
 
     fn states(&self, groups: &[u32]) -> Result<Vec<ArrayRef>> {
@@ -71,31 +72,31 @@ impl<K: AccumulatorKind> Accumulator for AccumulatorColumn<K> {
         self.kind.finish(&mut groups.iter().map(|group| &self.cells[*group as usize]))
     }
 
-    fn put(&self, group: u32, out: &mut Vec<u8>) {
-        self.cells[group as usize].put(out);
+    fn encode(&self, group: u32, out: &mut Vec<u8>) {
+        self.cells[group as usize].encode(out);
     }
 
     fn merge_bytes(&mut self, group: u32, input: &mut &[u8]) -> Result<u64> {
-        let cell = K::Cell::get(input)?;
+        let cell = K::Cell::decode(input)?;
         self.merge_cell(group, &cell)?;
         Ok(cell.sequence())
     }
 
     fn reset(&mut self, group: u32) {
         let cell = std::mem::take(&mut self.cells[group as usize]);
-        self.heap = self.heap.saturating_sub(cell.heap_bytes());
+        self.heap_bytes = self.heap_bytes.saturating_sub(cell.heap_bytes());
     }
 
     fn clear(&mut self) {
         self.cells.clear();
-        self.heap = 0;
+        self.heap_bytes = 0;
     }
 
     fn memory_bytes(&self) -> usize {
-        self.cells.capacity() * std::mem::size_of::<K::Cell>() + self.heap
+        self.cells.capacity() * std::mem::size_of::<K::Cell>() + self.heap_bytes
     }
 }
 
-pub(super) fn column<K: AccumulatorKind>(kind: K) -> Box<dyn Accumulator> {
-    Box::new(AccumulatorColumn { kind, cells: Vec::new(), heap: 0 })
+pub(super) fn box_accumulator<K: AccumulatorKind>(kind: K) -> Box<dyn Accumulator> {
+    Box::new(AccumulatorColumn { kind, cells: Vec::new(), heap_bytes: 0 })
 }

@@ -1,6 +1,6 @@
 //! Reads numeric columns as plain values, and builds result columns of the planned type.
 
-use super::numbers::too_large;
+use super::numbers::decimal_overflow_error;
 use super::value_types::AccumulatorValue;
 use crate::error::{Error, ErrorCode, Result};
 use crate::keys::{as_i64, from_i64};
@@ -11,77 +11,91 @@ use arrow_schema::DataType as Arrow;
 use ef_proto::schema::DataType;
 use std::sync::Arc;
 
-pub fn ints(array: &ArrayRef) -> Result<&Int64Array> {
+pub fn as_count_array(array: &ArrayRef) -> Result<&Int64Array> {
     array.as_any().downcast_ref().ok_or_else(|| Error::new(ErrorCode::Internal, "a partial count must be BIGINT"))
 }
 
-pub fn decimals(array: &ArrayRef) -> Result<&arrow_array::PrimitiveArray<Decimal128Type>> {
+pub fn as_decimal_array(array: &ArrayRef) -> Result<&arrow_array::PrimitiveArray<Decimal128Type>> {
     array
         .as_any()
         .downcast_ref()
         .ok_or_else(|| Error::new(ErrorCode::Internal, "expected a DECIMAL column, as planned"))
 }
 
-pub fn scale_of(ty: &DataType) -> i8 {
+pub fn decimal_scale(ty: &DataType) -> i8 {
     if let DataType::Decimal { scale, .. } = ty { *scale } else { 0 }
 }
 
-/// Returns a numeric column's values as doubles: borrowed for DOUBLE, otherwise converted into the buffer `wide`.
-pub fn as_f64<'a>(column: &'a ArrayRef, wide: &'a mut Vec<f64>) -> Result<&'a [f64]> {
+/// Returns a numeric column's values as doubles: borrowed for DOUBLE, otherwise converted into `buffer`.
+pub fn as_f64<'a>(column: &'a ArrayRef, buffer: &'a mut Vec<f64>) -> Result<&'a [f64]> {
     match column.data_type() {
         Arrow::Float64 => return Ok(column.as_primitive::<Float64Type>().values()),
-        Arrow::Float32 => wide.extend(column.as_primitive::<Float32Type>().values().iter().map(|v| f64::from(*v))),
+        Arrow::Float32 => {
+            buffer.extend(column.as_primitive::<Float32Type>().values().iter().map(|value| f64::from(*value)))
+        }
         Arrow::Decimal128(_, scale) => {
             let unit = 10f64.powi(i32::from(*scale));
-            wide.extend(decimals(column)?.values().iter().map(|v| *v as f64 / unit));
+            buffer.extend(as_decimal_array(column)?.values().iter().map(|value| *value as f64 / unit));
         }
-        _ => wide.extend(as_i64(column, &mut Vec::new()).iter().map(|v| *v as f64)),
+        _ => buffer.extend(as_i64(column, &mut Vec::new()).iter().map(|value| *value as f64)),
     }
-    Ok(wide)
+    Ok(buffer)
 }
 
 /// Builds a column of type `ty` from integers, wrapping on overflow as Flink does.
-pub fn wrapped(ty: &DataType, values: impl Iterator<Item = Option<i64>>) -> Result<ArrayRef> {
-    let cut = |value: i64| match ty {
-        DataType::Int8 => i64::from(value as i8),
-        DataType::Int16 => i64::from(value as i16),
-        DataType::Int32 => i64::from(value as i32),
-        _ => value,
-    };
-
-    let (valid, values): (Vec<bool>, Vec<i64>) = values.map(|v| (v.is_some(), v.map_or(0, cut))).unzip();
+pub fn build_column_from_integers(ty: &DataType, values: impl Iterator<Item = Option<i64>>) -> Result<ArrayRef> {
+    let (valid, values): (Vec<bool>, Vec<i64>) =
+        values.map(|value| (value.is_some(), value.map_or(0, |value| wrap_to_integer_width(value, ty)))).unzip();
     match ty {
         DataType::Decimal { .. } => {
-            let unit = 10i128.pow(scale_of(ty).max(0) as u32);
-            wide(ty, valid.iter().zip(values).map(|(valid, v)| Ok(valid.then(|| i128::from(v) * unit))))
+            let unit = 10i128.pow(decimal_scale(ty).max(0) as u32);
+            build_decimal_column(
+                ty,
+                valid.iter().zip(values).map(|(valid, value)| Ok(valid.then(|| i128::from(value) * unit))),
+            )
         }
         DataType::Float32 | DataType::Float64 => {
-            doubles(ty, valid.iter().zip(values).map(|(valid, v)| valid.then_some(v as f64)))
+            build_column_from_doubles(ty, valid.iter().zip(values).map(|(valid, value)| valid.then_some(value as f64)))
         }
         _ => from_i64(ty, values, Some(valid)),
     }
 }
 
+#[inline]
+fn wrap_to_integer_width(value: i64, ty: &DataType) -> i64 {
+    match ty {
+        DataType::Int8 => i64::from(value as i8),
+        DataType::Int16 => i64::from(value as i16),
+        DataType::Int32 => i64::from(value as i32),
+        _ => value,
+    }
+}
+
 /// Builds a column of the numeric type `ty` from doubles.
-pub fn doubles(ty: &DataType, values: impl Iterator<Item = Option<f64>>) -> Result<ArrayRef> {
+pub fn build_column_from_doubles(ty: &DataType, values: impl Iterator<Item = Option<f64>>) -> Result<ArrayRef> {
     match ty {
         DataType::Float64 => Ok(Arc::new(values.collect::<Float64Array>())),
-        DataType::Float32 => Ok(Arc::new(values.map(|v| v.map(|v| v as f32)).collect::<Float32Array>())),
+        DataType::Float32 => {
+            Ok(Arc::new(values.map(|value| value.map(|value| value as f32)).collect::<Float32Array>()))
+        }
         DataType::Decimal { scale, .. } => {
             let unit = 10f64.powi(i32::from(*scale));
-            wide(ty, values.map(|v| Ok(v.map(|v| (v * unit).round() as i128))))
+            build_decimal_column(ty, values.map(|value| Ok(value.map(|value| (value * unit).round() as i128))))
         }
-        _ => wrapped(ty, values.map(|v| v.map(|v| v as i64)).collect::<Vec<_>>().into_iter()),
+        _ => {
+            let integers: Vec<Option<i64>> = values.map(|value| value.map(|double| double as i64)).collect();
+            build_column_from_integers(ty, integers.into_iter())
+        }
     }
 }
 
 /// Builds a decimal column of type `ty`. Fails if a value exceeds its precision.
-pub fn wide(ty: &DataType, values: impl Iterator<Item = Result<Option<i128>>>) -> Result<ArrayRef> {
+pub fn build_decimal_column(ty: &DataType, values: impl Iterator<Item = Result<Option<i128>>>) -> Result<ArrayRef> {
     let precision = if let DataType::Decimal { precision, .. } = ty { *precision } else { 38 };
     let limit = 10i128.checked_pow(u32::from(precision)).unwrap_or(i128::MAX);
     let values: Vec<Option<i128>> = values
         .map(|value| match value? {
-            Some(value) if value.unsigned_abs() >= limit.unsigned_abs() => Err(too_large()),
+            Some(value) if value.unsigned_abs() >= limit.unsigned_abs() => Err(decimal_overflow_error()),
             value => Ok(value),
         })
         .collect::<Result<_>>()?;

@@ -3,9 +3,9 @@
 
 use super::AccumulatorRows;
 use super::double_double::DoubleDouble;
-use super::kinds::{AccumulatorKind, needed};
+use super::kinds::{AccumulatorKind, require_argument};
 use super::numbers::AccumulatorState;
-use super::value_types::take;
+use super::value_types::read_bytes;
 use crate::error::{Error, Result};
 use arrow_array::cast::AsArray;
 use arrow_array::types::Float64Type;
@@ -17,34 +17,40 @@ use std::sync::Arc;
 const NOISE: f64 = 1e-28;
 
 /// The accumulator for CORR or REGR_SLOPE, whose argument is a ROW of y and x.
-pub struct CorrelationAccumulator(pub AggregateFunction);
+pub struct CorrelationAccumulator {
+    pub function: AggregateFunction,
+}
 
 /// One group's number of pairs, and its sums of x, y, x², y² and xy.
 #[derive(Clone, Copy, Default)]
 pub struct CorrelationState {
-    pub n: i64,
+    pub count: i64,
     pub sums: [DoubleDouble; 5],
 }
 
 impl AccumulatorState for CorrelationState {
     fn merge(&mut self, other: &CorrelationState) -> Result<()> {
-        self.n += other.n;
-        self.sums.iter_mut().zip(other.sums).for_each(|(sum, more)| *sum = sum.plus(more));
-        if self.n == 0 {
+        self.count += other.count;
+        self.sums.iter_mut().zip(other.sums).for_each(|(sum, addend)| *sum = sum.plus(addend));
+        if self.count == 0 {
             *self = CorrelationState::default();
         }
         Ok(())
     }
 
-    fn put(&self, out: &mut Vec<u8>) {
-        out.extend(self.n.to_le_bytes());
-        self.sums.iter().flat_map(|sum| [sum.0, sum.1]).for_each(|part| out.extend(part.to_le_bytes()));
+    fn encode(&self, out: &mut Vec<u8>) {
+        out.extend(self.count.to_le_bytes());
+        self.sums.iter().flat_map(|sum| [sum.high, sum.low]).for_each(|part| out.extend(part.to_le_bytes()));
     }
 
-    fn get(input: &mut &[u8]) -> Result<CorrelationState> {
-        let mut state = CorrelationState { n: i64::from_le_bytes(take(input)?), ..CorrelationState::default() };
+    fn decode(input: &mut &[u8]) -> Result<CorrelationState> {
+        let mut state =
+            CorrelationState { count: i64::from_le_bytes(read_bytes(input)?), ..CorrelationState::default() };
         for sum in &mut state.sums {
-            *sum = DoubleDouble(f64::from_le_bytes(take(input)?), f64::from_le_bytes(take(input)?));
+            *sum = DoubleDouble {
+                high: f64::from_le_bytes(read_bytes(input)?),
+                low: f64::from_le_bytes(read_bytes(input)?),
+            };
         }
         Ok(state)
     }
@@ -52,20 +58,34 @@ impl AccumulatorState for CorrelationState {
 
 impl CorrelationAccumulator {
     /// `None` if x is constant, or for CORR if y is.
+    #[deprecated(note = "RENAME result compute_correlation_or_slope")]
     fn result(&self, state: &CorrelationState) -> Option<f64> {
+        if state.count <= 1 {
+            return None;
+        }
+
         let [x, y, xx, yy, xy] = state.sums;
-        let n = Some(state.n as f64).filter(|n| *n > 1.0)?;
-        let centered = |products: DoubleDouble, a: DoubleDouble, b| products.minus(a.times(b).over(n)).0;
-        let spread = |squares: DoubleDouble, sum| {
-            Some(centered(squares, sum, sum)).filter(|spread| spread.is_nan() || *spread > NOISE * squares.0)
-        };
-        Some(match self.0 {
-            AggregateFunction::Corr => {
-                (centered(xy, x, y) / (spread(xx, x)?.sqrt() * spread(yy, y)?.sqrt())).clamp(-1.0, 1.0)
-            }
-            _ => centered(xy, x, y) / spread(xx, x)?,
-        })
+        let count = state.count as f64;
+        let xy_deviations = sum_deviation_products(xy, x, y, count);
+        let x_deviations = sum_squared_deviations(xx, x, count)?;
+        if self.function != AggregateFunction::Corr {
+            return Some(xy_deviations / x_deviations);
+        }
+
+        let y_deviations = sum_squared_deviations(yy, y, count)?;
+        Some((xy_deviations / (x_deviations.sqrt() * y_deviations.sqrt())).clamp(-1.0, 1.0))
     }
+}
+
+/// The sum of `(x - mean of x) * (y - mean of y)` over all pairs.
+fn sum_deviation_products(sum_xy: DoubleDouble, sum_x: DoubleDouble, sum_y: DoubleDouble, count: f64) -> f64 {
+    sum_xy.minus(sum_x.times(sum_y).divided_by(count)).high
+}
+
+/// `None` if the values are constant, apart from rounding noise.
+fn sum_squared_deviations(sum_of_squares: DoubleDouble, sum: DoubleDouble, count: f64) -> Option<f64> {
+    let deviations = sum_deviation_products(sum_of_squares, sum, sum, count);
+    if deviations.is_nan() || deviations > NOISE * sum_of_squares.high { Some(deviations) } else { None }
 }
 
 impl AccumulatorKind for CorrelationAccumulator {
@@ -77,16 +97,18 @@ impl AccumulatorKind for CorrelationAccumulator {
         arg: Option<&ArrayRef>,
         rows: &AccumulatorRows<'_>,
     ) -> Result<isize> {
-        let pairs = needed(arg)?.as_struct();
-        let [ys, xs] = [0, 1].map(|field| pairs.column(field).as_primitive::<Float64Type>());
-        rows.each(cells, |cell, row| {
+        let pairs = require_argument(arg)?.as_struct();
+        let ys = pairs.column(0).as_primitive::<Float64Type>();
+        let xs = pairs.column(1).as_primitive::<Float64Type>();
+
+        rows.for_each_selected(cells, |cell, row| {
             if xs.is_null(row) || ys.is_null(row) {
                 return Ok(());
             }
-            let x = DoubleDouble(xs.value(row), 0.0);
-            let y = DoubleDouble(ys.value(row), 0.0);
+            let x = DoubleDouble { high: xs.value(row), low: 0.0 };
+            let y = DoubleDouble { high: ys.value(row), low: 0.0 };
 
-            cell.merge(&CorrelationState { n: 1, sums: [x, y, x.times(x), y.times(y), x.times(y)] })
+            cell.merge(&CorrelationState { count: 1, sums: [x, y, x.times(x), y.times(y), x.times(y)] })
         })?;
         Ok(0)
     }
@@ -96,21 +118,25 @@ impl AccumulatorKind for CorrelationAccumulator {
     }
 
     fn states(&self, cells: &mut dyn Iterator<Item = &CorrelationState>) -> Result<Vec<ArrayRef>> {
-        let encode = |cell: &CorrelationState| {
+        let encoded_cells = cells.map(|cell| {
             let mut bytes = Vec::new();
-            cell.put(&mut bytes);
+            cell.encode(&mut bytes);
             Some(bytes)
-        };
-        Ok(vec![Arc::new(cells.map(encode).collect::<BinaryArray>())])
+        });
+        Ok(vec![Arc::new(encoded_cells.collect::<BinaryArray>())])
     }
 
     fn cells(&self, states: &[ArrayRef]) -> Result<Vec<CorrelationState>> {
-        let states = states[0].as_binary_opt::<i32>();
-        let states =
-            states.ok_or_else(|| Error::corrupt("the partial result of a correlation is not a BYTES column"))?;
-        let decode = |bytes: Option<&[u8]>| {
-            bytes.map_or(Ok(CorrelationState::default()), |mut it| CorrelationState::get(&mut it))
-        };
-        states.iter().map(decode).collect()
+        let encoded_cells = states[0]
+            .as_binary_opt::<i32>()
+            .ok_or_else(|| Error::corrupt("the partial result of a correlation is not a BYTES column"))?;
+
+        encoded_cells
+            .iter()
+            .map(|encoded| match encoded {
+                Some(mut bytes) => CorrelationState::decode(&mut bytes),
+                None => Ok(CorrelationState::default()),
+            })
+            .collect()
     }
 }

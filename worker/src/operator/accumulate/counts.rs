@@ -1,7 +1,7 @@
 //! ML_COUNTS: counts the occurrences of each number. Its result is also its partial result.
 
 use super::AccumulatorRows;
-use super::kinds::{AccumulatorKind, needed};
+use super::kinds::{AccumulatorKind, require_argument};
 use super::numbers::AccumulatorState;
 use super::value_types::AccumulatorValue;
 use crate::error::{Error, Result};
@@ -22,9 +22,9 @@ pub struct NumberCounts;
 pub struct NumberCountsState(MlCounts);
 
 impl NumberCountsState {
-    fn add(&mut self, number: i64, times: i64) {
+    fn add(&mut self, number: i64, occurrences: i64) {
         let count = self.0.entry(number).or_default();
-        *count += times;
+        *count += occurrences;
         if *count == 0 {
             self.0.remove(&number);
         }
@@ -33,16 +33,16 @@ impl NumberCountsState {
 
 impl AccumulatorState for NumberCountsState {
     fn merge(&mut self, other: &NumberCountsState) -> Result<()> {
-        other.0.iter().for_each(|(number, times)| self.add(*number, *times));
+        other.0.iter().for_each(|(number, occurrences)| self.add(*number, *occurrences));
         Ok(())
     }
 
-    fn put(&self, out: &mut Vec<u8>) {
-        InlineBytes::from(write(&self.0).as_slice()).put(out);
+    fn encode(&self, out: &mut Vec<u8>) {
+        InlineBytes::from(write(&self.0).as_slice()).encode(out);
     }
 
-    fn get(input: &mut &[u8]) -> Result<NumberCountsState> {
-        read(&InlineBytes::get(input)?).map(NumberCountsState).map_err(Error::corrupt)
+    fn decode(input: &mut &[u8]) -> Result<NumberCountsState> {
+        read(&InlineBytes::decode(input)?).map(NumberCountsState).map_err(Error::corrupt)
     }
 
     fn heap_bytes(&self) -> usize {
@@ -59,16 +59,16 @@ impl AccumulatorKind for NumberCounts {
         arg: Option<&ArrayRef>,
         rows: &AccumulatorRows<'_>,
     ) -> Result<isize> {
-        let mut added = 0;
-        <i64 as AccumulatorValue>::read(needed(arg)?, |row, number| {
-            if rows.counts(row) {
+        let mut heap_growth = 0;
+        <i64 as AccumulatorValue>::read(require_argument(arg)?, |row, number| {
+            if rows.is_selected(row) {
                 let cell = &mut cells[rows.groups[row] as usize];
-                let before = cell.heap_bytes() as isize;
-                cell.add(number, rows.signs.map_or(1, |signs| i64::from(signs[row])));
-                added += cell.heap_bytes() as isize - before;
+                let bytes_before = cell.heap_bytes() as isize;
+                cell.add(number, i64::from(rows.sign(row)));
+                heap_growth += cell.heap_bytes() as isize - bytes_before;
             }
         })?;
-        Ok(added)
+        Ok(heap_growth)
     }
 
     fn finish(&self, cells: &mut dyn Iterator<Item = &NumberCountsState>) -> Result<ArrayRef> {

@@ -1,45 +1,52 @@
 //! Arithmetic with twice the precision of a double, for sums whose large terms would otherwise cancel out.
 
-/// A double-double number, accurate to about 32 digits.
+/// A number that is the sum of two doubles, accurate to about 32 digits.
 #[derive(Clone, Copy, Default)]
-pub struct DoubleDouble(pub f64, pub f64);
+pub struct DoubleDouble {
+    /// The nearest double.
+    pub high: f64,
+    /// The rounding error of `high`.
+    pub low: f64,
+}
 
 impl DoubleDouble {
-    pub fn of_sum(a: f64, b: f64) -> DoubleDouble {
+    /// Adds two doubles without losing the rounding error (Knuth's TwoSum).
+    pub fn from_exact_sum(a: f64, b: f64) -> DoubleDouble {
         let sum = a + b;
-        let part = sum - a;
-        DoubleDouble(sum, (a - (sum - part)) + (b - part))
+        let rounded_b = sum - a;
+        DoubleDouble { high: sum, low: (a - (sum - rounded_b)) + (b - rounded_b) }
     }
 
-    pub fn of_product(a: f64, b: f64) -> DoubleDouble {
+    /// Multiplies two doubles. The fused multiply-add yields the product's rounding error.
+    pub fn from_exact_product(a: f64, b: f64) -> DoubleDouble {
         let product = a * b;
-        DoubleDouble(product, a.mul_add(b, -product))
+        DoubleDouble { high: product, low: a.mul_add(b, -product) }
     }
 
     pub fn plus(self, other: DoubleDouble) -> DoubleDouble {
-        let high = DoubleDouble::of_sum(self.0, other.0);
-        let low = DoubleDouble::of_sum(self.1, other.1);
-        let sum = DoubleDouble::of_sum(high.0, high.1 + low.0);
-        DoubleDouble::of_sum(sum.0, sum.1 + low.1)
+        let highs = DoubleDouble::from_exact_sum(self.high, other.high);
+        let lows = DoubleDouble::from_exact_sum(self.low, other.low);
+        let sum = DoubleDouble::from_exact_sum(highs.high, highs.low + lows.high);
+        DoubleDouble::from_exact_sum(sum.high, sum.low + lows.low)
     }
 
     pub fn minus(self, other: DoubleDouble) -> DoubleDouble {
-        self.plus(DoubleDouble(-other.0, -other.1))
+        self.plus(DoubleDouble { high: -other.high, low: -other.low })
     }
 
     pub fn times(self, other: DoubleDouble) -> DoubleDouble {
-        let high = DoubleDouble::of_product(self.0, other.0);
-        DoubleDouble::of_sum(high.0, high.1 + (self.0 * other.1 + self.1 * other.0))
+        let product = DoubleDouble::from_exact_product(self.high, other.high);
+        DoubleDouble::from_exact_sum(product.high, product.low + (self.high * other.low + self.low * other.high))
     }
 
     pub fn square(self) -> DoubleDouble {
-        let high = DoubleDouble::of_product(self.0, self.0);
-        DoubleDouble::of_sum(high.0, high.1 + 2.0 * self.0 * self.1)
+        let product = DoubleDouble::from_exact_product(self.high, self.high);
+        DoubleDouble::from_exact_sum(product.high, product.low + 2.0 * self.high * self.low)
     }
 
-    pub fn over(self, n: f64) -> DoubleDouble {
-        let first = self.0 / n;
-        let rest = self.minus(DoubleDouble::of_product(first, n));
-        DoubleDouble::of_sum(first, (rest.0 + rest.1) / n)
+    pub fn divided_by(self, divisor: f64) -> DoubleDouble {
+        let quotient = self.high / divisor;
+        let remainder = self.minus(DoubleDouble::from_exact_product(quotient, divisor));
+        DoubleDouble::from_exact_sum(quotient, (remainder.high + remainder.low) / divisor)
     }
 }

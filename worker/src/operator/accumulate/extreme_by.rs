@@ -1,8 +1,8 @@
 //! MAX_BY and MIN_BY: the MAX or MIN of bytes that encode the order and then the value. Of several rows with the same
 //! order, the one with the smallest value is chosen, so the result does not depend on the order of arrival.
 
-use super::kinds::needed;
-use super::{Accumulator, AccumulatorRows, MergedCells, accumulator};
+use super::kinds::require_argument;
+use super::{Accumulator, AccumulatorRows, MergedCells, create_accumulator};
 use crate::error::{Error, ErrorContext, Result};
 use crate::operator::row_format::RowFormat;
 use arrow_array::cast::AsArray;
@@ -16,81 +16,90 @@ use std::sync::Arc;
 pub struct ExtremeByAccumulator {
     format: RowFormat,
     /// The encoding of a NULL order and a NULL value.
-    null: Vec<u8>,
-    bytes: Box<dyn Accumulator>,
+    encoded_null: Vec<u8>,
+    inner: Box<dyn Accumulator>,
 }
 
 impl ExtremeByAccumulator {
-    pub fn new(of: &AggregateCall, retracting: bool) -> Result<ExtremeByAccumulator> {
-        let refused = || format!("{} does not take {}", of.sql(), of.arg_ty);
-        let DataType::Row(fields) = &of.arg_ty else { return Err(Error::invalid(refused())) };
-        let is_max = of.function == F::MaxBy;
-        let by = |column, descending| SortColumn { column, descending, nulls_first: descending };
+    pub fn new(call: &AggregateCall, retracting: bool) -> Result<ExtremeByAccumulator> {
+        let describe_invalid_type = || format!("{} does not take {}", call.sql(), call.arg_ty);
+        let DataType::Row(fields) = &call.arg_ty else { return Err(Error::invalid(describe_invalid_type())) };
+
+        // For MAX_BY, values sort in descending order, so that the smallest one wins a tie there too.
+        let is_max = call.function == F::MaxBy;
+        let by_order = SortColumn { column: 1, descending: false, nulls_first: false };
+        let by_value = SortColumn { column: 0, descending: is_max, nulls_first: is_max };
         let format =
-            RowFormat::ordered(&[by(1, false), by(0, is_max)], &Schema::new(fields.clone())).invalid(refused)?;
+            RowFormat::ordered(&[by_order, by_value], &Schema::new(fields.clone())).invalid(describe_invalid_type)?;
+
         let nulls: Vec<ArrayRef> = fields.iter().rev().map(|field| new_null_array(&field.ty.to_arrow(), 1)).collect();
-        let null = format.encode(&nulls, "cannot encode NULL")?.row(0).as_ref().to_vec();
+        let encoded_null = format.encode(&nulls, "cannot encode NULL")?.row(0).as_ref().to_vec();
+
         let function = if is_max { F::Max } else { F::Min };
-        let of =
-            AggregateCall { function, arg_ty: DataType::Bytes, ty: DataType::Bytes, distinct: false, ..of.clone() };
-        Ok(ExtremeByAccumulator { format, null, bytes: accumulator(&of, retracting)? })
+        let inner_call =
+            AggregateCall { function, arg_ty: DataType::Bytes, ty: DataType::Bytes, distinct: false, ..call.clone() };
+        Ok(ExtremeByAccumulator { format, encoded_null, inner: create_accumulator(&inner_call, retracting)? })
     }
 }
 
 impl Accumulator for ExtremeByAccumulator {
     fn resize(&mut self, groups: usize) {
-        self.bytes.resize(groups);
+        self.inner.resize(groups);
     }
 
     fn update(&mut self, arg: Option<&ArrayRef>, rows: &AccumulatorRows<'_>) -> Result<()> {
-        let pairs = needed(arg)?.as_struct();
+        let pairs = require_argument(arg)?.as_struct();
         let value = pairs.column(0);
         let order = pairs.column(1);
         let encoded =
             self.format.encode(&[order.clone(), value.clone()], "cannot encode the arguments of MAX_BY or MIN_BY")?;
         let encoded: ArrayRef = Arc::new(BinaryArray::from_iter_values(encoded.iter()));
-        let mask =
-            order.logical_nulls().map(|nulls| rows.mask.map_or(nulls.inner().clone(), |mask| mask & nulls.inner()));
-        self.bytes.update(Some(&encoded), &AccumulatorRows { mask: mask.as_ref().or(rows.mask), ..*rows })
+
+        // Rows whose order is NULL are skipped.
+        let mask = order.logical_nulls().map(|nulls| match rows.mask {
+            Some(mask) => mask & nulls.inner(),
+            None => nulls.inner().clone(),
+        });
+        self.inner.update(Some(&encoded), &AccumulatorRows { mask: mask.as_ref().or(rows.mask), ..*rows })
     }
 
     fn merge(&mut self, cells: MergedCells<'_>, other: &dyn Accumulator) -> Result<()> {
         let other: &ExtremeByAccumulator =
             (other as &dyn Any).downcast_ref().expect("panes of one operator have the same aggregates");
-        self.bytes.merge(cells, other.bytes.as_ref())
+        self.inner.merge(cells, other.inner.as_ref())
     }
 
     fn merge_states(&mut self, groups: &[u32], states: &[ArrayRef]) -> Result<()> {
-        self.bytes.merge_states(groups, states)
+        self.inner.merge_states(groups, states)
     }
 
     fn states(&self, groups: &[u32]) -> Result<Vec<ArrayRef>> {
-        self.bytes.states(groups)
+        self.inner.states(groups)
     }
 
     fn finish(&self, groups: &[u32]) -> Result<ArrayRef> {
-        let found = self.bytes.finish(groups)?;
-        let rows = found.as_binary::<i32>().iter().map(|row| row.unwrap_or(&self.null));
+        let extremes = self.inner.finish(groups)?;
+        let rows = extremes.as_binary::<i32>().iter().map(|row| row.unwrap_or(&self.encoded_null));
         Ok(self.format.decode(rows, "cannot read the result of MAX_BY or MIN_BY")?.remove(1))
     }
 
-    fn put(&self, group: u32, out: &mut Vec<u8>) {
-        self.bytes.put(group, out);
+    fn encode(&self, group: u32, out: &mut Vec<u8>) {
+        self.inner.encode(group, out);
     }
 
     fn merge_bytes(&mut self, group: u32, input: &mut &[u8]) -> Result<u64> {
-        self.bytes.merge_bytes(group, input)
+        self.inner.merge_bytes(group, input)
     }
 
     fn reset(&mut self, group: u32) {
-        self.bytes.reset(group);
+        self.inner.reset(group);
     }
 
     fn clear(&mut self) {
-        self.bytes.clear();
+        self.inner.clear();
     }
 
     fn memory_bytes(&self) -> usize {
-        self.bytes.memory_bytes()
+        self.inner.memory_bytes()
     }
 }

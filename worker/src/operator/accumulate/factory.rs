@@ -2,7 +2,7 @@
 
 use super::bags::MultisetAccumulator;
 use super::bitmaps::{AND, BitmapBuildAccumulator, BitmapCombineAccumulator, OR, XOR};
-use super::cell_column::column;
+use super::cell_column::box_accumulator;
 use super::counts::NumberCounts;
 use super::distinct_count::DistinctCountAccumulator;
 use super::first_last::FirstLastAccumulator;
@@ -13,6 +13,7 @@ use super::nested::NestedValueAccumulator;
 use super::retractable::RetractableAccumulator;
 use super::sums::{SumAvgAccumulator, VarianceAccumulator};
 use super::user_defined::UserDefinedAccumulator;
+use super::value_types::AccumulatorValue;
 use super::{Accumulator, correlation, extreme_by};
 use crate::error::{Error, ErrorCode, Result};
 use crate::operator::inline_bytes::InlineBytes;
@@ -22,100 +23,117 @@ use ef_proto::schema::DataType;
 use std::marker::PhantomData;
 
 /// Whether the aggregate counts the rows of each distinct value, even without retractions.
-pub(super) fn keeps_values(of: &AggregateCall) -> bool {
-    match of.function {
+pub(super) fn keeps_distinct_values(call: &AggregateCall) -> bool {
+    match call.function {
         F::Collect => true,
         F::Min | F::Max | F::MinBy | F::MaxBy | F::FirstValue | F::LastValue | F::ArrayAgg | F::Own => false,
-        _ => of.distinct && of.arg.is_some(),
+        _ => call.distinct && call.arg.is_some(),
     }
 }
 
 /// Creates the accumulator for one aggregate.
-pub(super) fn accumulator(of: &AggregateCall, retracting: bool) -> Result<Box<dyn Accumulator>> {
-    if of.function == F::Own {
-        return Ok(Box::new(UserDefinedAccumulator::new(of)?));
-    }
+pub(super) fn create_accumulator(call: &AggregateCall, retracting: bool) -> Result<Box<dyn Accumulator>> {
+    let is_nested =
+        matches!(call.arg_ty, DataType::Row(_) | DataType::Array(_) | DataType::Map(..) | DataType::Interval);
 
-    match of.function {
-        F::MlCounts if !Feature::Learning.is_built() => return Err(Feature::Learning.missing()),
-        F::MlCounts if of.distinct => {
-            return Err(Error::invalid("aggregates that compute model metrics do not support DISTINCT"));
+    match call.function {
+        F::Own => Ok(Box::new(UserDefinedAccumulator::new(call)?)),
+
+        F::MlCounts if !Feature::Learning.is_built() => Err(Feature::Learning.missing()),
+        F::MlCounts if call.distinct => {
+            Err(Error::invalid("aggregates that compute model metrics do not support DISTINCT"))
         }
-        F::MlCounts => return Ok(column(NumberCounts)),
+        F::MlCounts => Ok(box_accumulator(NumberCounts)),
+
         F::MaxBy | F::MinBy | F::Corr | F::RegrSlope if !Feature::Readings.is_built() => {
-            return Err(Feature::Readings.missing());
+            Err(Feature::Readings.missing())
         }
-        F::MaxBy | F::MinBy => return Ok(Box::new(extreme_by::ExtremeByAccumulator::new(of, retracting)?)),
-        F::Corr | F::RegrSlope if of.distinct => {
-            return Err(Error::invalid(format!("{} does not take DISTINCT", of.sql())));
+        F::MaxBy | F::MinBy => Ok(Box::new(extreme_by::ExtremeByAccumulator::new(call, retracting)?)),
+        F::Corr | F::RegrSlope if call.distinct => {
+            Err(Error::invalid(format!("{} does not take DISTINCT", call.sql())))
         }
-        F::Corr | F::RegrSlope if retracting => return Ok(column(RetractableAccumulator::<5>(of.clone()))),
-        F::Corr | F::RegrSlope => return Ok(column(correlation::CorrelationAccumulator(of.function))),
-        _ => {}
-    }
+        F::Corr | F::RegrSlope if retracting => Ok(box_accumulator(RetractableAccumulator::<5> { call: call.clone() })),
+        F::Corr | F::RegrSlope => Ok(box_accumulator(correlation::CorrelationAccumulator { function: call.function })),
 
-    let bytes = matches!(of.arg_ty, DataType::String | DataType::Bytes);
-    let decimal = matches!(of.arg_ty, DataType::Decimal { .. });
-    let float = matches!(of.arg_ty, DataType::Float32 | DataType::Float64);
-    let nested = matches!(of.arg_ty, DataType::Row(_) | DataType::Array(_) | DataType::Map(..) | DataType::Interval);
-    if nested && (of.distinct || of.function != F::Count) {
-        return Ok(Box::new(NestedValueAccumulator::new(of, retracting)?));
-    }
-
-    let of = of.clone();
-    let extreme = matches!(of.function, F::Min | F::Max);
-    let is_bag = keeps_values(&of);
-    if is_bag && of.function == F::Count {
-        return Ok(match (bytes, decimal) {
-            (true, _) => column(DistinctCountAccumulator::<InlineBytes>(PhantomData)),
-            (_, true) => column(DistinctCountAccumulator::<i128>(PhantomData)),
-            _ => column(DistinctCountAccumulator::<i64>(PhantomData)),
-        });
-    }
-
-    if of.function == F::ArrayAgg {
-        return Ok(match (bytes, decimal) {
-            (true, _) => column(ArrayAggAccumulator::<InlineBytes> { of, value: PhantomData }),
-            (_, true) => column(ArrayAggAccumulator::<i128> { of, value: PhantomData }),
-            _ => column(ArrayAggAccumulator::<i64> { of, value: PhantomData }),
-        });
-    }
-
-    let is_bitmap = matches!(of.function, F::BitmapBuild | F::BitmapOr | F::BitmapAnd | F::BitmapXor);
-    if is_bag || ((extreme || is_bitmap) && retracting) {
-        return Ok(match (bytes, decimal) {
-            (true, _) => column(MultisetAccumulator::<InlineBytes> { of, value: PhantomData }),
-            (_, true) => column(MultisetAccumulator::<i128> { of, value: PhantomData }),
-            _ => column(MultisetAccumulator::<i64> { of, value: PhantomData }),
-        });
-    }
-
-    Ok(match of.function {
-        F::Count => column(CountAccumulator),
-        F::Sum | F::Avg if decimal => column(SumAvgAccumulator::<i128> { of, sum: PhantomData }),
-        F::Sum | F::Avg if float && retracting => column(RetractableAccumulator::<1>(of)),
-        F::Sum | F::Avg if float => column(SumAvgAccumulator::<f64> { of, sum: PhantomData }),
-        F::Sum | F::Avg => column(SumAvgAccumulator::<i64> { of, sum: PhantomData }),
-        F::StddevPop | F::StddevSamp | F::VarPop | F::VarSamp if retracting => column(RetractableAccumulator::<2>(of)),
-        F::StddevPop | F::StddevSamp | F::VarPop | F::VarSamp => column(VarianceAccumulator { of }),
-        F::Min if bytes => column(BytesMinMaxAccumulator::<false> { of }),
-        F::Max if bytes => column(BytesMinMaxAccumulator::<true> { of }),
-        F::Min if decimal => column(MinMaxAccumulator::<i128, false> { of, value: PhantomData }),
-        F::Max if decimal => column(MinMaxAccumulator::<i128, true> { of, value: PhantomData }),
-        F::Min => column(MinMaxAccumulator::<i64, false> { of, value: PhantomData }),
-        F::Max => column(MinMaxAccumulator::<i64, true> { of, value: PhantomData }),
-        F::FirstValue | F::LastValue if bytes => {
-            column(FirstLastAccumulator::<InlineBytes> { of, retracting, value: PhantomData })
+        _ if is_nested && (call.distinct || call.function != F::Count) => {
+            Ok(Box::new(NestedValueAccumulator::new(call, retracting)?))
         }
-        F::FirstValue | F::LastValue if decimal => {
-            column(FirstLastAccumulator::<i128> { of, retracting, value: PhantomData })
+        _ if stores_input_values(call, retracting) => Ok(match call.arg_ty {
+            DataType::String | DataType::Bytes => {
+                create_value_storing_accumulator::<InlineBytes>(call.clone(), retracting)
+            }
+            DataType::Decimal { .. } => create_value_storing_accumulator::<i128>(call.clone(), retracting),
+            _ => create_value_storing_accumulator::<i64>(call.clone(), retracting),
+        }),
+        _ => create_running_accumulator(call.clone(), retracting),
+    }
+}
+
+/// Whether the aggregate's state is a list or a multiset of its input values.
+fn stores_input_values(call: &AggregateCall, retracting: bool) -> bool {
+    match call.function {
+        F::ArrayAgg | F::FirstValue | F::LastValue => true,
+        F::Min | F::Max | F::BitmapBuild | F::BitmapOr | F::BitmapAnd | F::BitmapXor if retracting => true,
+        _ => keeps_distinct_values(call),
+    }
+}
+
+/// Creates an accumulator that stores its input values, each as a `V`.
+fn create_value_storing_accumulator<V: AccumulatorValue>(
+    call: AggregateCall,
+    retracting: bool,
+) -> Box<dyn Accumulator> {
+    match call.function {
+        F::Count => box_accumulator(DistinctCountAccumulator::<V>(PhantomData)),
+        F::ArrayAgg => box_accumulator(ArrayAggAccumulator::<V> { call, value: PhantomData }),
+        F::FirstValue | F::LastValue => {
+            box_accumulator(FirstLastAccumulator::<V> { call, retracting, value: PhantomData })
         }
-        F::FirstValue | F::LastValue => column(FirstLastAccumulator::<i64> { of, retracting, value: PhantomData }),
-        F::BitmapBuild => column(BitmapBuildAccumulator),
-        F::BitmapOr => column(BitmapCombineAccumulator::<OR>),
-        F::BitmapAnd => column(BitmapCombineAccumulator::<AND>),
-        F::BitmapXor => column(BitmapCombineAccumulator::<XOR>),
-        F::ArrayAgg | F::Collect | F::Own | F::MlCounts | F::MaxBy | F::MinBy | F::Corr | F::RegrSlope => {
+        _ => box_accumulator(MultisetAccumulator::<V> { call, value: PhantomData }),
+    }
+}
+
+/// Creates an accumulator that folds each value into a running result.
+fn create_running_accumulator(call: AggregateCall, retracting: bool) -> Result<Box<dyn Accumulator>> {
+    let is_bytes = matches!(call.arg_ty, DataType::String | DataType::Bytes);
+    let is_decimal = matches!(call.arg_ty, DataType::Decimal { .. });
+    let is_float = matches!(call.arg_ty, DataType::Float32 | DataType::Float64);
+
+    Ok(match call.function {
+        F::Count => box_accumulator(CountAccumulator),
+
+        F::Sum | F::Avg if is_decimal => box_accumulator(SumAvgAccumulator::<i128>::new(call)),
+        F::Sum | F::Avg if is_float && retracting => box_accumulator(RetractableAccumulator::<1> { call }),
+        F::Sum | F::Avg if is_float => box_accumulator(SumAvgAccumulator::<f64>::new(call)),
+        F::Sum | F::Avg => box_accumulator(SumAvgAccumulator::<i64>::new(call)),
+
+        F::StddevPop | F::StddevSamp | F::VarPop | F::VarSamp if retracting => {
+            box_accumulator(RetractableAccumulator::<2> { call })
+        }
+        F::StddevPop | F::StddevSamp | F::VarPop | F::VarSamp => box_accumulator(VarianceAccumulator { call }),
+
+        F::Min if is_bytes => box_accumulator(BytesMinMaxAccumulator::<false> { call }),
+        F::Max if is_bytes => box_accumulator(BytesMinMaxAccumulator::<true> { call }),
+        F::Min if is_decimal => box_accumulator(MinMaxAccumulator::<i128, false> { call, value: PhantomData }),
+        F::Max if is_decimal => box_accumulator(MinMaxAccumulator::<i128, true> { call, value: PhantomData }),
+        F::Min => box_accumulator(MinMaxAccumulator::<i64, false> { call, value: PhantomData }),
+        F::Max => box_accumulator(MinMaxAccumulator::<i64, true> { call, value: PhantomData }),
+
+        F::BitmapBuild => box_accumulator(BitmapBuildAccumulator),
+        F::BitmapOr => box_accumulator(BitmapCombineAccumulator::<OR>),
+        F::BitmapAnd => box_accumulator(BitmapCombineAccumulator::<AND>),
+        F::BitmapXor => box_accumulator(BitmapCombineAccumulator::<XOR>),
+
+        F::FirstValue
+        | F::LastValue
+        | F::ArrayAgg
+        | F::Collect
+        | F::Own
+        | F::MlCounts
+        | F::MaxBy
+        | F::MinBy
+        | F::Corr
+        | F::RegrSlope => {
             return Err(Error::new(ErrorCode::Internal, "an aggregate has no accumulator"));
         }
     })

@@ -3,9 +3,9 @@
 
 use super::AccumulatorRows;
 use super::distinct_count::DistinctCountState;
-use super::kinds::{AccumulatorKind, needed};
+use super::kinds::{AccumulatorKind, require_argument};
 use super::numbers::AccumulatorState;
-use super::value_types::{AccumulatorValue, take};
+use super::value_types::{AccumulatorValue, read_bytes};
 use crate::error::Result;
 use arrow_array::ArrayRef;
 use ef_proto::plan::{AggregateCall, AggregateFunction as F};
@@ -15,40 +15,42 @@ use std::collections::VecDeque;
 const SCANNED_MAX: usize = if cfg!(test) { 3 } else { 64 };
 
 /// The accumulator for FIRST_VALUE and LAST_VALUE.
-pub struct FirstLastAccumulator<L> {
-    pub of: AggregateCall,
+pub struct FirstLastAccumulator<V> {
+    pub call: AggregateCall,
     pub retracting: bool,
-    pub value: std::marker::PhantomData<L>,
+    pub value: std::marker::PhantomData<V>,
 }
 
 /// One group's state for FIRST_VALUE or LAST_VALUE.
 #[derive(Clone, Default)]
-pub struct FirstLastState<L> {
+pub struct FirstLastState<V> {
     /// The values with their sequence numbers, in arrival order. The first and the last one are never retracted.
-    values: VecDeque<(u64, L)>,
+    values: VecDeque<(u64, V)>,
     /// Set once a value to retract was not among the oldest.
-    counts: Option<Box<ValueCounts<L>>>,
-    heap: usize,
-    last: bool,
-    all: bool,
+    counts: Option<Box<ValueCounts<V>>>,
+    heap_bytes: usize,
+    is_last_value: bool,
+    /// Whether all values are stored, because any of them may be retracted.
+    keeps_all_values: bool,
 }
 
 /// How often each value of a group is live, and how often it is retracted but not removed yet.
 #[derive(Clone, Default)]
-struct ValueCounts<L> {
-    live: DistinctCountState<L>,
-    retracted: DistinctCountState<L>,
+struct ValueCounts<V> {
+    live: DistinctCountState<V>,
+    retracted: DistinctCountState<V>,
     retractions: usize,
 }
 
 /// The estimated memory of one stored value.
-fn arrival_bytes<L: AccumulatorValue>(value: &L) -> usize {
+fn estimate_entry_bytes<V: AccumulatorValue>(value: &V) -> usize {
     value.heap_bytes() + 40
 }
 
-impl<L: AccumulatorValue> ValueCounts<L> {
+impl<V: AccumulatorValue> ValueCounts<V> {
     /// Whether a retraction of this value is pending. If so, the caller must remove the value.
-    fn take_retraction(&mut self, value: &L) -> bool {
+    #[deprecated(note = "RENAME take_retraction consume_pending_retraction")]
+    fn take_retraction(&mut self, value: &V) -> bool {
         let is_retracted = self.retracted.count(value.view()) > 0;
         if is_retracted {
             self.retracted.add(value.view(), -1);
@@ -58,46 +60,38 @@ impl<L: AccumulatorValue> ValueCounts<L> {
     }
 }
 
-impl<L: AccumulatorValue> FirstLastState<L> {
-    fn push(&mut self, sequence: u64, value: L) {
-        self.heap += arrival_bytes(&value);
-        self.counts.iter_mut().for_each(|counts| counts.live.add(value.view(), 1));
+impl<V: AccumulatorValue> FirstLastState<V> {
+    fn push(&mut self, sequence: u64, value: V) {
+        self.heap_bytes += estimate_entry_bytes(&value);
+        if let Some(counts) = &mut self.counts {
+            counts.live.add(value.view(), 1);
+        }
         self.values.push_back((sequence, value));
     }
 
-    fn remove(&mut self, at: usize) {
-        self.heap -= self.values.remove(at).map_or(0, |(_, value)| arrival_bytes(&value));
+    fn remove(&mut self, index: usize) {
+        if let Some((_, value)) = self.values.remove(index) {
+            self.heap_bytes -= estimate_entry_bytes(&value);
+        }
     }
 
-    fn retract(&mut self, value: L::View<'_>) {
+    fn retract(&mut self, value: V::View<'_>) {
         if self.counts.is_none() {
-            match self.values.iter().take(SCANNED_MAX).position(|(_, kept)| kept.equals(value)) {
-                Some(at) => return self.remove(at),
+            match self.values.iter().take(SCANNED_MAX).position(|(_, stored)| stored.equals(value)) {
+                Some(index) => return self.remove(index),
                 None if self.values.len() <= SCANNED_MAX => return,
                 None => {}
             }
         }
 
-        let mut counts = self.counts.take().unwrap_or_else(|| {
-            let mut counts: Box<ValueCounts<L>> = Box::default();
-            self.values.iter().for_each(|(_, value)| counts.live.add(value.view(), 1));
-            counts
-        });
+        // Searching further would be slow, so only count the retraction and remove the value later.
+        let mut counts = self.counts.take().unwrap_or_else(|| self.count_values());
         if counts.live.count(value) > 0 {
             counts.live.add(value, -1);
             counts.retracted.add(value, 1);
             counts.retractions += 1;
         }
-
-        while self.values.front().is_some_and(|(_, first)| counts.take_retraction(first)) {
-            self.remove(0);
-        }
-
-        let is_gone =
-            |counts: &mut ValueCounts<L>, last: &L| counts.live.count(last.view()) == 0 && counts.take_retraction(last);
-        while self.values.back().is_some_and(|(_, last)| is_gone(&mut counts, last)) {
-            self.remove(self.values.len() - 1);
-        }
+        self.trim_retracted_ends(&mut counts);
 
         let is_sparse = counts.retractions > self.values.len() / 2;
         self.counts = Some(counts);
@@ -106,10 +100,35 @@ impl<L: AccumulatorValue> FirstLastState<L> {
         }
     }
 
+    fn count_values(&self) -> Box<ValueCounts<V>> {
+        let mut counts: Box<ValueCounts<V>> = Box::default();
+        self.values.iter().for_each(|(_, value)| counts.live.add(value.view(), 1));
+        counts
+    }
+
+    /// Removes retracted values from both ends, where the results are read.
+    #[inline]
+    fn trim_retracted_ends(&mut self, counts: &mut ValueCounts<V>) {
+        while let Some((_, first)) = self.values.front()
+            && counts.take_retraction(first)
+        {
+            self.remove(0);
+        }
+
+        // Retractions apply to the oldest equal value, so they reach the last one only if no equal value is live.
+        while let Some((_, last)) = self.values.back()
+            && counts.live.count(last.view()) == 0
+            && counts.take_retraction(last)
+        {
+            self.remove(self.values.len() - 1);
+        }
+    }
+
     /// Removes all retracted values.
+    #[deprecated(note = "RENAME compact remove_retracted_values")]
     fn compact(&mut self) {
         let Some(mut counts) = self.counts.take() else { return };
-        self.heap = 0;
+        self.heap_bytes = 0;
         for (sequence, value) in std::mem::take(&mut self.values) {
             if !counts.take_retraction(&value) {
                 self.push(sequence, value);
@@ -117,6 +136,7 @@ impl<L: AccumulatorValue> FirstLastState<L> {
         }
     }
 
+    #[deprecated(note = "RENAME compacted without_retracted_values")]
     fn compacted(&self) -> std::borrow::Cow<'_, Self> {
         let mut state = std::borrow::Cow::Borrowed(self);
         if self.counts.is_some() {
@@ -126,46 +146,53 @@ impl<L: AccumulatorValue> FirstLastState<L> {
     }
 }
 
-impl<L: AccumulatorValue> AccumulatorState for FirstLastState<L> {
+impl<V: AccumulatorValue> AccumulatorState for FirstLastState<V> {
     fn merge(&mut self, other: &Self) -> Result<()> {
         if other.values.is_empty() {
             return Ok(());
         }
 
-        (self.last, self.all) = (other.last, other.all);
+        self.is_last_value = other.is_last_value;
+        self.keeps_all_values = other.keeps_all_values;
         self.compact();
         for (sequence, value) in &other.compacted().values {
-            self.heap += arrival_bytes(value);
-            self.values.insert(self.values.partition_point(|(known, _)| known <= sequence), (*sequence, value.clone()));
+            self.heap_bytes += estimate_entry_bytes(value);
+            let index = self.values.partition_point(|(stored, _)| stored <= sequence);
+            self.values.insert(index, (*sequence, value.clone()));
         }
 
-        while !self.all && self.values.len() > 1 {
-            self.remove(if self.last { 0 } else { self.values.len() - 1 });
+        while !self.keeps_all_values && self.values.len() > 1 {
+            self.remove(if self.is_last_value { 0 } else { self.values.len() - 1 });
         }
         Ok(())
     }
 
-    fn put(&self, out: &mut Vec<u8>) {
+    fn encode(&self, out: &mut Vec<u8>) {
         let state = self.compacted();
-        out.push(u8::from(self.last) | u8::from(self.all) << 1);
+        out.push(u8::from(self.is_last_value) | u8::from(self.keeps_all_values) << 1);
         out.extend_from_slice(&(state.values.len() as u32).to_le_bytes());
         for (sequence, value) in &state.values {
             out.extend_from_slice(&sequence.to_le_bytes());
-            value.put(out);
+            value.encode(out);
         }
     }
 
-    fn get(input: &mut &[u8]) -> Result<Self> {
-        let [flags] = take(input)?;
-        let mut state = FirstLastState { last: flags & 1 != 0, all: flags & 2 != 0, ..FirstLastState::default() };
-        for _ in 0..u32::from_le_bytes(take(input)?) {
-            state.push(u64::from_le_bytes(take(input)?), L::get(input)?);
+    fn decode(input: &mut &[u8]) -> Result<Self> {
+        let [flags] = read_bytes(input)?;
+        let mut state = FirstLastState {
+            is_last_value: flags & 1 != 0,
+            keeps_all_values: flags & 2 != 0,
+            ..FirstLastState::default()
+        };
+        for _ in 0..u32::from_le_bytes(read_bytes(input)?) {
+            state.push(u64::from_le_bytes(read_bytes(input)?), V::decode(input)?);
         }
         Ok(state)
     }
 
     fn heap_bytes(&self) -> usize {
-        self.heap + self.counts.as_ref().map_or(0, |counts| counts.live.heap_bytes() + counts.retracted.heap_bytes())
+        self.heap_bytes
+            + self.counts.as_ref().map_or(0, |counts| counts.live.heap_bytes() + counts.retracted.heap_bytes())
     }
 
     fn sequence(&self) -> u64 {
@@ -173,38 +200,41 @@ impl<L: AccumulatorValue> AccumulatorState for FirstLastState<L> {
     }
 }
 
-impl<L: AccumulatorValue> AccumulatorKind for FirstLastAccumulator<L> {
-    type Cell = FirstLastState<L>;
+impl<V: AccumulatorValue> AccumulatorKind for FirstLastAccumulator<V> {
+    type Cell = FirstLastState<V>;
 
     fn update(&self, cells: &mut [Self::Cell], arg: Option<&ArrayRef>, rows: &AccumulatorRows<'_>) -> Result<isize> {
-        let last = self.of.function == F::LastValue;
-        let mut added = 0;
-        L::read(needed(arg)?, |i, value| {
-            if !rows.counts(i) {
+        let is_last_value = self.call.function == F::LastValue;
+        let mut heap_growth = 0;
+        V::read(require_argument(arg)?, |row, value| {
+            if !rows.is_selected(row) {
                 return;
             }
 
-            let cell = &mut cells[rows.groups[i] as usize];
-            (cell.last, cell.all) = (last, self.retracting);
-            added -= cell.heap_bytes() as isize;
-            if rows.signs.is_some_and(|signs| signs[i] < 0) {
+            let cell = &mut cells[rows.groups[row] as usize];
+            cell.is_last_value = is_last_value;
+            cell.keeps_all_values = self.retracting;
+            heap_growth -= cell.heap_bytes() as isize;
+            if rows.sign(row) < 0 {
                 cell.retract(value);
             } else if cell.values.is_empty() || self.retracting {
-                cell.push(rows.sequence(i), L::own(value));
-            } else if last {
-                cell.values[0] = (rows.sequence(i), L::own(value));
-                cell.heap = arrival_bytes(&cell.values[0].1);
+                cell.push(rows.sequence_number(row), V::own(value));
+            } else if is_last_value {
+                cell.values[0] = (rows.sequence_number(row), V::own(value));
+                cell.heap_bytes = estimate_entry_bytes(&cell.values[0].1);
             }
-            added += cell.heap_bytes() as isize;
+            heap_growth += cell.heap_bytes() as isize;
         })?;
-        Ok(added)
+        Ok(heap_growth)
     }
 
     fn finish(&self, cells: &mut dyn Iterator<Item = &Self::Cell>) -> Result<ArrayRef> {
-        let last = self.of.function == F::LastValue;
-        let pick =
-            |cell: &Self::Cell| if last { cell.values.back() } else { cell.values.front() }.map(|(_, v)| v.clone());
-        L::build(&self.of.ty, cells.map(pick).collect())
+        let is_last_value = self.call.function == F::LastValue;
+        let results = cells.map(|cell| {
+            let entry = if is_last_value { cell.values.back() } else { cell.values.front() };
+            entry.map(|(_, value)| value.clone())
+        });
+        V::build(&self.call.ty, results.collect())
     }
 }
 
@@ -218,7 +248,8 @@ mod tests {
     fn retractions_in_any_order_equal_removal_from_a_list() {
         for seed in 0..200 {
             let rng = &mut SmallRng::seed_from_u64(seed);
-            let (mut state, mut list) = (FirstLastState::<i64> { all: true, ..FirstLastState::default() }, Vec::new());
+            let (mut state, mut list) =
+                (FirstLastState::<i64> { keeps_all_values: true, ..FirstLastState::default() }, Vec::new());
             for sequence in 0..400 {
                 let value = rng.random_range(0..2 + seed as i64 % 30);
                 if rng.random_bool(if sequence < 150 { 0.7 } else { 0.3 }) {
@@ -229,10 +260,13 @@ mod tests {
                     _ = list.iter().position(|(_, kept)| *kept == value).map(|at| list.remove(at));
                 }
                 assert_eq!((state.values.front(), state.values.back()), (list.first(), list.last()), "seed {seed}");
-                assert!(state.values.len() <= 2 * list.len() && state.heap == 40 * state.values.len(), "seed {seed}");
+                assert!(
+                    state.values.len() <= 2 * list.len() && state.heap_bytes == 40 * state.values.len(),
+                    "seed {seed}"
+                );
                 let mut bytes = Vec::new();
-                state.put(&mut bytes);
-                assert_eq!(FirstLastState::<i64>::get(&mut &bytes[..]).unwrap().values, list, "seed {seed}");
+                state.encode(&mut bytes);
+                assert_eq!(FirstLastState::<i64>::decode(&mut &bytes[..]).unwrap().values, list, "seed {seed}");
             }
         }
     }

@@ -1,10 +1,11 @@
-//! The accumulators of the aggregate functions. Each defines a group's [`AccumulatorState`], how rows update it, and the result.
-//! Each `update` is one loop over a batch, specialised by type.
+//! The trait that aggregate functions implement, and COUNT as the simplest one. Each defines a group's
+//! [`AccumulatorState`], how rows update it, and the result. Each `update` is one loop over a batch, specialised by
+//! type.
 
 use super::AccumulatorRows;
-use super::columns::ints;
+use super::columns::as_count_array;
 use super::numbers::{AccumulatorState, CountState};
-use super::value_types::{AccumulatorValue, take};
+use super::value_types::{AccumulatorValue, read_bytes};
 use crate::error::{Error, ErrorCode, Result};
 use arrow_array::{ArrayRef, Int64Array};
 use std::sync::Arc;
@@ -16,21 +17,18 @@ pub trait AccumulatorKind: Send + 'static {
     /// Applies the rows to the states of their groups. Returns the net change of [`AccumulatorState::heap_bytes`] over
     /// all groups.
     fn update(&self, cells: &mut [Self::Cell], arg: Option<&ArrayRef>, rows: &AccumulatorRows<'_>) -> Result<isize>;
+    #[deprecated(note = "RENAME finish build_results")]
     fn finish(&self, cells: &mut dyn Iterator<Item = &Self::Cell>) -> Result<ArrayRef>;
 
     /// Returns the partial results as the planned state columns ([`ef_proto::plan::AggregateCall::state_types`]).
+    #[deprecated(note = "RENAME states build_partial_results")]
     fn states(&self, _cells: &mut dyn Iterator<Item = &Self::Cell>) -> Result<Vec<ArrayRef>> {
-        Err(Error::new(
-            ErrorCode::Internal,
-            "this aggregate has no partial result: the planner must use a single phase",
-        ))
+        Err(no_partial_result_error())
     }
 
+    #[deprecated(note = "RENAME cells read_partial_results")]
     fn cells(&self, _states: &[ArrayRef]) -> Result<Vec<Self::Cell>> {
-        Err(Error::new(
-            ErrorCode::Internal,
-            "this aggregate has no partial result: the planner must use a single phase",
-        ))
+        Err(no_partial_result_error())
     }
 }
 
@@ -42,12 +40,12 @@ impl AccumulatorKind for CountAccumulator {
 
     fn update(&self, cells: &mut [CountState], _arg: Option<&ArrayRef>, rows: &AccumulatorRows<'_>) -> Result<isize> {
         match rows.signs {
-            None => rows.each(cells, |cell, _| {
-                cell.n += 1;
+            None => rows.for_each_selected(cells, |cell, _| {
+                cell.count += 1;
                 Ok(())
             })?,
-            Some(signs) => rows.each(cells, |cell, i| {
-                cell.n += i64::from(signs[i]);
+            Some(signs) => rows.for_each_selected(cells, |cell, row| {
+                cell.count += i64::from(signs[row]);
                 Ok(())
             })?,
         }
@@ -55,7 +53,7 @@ impl AccumulatorKind for CountAccumulator {
     }
 
     fn finish(&self, cells: &mut dyn Iterator<Item = &CountState>) -> Result<ArrayRef> {
-        Ok(Arc::new(Int64Array::from_iter_values(cells.map(|cell| cell.n))))
+        Ok(Arc::new(Int64Array::from_iter_values(cells.map(|cell| cell.count))))
     }
 
     fn states(&self, cells: &mut dyn Iterator<Item = &CountState>) -> Result<Vec<ArrayRef>> {
@@ -63,22 +61,26 @@ impl AccumulatorKind for CountAccumulator {
     }
 
     fn cells(&self, states: &[ArrayRef]) -> Result<Vec<CountState>> {
-        Ok(ints(&states[0])?.values().iter().map(|n| CountState { n: *n }).collect())
+        Ok(as_count_array(&states[0])?.values().iter().map(|count| CountState { count: *count }).collect())
     }
 }
 
-pub fn put_option<L: AccumulatorValue>(value: &Option<L>, out: &mut Vec<u8>) {
+pub fn encode_option<V: AccumulatorValue>(value: &Option<V>, out: &mut Vec<u8>) {
     out.push(u8::from(value.is_some()));
     if let Some(value) = value {
-        value.put(out);
+        value.encode(out);
     }
 }
 
-pub fn get_option<L: AccumulatorValue>(input: &mut &[u8]) -> Result<Option<L>> {
-    let [some] = take(input)?;
-    if some == 0 { Ok(None) } else { L::get(input).map(Some) }
+pub fn decode_option<V: AccumulatorValue>(input: &mut &[u8]) -> Result<Option<V>> {
+    let [is_some] = read_bytes(input)?;
+    if is_some == 0 { Ok(None) } else { V::decode(input).map(Some) }
 }
 
-pub fn needed(arg: Option<&ArrayRef>) -> Result<&ArrayRef> {
+pub fn require_argument(arg: Option<&ArrayRef>) -> Result<&ArrayRef> {
     arg.ok_or_else(|| Error::new(ErrorCode::Internal, "an aggregate lacks its argument"))
+}
+
+pub fn no_partial_result_error() -> Error {
+    Error::new(ErrorCode::Internal, "this aggregate has no partial result: the planner must use a single phase")
 }

@@ -1,73 +1,85 @@
 //! Migrates accumulator state written for one list of aggregates to another list. The state of aggregates in both lists
 //! is copied unchanged.
 
-use super::{Accumulator, accumulator};
+use super::{Accumulator, create_accumulator};
 use crate::error::{Error, ErrorCode, Result};
 use ef_proto::plan::AggregateCall;
 
 /// Rewrites accumulator state from one list of aggregates to another, when a job's SQL is changed.
 pub struct AccumulatorMigration {
-    written: Vec<Box<dyn Accumulator>>,
+    /// One accumulator for each old aggregate. They decode the old state only to find its length.
+    old_accumulators: Vec<Box<dyn Accumulator>>,
     /// For each of the old aggregates, where its encoded state ends within the group that is being migrated.
-    ends: Vec<usize>,
-    parts: Vec<MigratedStateSource>,
+    old_state_ends: Vec<usize>,
+    /// For each new aggregate, where its state comes from.
+    sources: Vec<MigratedStateSource>,
 }
 
-/// Where an aggregate gets its state when a job's SQL is changed: from an aggregate of the previous revision, or from scratch.
+/// Where an aggregate gets its state when a job's SQL is changed: from an aggregate of the previous revision, or from
+/// scratch.
 enum MigratedStateSource {
-    Written(usize),
+    /// The state is copied from the old aggregate with this index.
+    Inherited(usize),
     /// The aggregate is new and starts from this encoded empty state.
     Fresh(Vec<u8>),
 }
 
+fn create_single_group_accumulator(call: &AggregateCall, retracting: bool) -> Result<Box<dyn Accumulator>> {
+    let mut accumulator = create_accumulator(call, retracting)?;
+    accumulator.resize(1);
+    Ok(accumulator)
+}
+
 impl AccumulatorMigration {
-    /// Creates the migration. `from` maps the new aggregates to the old ones; see [`ef_proto::plan::StateInheritance`].
+    /// Creates the migration. For each new aggregate, `origins` has the number of the old one, counted from 1, or 0 if
+    /// there is none; see [`ef_proto::plan::StateInheritance`].
     pub fn new(
-        written: &[AggregateCall],
-        now: &[AggregateCall],
-        from: &[usize],
+        old_calls: &[AggregateCall],
+        new_calls: &[AggregateCall],
+        origins: &[usize],
         retracting: bool,
     ) -> Result<AccumulatorMigration> {
-        let empty = |of: &AggregateCall| -> Result<Box<dyn Accumulator>> {
-            let mut accumulator = accumulator(of, retracting)?;
-            accumulator.resize(1);
-            Ok(accumulator)
-        };
-
-        let part = |(of, from): (&AggregateCall, &usize)| match from.checked_sub(1) {
-            Some(at) if at < written.len() => Ok(MigratedStateSource::Written(at)),
-            Some(_) => Err(Error::new(
-                ErrorCode::Internal,
-                "the state inherited from the previous revision of the job lacks an aggregate",
-            )),
-            None => {
-                let mut state = Vec::new();
-                empty(of)?.put(0, &mut state);
-                Ok(MigratedStateSource::Fresh(state))
+        let mut sources = Vec::new();
+        for (call, origin) in new_calls.iter().zip(origins) {
+            match origin.checked_sub(1) {
+                Some(index) if index < old_calls.len() => sources.push(MigratedStateSource::Inherited(index)),
+                Some(_) => {
+                    return Err(Error::new(
+                        ErrorCode::Internal,
+                        "the state inherited from the previous revision of the job lacks an aggregate",
+                    ));
+                }
+                None => {
+                    let mut empty_state = Vec::new();
+                    create_single_group_accumulator(call, retracting)?.encode(0, &mut empty_state);
+                    sources.push(MigratedStateSource::Fresh(empty_state));
+                }
             }
-        };
+        }
 
-        let parts = now.iter().zip(from).map(part).collect::<Result<_>>()?;
-        Ok(AccumulatorMigration { written: written.iter().map(empty).collect::<Result<_>>()?, ends: Vec::new(), parts })
+        let old_accumulators =
+            old_calls.iter().map(|call| create_single_group_accumulator(call, retracting)).collect::<Result<_>>()?;
+        Ok(AccumulatorMigration { old_accumulators, old_state_ends: Vec::new(), sources })
     }
 
     /// Reads one group's old state from `input` and appends the migrated state to `out`.
+    #[deprecated(note = "RENAME group migrate_group_state")]
     pub fn group(&mut self, input: &mut &[u8], out: &mut Vec<u8>) -> Result<()> {
-        let state = *input;
-        self.ends.clear();
-        for accumulator in &mut self.written {
+        let old_state = *input;
+        self.old_state_ends.clear();
+        for accumulator in &mut self.old_accumulators {
             accumulator.reset(0);
             accumulator.merge_bytes(0, input)?;
-            self.ends.push(state.len() - input.len());
+            self.old_state_ends.push(old_state.len() - input.len());
         }
 
-        for part in &self.parts {
-            match part {
-                MigratedStateSource::Written(at) => {
-                    let start = at.checked_sub(1).map_or(0, |before| self.ends[before]);
-                    out.extend_from_slice(&state[start..self.ends[*at]]);
+        for source in &self.sources {
+            match source {
+                MigratedStateSource::Inherited(index) => {
+                    let start = if *index == 0 { 0 } else { self.old_state_ends[index - 1] };
+                    out.extend_from_slice(&old_state[start..self.old_state_ends[*index]]);
                 }
-                MigratedStateSource::Fresh(state) => out.extend_from_slice(state),
+                MigratedStateSource::Fresh(empty_state) => out.extend_from_slice(empty_state),
             }
         }
         Ok(())

@@ -1,7 +1,7 @@
 //! MIN and MAX over append-only input, where each group keeps one value. For a changelog, see `bags.rs`.
 
 use super::AccumulatorRows;
-use super::kinds::{AccumulatorKind, get_option, needed, put_option};
+use super::kinds::{AccumulatorKind, decode_option, encode_option, require_argument};
 use super::numbers::{AccumulatorState, FixedWidthCell, MinMaxState};
 use super::value_types::AccumulatorValue;
 use crate::error::Result;
@@ -11,7 +11,7 @@ use ef_proto::plan::AggregateCall;
 
 /// The accumulator for MIN and MAX of fixed-width values.
 pub struct MinMaxAccumulator<T, const MAX: bool> {
-    pub of: AggregateCall,
+    pub call: AggregateCall,
     pub value: std::marker::PhantomData<T>,
 }
 
@@ -27,17 +27,17 @@ where
         arg: Option<&ArrayRef>,
         rows: &AccumulatorRows<'_>,
     ) -> Result<isize> {
-        T::read(needed(arg)?, |i, value| {
-            if rows.counts(i) {
+        T::read(require_argument(arg)?, |row, value| {
+            if rows.is_selected(row) {
                 // The result is ignored: updating a minimum or maximum of fixed-width values cannot fail.
-                let _ = cells[rows.groups[i] as usize].add(value);
+                let _ = cells[rows.groups[row] as usize].add(value);
             }
         })?;
         Ok(0)
     }
 
     fn finish(&self, cells: &mut dyn Iterator<Item = &MinMaxState<T, MAX>>) -> Result<ArrayRef> {
-        T::build(&self.of.ty, cells.map(|cell| cell.some.then_some(cell.value)).collect())
+        T::build(&self.call.ty, cells.map(|cell| cell.has_value.then_some(cell.value)).collect())
     }
 
     fn states(&self, cells: &mut dyn Iterator<Item = &MinMaxState<T, MAX>>) -> Result<Vec<ArrayRef>> {
@@ -46,9 +46,9 @@ where
 
     fn cells(&self, states: &[ArrayRef]) -> Result<Vec<MinMaxState<T, MAX>>> {
         let mut cells = vec![MinMaxState::default(); states[0].len()];
-        T::read(&states[0], |i, value| {
-            if states[0].is_valid(i) {
-                cells[i] = MinMaxState { value, some: true };
+        T::read(&states[0], |row, value| {
+            if states[0].is_valid(row) {
+                cells[row] = MinMaxState { value, has_value: true };
             }
         })?;
         Ok(cells)
@@ -57,7 +57,7 @@ where
 
 /// The accumulator for MIN and MAX of strings and bytes.
 pub struct BytesMinMaxAccumulator<const MAX: bool> {
-    pub of: AggregateCall,
+    pub call: AggregateCall,
 }
 
 /// One group's state for MIN or MAX of strings and bytes.
@@ -67,13 +67,15 @@ pub struct BytesMinMaxState<const MAX: bool>(Option<InlineBytes>);
 impl<const MAX: bool> BytesMinMaxState<MAX> {
     /// Updates the minimum or maximum and returns the change in heap bytes.
     fn add(&mut self, value: &[u8]) -> isize {
-        let before = self.heap_bytes() as isize;
-        let better = self.0.as_deref().is_none_or(|now| if MAX { value > now } else { value < now });
-        if !better {
+        let is_new_extreme =
+            self.0.as_deref().is_none_or(|extreme| if MAX { value > extreme } else { value < extreme });
+        if !is_new_extreme {
             return 0;
         }
+
+        let bytes_before = self.heap_bytes() as isize;
         self.0 = Some(value.into());
-        self.heap_bytes() as isize - before
+        self.heap_bytes() as isize - bytes_before
     }
 }
 
@@ -85,12 +87,12 @@ impl<const MAX: bool> AccumulatorState for BytesMinMaxState<MAX> {
         Ok(())
     }
 
-    fn put(&self, out: &mut Vec<u8>) {
-        put_option(&self.0, out);
+    fn encode(&self, out: &mut Vec<u8>) {
+        encode_option(&self.0, out);
     }
 
-    fn get(input: &mut &[u8]) -> Result<Self> {
-        get_option(input).map(BytesMinMaxState)
+    fn decode(input: &mut &[u8]) -> Result<Self> {
+        decode_option(input).map(BytesMinMaxState)
     }
 
     fn heap_bytes(&self) -> usize {
@@ -107,17 +109,17 @@ impl<const MAX: bool> AccumulatorKind for BytesMinMaxAccumulator<MAX> {
         arg: Option<&ArrayRef>,
         rows: &AccumulatorRows<'_>,
     ) -> Result<isize> {
-        let mut added = 0;
-        InlineBytes::read(needed(arg)?, |i, value| {
-            if rows.counts(i) {
-                added += cells[rows.groups[i] as usize].add(value);
+        let mut heap_growth = 0;
+        InlineBytes::read(require_argument(arg)?, |row, value| {
+            if rows.is_selected(row) {
+                heap_growth += cells[rows.groups[row] as usize].add(value);
             }
         })?;
-        Ok(added)
+        Ok(heap_growth)
     }
 
     fn finish(&self, cells: &mut dyn Iterator<Item = &BytesMinMaxState<MAX>>) -> Result<ArrayRef> {
-        AccumulatorValue::build(&self.of.ty, cells.map(|cell| cell.0.clone()).collect())
+        AccumulatorValue::build(&self.call.ty, cells.map(|cell| cell.0.clone()).collect())
     }
 
     fn states(&self, cells: &mut dyn Iterator<Item = &BytesMinMaxState<MAX>>) -> Result<Vec<ArrayRef>> {
@@ -126,9 +128,9 @@ impl<const MAX: bool> AccumulatorKind for BytesMinMaxAccumulator<MAX> {
 
     fn cells(&self, states: &[ArrayRef]) -> Result<Vec<BytesMinMaxState<MAX>>> {
         let mut cells = vec![BytesMinMaxState::default(); states[0].len()];
-        InlineBytes::read(&states[0], |i, value| {
-            if states[0].is_valid(i) {
-                cells[i] = BytesMinMaxState(Some(value.into()));
+        InlineBytes::read(&states[0], |row, value| {
+            if states[0].is_valid(row) {
+                cells[row] = BytesMinMaxState(Some(value.into()));
             }
         })?;
         Ok(cells)

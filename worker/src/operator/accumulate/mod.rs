@@ -45,7 +45,7 @@ pub use sliding::SlidingAccumulators;
 
 use bags::MultisetAccumulator;
 use cell_column::AccumulatorColumn;
-use factory::{accumulator, keeps_values};
+use factory::{create_accumulator, keeps_distinct_values};
 use rows::AccumulatorRows;
 use sliding::MergedCells;
 use value_types::AccumulatorValue;
@@ -56,12 +56,16 @@ trait Accumulator: Any + Send {
     fn resize(&mut self, groups: usize);
     fn update(&mut self, arg: Option<&ArrayRef>, rows: &AccumulatorRows<'_>) -> Result<()>;
     fn merge(&mut self, cells: MergedCells<'_>, other: &dyn Accumulator) -> Result<()>;
+    #[deprecated(note = "RENAME merge_states merge_partial_results")]
     fn merge_states(&mut self, groups: &[u32], states: &[ArrayRef]) -> Result<()>;
+    #[deprecated(note = "RENAME states build_partial_results")]
     fn states(&self, groups: &[u32]) -> Result<Vec<ArrayRef>>;
+    #[deprecated(note = "RENAME finish build_results")]
     fn finish(&self, groups: &[u32]) -> Result<ArrayRef>;
-    fn put(&self, group: u32, out: &mut Vec<u8>);
-    /// Merges state encoded by `put` into the group. Returns the highest row number in that state (rows are numbered in
-    /// arrival order).
+    fn encode(&self, group: u32, out: &mut Vec<u8>);
+    /// Merges state encoded by `encode` into the group. Returns the highest row number in that state (rows are numbered
+    /// in arrival order).
+    #[deprecated(note = "RENAME merge_bytes merge_encoded_state")]
     fn merge_bytes(&mut self, group: u32, input: &mut &[u8]) -> Result<u64>;
     fn reset(&mut self, group: u32);
     fn clear(&mut self);
@@ -70,18 +74,77 @@ trait Accumulator: Any + Send {
 
 /// The running states of all aggregate functions of an operator, for each group of rows.
 pub struct GroupAccumulators {
-    list: Vec<(AggregateCall, Box<dyn Accumulator>)>,
+    aggregates: Vec<Aggregate>,
+}
+
+/// An aggregate call and its state for all groups.
+struct Aggregate {
+    call: AggregateCall,
+    accumulator: Box<dyn Accumulator>,
+}
+
+impl Aggregate {
+    /// The rows whose argument is not NULL and whose FILTER is TRUE. None means all rows.
+    fn build_row_mask(&self, columns: &[ArrayRef]) -> Option<BooleanBuffer> {
+        let not_null = match self.call.arg.map(|arg| &columns[arg]) {
+            // A column of type NULL has no null buffer, although all its rows are NULL.
+            Some(arg) if arg.data_type() == &arrow_schema::DataType::Null => Some(BooleanBuffer::new_unset(arg.len())),
+            Some(_) if self.call.function == F::ArrayAgg => None,
+            Some(arg) => arg.nulls().filter(|nulls| nulls.null_count() > 0).map(|nulls| nulls.inner().clone()),
+            None => None,
+        };
+        let filter = self.call.filter.map(|filter| known_as(columns[filter].as_boolean(), true));
+
+        match (not_null, filter) {
+            (Some(not_null), Some(filter)) => Some(&not_null & &filter),
+            (not_null, filter) => not_null.or(filter),
+        }
+    }
+
+    /// With `fractions`, a COLLECT of numbers yields only the values that PERCENTILE needs for them.
+    fn build_results(&self, groups: &[u32], fractions: Option<&[f64]>) -> Result<ArrayRef> {
+        if let Some(fractions) = fractions
+            && self.call.function == F::Collect
+            && !self.call.distinct
+        {
+            if let Some(results) = self.collect_percentile_values::<i64>(groups, fractions) {
+                return results;
+            }
+            if let Some(results) = self.collect_percentile_values::<i128>(groups, fractions) {
+                return results;
+            }
+        }
+
+        self.accumulator.finish(groups)
+    }
+
+    /// None if the accumulator is not a multiset of `V`.
+    fn collect_percentile_values<V: AccumulatorValue>(
+        &self,
+        groups: &[u32],
+        fractions: &[f64],
+    ) -> Option<Result<ArrayRef>> {
+        let accumulator: &dyn Any = self.accumulator.as_ref();
+        let multisets = accumulator.downcast_ref::<AccumulatorColumn<MultisetAccumulator<V>>>()?;
+        let mut cells = groups.iter().map(|group| &multisets.cells[*group as usize]);
+        Some(multisets.kind.collect(&mut cells, Some(fractions)))
+    }
 }
 
 impl GroupAccumulators {
-    pub fn new(aggregates: &[AggregateCall], retracting: bool) -> Result<GroupAccumulators> {
-        let list = aggregates.iter().map(|of| Ok((of.clone(), accumulator(of, retracting)?))).collect::<Result<_>>()?;
-        Ok(GroupAccumulators { list })
+    pub fn new(calls: &[AggregateCall], retracting: bool) -> Result<GroupAccumulators> {
+        let mut aggregates = Vec::with_capacity(calls.len());
+        for call in calls {
+            aggregates.push(Aggregate { call: call.clone(), accumulator: create_accumulator(call, retracting)? });
+        }
+        Ok(GroupAccumulators { aggregates })
     }
 
     /// Columns of the input that [`GroupAccumulators::update`] reads.
+    #[deprecated(note = "RENAME columns list_input_columns")]
     pub fn columns(aggregates: &[AggregateCall]) -> Vec<usize> {
-        let mut columns: Vec<usize> = aggregates.iter().flat_map(|of| of.arg.into_iter().chain(of.filter)).collect();
+        let mut columns: Vec<usize> =
+            aggregates.iter().flat_map(|call| call.arg.into_iter().chain(call.filter)).collect();
         columns.sort_unstable();
         columns.dedup();
         columns
@@ -89,45 +152,33 @@ impl GroupAccumulators {
 
     /// Grows the accumulators to at least `groups` groups.
     pub fn resize(&mut self, groups: usize) {
-        self.list.iter_mut().for_each(|(_, accumulator)| accumulator.resize(groups));
+        self.aggregates.iter_mut().for_each(|aggregate| aggregate.accumulator.resize(groups));
     }
 
-    /// Adds row `i` of `columns` to group `groups[i]`, or retracts it if `signs[i]` is negative. `first` is the arrival
-    /// sequence number of the batch's first row, and `at` holds the rows' positions in that batch.
+    /// Adds row `i` of `columns` to group `groups[i]`, or retracts it if `signs[i]` is negative. `first_sequence` is
+    /// the arrival sequence number of the batch's first row, and `batch_positions` locates the rows in that batch.
     pub fn update(
         &mut self,
         groups: &[u32],
         columns: &[ArrayRef],
         signs: Option<&[i8]>,
-        first: u64,
-        at: RowSelection<'_>,
+        first_sequence: u64,
+        batch_positions: RowSelection<'_>,
     ) -> Result<()> {
-        for (of, accumulator) in &mut self.list {
-            let arg = of.arg.map(|arg| &columns[arg]);
-            let nulls = match arg {
-                // A column of type NULL has no null buffer, although all its rows are NULL.
-                Some(arg) if arg.data_type() == &arrow_schema::DataType::Null => {
-                    Some(BooleanBuffer::new_unset(arg.len()))
-                }
-                Some(_) if of.function == F::ArrayAgg => None,
-                Some(arg) => arg.nulls().filter(|nulls| nulls.null_count() > 0).map(|nulls| nulls.inner().clone()),
-                None => None,
-            };
-
-            let filter = of.filter.map(|filter| known_as(columns[filter].as_boolean(), true));
-            let mask = match (nulls, filter) {
-                (Some(nulls), Some(filter)) => Some(&nulls & &filter),
-                (nulls, filter) => nulls.or(filter),
-            };
-            accumulator.update(arg, &AccumulatorRows { groups, mask: mask.as_ref(), signs, first, at })?;
+        for aggregate in &mut self.aggregates {
+            let arg = aggregate.call.arg.map(|arg| &columns[arg]);
+            let mask = aggregate.build_row_mask(columns);
+            let rows = AccumulatorRows { groups, mask: mask.as_ref(), signs, first_sequence, batch_positions };
+            aggregate.accumulator.update(arg, &rows)?;
         }
         Ok(())
     }
 
     /// Merges partial results ([`AggregateCall::state_types`] for each aggregate, in order) into the groups.
+    #[deprecated(note = "RENAME merge_states merge_partial_results")]
     pub fn merge_states(&mut self, groups: &[u32], mut states: &[ArrayRef]) -> Result<()> {
-        for (of, accumulator) in &mut self.list {
-            let width = of.state_types().len();
+        for Aggregate { call, accumulator } in &mut self.aggregates {
+            let width = call.state_types().len();
             if states.len() < width {
                 return Err(Error::new(ErrorCode::Internal, "an aggregate's partial results have too few columns"));
             }
@@ -138,63 +189,59 @@ impl GroupAccumulators {
     }
 
     /// Returns the partial results of the groups.
+    #[deprecated(note = "RENAME states build_partial_results")]
     pub fn states(&self, groups: &[u32]) -> Result<Vec<ArrayRef>> {
         let mut columns = Vec::new();
-        for (_, accumulator) in &self.list {
+        for Aggregate { accumulator, .. } in &self.aggregates {
             columns.extend(accumulator.states(groups)?);
         }
         Ok(columns)
     }
 
     /// Returns the final results of the groups, one column per aggregate.
+    #[deprecated(note = "RENAME finish build_results")]
     pub fn finish(&self, groups: &[u32]) -> Result<Vec<ArrayRef>> {
         self.finish_for(groups, &PercentileFractions::default())
     }
 
-    /// Like [`GroupAccumulators::finish`], but a COLLECT that only PERCENTILE reads has only the values that it needs.
+    /// Like [`Self::build_results`], but a COLLECT that only PERCENTILE reads has only the values that it needs.
+    #[deprecated(note = "RENAME finish_for build_results_for_percentiles")]
     pub fn finish_for(&self, groups: &[u32], fractions: &PercentileFractions) -> Result<Vec<ArrayRef>> {
-        fn around<L: AccumulatorValue>(of: &dyn Any, groups: &[u32], fractions: &[f64]) -> Option<Result<ArrayRef>> {
-            let AccumulatorColumn { kind, cells, .. } =
-                of.downcast_ref::<AccumulatorColumn<MultisetAccumulator<L>>>()?;
-            Some(kind.collect(&mut groups.iter().map(|group| &cells[*group as usize]), Some(fractions)))
-        }
-
-        let finish = |(call, (of, accumulator)): (usize, &(AggregateCall, Box<dyn Accumulator>))| {
-            let any: &dyn Any = accumulator.as_ref();
-            let fractions = fractions.of_call(call).filter(|_| of.function == F::Collect && !of.distinct);
-            let few =
-                fractions.and_then(|at| around::<i64>(any, groups, at).or_else(|| around::<i128>(any, groups, at)));
-            few.unwrap_or_else(|| accumulator.finish(groups))
-        };
-        self.list.iter().enumerate().map(finish).collect()
+        self.aggregates
+            .iter()
+            .enumerate()
+            .map(|(index, aggregate)| aggregate.build_results(groups, fractions.of_call(index)))
+            .collect()
     }
 
     /// Appends a group's encoded state to `out`.
+    #[deprecated(note = "RENAME put encode_group")]
     pub fn put(&self, group: u32, out: &mut Vec<u8>) {
-        self.list.iter().for_each(|(_, accumulator)| accumulator.put(group, out));
+        self.aggregates.iter().for_each(|aggregate| aggregate.accumulator.encode(group, out));
     }
 
-    /// Merges state encoded by [`GroupAccumulators::put`] into a group, which restores it if the group is empty. Returns the
-    /// state's highest arrival sequence number.
+    /// Merges state encoded by [`GroupAccumulators::encode_group`] into a group, which restores it if the group is
+    /// empty. Returns the state's highest arrival sequence number.
+    #[deprecated(note = "RENAME merge_bytes merge_encoded_state")]
     pub fn merge_bytes(&mut self, group: u32, input: &mut &[u8]) -> Result<u64> {
-        let mut latest = 0;
-        for (_, accumulator) in &mut self.list {
-            latest = latest.max(accumulator.merge_bytes(group, input)?);
+        let mut max_sequence = 0;
+        for Aggregate { accumulator, .. } in &mut self.aggregates {
+            max_sequence = max_sequence.max(accumulator.merge_bytes(group, input)?);
         }
-        Ok(latest)
+        Ok(max_sequence)
     }
 
     /// Resets a group to its empty state.
     pub fn reset(&mut self, group: u32) {
-        self.list.iter_mut().for_each(|(_, accumulator)| accumulator.reset(group));
+        self.aggregates.iter_mut().for_each(|aggregate| aggregate.accumulator.reset(group));
     }
 
     pub fn clear(&mut self) {
-        self.list.iter_mut().for_each(|(_, accumulator)| accumulator.clear());
+        self.aggregates.iter_mut().for_each(|aggregate| aggregate.accumulator.clear());
     }
 
     pub fn memory_bytes(&self) -> usize {
-        self.list.iter().map(|(_, accumulator)| accumulator.memory_bytes()).sum()
+        self.aggregates.iter().map(|aggregate| aggregate.accumulator.memory_bytes()).sum()
     }
 }
 
@@ -220,29 +267,29 @@ mod tests {
         let text = |i: usize| format!("a value of some length, number {i}");
         let column: ArrayRef = Arc::new(StringArray::from_iter_values((0..100).map(text)));
         let groups = vec![0; 100];
-        for of in calls {
-            let mut accumulators = GroupAccumulators::new(std::slice::from_ref(&of), true).unwrap();
+        for aggregate in calls {
+            let mut accumulators = GroupAccumulators::new(std::slice::from_ref(&aggregate), true).unwrap();
             accumulators.resize(1);
             let empty = accumulators.memory_bytes();
             for round in 0..10 {
                 // In every other round, retract the rows before adding them.
                 for sign in if round % 2 == 0 { [1, -1] } else { [-1, 1] } {
                     let columns = std::slice::from_ref(&column);
-                    let arrivals = matches!(of.function, F::FirstValue | F::LastValue);
+                    let arrivals = matches!(aggregate.function, F::FirstValue | F::LastValue);
                     let sign = if arrivals && round % 2 == 1 { -sign } else { sign };
                     accumulators.update(&groups, columns, Some(&[sign; 100]), 0, RowSelection::All(100)).unwrap();
                     if round == 0 && sign == 1 {
-                        assert!(accumulators.memory_bytes() > empty + 100 * 30, "{:?}", of.function);
+                        assert!(accumulators.memory_bytes() > empty + 100 * 30, "{:?}", aggregate.function);
                     }
                 }
             }
-            assert_eq!(accumulators.memory_bytes(), empty, "{:?}", of.function);
+            assert_eq!(accumulators.memory_bytes(), empty, "{:?}", aggregate.function);
         }
     }
 
     #[test]
     fn equal_values_from_many_slices_count_once_after_merging() {
-        let of = AggregateCall {
+        let call = AggregateCall {
             own: None,
             function: F::Count,
             arg: Some(0),
@@ -252,14 +299,14 @@ mod tests {
             ty: DataType::Int64,
         };
         let make = || {
-            let mut accumulators = GroupAccumulators::new(std::slice::from_ref(&of), false).unwrap();
+            let mut accumulators = GroupAccumulators::new(std::slice::from_ref(&call), false).unwrap();
             accumulators.resize(1);
             accumulators
         };
         let column: ArrayRef = Arc::new(StringArray::from_iter_values((0..100).map(|i| format!("value {i}"))));
         let mut slice = make();
         slice.update(&[0; 100], std::slice::from_ref(&column), None, 0, RowSelection::All(100)).unwrap();
-        let mut merged = SlidingAccumulators::new(std::slice::from_ref(&of)).unwrap();
+        let mut merged = SlidingAccumulators::new(std::slice::from_ref(&call)).unwrap();
         merged.resize(1);
         (0..800).for_each(|_| merged.push_newer(&[0], &slice).unwrap());
         let merged = merged.window(&[0]).unwrap();

@@ -1,6 +1,6 @@
 //! Aggregates over arrays, maps and rows: values are encoded in Arrow's row format and passed to a bytes accumulator.
 
-use super::{Accumulator, AccumulatorRows, MergedCells, accumulator};
+use super::{Accumulator, AccumulatorRows, MergedCells, create_accumulator};
 use crate::error::{Error, ErrorContext, Result};
 use arrow_array::cast::AsArray;
 use arrow_array::{Array, ArrayRef, BinaryArray, ListArray, new_null_array};
@@ -13,107 +13,111 @@ use std::sync::Arc;
 
 /// An accumulator for arrays, maps and rows, which encodes them as bytes and delegates to a bytes accumulator.
 pub struct NestedValueAccumulator {
-    of: AggregateCall,
+    call: AggregateCall,
     converter: RowConverter,
     /// The encoding of NULL in Arrow's row format.
-    null: Vec<u8>,
-    bytes: Box<dyn Accumulator>,
+    encoded_null: Vec<u8>,
+    inner: Box<dyn Accumulator>,
 }
 
 impl NestedValueAccumulator {
-    pub fn new(of: &AggregateCall, retracting: bool) -> Result<NestedValueAccumulator> {
-        let ty = match of.function {
+    pub fn new(call: &AggregateCall, retracting: bool) -> Result<NestedValueAccumulator> {
+        let inner_result_type = match call.function {
+            _ if call.arg_ty == DataType::Interval => None,
             F::Count => Some(DataType::Int64),
             F::FirstValue | F::LastValue => Some(DataType::Bytes),
             F::ArrayAgg => Some(DataType::Array(Box::new(DataType::Bytes))),
             _ => None,
         };
 
-        let Some(ty) = ty.filter(|_| of.arg_ty != DataType::Interval) else {
-            return Err(Error::invalid(format!("{} does not take {} as its argument", of.sql(), of.arg_ty)));
+        let Some(ty) = inner_result_type else {
+            return Err(Error::invalid(format!("{} does not take {} as its argument", call.sql(), call.arg_ty)));
         };
 
-        let arrow = of.arg_ty.to_arrow();
-        let converter = RowConverter::new(vec![SortField::new(arrow.clone())])
-            .internal(|| format!("type {} cannot be encoded in Arrow's row format", of.arg_ty))?;
+        let arrow_type = call.arg_ty.to_arrow();
+        let converter = RowConverter::new(vec![SortField::new(arrow_type.clone())])
+            .internal(|| format!("type {} cannot be encoded in Arrow's row format", call.arg_ty))?;
         let nulls = converter
-            .convert_columns(&[new_null_array(&arrow, 1)])
+            .convert_columns(&[new_null_array(&arrow_type, 1)])
             .internal(|| "cannot encode NULL in Arrow's row format".into())?;
-        let null = nulls.row(0).as_ref().to_vec();
-        let bytes = accumulator(&AggregateCall { arg_ty: DataType::Bytes, ty, ..of.clone() }, retracting)?;
-        Ok(NestedValueAccumulator { of: of.clone(), converter, null, bytes })
+        let encoded_null = nulls.row(0).as_ref().to_vec();
+
+        let inner = create_accumulator(&AggregateCall { arg_ty: DataType::Bytes, ty, ..call.clone() }, retracting)?;
+        Ok(NestedValueAccumulator { call: call.clone(), converter, encoded_null, inner })
     }
 
-    fn encode(&self, column: &ArrayRef) -> Result<ArrayRef> {
-        let rows = self.converter.convert_columns(std::slice::from_ref(column));
-        let rows = rows.internal(|| format!("{} as rows", self.of.arg_ty))?;
+    fn encode_values(&self, column: &ArrayRef) -> Result<ArrayRef> {
+        let rows = self
+            .converter
+            .convert_columns(std::slice::from_ref(column))
+            .internal(|| format!("{} as rows", self.call.arg_ty))?;
         Ok(Arc::new((0..column.len()).map(|i| column.is_valid(i).then(|| rows.row(i))).collect::<BinaryArray>()))
     }
 
-    fn decode(&self, values: &BinaryArray) -> Result<ArrayRef> {
+    fn decode_values(&self, values: &BinaryArray) -> Result<ArrayRef> {
         let parser = self.converter.parser();
-        let bytes = |i| if values.is_valid(i) { values.value(i) } else { self.null.as_slice() };
-        let columns = self.converter.convert_rows((0..values.len()).map(|i| parser.parse(bytes(i))));
-        Ok(columns.internal(|| format!("{} of rows", self.of.arg_ty))?.remove(0))
+        let rows = values.iter().map(|bytes| parser.parse(bytes.unwrap_or(&self.encoded_null)));
+        let mut columns = self.converter.convert_rows(rows).internal(|| format!("{} of rows", self.call.arg_ty))?;
+        Ok(columns.remove(0))
     }
 }
 
 impl Accumulator for NestedValueAccumulator {
     fn resize(&mut self, groups: usize) {
-        self.bytes.resize(groups);
+        self.inner.resize(groups);
     }
 
     fn update(&mut self, arg: Option<&ArrayRef>, rows: &AccumulatorRows<'_>) -> Result<()> {
-        let arg = arg.map(|column| self.encode(column)).transpose()?;
-        self.bytes.update(arg.as_ref(), rows)
+        let arg = arg.map(|column| self.encode_values(column)).transpose()?;
+        self.inner.update(arg.as_ref(), rows)
     }
 
     fn merge(&mut self, cells: MergedCells<'_>, other: &dyn Accumulator) -> Result<()> {
         let other: &NestedValueAccumulator =
             (other as &dyn Any).downcast_ref().expect("panes of one operator have the same aggregates");
-        self.bytes.merge(cells, other.bytes.as_ref())
+        self.inner.merge(cells, other.inner.as_ref())
     }
 
     fn merge_states(&mut self, groups: &[u32], states: &[ArrayRef]) -> Result<()> {
-        self.bytes.merge_states(groups, states)
+        self.inner.merge_states(groups, states)
     }
 
     fn states(&self, groups: &[u32]) -> Result<Vec<ArrayRef>> {
-        self.bytes.states(groups)
+        self.inner.states(groups)
     }
 
     fn finish(&self, groups: &[u32]) -> Result<ArrayRef> {
-        let found = self.bytes.finish(groups)?;
-        match (self.of.function, self.of.ty.to_arrow()) {
-            (F::Count, _) => Ok(found),
+        let results = self.inner.finish(groups)?;
+        match (self.call.function, self.call.ty.to_arrow()) {
+            (F::Count, _) => Ok(results),
             (F::ArrayAgg, Arrow::List(item)) => {
-                let lists: &ListArray = found.as_list();
-                let values = self.decode(lists.values().as_binary())?;
+                let lists: &ListArray = results.as_list();
+                let values = self.decode_values(lists.values().as_binary())?;
                 let list = ListArray::try_new(item, lists.offsets().clone(), values, lists.nulls().cloned());
                 Ok(Arc::new(list.internal(|| "cannot build the arrays of ARRAY_AGG".into())?))
             }
-            _ => self.decode(found.as_binary()),
+            _ => self.decode_values(results.as_binary()),
         }
     }
 
-    fn put(&self, group: u32, out: &mut Vec<u8>) {
-        self.bytes.put(group, out);
+    fn encode(&self, group: u32, out: &mut Vec<u8>) {
+        self.inner.encode(group, out);
     }
 
     fn merge_bytes(&mut self, group: u32, input: &mut &[u8]) -> Result<u64> {
-        self.bytes.merge_bytes(group, input)
+        self.inner.merge_bytes(group, input)
     }
 
     fn reset(&mut self, group: u32) {
-        self.bytes.reset(group);
+        self.inner.reset(group);
     }
 
     fn clear(&mut self) {
-        self.bytes.clear();
+        self.inner.clear();
     }
 
     fn memory_bytes(&self) -> usize {
-        self.bytes.memory_bytes()
+        self.inner.memory_bytes()
     }
 }
 

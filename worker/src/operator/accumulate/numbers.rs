@@ -1,10 +1,11 @@
 //! Fixed-width accumulator state: counts, sums and means, variances, and MIN and MAX of fixed-width values. There is
 //! one cell per group, so that a row touches one cache line.
 
-use super::value_types::{AccumulatorValue, take};
+use super::value_types::{AccumulatorValue, read_bytes};
 use crate::error::{Error, Result};
 
-/// One group's running state of an aggregate function, if that state has a fixed size. `T` is the argument's value type.
+/// One group's running state of an aggregate function, if that state has a fixed size. `T` is the argument's value
+/// type.
 pub trait FixedWidthCell<T>: Copy + Default + Send {
     fn add(&mut self, value: T) -> Result<()>;
     fn retract(&mut self, value: T) -> Result<()>;
@@ -19,14 +20,15 @@ pub trait AccumulatorState: Clone + Default + Send {
     fn merge(&mut self, other: &Self) -> Result<()>;
     /// Undoes the merge of `other`, exactly.
     fn subtract(&mut self, _other: &Self) {}
-    fn put(&self, out: &mut Vec<u8>);
-    fn get(input: &mut &[u8]) -> Result<Self>;
+    fn encode(&self, out: &mut Vec<u8>);
+    fn decode(input: &mut &[u8]) -> Result<Self>;
     /// The heap memory that this state uses, in addition to its own size.
     fn heap_bytes(&self) -> usize {
         0
     }
     /// The highest row number in the state (rows are numbered in arrival order); 0 if the aggregate does not depend on
     /// that order.
+    #[deprecated(note = "RENAME sequence max_sequence_number")]
     fn sequence(&self) -> u64 {
         0
     }
@@ -36,9 +38,10 @@ pub trait AccumulatorState: Clone + Default + Send {
 #[derive(Clone, Copy, Default)]
 pub struct SumState<S> {
     pub sum: S,
-    pub n: i64,
+    pub count: i64,
 }
 
+/// Implements the sum of one numeric type, given the expressions that add and subtract two of its values.
 macro_rules! sum_cell {
     ($ty:ty, |$a:ident, $b:ident| $add:expr, $sub:expr) => {
         impl FixedWidthCell<$ty> for SumState<$ty> {
@@ -46,7 +49,7 @@ macro_rules! sum_cell {
             fn add(&mut self, $b: $ty) -> Result<()> {
                 let $a = self.sum;
                 self.sum = $add;
-                self.n += 1;
+                self.count += 1;
                 Ok(())
             }
 
@@ -54,7 +57,7 @@ macro_rules! sum_cell {
             fn retract(&mut self, $b: $ty) -> Result<()> {
                 let $a = self.sum;
                 self.sum = $sub;
-                self.n -= 1;
+                self.count -= 1;
                 Ok(())
             }
         }
@@ -62,19 +65,23 @@ macro_rules! sum_cell {
         impl AccumulatorState for SumState<$ty> {
             #[inline(always)]
             fn merge(&mut self, other: &Self) -> Result<()> {
-                let ($a, $b) = (self.sum, other.sum);
+                let $a = self.sum;
+                let $b = other.sum;
                 self.sum = $add;
-                self.n += other.n;
+                self.count += other.count;
                 Ok(())
             }
 
-            fn put(&self, out: &mut Vec<u8>) {
+            fn encode(&self, out: &mut Vec<u8>) {
                 out.extend_from_slice(&self.sum.to_le_bytes());
-                out.extend_from_slice(&self.n.to_le_bytes());
+                out.extend_from_slice(&self.count.to_le_bytes());
             }
 
-            fn get(input: &mut &[u8]) -> Result<Self> {
-                Ok(SumState { sum: <$ty>::from_le_bytes(take(input)?), n: i64::from_le_bytes(take(input)?) })
+            fn decode(input: &mut &[u8]) -> Result<Self> {
+                Ok(SumState {
+                    sum: <$ty>::from_le_bytes(read_bytes(input)?),
+                    count: i64::from_le_bytes(read_bytes(input)?),
+                })
             }
         }
     };
@@ -82,50 +89,54 @@ macro_rules! sum_cell {
 
 sum_cell!(i64, |a, b| a.wrapping_add(b), a.wrapping_sub(b));
 sum_cell!(f64, |a, b| a + b, a - b);
-sum_cell!(i128, |a, b| a.checked_add(b).ok_or_else(too_large)?, a.checked_sub(b).ok_or_else(too_large)?);
+sum_cell!(
+    i128,
+    |a, b| a.checked_add(b).ok_or_else(decimal_overflow_error)?,
+    a.checked_sub(b).ok_or_else(decimal_overflow_error)?
+);
 
 #[cold]
-pub fn too_large() -> Error {
+pub fn decimal_overflow_error() -> Error {
     Error::invalid("a sum of decimals has more than 38 digits: cast the argument to DOUBLE or to a smaller scale")
 }
 
 /// One group's state for COUNT.
 #[derive(Clone, Copy, Default)]
 pub struct CountState {
-    pub n: i64,
+    pub count: i64,
 }
 
 impl AccumulatorState for CountState {
     #[inline(always)]
     fn merge(&mut self, other: &Self) -> Result<()> {
-        self.n += other.n;
+        self.count += other.count;
         Ok(())
     }
 
-    fn put(&self, out: &mut Vec<u8>) {
-        out.extend_from_slice(&self.n.to_le_bytes());
+    fn encode(&self, out: &mut Vec<u8>) {
+        out.extend_from_slice(&self.count.to_le_bytes());
     }
 
-    fn get(input: &mut &[u8]) -> Result<Self> {
-        Ok(CountState { n: i64::from_le_bytes(take(input)?) })
+    fn decode(input: &mut &[u8]) -> Result<Self> {
+        Ok(CountState { count: i64::from_le_bytes(read_bytes(input)?) })
     }
 }
 
 /// Variance state: count, mean and sum of squared deviations, using Welford's update and Chan's merge.
 #[derive(Clone, Copy, Default)]
 pub struct VarianceState {
-    pub n: i64,
+    pub count: i64,
     pub mean: f64,
-    pub m2: f64,
+    pub squared_deviations: f64,
 }
 
 impl FixedWidthCell<f64> for VarianceState {
     #[inline(always)]
     fn add(&mut self, value: f64) -> Result<()> {
-        self.n += 1;
+        self.count += 1;
         let delta = value - self.mean;
-        self.mean += delta / self.n as f64;
-        self.m2 += delta * (value - self.mean);
+        self.mean += delta / self.count as f64;
+        self.squared_deviations += delta * (value - self.mean);
         Ok(())
     }
 
@@ -137,35 +148,35 @@ impl FixedWidthCell<f64> for VarianceState {
 impl AccumulatorState for VarianceState {
     #[inline(always)]
     fn merge(&mut self, other: &Self) -> Result<()> {
-        if other.n == 0 {
+        if other.count == 0 {
             return Ok(());
         }
-        if self.n == 0 {
+        if self.count == 0 {
             *self = *other;
             return Ok(());
         }
 
-        let a = self.n as f64;
-        let b = other.n as f64;
+        let own_count = self.count as f64;
+        let other_count = other.count as f64;
         let delta = other.mean - self.mean;
-        let n = a + b;
-        self.mean += delta * (b / n);
-        self.m2 += other.m2 + delta * delta * (a * b / n);
-        self.n += other.n;
+        let total_count = own_count + other_count;
+        self.mean += delta * (other_count / total_count);
+        self.squared_deviations += other.squared_deviations + delta * delta * (own_count * other_count / total_count);
+        self.count += other.count;
         Ok(())
     }
 
-    fn put(&self, out: &mut Vec<u8>) {
-        out.extend_from_slice(&self.n.to_le_bytes());
+    fn encode(&self, out: &mut Vec<u8>) {
+        out.extend_from_slice(&self.count.to_le_bytes());
         out.extend_from_slice(&self.mean.to_le_bytes());
-        out.extend_from_slice(&self.m2.to_le_bytes());
+        out.extend_from_slice(&self.squared_deviations.to_le_bytes());
     }
 
-    fn get(input: &mut &[u8]) -> Result<Self> {
+    fn decode(input: &mut &[u8]) -> Result<Self> {
         Ok(VarianceState {
-            n: i64::from_le_bytes(take(input)?),
-            mean: f64::from_le_bytes(take(input)?),
-            m2: f64::from_le_bytes(take(input)?),
+            count: i64::from_le_bytes(read_bytes(input)?),
+            mean: f64::from_le_bytes(read_bytes(input)?),
+            squared_deviations: f64::from_le_bytes(read_bytes(input)?),
         })
     }
 }
@@ -174,14 +185,14 @@ impl AccumulatorState for VarianceState {
 #[derive(Clone, Copy, Default)]
 pub struct MinMaxState<T, const MAX: bool> {
     pub value: T,
-    pub some: bool,
+    pub has_value: bool,
 }
 
 impl<T: Copy + Ord + Default + Send, const MAX: bool> FixedWidthCell<T> for MinMaxState<T, MAX> {
     #[inline(always)]
     fn add(&mut self, value: T) -> Result<()> {
-        if !self.some || (if MAX { value > self.value } else { value < self.value }) {
-            *self = MinMaxState { value, some: true };
+        if !self.has_value || (if MAX { value > self.value } else { value < self.value }) {
+            *self = MinMaxState { value, has_value: true };
         }
         Ok(())
     }
@@ -194,16 +205,16 @@ impl<T: Copy + Ord + Default + Send, const MAX: bool> FixedWidthCell<T> for MinM
 impl<T: AccumulatorValue + Copy, const MAX: bool> AccumulatorState for MinMaxState<T, MAX> {
     #[inline(always)]
     fn merge(&mut self, other: &Self) -> Result<()> {
-        if other.some { self.add(other.value) } else { Ok(()) }
+        if other.has_value { self.add(other.value) } else { Ok(()) }
     }
 
-    fn put(&self, out: &mut Vec<u8>) {
-        out.push(u8::from(self.some));
-        self.value.put(out);
+    fn encode(&self, out: &mut Vec<u8>) {
+        out.push(u8::from(self.has_value));
+        self.value.encode(out);
     }
 
-    fn get(input: &mut &[u8]) -> Result<Self> {
-        let [some] = take(input)?;
-        Ok(MinMaxState { some: some != 0, value: T::get(input)? })
+    fn decode(input: &mut &[u8]) -> Result<Self> {
+        let [has_value] = read_bytes(input)?;
+        Ok(MinMaxState { has_value: has_value != 0, value: T::decode(input)? })
     }
 }

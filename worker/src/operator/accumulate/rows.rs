@@ -14,32 +14,43 @@ pub struct AccumulatorRows<'a> {
     /// For each row, 1 if it is added and -1 if it is retracted. None means that all rows are added.
     pub(super) signs: Option<&'a [i8]>,
     /// The sequence number of the batch's first row; all input rows are numbered in arrival order.
-    pub(super) first: u64,
-    pub(super) at: RowSelection<'a>,
+    pub(super) first_sequence: u64,
+    /// The position of each row in the input batch.
+    pub(super) batch_positions: RowSelection<'a>,
 }
 
 impl AccumulatorRows<'_> {
     #[inline(always)]
-    pub(super) fn counts(&self, i: usize) -> bool {
-        self.mask.is_none_or(|mask| mask.value(i))
+    pub(super) fn is_selected(&self, row: usize) -> bool {
+        self.mask.is_none_or(|mask| mask.value(row))
     }
 
-    pub(super) fn sequence(&self, i: usize) -> u64 {
-        self.first + self.at.at(i) as u64
+    /// 1 if the row is added, and -1 if it is retracted.
+    #[inline(always)]
+    pub(super) fn sign(&self, row: usize) -> i8 {
+        self.signs.map_or(1, |signs| signs[row])
+    }
+
+    pub(super) fn sequence_number(&self, row: usize) -> u64 {
+        self.first_sequence + self.batch_positions.at(row) as u64
     }
 
     #[inline(always)]
-    pub(super) fn each<C>(&self, cells: &mut [C], mut visit: impl FnMut(&mut C, usize) -> Result<()>) -> Result<()> {
+    pub(super) fn for_each_selected<C>(
+        &self,
+        cells: &mut [C],
+        mut visit: impl FnMut(&mut C, usize) -> Result<()>,
+    ) -> Result<()> {
         match self.mask {
             None => {
-                for (i, group) in self.groups.iter().enumerate() {
-                    visit(&mut cells[*group as usize], i)?;
+                for (row, group) in self.groups.iter().enumerate() {
+                    visit(&mut cells[*group as usize], row)?;
                 }
             }
             Some(mask) => {
-                for (i, group) in self.groups.iter().enumerate() {
-                    if mask.value(i) {
-                        visit(&mut cells[*group as usize], i)?;
+                for (row, group) in self.groups.iter().enumerate() {
+                    if mask.value(row) {
+                        visit(&mut cells[*group as usize], row)?;
                     }
                 }
             }
@@ -47,14 +58,19 @@ impl AccumulatorRows<'_> {
         Ok(())
     }
 
-    /// Adds `value(i)` to the state of row `i`'s group, or retracts it, for every row that `mask` selects.
+    /// Adds each selected row's value to the state of its group, or retracts it. Returns the growth of the heap, which
+    /// is 0 for fixed-width state.
     #[inline(always)]
-    pub(super) fn fold<T, C: FixedWidthCell<T>>(&self, cells: &mut [C], value: impl Fn(usize) -> T) -> Result<isize> {
+    pub(super) fn accumulate_values<T, C: FixedWidthCell<T>>(
+        &self,
+        cells: &mut [C],
+        value_at: impl Fn(usize) -> T,
+    ) -> Result<isize> {
         match self.signs {
-            None => self.each(cells, |cell, i| cell.add(value(i)))?,
-            Some(signs) => {
-                self.each(cells, |cell, i| if signs[i] > 0 { cell.add(value(i)) } else { cell.retract(value(i)) })?
-            }
+            None => self.for_each_selected(cells, |cell, row| cell.add(value_at(row)))?,
+            Some(signs) => self.for_each_selected(cells, |cell, row| {
+                if signs[row] > 0 { cell.add(value_at(row)) } else { cell.retract(value_at(row)) }
+            })?,
         }
         Ok(0)
     }

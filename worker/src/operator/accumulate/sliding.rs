@@ -1,15 +1,16 @@
-//! The aggregates of a window that moves over slices, at a cost per window that does not depend on the number of slices.
+//! The aggregates of a window that moves over slices, at a cost per window that does not depend on the number of
+//! slices.
 //!
 //! The window's slices are divided at a pivot. Newer slices are merged into one running total as they enter. Older
 //! slices are given once, and then only leave, in a way that depends on the aggregate ([`SlideMethod`]). A result
 //! depends only on the slices and the pivot, so floating-point sums are the same after a restart.
 
-use super::{Accumulator, GroupAccumulators, keeps_values};
+use super::{Accumulator, GroupAccumulators, keeps_distinct_values};
 use crate::error::Result;
 use crate::keys::RowSelection;
 use ef_proto::plan::{AggregateCall, AggregateFunction as F};
 
-const NONE: u32 = u32::MAX;
+const NO_SUFFIX: u32 = u32::MAX;
 
 /// Which states a merge combines: that of the other accumulator's group `from.at(i)` goes into group `to[i]`.
 #[derive(Clone, Copy)]
@@ -21,11 +22,11 @@ pub(super) struct MergedCells<'a> {
 }
 
 impl<'a> MergedCells<'a> {
-    fn all(to: &'a [u32]) -> MergedCells<'a> {
+    fn from_all_groups(to: &'a [u32]) -> MergedCells<'a> {
         MergedCells { to, from: RowSelection::All(to.len()), subtracts: false }
     }
 
-    fn some(to: &'a [u32], from: &'a [u32]) -> MergedCells<'a> {
+    fn from_selected_groups(to: &'a [u32], from: &'a [u32]) -> MergedCells<'a> {
         MergedCells { to, from: RowSelection::Some(from), subtracts: false }
     }
 }
@@ -41,9 +42,9 @@ enum SlideMethod {
     MergeAgain,
 }
 
-fn slide_method(of: &AggregateCall) -> SlideMethod {
-    match of.function {
-        _ if keeps_values(of) => SlideMethod::Subtract,
+fn choose_slide_method(call: &AggregateCall) -> SlideMethod {
+    match call.function {
+        _ if keeps_distinct_values(call) => SlideMethod::Subtract,
         F::ArrayAgg | F::Own | F::MlCounts | F::BitmapBuild | F::BitmapOr | F::BitmapAnd | F::BitmapXor => {
             SlideMethod::MergeAgain
         }
@@ -51,137 +52,173 @@ fn slide_method(of: &AggregateCall) -> SlideMethod {
     }
 }
 
+/// The indexes of the aggregate calls that slide by this method.
+fn find_calls_with_method(methods: &[SlideMethod], method: SlideMethod) -> impl Iterator<Item = usize> {
+    (0..methods.len()).filter(move |call| methods[*call] == method)
+}
+
 /// The accumulators of a HOP or CUMULATE window, for each key. Slices name their groups' keys in `keys`.
 pub struct SlidingAccumulators {
     methods: Vec<SlideMethod>,
-    /// The whole window. Without older slices it is the running total; otherwise [`Self::window`] completes it.
+    /// The whole window. Without older slices it is the running total; otherwise [`Self::compute_window`] completes it.
     total: GroupAccumulators,
+    /// The running total of the slices after the pivot, while there are older ones.
     newer: GroupAccumulators,
     /// For each key of each older slice, the aggregate from that slice up to the pivot.
     suffixes: GroupAccumulators,
     /// For each key, the suffix that starts at its oldest slice.
-    oldest: Vec<u32>,
+    longest_suffix: Vec<u32>,
     /// For each suffix, the next shorter one of the same key.
-    shorter: Vec<u32>,
+    next_suffix: Vec<u32>,
 }
 
 impl SlidingAccumulators {
     pub fn new(aggregates: &[AggregateCall]) -> Result<SlidingAccumulators> {
-        let new = || GroupAccumulators::new(aggregates, false);
-        let methods = aggregates.iter().map(slide_method).collect();
-        Ok(Self { methods, total: new()?, newer: new()?, suffixes: new()?, oldest: Vec::new(), shorter: Vec::new() })
+        Ok(SlidingAccumulators {
+            methods: aggregates.iter().map(choose_slide_method).collect(),
+            total: GroupAccumulators::new(aggregates, false)?,
+            newer: GroupAccumulators::new(aggregates, false)?,
+            suffixes: GroupAccumulators::new(aggregates, false)?,
+            longest_suffix: Vec::new(),
+            next_suffix: Vec::new(),
+        })
     }
 
     /// Removes all slices.
     pub fn clear(&mut self) {
-        [&mut self.total, &mut self.newer, &mut self.suffixes].into_iter().for_each(GroupAccumulators::clear);
-        self.oldest.clear();
-        self.shorter.clear();
+        self.total.clear();
+        self.newer.clear();
+        self.suffixes.clear();
+        self.longest_suffix.clear();
+        self.next_suffix.clear();
     }
 
     pub fn resize(&mut self, keys: usize) {
         self.total.resize(keys);
-        self.oldest.resize(keys, NONE);
+        self.longest_suffix.resize(keys, NO_SUFFIX);
     }
 
-    fn has_older(&self) -> bool {
-        !self.shorter.is_empty()
+    fn has_older_slices(&self) -> bool {
+        !self.next_suffix.is_empty()
     }
 
     /// Adds a slice before the pivot. These come first, from the newest to the oldest.
+    #[deprecated(note = "RENAME push_older add_slice_before_pivot")]
     pub fn push_older(&mut self, keys: &[u32], slice: &GroupAccumulators) -> Result<()> {
-        let first = self.shorter.len() as u32;
-        let added: Vec<u32> = (first..first + keys.len() as u32).collect();
-        for (key, suffix) in keys.iter().zip(&added) {
-            self.shorter.push(std::mem::replace(&mut self.oldest[*key as usize], *suffix));
+        let first_suffix = self.next_suffix.len() as u32;
+        let new_suffixes: Vec<u32> = (first_suffix..first_suffix + keys.len() as u32).collect();
+        for (key, suffix) in keys.iter().zip(&new_suffixes) {
+            self.next_suffix.push(std::mem::replace(&mut self.longest_suffix[*key as usize], *suffix));
         }
 
         for (call, method) in self.methods.iter().enumerate() {
             if *method != SlideMethod::MergeAgain {
-                self.total.at(call).merge(MergedCells::all(keys), slice.list[call].1.as_ref())?;
+                self.total.accumulator_mut(call).merge(MergedCells::from_all_groups(keys), slice.accumulator(call))?;
             }
             if *method == SlideMethod::Suffixes {
-                self.suffixes.at(call).resize(self.shorter.len());
-                self.suffixes.at(call).merge(MergedCells::some(&added, keys), self.total.at(call))?;
+                self.suffixes.accumulator_mut(call).resize(self.next_suffix.len());
+                self.suffixes
+                    .accumulator_mut(call)
+                    .merge(MergedCells::from_selected_groups(&new_suffixes, keys), self.total.accumulator_mut(call))?;
             }
         }
         Ok(())
     }
 
     /// Adds a slice after the pivot, in time order.
+    #[deprecated(note = "RENAME push_newer add_slice_after_pivot")]
     pub fn push_newer(&mut self, keys: &[u32], slice: &GroupAccumulators) -> Result<()> {
-        let has_older = self.has_older();
+        let has_older_slices = self.has_older_slices();
         for (call, method) in self.methods.iter().enumerate() {
-            let into = match method {
-                SlideMethod::MergeAgain if has_older => continue,
-                SlideMethod::Suffixes if has_older => self.newer.at(call),
-                _ => self.total.at(call),
+            let target = match method {
+                SlideMethod::MergeAgain if has_older_slices => continue,
+                SlideMethod::Suffixes if has_older_slices => self.newer.accumulator_mut(call),
+                _ => self.total.accumulator_mut(call),
             };
-            into.resize(self.oldest.len());
-            into.merge(MergedCells::all(keys), slice.list[call].1.as_ref())?;
+            target.resize(self.longest_suffix.len());
+            target.merge(MergedCells::from_all_groups(keys), slice.accumulator(call))?;
         }
         Ok(())
     }
 
     /// Removes the oldest slice, which must be before the pivot.
+    #[deprecated(note = "RENAME pop_older remove_oldest_slice")]
     pub fn pop_older(&mut self, keys: &[u32], slice: &GroupAccumulators) -> Result<()> {
         for key in keys {
-            let oldest = &mut self.oldest[*key as usize];
-            *oldest = self.shorter[*oldest as usize];
+            let longest_suffix = &mut self.longest_suffix[*key as usize];
+            *longest_suffix = self.next_suffix[*longest_suffix as usize];
         }
-        for (call, _) in self.methods.iter().enumerate().filter(|(_, method)| **method == SlideMethod::Subtract) {
-            let cells = MergedCells { subtracts: true, ..MergedCells::all(keys) };
-            self.total.at(call).merge(cells, slice.list[call].1.as_ref())?;
+
+        for call in find_calls_with_method(&self.methods, SlideMethod::Subtract) {
+            let cells = MergedCells { subtracts: true, ..MergedCells::from_all_groups(keys) };
+            self.total.accumulator_mut(call).merge(cells, slice.accumulator(call))?;
         }
         Ok(())
     }
 
     /// Merges all of the window's slices, in time order, for the aggregates that cannot slide.
+    #[deprecated(note = "RENAME merge_again recompute_non_sliding_aggregates")]
     pub fn merge_again(&mut self, slices: &mut dyn Iterator<Item = (&[u32], &GroupAccumulators)>) -> Result<()> {
-        let calls = || (0..self.methods.len()).filter(|call| self.methods[*call] == SlideMethod::MergeAgain);
-        if !self.has_older() || calls().next().is_none() {
+        if !self.has_older_slices() || !self.methods.contains(&SlideMethod::MergeAgain) {
             return Ok(());
         }
-        calls().for_each(|call| self.total.at(call).clear());
-        self.total.resize(self.oldest.len());
+
+        for call in find_calls_with_method(&self.methods, SlideMethod::MergeAgain) {
+            self.total.accumulator_mut(call).clear();
+        }
+        self.total.resize(self.longest_suffix.len());
+
         for (keys, slice) in slices {
-            calls()
-                .try_for_each(|call| self.total.at(call).merge(MergedCells::all(keys), slice.list[call].1.as_ref()))?;
+            for call in find_calls_with_method(&self.methods, SlideMethod::MergeAgain) {
+                self.total.accumulator_mut(call).merge(MergedCells::from_all_groups(keys), slice.accumulator(call))?;
+            }
         }
         Ok(())
     }
 
     /// The accumulators of the whole window, which are valid for these keys.
+    #[deprecated(note = "RENAME window compute_window")]
     pub fn window(&mut self, keys: &[u32]) -> Result<&GroupAccumulators> {
-        if self.has_older() {
-            let older: Vec<u32> = keys.iter().copied().filter(|key| self.oldest[*key as usize] != NONE).collect();
-            let suffixes: Vec<u32> = older.iter().map(|key| self.oldest[*key as usize]).collect();
-            for (call, _) in self.methods.iter().enumerate().filter(|(_, method)| **method == SlideMethod::Suffixes) {
-                let total = self.total.at(call);
-                let newer = self.newer.at(call);
-                total.clear();
-                total.resize(self.oldest.len());
-                newer.resize(self.oldest.len());
-                total.merge(MergedCells::some(&older, &suffixes), self.suffixes.at(call))?;
-                total.merge(MergedCells::some(keys, keys), newer)?;
-            }
+        if !self.has_older_slices() {
+            return Ok(&self.total);
+        }
+
+        let key_count = self.longest_suffix.len();
+        let older_keys: Vec<u32> =
+            keys.iter().copied().filter(|key| self.longest_suffix[*key as usize] != NO_SUFFIX).collect();
+        let suffixes: Vec<u32> = older_keys.iter().map(|key| self.longest_suffix[*key as usize]).collect();
+
+        for call in find_calls_with_method(&self.methods, SlideMethod::Suffixes) {
+            let total = self.total.accumulator_mut(call);
+            let newer = self.newer.accumulator_mut(call);
+            total.clear();
+            total.resize(key_count);
+            newer.resize(key_count);
+
+            total.merge(MergedCells::from_selected_groups(&older_keys, &suffixes), self.suffixes.accumulator(call))?;
+            total.merge(MergedCells::from_selected_groups(keys, keys), newer)?;
         }
         Ok(&self.total)
     }
 
-    /// The result of the last call of [`Self::window`].
+    /// The result of the last call of [`Self::compute_window`].
+    #[deprecated(note = "RENAME last_window last_computed_window")]
     pub fn last_window(&self) -> &GroupAccumulators {
         &self.total
     }
 
     pub fn memory_bytes(&self) -> usize {
         let accumulators = [&self.total, &self.newer, &self.suffixes].map(GroupAccumulators::memory_bytes);
-        accumulators.iter().sum::<usize>() + 4 * (self.oldest.capacity() + self.shorter.capacity())
+        accumulators.iter().sum::<usize>() + 4 * (self.longest_suffix.capacity() + self.next_suffix.capacity())
     }
 }
 
 impl GroupAccumulators {
-    fn at(&mut self, call: usize) -> &mut dyn Accumulator {
-        self.list[call].1.as_mut()
+    fn accumulator(&self, call: usize) -> &dyn Accumulator {
+        self.aggregates[call].accumulator.as_ref()
+    }
+
+    fn accumulator_mut(&mut self, call: usize) -> &mut dyn Accumulator {
+        self.aggregates[call].accumulator.as_mut()
     }
 }

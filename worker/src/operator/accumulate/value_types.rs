@@ -14,34 +14,40 @@ use ef_proto::keys::float_bits;
 use ef_proto::schema::DataType;
 use std::sync::Arc;
 
-/// Maps a double to an `i64` that sorts in SQL order: NaN last, both zeros as 0. The bit transformation is its own inverse.
+/// Maps a double to an `i64` that sorts in SQL order: NaN last, both zeros as 0. The bit transformation is its own
+/// inverse.
 #[inline(always)]
-pub fn ordinal(value: f64) -> i64 {
-    flip(float_bits(value) as i64)
+pub fn float_to_ordered_bits(value: f64) -> i64 {
+    flip_magnitude_if_negative(float_bits(value) as i64)
 }
 
 #[inline(always)]
-pub fn of_ordinal(ordinal: i64) -> f64 {
-    f64::from_bits(flip(ordinal) as u64)
+pub fn ordered_bits_to_float(bits: i64) -> f64 {
+    f64::from_bits(flip_magnitude_if_negative(bits) as u64)
 }
 
 #[inline(always)]
-const fn flip(bits: i64) -> i64 {
+const fn flip_magnitude_if_negative(bits: i64) -> i64 {
     bits ^ (((bits >> 63) as u64) >> 1) as i64
 }
 
 /// A Rust type in which aggregate functions store SQL values in their state.
 pub trait AccumulatorValue: Ord + Clone + Default + Send + 'static {
+    /// The value as it is borrowed from a column.
     type View<'a>: Copy + Ord + std::hash::Hash;
 
+    #[deprecated(note = "RENAME own from_view")]
     fn own(view: Self::View<'_>) -> Self;
+    #[deprecated(note = "RENAME view as_view")]
     fn view(&self) -> Self::View<'_>;
     fn equals(&self, view: Self::View<'_>) -> bool;
-    /// Calls `each` for every row of `column`, including NULLs; the caller's mask decides which rows count.
-    fn read(column: &ArrayRef, each: impl FnMut(usize, Self::View<'_>)) -> Result<()>;
+    /// Calls `visit` for every row of `column`, including NULLs; the caller's mask decides which rows count.
+    #[deprecated(note = "RENAME read for_each_value")]
+    fn read(column: &ArrayRef, visit: impl FnMut(usize, Self::View<'_>)) -> Result<()>;
+    #[deprecated(note = "RENAME build build_column")]
     fn build(ty: &DataType, values: Vec<Option<Self>>) -> Result<ArrayRef>;
-    fn put(&self, out: &mut Vec<u8>);
-    fn get(input: &mut &[u8]) -> Result<Self>;
+    fn encode(&self, out: &mut Vec<u8>);
+    fn decode(input: &mut &[u8]) -> Result<Self>;
     fn heap_bytes(&self) -> usize {
         0
     }
@@ -70,32 +76,40 @@ impl AccumulatorValue for i64 {
         *self == view
     }
 
-    fn read(column: &ArrayRef, mut each: impl FnMut(usize, i64)) -> Result<()> {
+    fn read(column: &ArrayRef, mut visit: impl FnMut(usize, i64)) -> Result<()> {
         match column.data_type() {
             Arrow::Float64 => {
-                column.as_primitive::<Float64Type>().values().iter().enumerate().for_each(|(i, v)| each(i, ordinal(*v)))
+                let values = column.as_primitive::<Float64Type>().values();
+                values.iter().enumerate().for_each(|(row, value)| visit(row, float_to_ordered_bits(*value)));
             }
             Arrow::Float32 => {
                 let values = column.as_primitive::<Float32Type>().values();
-                values.iter().enumerate().for_each(|(i, v)| each(i, ordinal(f64::from(*v))));
+                values.iter().enumerate().for_each(|(row, value)| visit(row, float_to_ordered_bits(f64::from(*value))));
             }
             Arrow::Boolean => {
                 let values = column.as_boolean().values();
-                (0..column.len()).for_each(|i| each(i, i64::from(values.value(i))));
+                (0..column.len()).for_each(|row| visit(row, i64::from(values.value(row))));
             }
             Arrow::Null => {}
-            _ => as_i64(column, &mut Vec::new()).iter().enumerate().for_each(|(i, v)| each(i, *v)),
+            _ => as_i64(column, &mut Vec::new()).iter().enumerate().for_each(|(row, value)| visit(row, *value)),
         }
         Ok(())
     }
 
     fn build(ty: &DataType, values: Vec<Option<i64>>) -> Result<ArrayRef> {
         Ok(match ty {
-            DataType::Float64 => Arc::new(values.into_iter().map(|v| v.map(of_ordinal)).collect::<Float64Array>()),
-            DataType::Float32 => {
-                Arc::new(values.into_iter().map(|v| v.map(|v| of_ordinal(v) as f32)).collect::<Float32Array>())
+            DataType::Float64 => {
+                Arc::new(values.into_iter().map(|value| value.map(ordered_bits_to_float)).collect::<Float64Array>())
             }
-            DataType::Boolean => Arc::new(values.into_iter().map(|v| v.map(|v| v != 0)).collect::<BooleanArray>()),
+            DataType::Float32 => Arc::new(
+                values
+                    .into_iter()
+                    .map(|value| value.map(|value| ordered_bits_to_float(value) as f32))
+                    .collect::<Float32Array>(),
+            ),
+            DataType::Boolean => {
+                Arc::new(values.into_iter().map(|value| value.map(|value| value != 0)).collect::<BooleanArray>())
+            }
             _ => {
                 let valid = values.iter().map(Option::is_some).collect();
                 from_i64(ty, values.into_iter().map(Option::unwrap_or_default).collect(), Some(valid))?
@@ -103,16 +117,16 @@ impl AccumulatorValue for i64 {
         })
     }
 
-    fn put(&self, out: &mut Vec<u8>) {
+    fn encode(&self, out: &mut Vec<u8>) {
         out.extend_from_slice(&self.to_le_bytes());
     }
 
-    fn get(input: &mut &[u8]) -> Result<i64> {
-        take(input).map(i64::from_le_bytes)
+    fn decode(input: &mut &[u8]) -> Result<i64> {
+        read_bytes(input).map(i64::from_le_bytes)
     }
 
     fn to_f64(&self, ty: &DataType) -> f64 {
-        if matches!(ty, DataType::Float32 | DataType::Float64) { of_ordinal(*self) } else { *self as f64 }
+        if matches!(ty, DataType::Float32 | DataType::Float64) { ordered_bits_to_float(*self) } else { *self as f64 }
     }
 
     fn to_i128(&self) -> i128 {
@@ -136,8 +150,8 @@ impl AccumulatorValue for i128 {
         *self == view
     }
 
-    fn read(column: &ArrayRef, mut each: impl FnMut(usize, i128)) -> Result<()> {
-        column.as_primitive::<Decimal128Type>().values().iter().enumerate().for_each(|(i, v)| each(i, *v));
+    fn read(column: &ArrayRef, mut visit: impl FnMut(usize, i128)) -> Result<()> {
+        column.as_primitive::<Decimal128Type>().values().iter().enumerate().for_each(|(row, value)| visit(row, *value));
         Ok(())
     }
 
@@ -145,12 +159,12 @@ impl AccumulatorValue for i128 {
         Ok(Arc::new(values.into_iter().collect::<Decimal128Array>().with_data_type(ty.to_arrow())))
     }
 
-    fn put(&self, out: &mut Vec<u8>) {
+    fn encode(&self, out: &mut Vec<u8>) {
         out.extend_from_slice(&self.to_le_bytes());
     }
 
-    fn get(input: &mut &[u8]) -> Result<i128> {
-        take(input).map(i128::from_le_bytes)
+    fn decode(input: &mut &[u8]) -> Result<i128> {
+        read_bytes(input).map(i128::from_le_bytes)
     }
 
     fn to_f64(&self, ty: &DataType) -> f64 {
@@ -178,15 +192,15 @@ impl AccumulatorValue for InlineBytes {
         **self == *view
     }
 
-    fn read(column: &ArrayRef, mut each: impl FnMut(usize, &[u8])) -> Result<()> {
+    fn read(column: &ArrayRef, mut visit: impl FnMut(usize, &[u8])) -> Result<()> {
         match column.data_type() {
             Arrow::Utf8 => {
                 let array = column.as_string::<i32>();
-                (0..array.len()).for_each(|i| each(i, array.value(i).as_bytes()));
+                (0..array.len()).for_each(|row| visit(row, array.value(row).as_bytes()));
             }
             Arrow::Binary => {
                 let array = column.as_binary::<i32>();
-                (0..array.len()).for_each(|i| each(i, array.value(i)));
+                (0..array.len()).for_each(|row| visit(row, array.value(row)));
             }
             other => {
                 return Err(Error::new(
@@ -200,22 +214,22 @@ impl AccumulatorValue for InlineBytes {
 
     fn build(ty: &DataType, values: Vec<Option<InlineBytes>>) -> Result<ArrayRef> {
         if *ty == DataType::Bytes {
-            return Ok(Arc::new(values.iter().map(|v| v.as_deref()).collect::<BinaryArray>()));
+            return Ok(Arc::new(values.iter().map(|value| value.as_deref()).collect::<BinaryArray>()));
         }
-        let texts = values.iter().map(|v| v.as_deref().map(std::str::from_utf8).transpose());
-        let array: StringArray = texts
+        let strings = values.iter().map(|value| value.as_deref().map(std::str::from_utf8).transpose());
+        let array: StringArray = strings
             .collect::<std::result::Result<_, _>>()
             .map_err(|_| Error::corrupt("a string in the state is not UTF-8"))?;
         Ok(Arc::new(array))
     }
 
-    fn put(&self, out: &mut Vec<u8>) {
+    fn encode(&self, out: &mut Vec<u8>) {
         out.extend_from_slice(&(self.len() as u32).to_le_bytes());
         out.extend_from_slice(self);
     }
 
-    fn get(input: &mut &[u8]) -> Result<InlineBytes> {
-        let len = u32::from_le_bytes(take(input)?) as usize;
+    fn decode(input: &mut &[u8]) -> Result<InlineBytes> {
+        let len = u32::from_le_bytes(read_bytes(input)?) as usize;
         input.split_off(..len).map(InlineBytes::from).ok_or_else(|| Error::corrupt("a value in the state is cut short"))
     }
 
@@ -237,7 +251,7 @@ impl AccumulatorValue for InlineBytes {
 }
 
 /// Consumes the next `N` bytes of an encoded state value.
-pub fn take<const N: usize>(input: &mut &[u8]) -> Result<[u8; N]> {
+pub fn read_bytes<const N: usize>(input: &mut &[u8]) -> Result<[u8; N]> {
     let (value, rest) =
         input.split_first_chunk::<N>().ok_or_else(|| Error::corrupt("a value in the state is cut short"))?;
     *input = rest;
