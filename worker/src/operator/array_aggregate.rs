@@ -18,6 +18,12 @@ use std::sync::Arc;
 
 const FAILED: &str = "cannot aggregate the items of an array";
 
+/// Locates one item: the index of its input row, and its index among the elements of all the batch's arrays.
+struct ItemPosition {
+    row: u32,
+    element: u32,
+}
+
 /// Appends to each row the aggregates of its items.
 pub struct ArrayAggregateOperator {
     plan: ArrayAggregate,
@@ -38,35 +44,39 @@ impl ArrayAggregateOperator {
         Ok(ArrayAggregateOperator { plan, arguments, item_schema: item_schema.to_arrow(), output: output.to_arrow() })
     }
 
-    /// Builds one row for each pair of an input row and one of its elements.
-    fn build_items(&self, outer: &[ArrayRef], elements: &UnnestElements, pairs: &[(u32, u32)]) -> Result<RecordBatch> {
-        let mut columns = pick(outer, &UInt32Array::from(Vec::from_iter(pairs.iter().map(|(row, _)| *row))), FAILED)?;
-        columns.extend(pick(
-            &elements.columns,
-            &UInt32Array::from(Vec::from_iter(pairs.iter().map(|(_, element)| *element))),
-            FAILED,
-        )?);
+    /// Builds one row per item: the input row's `outer` columns, the element, its number if planned, and the row index.
+    fn build_item_rows(
+        &self,
+        outer: &[ArrayRef],
+        elements: &UnnestElements,
+        items: &[ItemPosition],
+    ) -> Result<RecordBatch> {
+        let row_indexes: Vec<u32> = items.iter().map(|item| item.row).collect();
+        let element_indexes: Vec<u32> = items.iter().map(|item| item.element).collect();
+        let mut columns = pick(outer, &UInt32Array::from(row_indexes), FAILED)?;
+        columns.extend(pick(&elements.columns, &UInt32Array::from(element_indexes), FAILED)?);
+
         if self.plan.numbered {
-            let numbers = pairs.iter().map(|(row, element)| *element as i32 - elements.offsets[*row as usize] + 1);
+            let numbers = items.iter().map(|item| item.element as i32 - elements.offsets[item.row as usize] + 1);
             columns.push(Arc::new(Int32Array::from(Vec::from_iter(numbers))));
         }
 
-        columns.push(Arc::new(Int32Array::from(Vec::from_iter(pairs.iter().map(|(row, _)| *row as i32)))));
+        columns.push(Arc::new(Int32Array::from(Vec::from_iter(items.iter().map(|item| item.row as i32)))));
         RecordBatch::try_new(self.item_schema.clone(), columns).internal(|| FAILED.into())
     }
 }
 
 impl StreamOperator for ArrayAggregateOperator {
-    fn on_batch(&mut self, _input: usize, batch: RecordBatch, scope: &mut OperatorContext<'_>) -> Result<()> {
+    fn on_batch(&mut self, _input: usize, batch: RecordBatch, context: &mut OperatorContext<'_>) -> Result<()> {
         let array_column = self.plan.array_column(batch.num_columns());
         let array = batch.column(array_column);
         let outer = &batch.columns()[self.plan.passed..array_column];
         let elements = UnnestElements::of(array)?;
 
-        let mut pairs = Vec::new();
+        let mut items = Vec::new();
         for row in (0..batch.num_rows()).filter(|row| array.is_valid(*row)) {
-            pairs
-                .extend((elements.offsets[row]..elements.offsets[row + 1]).map(|element| (row as u32, element as u32)));
+            let row_elements = elements.offsets[row]..elements.offsets[row + 1];
+            items.extend(row_elements.map(|element| ItemPosition { row: row as u32, element: element as u32 }));
         }
 
         let mut accumulators = GroupAccumulators::new(&self.plan.aggregates, false)?;
@@ -74,24 +84,19 @@ impl StreamOperator for ArrayAggregateOperator {
 
         // Each item gets a copy of its row's values, so only some items are built at a time.
         let widest_bytes = row_bytes(outer, batch.num_rows()).into_iter().fold(1, usize::max);
-        for pairs in pairs.chunks((OUTPUT_BYTES / widest_bytes).clamp(1, BATCH_ROWS)) {
-            let items = self.build_items(outer, &elements, pairs)?;
-            let Some(arguments) = self.arguments.run(&items, &EvalContext::at(scope.now_ms))? else { continue };
+        for chunk in items.chunks((OUTPUT_BYTES / widest_bytes).clamp(1, BATCH_ROWS)) {
+            let item_rows = self.build_item_rows(outer, &elements, chunk)?;
+            let Some(arguments) = self.arguments.run(&item_rows, &EvalContext::at(context.now_ms))? else { continue };
 
             let rows = arguments.column(arguments.num_columns() - 1).as_primitive::<Int32Type>();
             let groups: Vec<u32> = rows.values().iter().map(|row| *row as u32).collect();
-            accumulators.update(
-                &groups,
-                arguments.columns(),
-                None,
-                pairs[0].1.into(),
-                RowSelection::All(groups.len()),
-            )?;
+            let first_sequence = u64::from(chunk[0].element);
+            accumulators.update(&groups, arguments.columns(), None, first_sequence, RowSelection::All(groups.len()))?;
         }
 
         let mut columns = batch.columns()[..self.plan.passed].to_vec();
         columns.extend(accumulators.finish(&Vec::from_iter(0..batch.num_rows() as u32))?);
         columns.extend_from_slice(&batch.columns()[array_column + 1..]);
-        scope.emit(&self.output, columns, FAILED)
+        context.emit(&self.output, columns, FAILED)
     }
 }

@@ -29,31 +29,31 @@ impl DriftBinsOperator {
 }
 
 impl StreamOperator for DriftBinsOperator {
-    fn on_batch(&mut self, _input: usize, batch: RecordBatch, scope: &mut OperatorContext<'_>) -> Result<()> {
-        let loaded = self.versions.loaded();
-        let rows = batch.num_rows();
-        let version = loaded.served.champion.as_ref().map(|champion| i64::from(champion.number));
-        for (input, (name, arg)) in self.plan.features.iter().zip(&self.plan.args).enumerate() {
-            let profile = loaded.profile.get(input);
-            let shares =
-                profile.map(|profile| profile.shares.iter().flat_map(|share| share.to_le_bytes()).collect::<Vec<_>>());
-            let bin = |value: Option<f64>| match value.filter(|value| !value.is_nan()) {
-                Some(value) => profile.map_or(0, |profile| bin(profile, value) as i64),
-                None => plan::Bins::MISSING,
-            };
+    fn on_batch(&mut self, _input: usize, batch: RecordBatch, context: &mut OperatorContext<'_>) -> Result<()> {
+        let model = self.versions.loaded();
+        let row_count = batch.num_rows();
+        let version = model.served.champion.as_ref().map(|champion| i64::from(champion.number));
 
-            let added: [ArrayRef; 4] = [
-                Arc::new(StringArray::from_iter_values(repeat_n(name, rows))),
-                Arc::new(repeat_n(version, rows).collect::<Int64Array>()),
-                Arc::new(repeat_n(shares.as_deref(), rows).collect::<BinaryArray>()),
-                Arc::new(Int64Array::from_iter_values(
-                    batch.column(*arg).as_primitive::<Float64Type>().iter().map(bin),
-                )),
+        for (input, (name, arg)) in self.plan.features.iter().zip(&self.plan.args).enumerate() {
+            let profile = model.profile.get(input);
+            let encoded_shares =
+                profile.map(|profile| profile.shares.iter().flat_map(|share| share.to_le_bytes()).collect::<Vec<_>>());
+            let values = batch.column(*arg).as_primitive::<Float64Type>();
+            let bins = values.iter().map(|value| match value {
+                Some(value) if !value.is_nan() => profile.map_or(0, |profile| bin(profile, value) as i64),
+                _ => plan::Bins::MISSING,
+            });
+
+            let appended_columns: [ArrayRef; 4] = [
+                Arc::new(StringArray::from_iter_values(repeat_n(name, row_count))),
+                Arc::new(repeat_n(version, row_count).collect::<Int64Array>()),
+                Arc::new(repeat_n(encoded_shares.as_deref(), row_count).collect::<BinaryArray>()),
+                Arc::new(Int64Array::from_iter_values(bins)),
             ];
 
-            scope.emit(
+            context.emit(
                 &self.schema,
-                [batch.columns(), &added].concat(),
+                [batch.columns(), &appended_columns].concat(),
                 "cannot build the histogram bins of a model's inputs",
             )?;
         }

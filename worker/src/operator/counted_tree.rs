@@ -1,4 +1,5 @@
-//! A sorted multiset that finds a value by its rank: a B+ tree whose inner nodes know the number of rows below each child.
+//! A sorted multiset that finds a value by its rank: a B+ tree whose inner nodes know the number of rows below each
+//! child.
 //!
 //! Every operation takes logarithmic time. Empty nodes are removed, but sparse ones are not merged: they only give back
 //! their spare capacity. A small multiset is a single vector.
@@ -12,7 +13,9 @@ const NODE_MAX: usize = 64;
 
 /// Values in the order that the caller defines, each with a count. A count may be negative; such a value has no rows.
 #[derive(Clone)]
-pub struct CountedTree<T>(Node<T>);
+pub struct CountedTree<T> {
+    root: Node<T>,
+}
 
 #[derive(Clone)]
 enum Node<T> {
@@ -23,66 +26,80 @@ enum Node<T> {
 #[derive(Clone)]
 struct Child<T> {
     /// No value in this child is smaller, and all values in earlier children are. Unused for the first child.
-    least: T,
+    lower_bound: T,
     rows: i64,
     node: Node<T>,
 }
 
 impl<T> Default for CountedTree<T> {
     fn default() -> CountedTree<T> {
-        CountedTree(Node::Leaf(Vec::new()))
+        CountedTree { root: Node::Leaf(Vec::new()) }
     }
 }
 
 impl<T: Clone> CountedTree<T> {
     /// The sum of the positive counts.
+    #[deprecated(note = "RENAME rows count_rows")]
     pub fn rows(&self) -> i64 {
-        self.0.rows()
+        self.root.rows()
     }
 
-    /// Adds `times` to the value's count, and returns its previous count. A value whose count becomes 0 is removed.
-    pub fn add(&mut self, value: T, times: i64, compare: impl Fn(&T, &T) -> Ordering + Copy) -> i64 {
-        let before = self.0.add(value, times, compare);
-        if let Some(right) = self.0.split() {
-            let node = std::mem::replace(&mut self.0, Node::Leaf(Vec::new()));
-            self.0 = Node::Inner(vec![Child { least: right.least.clone(), rows: node.rows(), node }, right]);
+    /// Adds `count_change` to the value's count, and returns its previous count. A value whose count becomes 0 is
+    /// removed.
+    pub fn add(&mut self, value: T, count_change: i64, compare: impl Fn(&T, &T) -> Ordering + Copy) -> i64 {
+        let previous_count = self.root.add(value, count_change, compare);
+
+        // The tree grows by a level when its root is split, and shrinks when the root has at most one child.
+        if let Some(right) = self.root.split_if_full() {
+            let node = std::mem::replace(&mut self.root, Node::Leaf(Vec::new()));
+            let left = Child { lower_bound: right.lower_bound.clone(), rows: node.rows(), node };
+            self.root = Node::Inner(vec![left, right]);
         }
-        while let Node::Inner(children) = &mut self.0
+        while let Node::Inner(children) = &mut self.root
             && children.len() < 2
         {
-            self.0 = children.pop().map_or(Node::Leaf(Vec::new()), |child| child.node);
+            self.root = children.pop().map_or(Node::Leaf(Vec::new()), |child| child.node);
         }
-        before
+
+        previous_count
     }
 
     /// The value of the row with this rank, counted from 0, and the number of rows up to and including that value.
+    #[deprecated(note = "RENAME at_rank find_value_at_rank")]
     pub fn at_rank(&self, rank: i64) -> Option<(&T, i64)> {
-        let mut node = &self.0;
-        let mut rows = 0;
-        loop {
-            let mut holds = |count: i64| {
-                rows += count.max(0);
-                rows > rank
-            };
+        let mut node = &self.root;
+        let mut rows_seen = 0;
 
+        loop {
             match node {
                 Node::Leaf(entries) => {
-                    return entries.iter().find(|entry| holds(entry.1)).map(|entry| (&entry.0, rows));
+                    for (value, count) in entries {
+                        rows_seen += (*count).max(0);
+                        if rows_seen > rank {
+                            return Some((value, rows_seen));
+                        }
+                    }
+                    return None;
                 }
                 Node::Inner(children) => {
-                    let child = children.iter().find(|child| holds(child.rows))?;
-                    (node, rows) = (&child.node, rows - child.rows);
+                    let child = children.iter().find(|child| {
+                        rows_seen += child.rows.max(0);
+                        rows_seen > rank
+                    })?;
+                    rows_seen -= child.rows;
+                    node = &child.node;
                 }
             }
         }
     }
 
     /// The greatest value that has rows.
+    #[deprecated(note = "RENAME last max_value")]
     pub fn last(&self) -> Option<&T> {
-        let mut node = &self.0;
+        let mut node = &self.root;
         loop {
             match node {
-                Node::Leaf(entries) => return entries.iter().rfind(|entry| entry.1 > 0).map(|entry| &entry.0),
+                Node::Leaf(entries) => return entries.iter().rfind(|(_, count)| *count > 0).map(|(value, _)| value),
                 Node::Inner(children) => node = &children.iter().rfind(|child| child.rows > 0)?.node,
             }
         }
@@ -91,7 +108,7 @@ impl<T: Clone> CountedTree<T> {
     /// The values in order, each with its count.
     pub fn iter(&self) -> CountedValues<'_, T> {
         let mut values = CountedValues { entries: [].iter(), path: Vec::new() };
-        values.enter(&self.0);
+        values.descend_into(&self.root);
         values
     }
 }
@@ -104,65 +121,84 @@ impl<T: Clone> Node<T> {
         }
     }
 
+    #[deprecated(note = "RENAME rows count_rows")]
     fn rows(&self) -> i64 {
         match self {
-            Node::Leaf(entries) => entries.iter().map(|entry| entry.1.max(0)).sum(),
+            Node::Leaf(entries) => entries.iter().map(|(_, count)| (*count).max(0)).sum(),
             Node::Inner(children) => children.iter().map(|child| child.rows).sum(),
         }
     }
 
-    fn add(&mut self, value: T, times: i64, compare: impl Fn(&T, &T) -> Ordering + Copy) -> i64 {
-        if let Node::Leaf(entries) = self {
-            // A binary search would wait for these cache lines one after the other.
-            entries.iter().step_by((64 / size_of::<(T, i64)>()).max(1)).for_each(|entry| prefetch(entry));
-        }
+    /// Adds `count_change` to the value's count, and returns its previous count.
+    fn add(&mut self, value: T, count_change: i64, compare: impl Fn(&T, &T) -> Ordering + Copy) -> i64 {
+        let children = match self {
+            Node::Leaf(entries) => return Self::add_to_leaf(entries, value, count_change, compare),
+            Node::Inner(children) => children,
+        };
 
-        match self {
-            Node::Leaf(entries) => match entries.binary_search_by(|entry| compare(&entry.0, &value)) {
-                Err(at) => {
-                    // Many multisets never get a second value.
-                    entries.reserve_exact(usize::from(entries.is_empty()));
-                    entries.insert(at, (value, times));
-                    0
+        let index = children[1..].partition_point(|child| compare(&child.lower_bound, &value).is_le());
+        let child = &mut children[index];
+        let previous_count = child.node.add(value, count_change, compare);
+        child.rows += (previous_count + count_change).max(0) - previous_count.max(0);
+
+        if let Some(right) = child.node.split_if_full() {
+            child.rows -= right.rows;
+            children.insert(index + 1, right);
+        } else if child.node.len() == 0 {
+            children.remove(index);
+        }
+        previous_count
+    }
+
+    #[inline]
+    fn add_to_leaf(
+        entries: &mut Vec<(T, i64)>,
+        value: T,
+        count_change: i64,
+        compare: impl Fn(&T, &T) -> Ordering,
+    ) -> i64 {
+        // A binary search would wait for these cache lines one after the other.
+        let entries_per_cache_line = (64 / size_of::<(T, i64)>()).max(1);
+        entries.iter().step_by(entries_per_cache_line).for_each(|entry| prefetch(entry));
+
+        match entries.binary_search_by(|(stored, _)| compare(stored, &value)) {
+            Err(index) => {
+                // Many multisets never get a second value.
+                if entries.is_empty() {
+                    entries.reserve_exact(1);
                 }
-                Ok(at) => {
-                    let before = entries[at].1;
-                    entries[at].1 += times;
-                    if entries[at].1 == 0 {
-                        entries.remove(at);
-                        if entries.capacity() > 4 * entries.len() + 4 {
-                            entries.shrink_to(2 * entries.len());
-                        }
+                entries.insert(index, (value, count_change));
+                0
+            }
+            Ok(index) => {
+                let (_, count) = &mut entries[index];
+                let previous_count = *count;
+                *count += count_change;
+
+                if *count == 0 {
+                    entries.remove(index);
+                    if entries.capacity() > 4 * entries.len() + 4 {
+                        entries.shrink_to(2 * entries.len());
                     }
-                    before
                 }
-            },
-            Node::Inner(children) => {
-                let at = children[1..].partition_point(|child| compare(&child.least, &value).is_le());
-                let child = &mut children[at];
-                let before = child.node.add(value, times, compare);
-                child.rows += (before + times).max(0) - before.max(0);
-                if let Some(right) = child.node.split() {
-                    child.rows -= right.rows;
-                    children.insert(at + 1, right);
-                } else if child.node.len() == 0 {
-                    children.remove(at);
-                }
-                before
+                previous_count
             }
         }
     }
 
     /// Splits off the upper half of a full node.
-    fn split(&mut self) -> Option<Child<T>> {
-        let (least, node) = match self {
-            _ if self.len() < NODE_MAX => return None,
+    fn split_if_full(&mut self) -> Option<Child<T>> {
+        if self.len() < NODE_MAX {
+            return None;
+        }
+
+        let (lower_bound, node) = match self {
             Node::Leaf(entries) => (entries[NODE_MAX / 2].0.clone(), Node::Leaf(entries.split_off(NODE_MAX / 2))),
             Node::Inner(children) => {
-                (children[NODE_MAX / 2].least.clone(), Node::Inner(children.split_off(NODE_MAX / 2)))
+                (children[NODE_MAX / 2].lower_bound.clone(), Node::Inner(children.split_off(NODE_MAX / 2)))
             }
         };
-        Some(Child { least, rows: node.rows(), node })
+        Some(Child { lower_bound, rows: node.rows(), node })
     }
 }
 
@@ -173,7 +209,7 @@ pub struct CountedValues<'a, T> {
 }
 
 impl<'a, T> CountedValues<'a, T> {
-    fn enter(&mut self, node: &'a Node<T>) {
+    fn descend_into(&mut self, node: &'a Node<T>) {
         match node {
             Node::Leaf(entries) => self.entries = entries.iter(),
             Node::Inner(children) => self.path.push(children.iter()),
@@ -191,7 +227,7 @@ impl<'a, T> Iterator for CountedValues<'a, T> {
                 return Some((value, *count));
             }
             match self.path.last_mut()?.next() {
-                Some(child) => self.enter(&child.node),
+                Some(child) => self.descend_into(&child.node),
                 None => self.path.truncate(self.path.len() - 1),
             }
         }
@@ -235,7 +271,7 @@ mod tests {
                     assert_eq!(tree.at_rank(rank as i64), expected);
                 }
             }
-            assert!(matches!(&tree.0, Node::Leaf(entries) if entries.is_empty()));
+            assert!(matches!(&tree.root, Node::Leaf(entries) if entries.is_empty()));
         }
     }
 

@@ -7,8 +7,7 @@ mod tests;
 mod values;
 
 use super::DownstreamState;
-use super::accumulate::GroupAccumulators;
-use super::accumulate::sums_floats;
+use super::accumulate::{GroupAccumulators, sums_floats};
 use super::percentiles::{ColumnFractions, PercentileFractions};
 use super::state::{AnyKeyedState, KeyedState};
 use super::{OperatorContext, StreamOperator, key_types};
@@ -33,15 +32,36 @@ pub struct GroupAggregateOperator {
     schema: SchemaRef,
     state: KeyedState<GroupAggregateValues>,
     fractions: PercentileFractions,
-    /// For each group, the number of the last batch that updated it, so that a batch lists each updated group only once.
-    touched_in: Vec<u32>,
-    batch: u32,
-    touched: Vec<u32>,
+    /// For each group, the number of the last batch that updated it, so that a batch lists each updated group only
+    /// once.
+    last_batch_by_group: Vec<u32>,
+    batch_number: u32,
+    // Buffers, reused from batch to batch.
+    touched_groups: Vec<u32>,
     groups: Vec<u32>,
     signs: Vec<i8>,
     /// Whether a key with new rows emits its result even if that is unchanged, so that it does not expire downstream.
     repeats_results: bool,
     unmatched_retractions: u64,
+}
+
+/// The changelog rows that one input batch causes.
+#[derive(Default)]
+struct Changelog {
+    /// For each row, the index of its key among the touched groups.
+    key_indexes: Vec<u32>,
+    /// For each row, an index into the concatenation of the old and new results.
+    result_indexes: Vec<u32>,
+    kinds: Vec<i8>,
+}
+
+impl Changelog {
+    #[inline]
+    fn push(&mut self, kind: RowKind, key_index: u32, result_index: u32) {
+        self.key_indexes.push(key_index);
+        self.result_indexes.push(result_index);
+        self.kinds.push(kind as i8);
+    }
 }
 
 impl GroupAggregateOperator {
@@ -51,161 +71,207 @@ impl GroupAggregateOperator {
         output: &Schema,
         max_parallelism: u16,
     ) -> Result<GroupAggregateOperator> {
-        let groups = GroupAggregateValues {
+        let values = GroupAggregateValues {
             aggregates: plan.aggregates.clone(),
             retracting: plan.retracting,
             accumulators: GroupAccumulators::new(&plan.aggregates, plan.retracting)?,
             rows: Vec::new(),
-            arrived: 0,
+            next_sequence: 0,
         };
 
         Ok(GroupAggregateOperator {
             plan: plan.clone(),
             schema: output.to_arrow(),
-            state: KeyedState::of(groups, key_types(&plan.keys, input)?, max_parallelism, plan.ttl_ms)?,
+            state: KeyedState::of(values, key_types(&plan.keys, input)?, max_parallelism, plan.ttl_ms)?,
             fractions: PercentileFractions::default(),
-            touched_in: Vec::new(),
-            batch: 0,
-            touched: Vec::new(),
+            last_batch_by_group: Vec::new(),
+            batch_number: 0,
+            touched_groups: Vec::new(),
             groups: Vec::new(),
             signs: Vec::new(),
             repeats_results: false,
             unmatched_retractions: 0,
         })
     }
-}
 
-impl StreamOperator for GroupAggregateOperator {
-    fn on_batch(&mut self, _input: usize, batch: RecordBatch, scope: &mut OperatorContext<'_>) -> Result<()> {
-        let rows = batch.num_rows();
-        if rows == 0 {
-            return Ok(());
-        }
-        // Advance the TTL clock first: looking up the keys checks whether they have expired, and rows can arrive before
-        // the first clock tick.
-        self.state.tick(scope.now_ms);
-        let columns: Vec<ArrayRef> = self.plan.keys.iter().map(|key| batch.column(*key).clone()).collect();
-        let mut groups = std::mem::take(&mut self.groups);
-        self.state.find_into(&columns, RowSelection::All(rows), &mut groups, scope.store)?;
-        if self.touched_in.len() < self.state.keys().slots() {
-            self.touched_in.resize(self.state.keys().slots(), 0);
+    /// Sets `touched_groups` to the batch's groups, each listed once.
+    fn collect_touched_groups(&mut self) {
+        if self.last_batch_by_group.len() < self.state.keys().slots() {
+            self.last_batch_by_group.resize(self.state.keys().slots(), 0);
         }
 
-        self.batch = self.batch.wrapping_add(1).max(1);
-        if self.batch == 1 {
-            self.touched_in.fill(0);
+        // 0 stands for no batch. When the numbers wrap around, the old ones must be forgotten.
+        self.batch_number = self.batch_number.wrapping_add(1).max(1);
+        if self.batch_number == 1 {
+            self.last_batch_by_group.fill(0);
         }
-        self.touched.clear();
-        for group in &groups {
-            let seen = &mut self.touched_in[*group as usize];
-            if *seen != self.batch {
-                *seen = self.batch;
-                self.touched.push(*group);
+
+        self.touched_groups.clear();
+        for group in &self.groups {
+            let last_batch = &mut self.last_batch_by_group[*group as usize];
+            if *last_batch != self.batch_number {
+                *last_batch = self.batch_number;
+                self.touched_groups.push(*group);
             }
         }
-        let touched = std::mem::take(&mut self.touched);
-        // The previous results of the keys that already existed.
-        let known: Vec<u32> = touched.iter().copied().filter(|group| self.state.is_live(*group)).collect();
-        let values = &mut self.state.values;
-        let old = values.accumulators.finish_for(&known, &self.fractions)?;
+    }
 
+    /// Adds each row to the accumulators of its group, or retracts it.
+    fn accumulate_batch(&mut self, batch: &RecordBatch) -> Result<()> {
         let signs = if self.plan.retracting {
-            let ops = batch.column(batch.num_columns() - 1).as_primitive_opt::<Int8Type>();
-            let ops = ops.ok_or_else(|| Error::new(ErrorCode::Internal, "a changelog lacks its `_op` column"))?;
-            self.signs.clear();
-            self.signs.extend(ops.values().iter().map(|op| {
-                let retracts = *op == RowKind::UpdateBefore as i8 || *op == RowKind::Delete as i8;
-                if retracts { -1 } else { 1 }
-            }));
-
-            for (group, sign) in groups.iter().zip(&self.signs) {
-                let rows = &mut values.rows[*group as usize];
-                *rows += i64::from(*sign);
-                self.unmatched_retractions += u64::from(*rows < 0 && *sign < 0);
-            }
+            self.read_row_signs(batch)?;
+            self.update_row_counts();
             Some(self.signs.as_slice())
         } else {
             None
         };
-        values.accumulators.update(&groups, batch.columns(), signs, values.arrived, RowSelection::All(rows))?;
-        values.arrived += rows as u64;
-        let new = values.accumulators.finish_for(&touched, &self.fractions)?;
 
-        // Each output row is collected as three values: an index into the concatenation of the old and new results, the
-        // index of its key among the updated keys, and its row kind.
-        let mut changed = vec![self.repeats_results; known.len()];
-        let mut positions = Vec::with_capacity(known.len());
-        positions.extend((0..touched.len()).filter(|i| self.state.is_live(touched[*i])));
-        for (old, new) in old.iter().zip(&new) {
-            mark_changes(old, new, &positions, &mut changed);
+        let values = &mut self.state.values;
+        let all_rows = RowSelection::All(batch.num_rows());
+        values.accumulators.update(&self.groups, batch.columns(), signs, values.next_sequence, all_rows)?;
+        values.next_sequence += batch.num_rows() as u64;
+        Ok(())
+    }
+
+    /// Sets `signs` to -1 for each retraction, and to 1 for each other row.
+    fn read_row_signs(&mut self, batch: &RecordBatch) -> Result<()> {
+        let kinds = batch
+            .column(batch.num_columns() - 1)
+            .as_primitive_opt::<Int8Type>()
+            .ok_or_else(|| Error::new(ErrorCode::Internal, "a changelog lacks its `_op` column"))?;
+
+        self.signs.clear();
+        self.signs.extend(kinds.values().iter().map(|kind| {
+            let is_retraction = *kind == RowKind::UpdateBefore as i8 || *kind == RowKind::Delete as i8;
+            if is_retraction { -1 } else { 1 }
+        }));
+        Ok(())
+    }
+
+    fn update_row_counts(&mut self) {
+        for (group, sign) in self.groups.iter().zip(&self.signs) {
+            let row_count = &mut self.state.values.rows[*group as usize];
+            *row_count += i64::from(*sign);
+            self.unmatched_retractions += u64::from(*row_count < 0 && *sign < 0);
         }
-        let mut values = Vec::new();
-        let mut keys = Vec::new();
-        let mut kinds = Vec::new();
-        let mut at_old = 0u32;
-        let mut gone = Vec::new();
-        for (i, group) in touched.iter().enumerate() {
-            let i = i as u32;
-            // Whether the key has a result downstream: a +I was emitted for it, and no -D since.
-            let emitted = self.state.is_live(*group);
-            let exists = !self.plan.retracting || self.state.values.rows[*group as usize] > 0;
-            let mut row = |position: u32, kind: RowKind| {
-                values.push(position);
-                keys.push(i);
-                kinds.push(kind as i8);
-            };
-            let after = known.len() as u32 + i;
+    }
 
-            match (emitted, exists) {
-                (false, true) => row(after, RowKind::Insert),
-                (true, true) if changed[at_old as usize] => {
-                    row(at_old, RowKind::UpdateBefore);
-                    row(after, RowKind::UpdateAfter);
+    /// For each touched group that existed before the batch, whether its result must be emitted again.
+    fn detect_changed_results(
+        &self,
+        existing_count: usize,
+        old_results: &[ArrayRef],
+        new_results: &[ArrayRef],
+    ) -> Vec<bool> {
+        let mut new_indexes = Vec::with_capacity(existing_count);
+        new_indexes.extend((0..self.touched_groups.len()).filter(|i| self.state.is_live(self.touched_groups[*i])));
+
+        let mut has_changed = vec![self.repeats_results; existing_count];
+        for (old, new) in old_results.iter().zip(new_results) {
+            mark_changes(old, new, &new_indexes, &mut has_changed);
+        }
+        has_changed
+    }
+
+    /// Decides what each touched group emits. Groups that still have rows are marked as changed in the state, and the
+    /// others are appended to `empty_groups`.
+    fn build_changelog(&mut self, has_changed: &[bool], empty_groups: &mut Vec<u32>) -> Changelog {
+        let mut changelog = Changelog::default();
+        let mut old_index = 0u32;
+
+        for (group, key_index) in self.touched_groups.iter().zip(0u32..) {
+            // Whether the key has a result downstream: a +I was emitted for it, and no -D since.
+            let was_emitted = self.state.is_live(*group);
+            let has_rows = !self.plan.retracting || self.state.values.rows[*group as usize] > 0;
+            let new_index = has_changed.len() as u32 + key_index;
+
+            match (was_emitted, has_rows) {
+                (false, true) => changelog.push(RowKind::Insert, key_index, new_index),
+                (true, true) if has_changed[old_index as usize] => {
+                    changelog.push(RowKind::UpdateBefore, key_index, old_index);
+                    changelog.push(RowKind::UpdateAfter, key_index, new_index);
                 }
                 (true, true) => {}
-                (true, false) => row(at_old, RowKind::Delete),
+                (true, false) => changelog.push(RowKind::Delete, key_index, old_index),
                 // Ignore a retraction for an unknown key, whose state has expired.
                 (false, false) => {}
             }
 
-            at_old += u32::from(emitted);
-            if exists {
+            old_index += u32::from(was_emitted);
+            if has_rows {
                 self.state.changed(*group);
             } else {
-                gone.push(*group);
+                empty_groups.push(*group);
             }
         }
-        if !kinds.is_empty() {
-            let keys = UInt32Array::from(keys);
-            let values = UInt32Array::from(values);
-            let plain = keys.len() == touched.len() && known.is_empty() && gone.is_empty();
-            let mut columns = self.state.keys().export(&touched)?;
+        changelog
+    }
 
-            if plain {
-                columns.extend(new);
-            } else {
-                for column in &mut columns {
-                    *column = take(column, &keys).internal(|| "keys of changes".into())?;
-                }
-                for (old, new) in old.iter().zip(&new) {
-                    let both = concat(&[old, new]).internal(|| "values of changes".into())?;
-                    columns.push(take(&both, &values).internal(|| "values of changes".into())?);
-                }
+    /// If the changelog `inserts_every_group`, the touched keys and their new results are already its rows.
+    fn build_output_columns(
+        &self,
+        changelog: Changelog,
+        old_results: &[ArrayRef],
+        new_results: Vec<ArrayRef>,
+        inserts_every_group: bool,
+    ) -> Result<Vec<ArrayRef>> {
+        let mut columns = self.state.keys().export(&self.touched_groups)?;
+        if inserts_every_group {
+            columns.extend(new_results);
+        } else {
+            let key_indexes = UInt32Array::from(changelog.key_indexes);
+            for column in &mut columns {
+                *column = take(column, &key_indexes).internal(|| "keys of changes".into())?;
             }
 
-            columns.push(std::sync::Arc::new(Int8Array::from(kinds)));
-            scope.emit(&self.schema, columns, "group aggregate's output")?;
+            let result_indexes = UInt32Array::from(changelog.result_indexes);
+            for (old, new) in old_results.iter().zip(&new_results) {
+                let results = concat(&[old, new]).internal(|| "values of changes".into())?;
+                columns.push(take(&results, &result_indexes).internal(|| "values of changes".into())?);
+            }
         }
-        gone.into_iter().for_each(|group| self.state.remove(group));
+
+        columns.push(std::sync::Arc::new(Int8Array::from(changelog.kinds)));
+        Ok(columns)
+    }
+}
+
+impl StreamOperator for GroupAggregateOperator {
+    fn on_batch(&mut self, _input: usize, batch: RecordBatch, context: &mut OperatorContext<'_>) -> Result<()> {
+        if batch.num_rows() == 0 {
+            return Ok(());
+        }
+
+        // Advance the TTL clock first: looking up the keys checks whether they have expired, and rows can arrive before
+        // the first clock tick.
+        self.state.tick(context.now_ms);
+        let keys: Vec<ArrayRef> = self.plan.keys.iter().map(|key| batch.column(*key).clone()).collect();
+        self.state.find_into(&keys, RowSelection::All(batch.num_rows()), &mut self.groups, context.store)?;
+        self.collect_touched_groups();
+
+        let existing_groups: Vec<u32> =
+            self.touched_groups.iter().copied().filter(|group| self.state.is_live(*group)).collect();
+        let old_results = self.state.values.accumulators.finish_for(&existing_groups, &self.fractions)?;
+        self.accumulate_batch(&batch)?;
+        let new_results = self.state.values.accumulators.finish_for(&self.touched_groups, &self.fractions)?;
+
+        let has_changed = self.detect_changed_results(existing_groups.len(), &old_results, &new_results);
+        let mut empty_groups = Vec::new();
+        let changelog = self.build_changelog(&has_changed, &mut empty_groups);
+        if !changelog.kinds.is_empty() {
+            let inserts_every_group = existing_groups.is_empty() && empty_groups.is_empty();
+            let columns = self.build_output_columns(changelog, &old_results, new_results, inserts_every_group)?;
+            context.emit(&self.schema, columns, "group aggregate's output")?;
+        }
+
+        empty_groups.into_iter().for_each(|group| self.state.remove(group));
         self.state.settle();
-        self.groups = groups;
-        self.touched = touched;
         Ok(())
     }
 
-    fn set_percentile_fractions(&mut self, of_column: &ColumnFractions<'_>) {
+    fn set_percentile_fractions(&mut self, column_fractions: &ColumnFractions<'_>) {
         let columns = self.plan.keys.len()..self.plan.keys.len() + self.plan.aggregates.len();
-        self.fractions = PercentileFractions::new(&mut columns.into_iter(), of_column);
+        self.fractions = PercentileFractions::new(&mut columns.into_iter(), column_fractions);
     }
 
     fn set_downstream(&mut self, downstream: DownstreamState) {
@@ -228,15 +294,15 @@ impl StreamOperator for GroupAggregateOperator {
         self.state.write(store)?;
         let has_exact_sums = self.plan.retracting && self.plan.aggregates.iter().any(sums_floats);
         let version = if has_exact_sums { VERSION_EXACT_SUMS } else { VERSION };
-        Ok([&[version][..], &self.state.values.arrived.to_le_bytes()].concat())
+        Ok([&[version][..], &self.state.values.next_sequence.to_le_bytes()].concat())
     }
 
     fn restore(&mut self, store: &mut dyn KeyedStateStore, blobs: &[Vec<u8>]) -> Result<()> {
         for blob in blobs {
             match blob.split_first() {
                 Some((&(VERSION | VERSION_EXACT_SUMS), rest)) if rest.len() == 8 => {
-                    let arrived = u64::from_le_bytes(rest.try_into().expect("8 bytes"));
-                    self.state.values.arrived = self.state.values.arrived.max(arrived);
+                    let next_sequence = u64::from_le_bytes(rest.try_into().expect("8 bytes"));
+                    self.state.values.next_sequence = self.state.values.next_sequence.max(next_sequence);
                 }
                 _ => return Err(self.state.unknown_form()),
             }
@@ -246,12 +312,12 @@ impl StreamOperator for GroupAggregateOperator {
 
     fn spill(&mut self, store: &mut dyn KeyedStateStore) -> Result<()> {
         self.state.spill(store)?;
-        self.touched_in = Vec::new();
+        self.last_batch_by_group = Vec::new();
         Ok(())
     }
 
     fn memory_bytes(&self) -> usize {
-        self.state.memory_bytes() + self.touched_in.capacity() * 4
+        self.state.memory_bytes() + self.last_batch_by_group.capacity() * 4
     }
 }
 

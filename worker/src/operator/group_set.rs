@@ -2,31 +2,34 @@
 
 /// A set of key groups, stored as a bit set.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct KeyGroupSet(Vec<u64>);
+pub struct KeyGroupSet {
+    words: Vec<u64>,
+}
 
 impl KeyGroupSet {
     /// Builds a set from the output of [`KeyGroupSet::words`], keeping only the key groups in `range`.
     pub fn from_words(words: &[u64], range: std::ops::Range<u16>) -> KeyGroupSet {
         let mut set = KeyGroupSet::default();
-        KeyGroupSet(words.to_vec()).iter().filter(|group| range.contains(group)).for_each(|group| set.insert(group));
+        let unfiltered = KeyGroupSet { words: words.to_vec() };
+        unfiltered.iter().filter(|group| range.contains(group)).for_each(|group| set.insert(group));
         set
     }
 
     /// The bit set as words of 64 key groups, lowest bit first. The last word is not 0.
     pub fn words(&self) -> &[u64] {
-        &self.0
+        &self.words
     }
 
     pub fn insert(&mut self, group: u16) {
-        let at = usize::from(group / 64);
-        if self.0.len() <= at {
-            self.0.resize(at + 1, 0);
+        let word_index = usize::from(group / 64);
+        if self.words.len() <= word_index {
+            self.words.resize(word_index + 1, 0);
         }
-        self.0[at] |= 1 << (group % 64);
+        self.words[word_index] |= 1 << (group % 64);
     }
 
     pub fn contains(&self, group: u16) -> bool {
-        self.0.get(usize::from(group / 64)).is_some_and(|word| word >> (group % 64) & 1 != 0)
+        self.words.get(usize::from(group / 64)).is_some_and(|word| word >> (group % 64) & 1 != 0)
     }
 
     pub fn extend(&mut self, other: &KeyGroupSet) {
@@ -34,29 +37,33 @@ impl KeyGroupSet {
     }
 
     pub fn is_empty(&self) -> bool {
-        self.0.is_empty()
+        self.words.is_empty()
     }
 
     /// Removes and returns an arbitrary key group.
     pub fn pop(&mut self) -> Option<u16> {
-        let word = self.0.last_mut()?;
+        let word = self.words.last_mut()?;
         let bit = word.trailing_zeros();
+        // Clear the lowest set bit.
         *word &= *word - 1;
-        let group = (self.0.len() - 1) as u16 * 64 + bit as u16;
-        while self.0.last() == Some(&0) {
-            self.0.pop();
+        let group = (self.words.len() - 1) as u16 * 64 + bit as u16;
+
+        while self.words.last() == Some(&0) {
+            self.words.pop();
         }
         Some(group)
     }
 
     pub fn clear(&mut self) {
-        self.0.clear();
+        self.words.clear();
     }
 
     /// Iterates over the key groups in ascending order.
     pub fn iter(&self) -> impl Iterator<Item = u16> {
-        let bits = |word: u64| (0..64u16).filter(move |bit| word >> bit & 1 != 0);
-        self.0.iter().zip(0u16..).flat_map(move |(word, at)| bits(*word).map(move |bit| at * 64 + bit))
+        self.words.iter().zip(0u16..).flat_map(|(&word, word_index)| {
+            let set_bits = (0..64u16).filter(move |bit| word >> bit & 1 != 0);
+            set_bits.map(move |bit| word_index * 64 + bit)
+        })
     }
 }
 

@@ -30,7 +30,6 @@ use arrow_schema::SchemaRef;
 use ef_proto::checkpoint::StateSummary;
 use ef_proto::plan::{self, TimeDomain};
 use ef_proto::schema::Schema;
-use frames::FrameState;
 use retention::OverKeyRetention;
 use std::collections::BTreeSet;
 use stored::{BufferedOverRow, OverWindowValues};
@@ -47,82 +46,86 @@ pub struct OverWindowOperator {
     output: SchemaRef,
     state: KeyedState<OverWindowValues>,
     /// Encodes the sort key that orders rows with equal times. None: arrival order.
+    #[deprecated(note = "RENAME ties tie_breaker")]
     ties: Option<RowFormat>,
     /// The last batch of an operator that only sorts by time, until the next watermark, batch or checkpoint.
     pending: Option<TimedBatch>,
     /// The current watermark: rows at or before it are late.
     watermark: i64,
     /// The time of the newest emitted row, used if the operator only sorts rows by time ([`plan::Over::sorts`]).
-    sorted_ms: i64,
+    newest_emitted_ms: i64,
     /// The largest LAG offset: how many preceding rows must be retained.
+    #[deprecated(note = "RENAME lag max_lag_offset")]
     lag: usize,
-    /// Whether all OVER frames are bounded, by rows or by time. If so, a row is late once newer rows of its key have been
-    /// emitted; otherwise once the watermark has passed it. This matches Flink, except that rows with equal times are
-    /// never late.
-    looks_back: bool,
+    /// Whether all OVER frames are bounded, by rows or by time. If so, a row is late once newer rows of its key have
+    /// been emitted; otherwise once the watermark has passed it. This matches Flink, except that rows with equal times
+    /// are never late.
+    has_only_bounded_frames: bool,
     untimely: UntimelyRowCounts,
 }
 
 impl OverWindowOperator {
     pub fn new(plan: &plan::Over, input: &Schema, output: &Schema, max_parallelism: u16) -> Result<OverWindowOperator> {
-        let converter = RowFormat::of(&input.fields)
+        let row_format = RowFormat::of(&input.fields)
             .invalid(|| "rows with these columns cannot be buffered for an OVER window".into())?;
-        let groups = OverWindowValues::new(plan, converter)?;
-        let lag = |call: &plan::OverCall| match call {
-            plan::OverCall::Lag(lag) => lag.offset as usize,
-            plan::OverCall::Framed(_) => 0,
+        let values = OverWindowValues::new(plan, row_format)?;
+        let state = KeyedState::of(values, key_types(&plan.keys, input)?, max_parallelism, plan.ttl_ms)?;
+
+        let tie_format = if plan.ties.is_empty() {
+            None
+        } else {
+            let format = RowFormat::ordered(&plan.ties, input)
+                .invalid(|| "rows cannot be sorted by these columns in an OVER window".into())?;
+            Some(format)
         };
-        let ties = (!plan.ties.is_empty()).then(|| RowFormat::ordered(&plan.ties, input));
 
         Ok(OverWindowOperator {
             output: output.to_arrow(),
-            state: KeyedState::of(groups, key_types(&plan.keys, input)?, max_parallelism, plan.ttl_ms)?,
-            ties: ties.transpose().invalid(|| "rows cannot be sorted by these columns in an OVER window".into())?,
-            lag: plan.calls.iter().map(lag).max().unwrap_or_default(),
-            looks_back: !plan.calls.is_empty()
-                && plan
-                    .calls
-                    .iter()
-                    .all(|call| matches!(call, plan::OverCall::Framed(framed) if framed.frame.preceding.is_some())),
+            state,
+            ties: tie_format,
+            lag: plan.calls.iter().map(lag_offset).max().unwrap_or_default(),
+            has_only_bounded_frames: !plan.calls.is_empty() && plan.calls.iter().all(has_bounded_frame),
             plan: plan.clone(),
             pending: None,
             watermark: i64::MIN,
-            sorted_ms: i64::MIN,
+            newest_emitted_ms: i64::MIN,
             untimely: UntimelyRowCounts::default(),
         })
     }
 
     /// Whether a row with this time is late regardless of its key.
+    #[deprecated(note = "RENAME has_passed is_late_for_all_keys")]
     fn has_passed(&self, time_ms: i64) -> bool {
         match self.plan.time {
             TimeDomain::Processing => false,
-            TimeDomain::Event { .. } if self.plan.sorts => time_ms < self.sorted_ms,
-            TimeDomain::Event { .. } => !self.looks_back && time_ms <= self.watermark,
+            TimeDomain::Event { .. } if self.plan.sorts => time_ms < self.newest_emitted_ms,
+            TimeDomain::Event { .. } => !self.has_only_bounded_frames && time_ms <= self.watermark,
         }
     }
 
     /// Stores the pending rows by key.
+    #[deprecated(note = "RENAME buffer_pending move_pending_rows_to_state")]
     fn buffer_pending(&mut self, store: &mut dyn KeyedStateStore) -> Result<()> {
         let Some(TimedBatch { batch, rows }) = self.pending.take() else { return Ok(()) };
-        let there = UInt32Array::from_iter_values(rows.iter().map(|(_, row)| *row));
-        let columns = if there.len() == batch.num_rows() {
+        let row_indexes = UInt32Array::from_iter_values(rows.iter().map(|(_, row)| *row));
+        let columns = if row_indexes.len() == batch.num_rows() {
             batch.columns().to_vec()
         } else {
-            pick(batch.columns(), &there, "cannot select the rows of an OVER window")?
+            pick(batch.columns(), &row_indexes, "cannot select the rows of an OVER window")?
         };
+
         let keys: Vec<ArrayRef> = self.plan.keys.iter().map(|key| columns[*key].clone()).collect();
-        let slots = self.state.find(&keys, RowSelection::All(there.len()), store)?;
+        let slots = self.state.find(&keys, RowSelection::All(row_indexes.len()), store)?;
         let encoded = self.state.values.encode(&columns)?;
 
         for (((mut time_ms, _), slot), row) in rows.into_iter().zip(slots).zip(&encoded) {
-            let group = &self.state.values.list[slot as usize];
-            let emitted_ms = group.left.checked_sub(1).map_or(i64::MIN, |last| group.rows[last].time_ms);
+            let emitted_ms = self.state.values.keys[slot as usize].last_emitted_ms();
             if time_ms < emitted_ms && self.plan.time != TimeDomain::Processing {
                 if time_ms <= self.watermark {
                     self.untimely.count_late(1, time_ms, self.watermark);
                     continue;
                 }
-                // The row is punctual, but newer ones were released in a pause. It follows them.
+                // The row is not late, but newer ones were emitted while the input was idle. It follows them.
                 time_ms = emitted_ms;
             }
             self.state.values.insert(slot, BufferedOverRow { time_ms, bytes: row.data().into() });
@@ -134,6 +137,7 @@ impl OverWindowOperator {
         Ok(())
     }
 
+    #[deprecated(note = "RENAME tick advance_processing_time")]
     fn tick(&mut self, now_ms: i64) {
         self.state.tick(now_ms);
         if self.plan.time == TimeDomain::Processing {
@@ -141,6 +145,7 @@ impl OverWindowOperator {
         }
     }
 
+    #[deprecated(note = "RENAME reach advance_watermark")]
     fn reach(&mut self, watermark: i64) {
         self.watermark = self.watermark.max(watermark);
         if self.plan.time != TimeDomain::Processing {
@@ -150,43 +155,43 @@ impl OverWindowOperator {
 }
 
 impl StreamOperator for OverWindowOperator {
-    fn on_batch(&mut self, _input: usize, batch: RecordBatch, scope: &mut OperatorContext<'_>) -> Result<()> {
+    fn on_batch(&mut self, _input: usize, batch: RecordBatch, context: &mut OperatorContext<'_>) -> Result<()> {
         if batch.num_rows() == 0 {
             return Ok(());
         }
 
-        self.tick(scope.now_ms);
+        self.tick(context.now_ms);
         let mut times = Vec::new();
         match self.plan.time {
             TimeDomain::Event { column } => times_ms(batch.column(column), &mut times)?,
             TimeDomain::Processing => times.resize(batch.num_rows(), Some(self.state.now_ms())),
         }
 
-        let mut there = Vec::with_capacity(times.len());
+        let mut timely_rows = Vec::with_capacity(times.len());
         for (row, time) in times.iter().enumerate() {
             match time {
                 None => self.untimely.null_time_rows += 1,
                 Some(time) if self.has_passed(*time) => self.untimely.count_late(1, *time, self.watermark),
-                Some(time) => there.push((*time, row as u32)),
+                Some(time) => timely_rows.push((*time, row as u32)),
             }
         }
 
-        self.buffer_pending(scope.store)?;
-        self.pending = Some(TimedBatch { batch, rows: there });
+        self.buffer_pending(context.store)?;
+        self.pending = Some(TimedBatch { batch, rows: timely_rows });
         let only_sorts = self.plan.calls.is_empty() && self.ties.is_none();
         if !only_sorts || self.plan.time == TimeDomain::Processing {
-            self.buffer_pending(scope.store)?;
+            self.buffer_pending(context.store)?;
         }
         if self.plan.time == TimeDomain::Processing {
-            return self.fire(i64::MAX, scope);
+            return self.fire(i64::MAX, context);
         }
         Ok(())
     }
 
-    fn on_watermark(&mut self, watermark: i64, scope: &mut OperatorContext<'_>) -> Result<()> {
+    fn on_watermark(&mut self, watermark: i64, context: &mut OperatorContext<'_>) -> Result<()> {
         self.reach(watermark);
-        self.tick(scope.now_ms);
-        self.fire(self.watermark, scope)?;
+        self.tick(context.now_ms);
+        self.fire(self.watermark, context)?;
         // The final watermark drops all state anyway.
         if self.watermark != END_OF_TIME {
             self.forget();
@@ -194,66 +199,69 @@ impl StreamOperator for OverWindowOperator {
         Ok(())
     }
 
-    fn set_percentile_fractions(&mut self, of_column: &ColumnFractions<'_>) {
-        let first = self.output.fields().len() - self.plan.calls.len();
-        let of_frame =
-            |frame: &FrameState| PercentileFractions::new(&mut frame.calls.iter().map(|call| first + call), of_column);
-        self.state.values.fractions = self.state.values.frames.iter().map(of_frame).collect();
+    fn set_percentile_fractions(&mut self, column_fractions: &ColumnFractions<'_>) {
+        let first_result_column = self.output.fields().len() - self.plan.calls.len();
+        let values = &mut self.state.values;
+
+        values.fractions.clear();
+        for frame in &values.frames {
+            let mut columns = frame.calls.iter().map(|call| first_result_column + call);
+            values.fractions.push(PercentileFractions::new(&mut columns, column_fractions));
+        }
     }
 
     fn oldest_buffered_ms(&self) -> Option<i64> {
         self.state.values.due.first().map(|(time_ms, _)| *time_ms)
     }
 
-    fn on_settled(&mut self, time: i64, scope: &mut OperatorContext<'_>) -> Result<()> {
-        self.tick(scope.now_ms);
-        if self.plan.time == TimeDomain::Processing { Ok(()) } else { self.fire(time, scope) }
+    fn on_settled(&mut self, time: i64, context: &mut OperatorContext<'_>) -> Result<()> {
+        self.tick(context.now_ms);
+        if self.plan.time == TimeDomain::Processing { Ok(()) } else { self.fire(time, context) }
     }
 
-    fn on_clock(&mut self, scope: &mut OperatorContext<'_>) -> Result<()> {
-        self.tick(scope.now_ms);
+    fn on_clock(&mut self, context: &mut OperatorContext<'_>) -> Result<()> {
+        self.tick(context.now_ms);
         if self.plan.time == TimeDomain::Processing {
             self.forget();
         }
         if self.plan.ttl_ms.is_none() && self.state.values.forget != OverKeyRetention::Never {
-            self.state.sweep(SWEEP_MS, scope.store)?;
+            self.state.sweep(SWEEP_MS, context.store)?;
         }
-        self.state.on_clock(scope.now_ms, scope.store)
+        self.state.on_clock(context.now_ms, context.store)
     }
 
     fn clocked(&self) -> bool {
-        let forgets = self.state.values.forget != OverKeyRetention::Never;
-        self.state.clocked() || forgets && (self.state.keys().is_cold() || self.plan.time == TimeDomain::Processing)
+        let removes_keys = self.state.values.forget != OverKeyRetention::Never;
+        self.state.clocked()
+            || removes_keys && (self.state.keys().is_cold() || self.plan.time == TimeDomain::Processing)
     }
 
     fn snapshot(&mut self, store: &mut dyn KeyedStateStore) -> Result<Vec<u8>> {
         self.buffer_pending(store)?;
         self.state.write(store)?;
         // The checkpoint stores the earliest event time that is not late.
-        let least = if self.plan.sorts { self.sorted_ms } else { self.watermark.saturating_add(1) };
-        Ok([&[VERSION][..], &least.to_le_bytes()].concat())
+        let earliest_timely_ms =
+            if self.plan.sorts { self.newest_emitted_ms } else { self.watermark.saturating_add(1) };
+        Ok([&[VERSION][..], &earliest_timely_ms.to_le_bytes()].concat())
     }
 
     fn restore(&mut self, store: &mut dyn KeyedStateStore, blobs: &[Vec<u8>]) -> Result<()> {
-        let mut watermark = None;
+        let mut earliest_timely_ms = i64::MAX;
         for blob in blobs {
-            let time = match blob.split_first() {
-                Some((&VERSION, time)) => time.try_into().map(i64::from_le_bytes).ok(),
-                _ => None,
-            };
-            let time = time.ok_or_else(|| self.state.unknown_form())?;
-            watermark = Some(watermark.map_or(time, |least: i64| least.min(time)));
+            let time_ms = decode_checkpoint_time(blob).ok_or_else(|| self.state.unknown_form())?;
+            earliest_timely_ms = earliest_timely_ms.min(time_ms);
         }
-        self.sorted_ms = watermark.unwrap_or(i64::MIN);
-        self.reach(self.sorted_ms.saturating_sub(1));
+
+        self.newest_emitted_ms = if blobs.is_empty() { i64::MIN } else { earliest_timely_ms };
+        self.reach(self.newest_emitted_ms.saturating_sub(1));
         self.state.restore(store, blobs.is_empty())
     }
 
     /// Spills all keys except those with buffered rows, which must be emitted on time.
     fn spill(&mut self, store: &mut dyn KeyedStateStore) -> Result<()> {
         self.buffer_pending(store)?;
-        let waiting: BTreeSet<u32> = self.state.values.due.iter().map(|(_, slot)| *slot).collect();
-        self.state.spill_but(waiting, store)
+        let slots_with_buffered_rows: BTreeSet<u32> = self.state.values.due.iter().map(|(_, slot)| *slot).collect();
+        self.state.spill_but(slots_with_buffered_rows, store)
     }
 
     fn contents(&self) -> Option<StateSummary> {
@@ -269,6 +277,23 @@ impl StreamOperator for OverWindowOperator {
     }
 }
 
-fn damaged() -> Error {
+fn lag_offset(call: &plan::OverCall) -> usize {
+    match call {
+        plan::OverCall::Lag(lag) => lag.offset as usize,
+        plan::OverCall::Framed(_) => 0,
+    }
+}
+
+fn has_bounded_frame(call: &plan::OverCall) -> bool {
+    matches!(call, plan::OverCall::Framed(framed) if framed.frame.preceding.is_some())
+}
+
+/// Reads the earliest event time that is not late from a checkpoint blob. None if its format is unknown.
+fn decode_checkpoint_time(blob: &[u8]) -> Option<i64> {
+    let bytes = blob.strip_prefix(&[VERSION])?;
+    bytes.try_into().ok().map(i64::from_le_bytes)
+}
+
+fn truncated_state_error() -> Error {
     Error::corrupt("a value of an OVER window's state is cut short")
 }

@@ -18,38 +18,54 @@ pub struct PercentileFractions(Vec<Option<Vec<f64>>>);
 
 impl PercentileFractions {
     /// `columns` are the output columns of the calls.
-    pub fn new(columns: &mut dyn Iterator<Item = usize>, of_column: &ColumnFractions<'_>) -> PercentileFractions {
-        PercentileFractions(columns.map(of_column).collect())
+    pub fn new(
+        columns: &mut dyn Iterator<Item = usize>,
+        column_fractions: &ColumnFractions<'_>,
+    ) -> PercentileFractions {
+        PercentileFractions(columns.map(column_fractions).collect())
     }
 
+    #[deprecated(note = "RENAME of_call fractions_for_call")]
     pub fn of_call(&self, call: usize) -> Option<&[f64]> {
         self.0.get(call)?.as_deref()
     }
 }
 
 /// The constant fractions at which an operator's consumers read this column, if they read it in no other way.
-pub fn fractions_read(plan: &Plan, id: OperatorId, column: usize) -> Option<Vec<f64>> {
+#[deprecated(note = "RENAME fractions_read find_percentile_fractions_read")]
+pub fn fractions_read(plan: &Plan, operator_id: OperatorId, column: usize) -> Option<Vec<f64>> {
     let mut fractions = Vec::new();
-    for edge in plan.outputs_of(id).filter(|edge| edge.output == EdgeOutput::Main) {
+    for edge in plan.outputs_of(operator_id).filter(|edge| edge.output == EdgeOutput::Main) {
         let OperatorKind::Calc(calc) = &plan.operator(edge.to)?.kind else { return None };
-        calc.filter.iter().chain(&calc.project).try_for_each(|expr| visit(expr, column, &mut fractions))?;
+        for expr in calc.filter.iter().chain(&calc.project) {
+            collect_percentile_fractions(expr, column, &mut fractions)?;
+        }
     }
-    (!fractions.is_empty()).then_some(fractions)
+
+    if fractions.is_empty() { None } else { Some(fractions) }
 }
 
-fn visit(expr: &Expr, column: usize, fractions: &mut Vec<f64>) -> Option<()> {
-    let is_column = |expr: &Expr| matches!(expr.kind, ExprKind::Column(index) if index == column);
-    match &expr.kind {
-        ExprKind::Call { function, args } if function == Builtin::Percentile.name() && is_column(args.first()?) => {
-            let ExprKind::Literal(literal) = &args.get(1)?.kind else { return None };
-            let list = if let LiteralValue::List(list) = literal { list } else { std::slice::from_ref(literal) };
-            for item in list {
-                let LiteralValue::Float(fraction @ 0.0..=1.0) = item else { return None };
-                fractions.insert(fractions.partition_point(|known| known < fraction), *fraction);
-            }
-            Some(())
+/// Inserts the fractions at which `expr` reads the column, in order. None if it reads the column in another way.
+fn collect_percentile_fractions(expr: &Expr, column: usize, fractions: &mut Vec<f64>) -> Option<()> {
+    if let ExprKind::Call { function, args } = &expr.kind
+        && function == Builtin::Percentile.name()
+        && is_column_reference(args.first()?, column)
+    {
+        let ExprKind::Literal(literal) = &args.get(1)?.kind else { return None };
+        let list = if let LiteralValue::List(list) = literal { list } else { std::slice::from_ref(literal) };
+        for item in list {
+            let LiteralValue::Float(fraction @ 0.0..=1.0) = item else { return None };
+            fractions.insert(fractions.partition_point(|other| other < fraction), *fraction);
         }
-        _ if is_column(expr) => None,
-        _ => expr.children().into_iter().try_for_each(|child| visit(child, column, fractions)),
+        return Some(());
     }
+
+    if is_column_reference(expr, column) {
+        return None;
+    }
+    expr.children().into_iter().try_for_each(|child| collect_percentile_fractions(child, column, fractions))
+}
+
+fn is_column_reference(expr: &Expr, column: usize) -> bool {
+    matches!(expr.kind, ExprKind::Column(index) if index == column)
 }

@@ -38,61 +38,98 @@ struct ResampleInputRow {
 struct ResampleKeyState {
     rows: VecDeque<ResampleInputRow>,
     /// The next sample point to emit for the key.
-    next_ms: i64,
+    next_point_ms: i64,
     row_bytes: usize,
 }
 
 impl ResampleKeyState {
-    /// Adds an input row. `next_ms` is the first output time for which it can be used. With `keeps_first`, the first
-    /// row after each output time is retained too, for interpolation.
-    fn add(&mut self, held: ResampleInputRow, next_ms: i64, keeps_first: bool) {
-        self.next_ms = if self.rows.is_empty() { next_ms } else { self.next_ms.min(next_ms) };
-        let point_ms = held.point_ms;
-        let at = self.rows.partition_point(|row| row.time_ms <= held.time_ms);
-        self.row_bytes += held.row.len();
+    /// Adds an input row. `first_point_ms` is the first output time for which it can be used. With `keeps_first`, the
+    /// first row after each output time is retained too, for interpolation.
+    fn add_row(&mut self, input: ResampleInputRow, first_point_ms: i64, keeps_first: bool) {
         if self.rows.is_empty() {
+            self.next_point_ms = first_point_ms;
             self.rows.reserve_exact(2);
+        } else {
+            self.next_point_ms = self.next_point_ms.min(first_point_ms);
         }
 
-        self.rows.insert(at, held);
-        let first = self.rows.partition_point(|row| row.point_ms < point_ms);
-        let is_followed = |at: usize| self.rows.get(at + 1).is_some_and(|next| next.point_ms == point_ms);
+        let point_ms = input.point_ms;
+        let index = self.rows.partition_point(|row| row.time_ms <= input.time_ms);
+        self.row_bytes += input.row.len();
+        self.rows.insert(index, input);
 
-        // Among rows with equal times, the last to arrive wins.
-        let is_replaced = is_followed(first) && self.rows[first].time_ms == self.rows[first + 1].time_ms;
-        let spare = first + usize::from(keeps_first && !is_replaced);
-        if is_followed(spare) {
-            self.remove(spare);
+        // The point may now have one row too many. Among rows with equal times, the last to arrive wins.
+        let first = self.rows.partition_point(|row| row.point_ms < point_ms);
+        let is_first_replaced =
+            self.row_belongs_to_point(first + 1, point_ms) && self.rows[first].time_ms == self.rows[first + 1].time_ms;
+        let redundant = if keeps_first && !is_first_replaced { first + 1 } else { first };
+        if self.row_belongs_to_point(redundant + 1, point_ms) {
+            self.remove(redundant);
         }
     }
 
-    fn remove(&mut self, at: usize) {
-        self.row_bytes -= self.rows.remove(at).map_or(0, |held| held.row.len());
+    #[inline]
+    fn row_belongs_to_point(&self, index: usize, point_ms: i64) -> bool {
+        self.rows.get(index).is_some_and(|row| row.point_ms == point_ms)
+    }
+
+    #[deprecated(note = "RENAME remove remove_row")]
+    fn remove(&mut self, index: usize) {
+        self.row_bytes -= self.rows.remove(index).map_or(0, |input| input.row.len());
     }
 
     /// Drops the rows that are not needed for `point_ms` or later points.
-    fn tidy(&mut self, point_ms: i64) {
+    fn drop_rows_superseded_at(&mut self, point_ms: i64) {
         while self.rows.get(1).is_some_and(|second| second.time_ms <= point_ms) {
             self.remove(0);
         }
     }
 
-    /// Returns the newest row at or before the next output time, and the row after it (or the same row if there is none).
-    fn around(&self) -> (&ResampleInputRow, &ResampleInputRow) {
-        let after = self.rows.partition_point(|row| row.time_ms <= self.next_ms);
-        let before = &self.rows[after.saturating_sub(1)];
-        (before, self.rows.get(after).unwrap_or(before))
+    /// The newest row at or before the next output time.
+    fn row_before_next_point(&self) -> &ResampleInputRow {
+        let index_after = self.rows.partition_point(|row| row.time_ms <= self.next_point_ms);
+        &self.rows[index_after.saturating_sub(1)]
+    }
+
+    /// The oldest row after the next output time, or the last row if there is none.
+    fn row_after_next_point(&self) -> &ResampleInputRow {
+        let index_after = self.rows.partition_point(|row| row.time_ms <= self.next_point_ms);
+        &self.rows[index_after.min(self.rows.len() - 1)]
+    }
+
+    /// Whether the key's last row is still carried forward to the next output time.
+    fn has_value_at_next_point(&self, forget_after_ms: i64, jumps: &TimeJumps) -> bool {
+        self.value_age_ms() <= forget_after_ms && !self.is_before_time_jump(jumps)
+    }
+
+    /// Drops the row that is no longer carried forward, and skips the output times until the key's next row.
+    fn skip_to_next_row(&mut self) {
+        self.drop_rows_superseded_at(self.next_point_ms);
+        self.remove(0);
+        self.next_point_ms = self.rows.front().map_or(0, |next| next.point_ms);
+    }
+
+    /// Where the next output time lies between the rows around it, from 0 to 1. None if it is not between two rows, or
+    /// they are more than `max_gap_ms` apart.
+    fn interpolation_fraction(&self, max_gap_ms: i64) -> Option<f64> {
+        let before_ms = self.row_before_next_point().time_ms;
+        let after_ms = self.row_after_next_point().time_ms;
+        if before_ms >= self.next_point_ms || !(1..=max_gap_ms).contains(&after_ms.saturating_sub(before_ms)) {
+            return None;
+        }
+        Some((self.next_point_ms - before_ms) as f64 / (after_ms - before_ms) as f64)
     }
 
     /// Whether event time jumps by years after the next output time, which has no row of its own.
-    fn is_before_jump(&self, jumps: &TimeJumps) -> bool {
-        let before = self.around().0;
-        let next = self.rows.iter().find(|row| row.time_ms > self.next_ms);
-        before.point_ms < self.next_ms && jumps.is_jump(self.next_ms, next.map_or(i64::MAX, |row| row.time_ms))
+    fn is_before_time_jump(&self, jumps: &TimeJumps) -> bool {
+        let before = self.row_before_next_point();
+        let next = self.rows.iter().find(|row| row.time_ms > self.next_point_ms);
+        before.point_ms < self.next_point_ms
+            && jumps.is_jump(self.next_point_ms, next.map_or(i64::MAX, |row| row.time_ms))
     }
 
-    fn age_ms(&self) -> i64 {
-        self.next_ms.saturating_sub(self.around().0.time_ms)
+    fn value_age_ms(&self) -> i64 {
+        self.next_point_ms.saturating_sub(self.row_before_next_point().time_ms)
     }
 }
 
@@ -100,20 +137,26 @@ impl KeyedStateEntry for ResampleKeyState {
     const OWNER: &'static str = "a RESAMPLE";
 
     fn put(&self, out: &mut Vec<u8>) {
-        out.extend(self.next_ms.to_le_bytes().into_iter().chain((self.rows.len() as u32).to_le_bytes()));
+        out.extend_from_slice(&self.next_point_ms.to_le_bytes());
+        out.extend_from_slice(&(self.rows.len() as u32).to_le_bytes());
         for ResampleInputRow { time_ms, point_ms, row } in &self.rows {
-            out.extend([time_ms, point_ms].into_iter().flat_map(|time| time.to_le_bytes()));
+            out.extend_from_slice(&time_ms.to_le_bytes());
+            out.extend_from_slice(&point_ms.to_le_bytes());
             put_bytes(row, out);
         }
     }
 
     fn get(bytes: &mut &[u8]) -> Result<ResampleKeyState> {
-        let next_ms = take_i64(bytes)?;
-        let count = take_u32(bytes)?;
-        let held =
-            |_| Ok(ResampleInputRow { time_ms: take_i64(bytes)?, point_ms: take_i64(bytes)?, row: take_bytes(bytes)? });
-        let rows: VecDeque<ResampleInputRow> = (0..count).map(held).collect::<Result<_>>()?;
-        Ok(ResampleKeyState { row_bytes: rows.iter().map(|held| held.row.len()).sum(), rows, next_ms })
+        let next_point_ms = take_i64(bytes)?;
+        let mut rows = VecDeque::new();
+        for _ in 0..take_u32(bytes)? {
+            rows.push_back(ResampleInputRow {
+                time_ms: take_i64(bytes)?,
+                point_ms: take_i64(bytes)?,
+                row: take_bytes(bytes)?,
+            });
+        }
+        Ok(ResampleKeyState { row_bytes: rows.iter().map(|input| input.row.len()).sum(), rows, next_point_ms })
     }
 
     fn is_empty(&self) -> bool {
@@ -125,7 +168,7 @@ impl KeyedStateEntry for ResampleKeyState {
     }
 
     fn due_ms(&self) -> Option<i64> {
-        (!self.is_empty()).then_some(self.next_ms)
+        (!self.is_empty()).then_some(self.next_point_ms)
     }
 
     fn rows(&self) -> usize {
@@ -139,8 +182,8 @@ pub struct ResampleOperator {
     points: SliceBoundaries,
     format: RowFormat,
     output: SchemaRef,
-    tracks: KeyedEntryState<ResampleKeyState>,
-    reached: EventTimeProgress,
+    state: KeyedEntryState<ResampleKeyState>,
+    progress: EventTimeProgress,
     jumps: TimeJumps,
     untimely: UntimelyRowCounts,
 }
@@ -155,102 +198,110 @@ impl ResampleOperator {
         let points =
             SliceBoundaries::of(&WindowKind::Tumble { size_ms: plan.step_ms, offset_ms: 0 }, plan.zone.as_deref())?;
         // An explicit `forget_after` applies to gaps of any length.
-        let is_default = plan.forget_ms == plan.step_ms.saturating_mul(SILENT_STEPS_MAX);
+        let has_default_forget_after = plan.forget_ms == plan.step_ms.saturating_mul(SILENT_STEPS_MAX);
 
         Ok(ResampleOperator {
-            jumps: TimeJumps::new(is_default.then_some(plan.step_ms)),
+            jumps: TimeJumps::new(has_default_forget_after.then_some(plan.step_ms)),
             points: points.ok_or_else(|| {
                 Error::new(ErrorCode::Internal, "cannot derive the time grid of RESAMPLE from its TUMBLE window")
             })?,
             format: RowFormat::of(&input.fields).invalid(|| "rows with these columns cannot be resampled".into())?,
             output: output.to_arrow(),
-            tracks: KeyedEntryState::new(key_types(&plan.keys, input)?, max_parallelism, None)?,
-            reached: EventTimeProgress::new(),
+            state: KeyedEntryState::new(key_types(&plan.keys, input)?, max_parallelism, None)?,
+            progress: EventTimeProgress::new(),
             untimely: UntimelyRowCounts::default(),
             plan: plan.clone(),
         })
     }
 
     /// Emits the rows of all sample points up to this time.
-    fn send_until(&mut self, until_ms: i64, scope: &mut OperatorContext<'_>) -> Result<()> {
-        self.reached.sent_ms = self.reached.sent_ms.max(until_ms);
+    fn emit_until(&mut self, until_ms: i64, context: &mut OperatorContext<'_>) -> Result<()> {
+        self.progress.emitted_until_ms = self.progress.emitted_until_ms.max(until_ms);
         self.jumps.approach(until_ms);
-        while let Some(due) = self.tracks.due(until_ms, scope.store)? {
-            let jumped = due.iter().filter(|slot| self.tracks.entry(**slot).is_before_jump(&self.jumps)).count();
-            self.jumps.count += jumped as u64;
-            let is_known =
-                |track: &ResampleKeyState| track.age_ms() <= self.plan.forget_ms && !track.is_before_jump(&self.jumps);
-            let tracks = due.iter().map(|slot| self.tracks.entry(*slot));
-            self.send(&tracks.filter(|track| is_known(track)).collect::<Vec<_>>(), scope)?;
 
-            for slot in due {
-                self.tracks.change(slot, |track| {
-                    if is_known(track) {
-                        track.next_ms = self.points.shown_after(track.next_ms);
-                        track.tidy(track.next_ms);
+        while let Some(due_slots) = self.state.due(until_ms, context.store)? {
+            let due_keys = due_slots.iter().map(|slot| self.state.entry(*slot));
+            let jump_count = due_keys.clone().filter(|key| key.is_before_time_jump(&self.jumps)).count();
+            self.jumps.count += jump_count as u64;
+
+            let sampled_keys: Vec<_> =
+                due_keys.filter(|key| key.has_value_at_next_point(self.plan.forget_ms, &self.jumps)).collect();
+            self.emit_next_samples(&sampled_keys, context)?;
+
+            for slot in due_slots {
+                self.state.change(slot, |key| {
+                    if key.has_value_at_next_point(self.plan.forget_ms, &self.jumps) {
+                        key.next_point_ms = self.points.shown_after(key.next_point_ms);
+                        key.drop_rows_superseded_at(key.next_point_ms);
                     } else {
-                        track.tidy(track.next_ms);
-                        track.remove(0);
-                        track.next_ms = track.rows.front().map_or(0, |next| next.point_ms);
+                        key.skip_to_next_row();
                     }
                 });
-                self.tracks.touch(slot);
+                self.state.touch(slot);
             }
-            self.tracks.settle();
+            self.state.settle();
         }
         Ok(())
     }
 
     /// Emits one row for each of these keys, at its next sample point.
-    fn send(&self, tracks: &[&ResampleKeyState], scope: &mut OperatorContext<'_>) -> Result<()> {
-        let plan::Resample { keys, time, linear, max_age_ms, .. } = &self.plan;
-        let mut columns = self.format.decode(tracks.iter().map(|track| &*track.around().0.row), "rows")?;
-        if !linear.is_empty() {
-            self.draw_lines(tracks, &mut columns)?;
+    fn emit_next_samples(&self, keys: &[&ResampleKeyState], context: &mut OperatorContext<'_>) -> Result<()> {
+        let mut columns = self.format.decode(keys.iter().map(|key| &*key.row_before_next_point().row), "rows")?;
+        if !self.plan.linear.is_empty() {
+            self.interpolate_columns(keys, &mut columns)?;
+        }
+        self.set_stale_values_to_null(keys, &mut columns)?;
+
+        let time_type = self.output.field(self.plan.time).data_type();
+        columns[self.plan.time] = timestamps(keys.iter().map(|key| key.next_point_ms), time_type);
+        let ages_in_seconds = keys.iter().map(|key| key.value_age_ms() as f64 / 1000.0);
+        columns.push(Arc::new(Float64Array::from_iter_values(ages_in_seconds)));
+        context.emit(&self.output, columns, "resampled rows")
+    }
+
+    /// Replaces values that are older than `max_age` by NULL, except in the key columns.
+    fn set_stale_values_to_null(&self, keys: &[&ResampleKeyState], columns: &mut [ArrayRef]) -> Result<()> {
+        let Some(max_age_ms) = self.plan.max_age_ms else { return Ok(()) };
+        let is_stale: BooleanArray = keys.iter().map(|key| Some(key.value_age_ms() > max_age_ms)).collect();
+        if is_stale.true_count() == 0 {
+            return Ok(());
         }
 
-        let is_old = |track: &&ResampleKeyState| Some(max_age_ms.is_some_and(|most| track.age_ms() > most));
-        let old: BooleanArray = tracks.iter().map(is_old).collect();
-        for (_, column) in columns.iter_mut().enumerate().filter(|(at, _)| !keys.contains(at) && old.true_count() > 0) {
-            *column = arrow_select::nullif::nullif(column, &old).internal(|| "old values".into())?;
+        for (index, column) in columns.iter_mut().enumerate() {
+            if !self.plan.keys.contains(&index) {
+                *column = arrow_select::nullif::nullif(column, &is_stale).internal(|| "old values".into())?;
+            }
         }
-
-        columns[*time] = timestamps(tracks.iter().map(|track| track.next_ms), self.output.field(*time).data_type());
-        columns
-            .push(Arc::new(Float64Array::from_iter_values(tracks.iter().map(|track| track.age_ms() as f64 / 1000.0))));
-        scope.emit(&self.output, columns, "resampled rows")
+        Ok(())
     }
 
     /// Fills the columns that use linear interpolation, from the rows before and after the output time.
-    fn draw_lines(&self, tracks: &[&ResampleKeyState], columns: &mut [ArrayRef]) -> Result<()> {
-        let next = self.format.decode(tracks.iter().map(|track| &*track.around().1.row), "rows")?;
-        let share = |track: &ResampleKeyState| {
-            let from = track.around().0.time_ms;
-            let to = track.around().1.time_ms;
-            let is_between = from < track.next_ms && (1..=self.plan.delay_ms()).contains(&to.saturating_sub(from));
-            is_between.then(|| (track.next_ms - from) as f64 / (to - from) as f64)
-        };
+    fn interpolate_columns(&self, keys: &[&ResampleKeyState], columns: &mut [ArrayRef]) -> Result<()> {
+        let columns_after = self.format.decode(keys.iter().map(|key| &*key.row_after_next_point().row), "rows")?;
 
-        for at in &self.plan.linear {
-            let ends = columns[*at].as_primitive::<Float64Type>().iter().zip(next[*at].as_primitive::<Float64Type>());
-            let between = ends.zip(tracks).map(|((from, to), track)| match (from, to, share(track)) {
-                (Some(from), Some(to), Some(share)) => Some(from + (to - from) * share),
-                _ => from,
+        for &index in &self.plan.linear {
+            let values_before = columns[index].as_primitive::<Float64Type>();
+            let values_after = columns_after[index].as_primitive::<Float64Type>();
+            let interpolated = values_before.iter().zip(values_after).zip(keys).map(|((before, after), key)| {
+                match (before, after, key.interpolation_fraction(self.plan.delay_ms())) {
+                    (Some(before), Some(after), Some(fraction)) => Some(before + (after - before) * fraction),
+                    _ => before,
+                }
             });
-            columns[*at] = Arc::new(between.collect::<Float64Array>());
+            columns[index] = Arc::new(interpolated.collect::<Float64Array>());
         }
         Ok(())
     }
 }
 
 impl StreamOperator for ResampleOperator {
-    fn on_batch(&mut self, _input: usize, batch: RecordBatch, scope: &mut OperatorContext<'_>) -> Result<()> {
+    fn on_batch(&mut self, _input: usize, batch: RecordBatch, context: &mut OperatorContext<'_>) -> Result<()> {
         let mut times = Vec::new();
         times_ms(batch.column(self.plan.time), &mut times)?;
         let keys: Vec<ArrayRef> = self.plan.keys.iter().map(|key| batch.column(*key).clone()).collect();
-        let slots = self.tracks.find(&keys, RowSelection::All(batch.num_rows()), scope.store)?;
+        let slots = self.state.find(&keys, RowSelection::All(batch.num_rows()), context.store)?;
         let rows = self.format.encode(batch.columns(), "rows")?;
-        let open_ms = self.points.shown_after(self.reached.sent_ms);
+        let first_open_point_ms = self.points.shown_after(self.progress.emitted_until_ms);
 
         for ((time_ms, slot), row) in times.into_iter().zip(slots).zip(rows.iter()) {
             let Some(time_ms) = time_ms else {
@@ -258,20 +309,20 @@ impl StreamOperator for ResampleOperator {
                 continue;
             };
 
-            self.reached.newest_ms = self.reached.newest_ms.max(time_ms);
+            self.progress.newest_ms = self.progress.newest_ms.max(time_ms);
             let point_ms = self.points.shown_after(time_ms.saturating_sub(1));
-            if point_ms < open_ms {
-                self.untimely.count_late(1, time_ms, self.reached.watermark);
+            if point_ms < first_open_point_ms {
+                self.untimely.count_late(1, time_ms, self.progress.watermark);
             }
 
-            self.tracks.change(slot, |track| {
-                let held = ResampleInputRow { time_ms, point_ms, row: row.as_ref().into() };
-                track.add(held, point_ms.max(open_ms), !self.plan.linear.is_empty());
-                track.tidy(open_ms);
+            self.state.change(slot, |key| {
+                let input = ResampleInputRow { time_ms, point_ms, row: row.as_ref().into() };
+                key.add_row(input, point_ms.max(first_open_point_ms), !self.plan.linear.is_empty());
+                key.drop_rows_superseded_at(first_open_point_ms);
             });
         }
 
-        self.tracks.settle();
+        self.state.settle();
         Ok(())
     }
 
@@ -279,11 +330,11 @@ impl StreamOperator for ResampleOperator {
         true
     }
 
-    fn on_watermark(&mut self, watermark: i64, scope: &mut OperatorContext<'_>) -> Result<()> {
-        self.reached.advance(watermark);
+    fn on_watermark(&mut self, watermark: i64, context: &mut OperatorContext<'_>) -> Result<()> {
+        self.progress.advance(watermark);
         match watermark {
-            END_OF_TIME => self.send_until(self.reached.newest_ms, scope),
-            _ => self.send_until(watermark.saturating_sub(self.plan.delay_ms()), scope),
+            END_OF_TIME => self.emit_until(self.progress.newest_ms, context),
+            _ => self.emit_until(watermark.saturating_sub(self.plan.delay_ms()), context),
         }
     }
 
@@ -296,7 +347,7 @@ impl StreamOperator for ResampleOperator {
     }
 
     fn next_stop(&self) -> Option<i64> {
-        self.tracks.first_due_ms().map(|due_ms| due_ms.saturating_add(self.plan.delay_ms()))
+        self.state.first_due_ms().map(|due_ms| due_ms.saturating_add(self.plan.delay_ms()))
     }
 
     fn delay_ms(&self) -> u64 {
@@ -304,37 +355,40 @@ impl StreamOperator for ResampleOperator {
     }
 
     fn set_position(&mut self, pause: IdleEventTime) {
-        self.reached.pause = pause;
+        self.progress.pause = pause;
     }
 
     fn on_pause(&mut self, since_ms: Option<i64>) {
-        self.reached.pause.begin(since_ms);
+        self.progress.pause.begin(since_ms);
     }
 
-    fn on_clock(&mut self, scope: &mut OperatorContext<'_>) -> Result<()> {
-        let reached = self.reached.pause.reached(self.reached.watermark, scope.now_ms);
-        reached.map_or(Ok(()), |time| self.send_until(time.saturating_sub(self.plan.delay_ms()), scope))
+    fn on_clock(&mut self, context: &mut OperatorContext<'_>) -> Result<()> {
+        if let Some(time) = self.progress.pause.reached(self.progress.watermark, context.now_ms) {
+            self.emit_until(time.saturating_sub(self.plan.delay_ms()), context)?;
+        }
+        Ok(())
     }
 
     fn clocked(&self) -> bool {
-        self.reached.pause.is_on()
+        self.progress.pause.is_on()
     }
 
     fn keyed(&self) -> Option<&dyn AnyKeyedState> {
-        Some(&self.tracks)
+        Some(&self.state)
     }
 
     fn keyed_mut(&mut self) -> Option<&mut dyn AnyKeyedState> {
-        Some(&mut self.tracks)
+        Some(&mut self.state)
     }
 
     fn snapshot(&mut self, store: &mut dyn KeyedStateStore) -> Result<Vec<u8>> {
-        self.tracks.write(store).map(|()| self.reached.blob())
+        self.state.write(store)?;
+        Ok(self.progress.blob())
     }
 
     fn restore(&mut self, store: &mut dyn KeyedStateStore, blobs: &[Vec<u8>]) -> Result<()> {
-        self.reached.restore(blobs).ok_or_else(|| self.tracks.unknown_form())?;
-        self.tracks.restore(store, blobs.is_empty())
+        self.progress.restore(blobs).ok_or_else(|| self.state.unknown_form())?;
+        self.state.restore(store, blobs.is_empty())
     }
 
     fn untimely(&self) -> UntimelyRowCounts {

@@ -2,17 +2,21 @@
 
 /// Returns the first index below `len` for which `is_before` is false, like `slice::partition_point`.
 #[inline]
+#[deprecated(note = "RENAME first_not partition_point_from_end")]
 pub fn first_not(len: usize, is_before: impl Fn(usize) -> bool) -> usize {
     let mut low = 0;
     let mut high = len;
     let mut step = 1;
+
+    // Step backwards, twice as far each time, until the index lies in `low..=high`. Then bisect that range.
     while high > 0 {
         let probe = high.saturating_sub(step);
         if is_before(probe) {
             low = probe + 1;
             break;
         }
-        (high, step) = (probe, step * 2);
+        high = probe;
+        step *= 2;
     }
 
     while low < high {
@@ -26,10 +30,11 @@ pub fn first_not(len: usize, is_before: impl Fn(usize) -> bool) -> usize {
     low
 }
 
-/// Like [`first_not`], for an index that is probably near the start.
+/// Like [`partition_point_from_end`], for an index that is probably near the start.
 #[inline]
+#[deprecated(note = "RENAME first_not_from_start partition_point_from_start")]
 pub fn first_not_from_start(len: usize, is_before: impl Fn(usize) -> bool) -> usize {
-    len - first_not(len, |at| !is_before(len - 1 - at))
+    len - first_not(len, |index| !is_before(len - 1 - index))
 }
 
 #[cfg(test)]

@@ -22,7 +22,7 @@ use cold::SpilledSessionTimers;
 use ef_proto::checkpoint::StateSummary;
 use ef_proto::plan::{self, AggregationPhase, EdgeOutput, TimeDomain, WindowKind};
 use ef_proto::schema::Schema;
-use open::{PendingSessionRows, SessionWindowValues, parse_times};
+use open::{PendingSessionRows, SessionWindowValues, parse_stored_sessions};
 use std::ops::Range;
 use std::sync::Arc;
 
@@ -36,7 +36,7 @@ pub use open::head;
 pub struct SessionWindowOperator {
     plan: plan::WindowAggregate,
     /// Converts `window_start` and `window_end` to local time. Session lengths do not depend on the time zone.
-    wall: WindowTimeZone,
+    time_zone: WindowTimeZone,
     schema: SchemaRef,
     key_groups: Range<u16>,
     state: KeyedState<SessionWindowValues>,
@@ -45,10 +45,11 @@ pub struct SessionWindowOperator {
     /// The latest processing time that the operator has seen.
     now: i64,
     /// The latest end of a session that has fired.
-    last_end: Option<i64>,
+    last_fired_end: Option<i64>,
     untimely: UntimelyRowCounts,
+    // Buffers, reused from batch to batch.
     groups: Vec<u32>,
-    wide: Vec<i64>,
+    time_buffer: Vec<i64>,
 }
 
 impl SessionWindowOperator {
@@ -59,53 +60,101 @@ impl SessionWindowOperator {
         max_parallelism: u16,
         key_groups: Range<u16>,
     ) -> Result<SessionWindowOperator> {
-        let broken = |what: &str| Error::new(ErrorCode::Internal, format!("session aggregate: {what}"));
-        let WindowKind::Session { gap_ms } = plan.window else { return Err(broken("not a SESSION window")) };
+        let WindowKind::Session { gap_ms } = plan.window else {
+            return Err(invalid_plan_error("not a SESSION window"));
+        };
         if plan.phase != AggregationPhase::Single {
-            return Err(broken("session windows do not support two-phase aggregation"));
+            return Err(invalid_plan_error("session windows do not support two-phase aggregation"));
         }
 
         let sessions = SessionWindowValues::new(gap_ms, &plan.aggregates)?;
         Ok(SessionWindowOperator {
             plan: plan.clone(),
-            wall: WindowTimeZone::of(plan.zone.as_deref())?,
+            time_zone: WindowTimeZone::of(plan.zone.as_deref())?,
             schema: output.to_arrow(),
             key_groups,
             state: KeyedState::of(sessions, key_types(&plan.keys, input)?, max_parallelism, None)?,
             watermark: i64::MIN,
             pause: IdleEventTime::default(),
             now: i64::MIN,
-            last_end: None,
+            last_fired_end: None,
             untimely: UntimelyRowCounts::default(),
             groups: Vec::new(),
-            wide: Vec::new(),
+            time_buffer: Vec::new(),
         })
     }
 
-    fn processing(&self) -> bool {
+    fn uses_processing_time(&self) -> bool {
         self.plan.time == TimeDomain::Processing
     }
 
-    fn fire_until(&mut self, time: i64, scope: &mut OperatorContext<'_>) -> Result<()> {
-        self.fire_ended(time, scope)?;
+    /// Adds each row to a session of its key, which `groups` must hold. Returns the indexes of the late rows.
+    fn add_rows_to_sessions(&mut self, batch: &RecordBatch) -> Result<Vec<u32>> {
+        let mut pending = PendingSessionRows {
+            columns: batch.columns(),
+            first: self.state.values.next_sequence,
+            watermark: if self.uses_processing_time() { i64::MIN } else { self.watermark },
+            rows: Vec::with_capacity(batch.num_rows()),
+            sessions: Vec::with_capacity(batch.num_rows()),
+        };
+        self.state.values.next_sequence += batch.num_rows() as u64;
+
+        let (time_column, units_per_ms) = match self.plan.time {
+            TimeDomain::Processing => (None, 1),
+            TimeDomain::Event { column } => (Some(batch.column(column)), per_milli(batch.column(column))?),
+        };
+        let nulls = time_column.and_then(|column| column.nulls()).filter(|nulls| nulls.null_count() > 0);
+        let event_times = time_column.map(|column| as_i64(column, &mut self.time_buffer));
+
+        let mut late_rows = Vec::new();
+        for (row, key) in self.groups.iter().enumerate() {
+            if nulls.is_some_and(|nulls| nulls.is_null(row)) {
+                self.untimely.null_time_rows += 1;
+                continue;
+            }
+
+            let time = match event_times {
+                None => self.now,
+                Some(times) if units_per_ms == 1 => times[row],
+                Some(times) => times[row].div_euclid(units_per_ms),
+            };
+            if let Some(session) = self.state.values.place(*key, time, &mut pending)? {
+                self.state.changed(*key);
+                pending.rows.push(row as u32);
+                pending.sessions.push(session);
+            } else {
+                late_rows.push(row as u32);
+                self.untimely.count_late(1, time.saturating_add(self.state.values.gap), self.watermark);
+            }
+        }
+
+        self.state.values.flush(&mut pending)?;
+        Ok(late_rows)
+    }
+
+    #[deprecated(note = "RENAME fire_until fire_and_advance_watermark")]
+    fn fire_until(&mut self, time: i64, context: &mut OperatorContext<'_>) -> Result<()> {
+        self.fire_ended_sessions(time, context)?;
         self.watermark = self.watermark.max(time);
         Ok(())
     }
 
-    fn fire_ended(&mut self, time: i64, scope: &mut OperatorContext<'_>) -> Result<()> {
-        // Timers are rounded up to a multiple of `grain`, so also look that much further for the timers of sessions
-        // that end by `time + 1`.
-        let reach = time.saturating_add(1).saturating_add(self.state.values.grain - 1);
+    fn fire_ended_sessions(&mut self, time: i64, context: &mut OperatorContext<'_>) -> Result<()> {
+        // Timers are rounded up to a multiple of their granularity, so also look that much further for the timers of
+        // sessions that end by `time + 1`.
+        let timer_limit = time.saturating_add(1).saturating_add(self.state.values.timer_granularity - 1);
+
+        // Spilled keys with due timers are loaded and fired one batch at a time.
         loop {
-            let keys = self.state.values.cold.take_due(reach, BATCH_ROWS, scope.store)?;
+            let keys = self.state.values.cold.take_due(timer_limit, BATCH_ROWS, context.store)?;
             if !keys.is_empty() {
                 let keys: Vec<&[u8]> = keys.iter().map(Vec::as_slice).collect();
-                self.state.values.due_by = Some(reach);
-                self.state.find_stored(&keys, scope.store)?;
+                self.state.values.due_by = Some(timer_limit);
+                self.state.find_stored(&keys, context.store)?;
                 self.state.values.due_by = None;
                 self.state.settle();
             }
-            self.fire_loaded(time, reach, scope)?;
+            self.fire_in_memory_sessions(time, timer_limit, context)?;
             if keys.is_empty() {
                 return Ok(());
             }
@@ -113,54 +162,62 @@ impl SessionWindowOperator {
     }
 
     /// Fires the in-memory sessions that are due by `time`.
-    fn fire_loaded(&mut self, time: i64, reach: i64, scope: &mut OperatorContext<'_>) -> Result<()> {
-        let due = self.state.values.take_due(time, reach);
-        for chunk in due.chunks(BATCH_ROWS) {
-            let sessions = &self.state.values;
-            let numbers: Vec<u32> = chunk.iter().map(|(_, _, number)| *number).collect();
-            let keys: Vec<u32> = numbers.iter().map(|number| sessions.list[*number as usize].key).collect();
+    fn fire_in_memory_sessions(
+        &mut self,
+        time: i64,
+        timer_limit: i64,
+        context: &mut OperatorContext<'_>,
+    ) -> Result<()> {
+        let ended = self.state.values.take_ended_sessions(time, timer_limit);
+        for chunk in ended.chunks(BATCH_ROWS) {
+            let values = &self.state.values;
+            let indexes: Vec<u32> = chunk.iter().map(|session| session.index).collect();
+            let keys: Vec<u32> = indexes.iter().map(|index| values.sessions[*index as usize].key).collect();
+
             let mut columns = self.state.keys().export(&keys)?;
-            columns.extend(sessions.accumulators.finish(&numbers)?);
-            columns.push(self.bounds(chunk.iter().map(|(_, start, _)| *start)));
-            columns.push(self.bounds(chunk.iter().map(|(end, ..)| *end)));
-            columns.push(self.stamps(chunk.iter().map(|(end, ..)| *end - 1)));
-            scope.emit(&self.schema, columns, "session aggregate's output")?;
+            columns.extend(values.accumulators.finish(&indexes)?);
+            columns.push(self.build_window_bound_column(chunk.iter().map(|session| session.start)));
+            columns.push(self.build_window_bound_column(chunk.iter().map(|session| session.end)));
+            columns.push(self.build_timestamp_column(chunk.iter().map(|session| session.end - 1)));
+            context.emit(&self.schema, columns, "session aggregate's output")?;
         }
 
-        for (end, _, number) in due {
-            self.last_end = self.last_end.max(Some(end));
-            let key = self.state.values.close(number);
-            match self.state.values.heads[key as usize] {
-                NO_GROUP => self.state.remove(key),
-                _ => self.state.changed(key),
+        for session in ended {
+            self.last_fired_end = self.last_fired_end.max(Some(session.end));
+            let key = self.state.values.close(session.index);
+            if self.state.values.heads[key as usize] == NO_GROUP {
+                self.state.remove(key);
+            } else {
+                self.state.changed(key);
             }
         }
         Ok(())
     }
 
-    fn bounds(&mut self, times: impl Iterator<Item = i64>) -> ArrayRef {
+    fn build_window_bound_column(&mut self, times: impl Iterator<Item = i64>) -> ArrayRef {
         if self.plan.zone.is_none() {
-            return self.stamps(times);
+            return self.build_timestamp_column(times);
         }
-        Arc::new(TimestampMillisecondArray::from_iter_values(times.map(|time| self.wall.of_row(time))))
+        Arc::new(TimestampMillisecondArray::from_iter_values(times.map(|time| self.time_zone.of_row(time))))
     }
 
-    fn stamps(&self, times: impl Iterator<Item = i64>) -> ArrayRef {
+    fn build_timestamp_column(&self, times: impl Iterator<Item = i64>) -> ArrayRef {
         let array = TimestampMillisecondArray::from_iter_values(times);
         Arc::new(if self.plan.ltz { array.with_timezone("UTC") } else { array })
     }
 
     /// Writes a timer to the store for each restored session window, because with a disk store those sessions are not
     /// loaded into memory.
+    #[deprecated(note = "RENAME set_cold_timers rebuild_stored_timers")]
     fn set_cold_timers(&mut self, store: &mut dyn KeyedStateStore) -> Result<()> {
-        SpilledSessionTimers::forget_timers(self.key_groups.clone(), store)?;
+        SpilledSessionTimers::delete_stored_timers(self.key_groups.clone(), store)?;
         for group in self.key_groups.clone() {
-            let (from, to) = cold::sessions_range(group);
-            let mut pieces = ChunkedStoreScan::new(from, to);
-            while let Some(entries) = pieces.next(store, |_, _| Ok(true))? {
+            let (from, to) = cold::session_store_key_range(group);
+            let mut scan = ChunkedStoreScan::new(from, to);
+            while let Some(entries) = scan.next(store, |_, _| Ok(true))? {
                 for (key, value) in entries {
                     let sessions = &mut self.state.values;
-                    for (_, last) in parse_times(&value)?.0 {
+                    for (_, last) in parse_stored_sessions(&value)?.times {
                         sessions.cold.set_timer(&key, sessions.due(last), store)?;
                     }
                 }
@@ -171,65 +228,23 @@ impl SessionWindowOperator {
 }
 
 impl StreamOperator for SessionWindowOperator {
-    fn on_batch(&mut self, _input: usize, batch: RecordBatch, scope: &mut OperatorContext<'_>) -> Result<()> {
-        self.now = self.now.max(scope.now_ms);
-        let rows = batch.num_rows();
-        if rows == 0 {
+    fn on_batch(&mut self, _input: usize, batch: RecordBatch, context: &mut OperatorContext<'_>) -> Result<()> {
+        self.now = self.now.max(context.now_ms);
+        if batch.num_rows() == 0 {
             return Ok(());
         }
-        let columns: Vec<ArrayRef> = self.plan.keys.iter().map(|key| batch.column(*key).clone()).collect();
-        let mut groups = std::mem::take(&mut self.groups);
-        self.state.find_into(&columns, RowSelection::All(rows), &mut groups, scope.store)?;
 
-        let mut wide = std::mem::take(&mut self.wide);
-        let mut pending = PendingSessionRows {
-            columns: batch.columns(),
-            first: self.state.values.arrived,
-            watermark: if self.processing() { i64::MIN } else { self.watermark },
-            rows: Vec::with_capacity(rows),
-            sessions: Vec::with_capacity(rows),
-        };
-        self.state.values.arrived += rows as u64;
-        let mut late = Vec::new();
-        let now = self.now;
-        {
-            let (times, unit) = match self.plan.time {
-                TimeDomain::Processing => (None, 1),
-                TimeDomain::Event { column } => (Some(batch.column(column)), per_milli(batch.column(column))?),
-            };
-            let nulls = times.and_then(|times| times.nulls()).filter(|nulls| nulls.null_count() > 0);
-            let values = times.map(|times| as_i64(times, &mut wide));
-
-            for (row, key) in groups.iter().enumerate() {
-                if nulls.is_some_and(|nulls| nulls.is_null(row)) {
-                    self.untimely.null_time_rows += 1;
-                    continue;
-                }
-
-                let time =
-                    values.map_or(now, |values| if unit == 1 { values[row] } else { values[row].div_euclid(unit) });
-                match self.state.values.place(*key, time, &mut pending)? {
-                    Some(session) => {
-                        self.state.changed(*key);
-                        pending.rows.push(row as u32);
-                        pending.sessions.push(session);
-                    }
-                    None => {
-                        late.push(row as u32);
-                        self.untimely.count_late(1, time.saturating_add(self.state.values.gap), self.watermark);
-                    }
-                }
-            }
-        }
-        self.state.values.flush(&mut pending)?;
+        let keys: Vec<ArrayRef> = self.plan.keys.iter().map(|key| batch.column(*key).clone()).collect();
+        self.state.find_into(&keys, RowSelection::All(batch.num_rows()), &mut self.groups, context.store)?;
+        let late_rows = self.add_rows_to_sessions(&batch)?;
         // Remove the keys that got only late rows and so have no session.
         self.state.settle();
-        if !late.is_empty() && self.plan.late_output {
-            let late = ef_columns::select::take_record_batch(&batch, &UInt32Array::from(late))
+
+        if !late_rows.is_empty() && self.plan.late_output {
+            let late_batch = ef_columns::select::take_record_batch(&batch, &UInt32Array::from(late_rows))
                 .internal(|| "late rows".into())?;
-            scope.out.emit_to(EdgeOutput::Late, late)?;
+            context.out.emit_to(EdgeOutput::Late, late_batch)?;
         }
-        (self.groups, self.wide) = (groups, wide);
         Ok(())
     }
 
@@ -237,75 +252,78 @@ impl StreamOperator for SessionWindowOperator {
         true
     }
 
-    fn on_watermark(&mut self, watermark: i64, scope: &mut OperatorContext<'_>) -> Result<()> {
+    fn on_watermark(&mut self, watermark: i64, context: &mut OperatorContext<'_>) -> Result<()> {
         self.pause.end();
-        if !self.processing() {
-            return self.fire_until(watermark, scope);
+        if !self.uses_processing_time() {
+            return self.fire_until(watermark, context);
         }
         if watermark == END_OF_TIME {
-            self.on_clock(scope)?;
-            return self.fire_until(END_OF_TIME, scope);
+            self.on_clock(context)?;
+            return self.fire_until(END_OF_TIME, context);
         }
         Ok(())
     }
 
     fn oldest_buffered_ms(&self) -> Option<i64> {
-        self.state.values.find_first_timer().filter(|_| !self.processing())
+        if self.uses_processing_time() { None } else { self.state.values.find_first_timer() }
     }
 
     fn newest_result_ms(&self, _input_ms: i64) -> Option<i64> {
-        self.last_end.map(|end| end - 1)
+        self.last_fired_end.map(|end| end - 1)
     }
 
     fn on_pause(&mut self, since_ms: Option<i64>) {
-        self.pause.begin(since_ms.filter(|_| !self.processing()));
+        self.pause.begin(if self.uses_processing_time() { None } else { since_ms });
     }
 
     fn set_position(&mut self, pause: IdleEventTime) {
         self.pause = pause;
     }
 
-    fn on_clock(&mut self, scope: &mut OperatorContext<'_>) -> Result<()> {
-        if !self.processing() {
-            // While the input is idle, a session ends once its gap has passed in processing time; a later row starts a new one.
-            let reached = self.pause.reached(self.watermark, scope.now_ms);
-            return reached.map_or(Ok(()), |time| self.fire_ended(time, scope));
+    fn on_clock(&mut self, context: &mut OperatorContext<'_>) -> Result<()> {
+        if self.uses_processing_time() {
+            self.now = self.now.max(context.now_ms);
+            return self.fire_until(self.now.saturating_sub(1), context);
         }
-        self.now = self.now.max(scope.now_ms);
-        self.fire_until(self.now.saturating_sub(1), scope)
+
+        // While the input is idle, a session ends once its gap has passed in processing time; a later row starts a new
+        // one.
+        if let Some(time) = self.pause.reached(self.watermark, context.now_ms) {
+            self.fire_ended_sessions(time, context)?;
+        }
+        Ok(())
     }
 
     fn has_processing_timers(&self) -> bool {
-        self.processing()
+        self.uses_processing_time()
     }
 
     fn clocked(&self) -> bool {
-        self.processing() || self.pause.is_on()
+        self.uses_processing_time() || self.pause.is_on()
     }
 
     fn snapshot(&mut self, store: &mut dyn KeyedStateStore) -> Result<Vec<u8>> {
         self.state.write(store)?;
         let mut blob = vec![VERSION];
         blob.extend_from_slice(&self.watermark.to_le_bytes());
-        blob.extend_from_slice(&self.state.values.arrived.to_le_bytes());
+        blob.extend_from_slice(&self.state.values.next_sequence.to_le_bytes());
         Ok(blob)
     }
 
     fn restore(&mut self, store: &mut dyn KeyedStateStore, blobs: &[Vec<u8>]) -> Result<()> {
-        let mut watermark: Option<i64> = None;
+        let mut min_watermark = i64::MAX;
         for blob in blobs {
-            let broken = || self.state.unknown_form();
-            let [VERSION, rest @ ..] = blob.as_slice() else { return Err(broken()) };
-            let (time, arrived) = rest.split_first_chunk::<8>().ok_or_else(broken)?;
-            let time = i64::from_le_bytes(*time);
-            watermark = Some(watermark.map_or(time, |known| known.min(time)));
-            let arrived = u64::from_le_bytes(arrived.try_into().map_err(|_| broken())?);
-            self.state.values.arrived = self.state.values.arrived.max(arrived);
+            let subtask = SessionBlob::decode(blob).ok_or_else(|| self.state.unknown_form())?;
+            min_watermark = min_watermark.min(subtask.watermark);
+            self.state.values.next_sequence = self.state.values.next_sequence.max(subtask.next_sequence);
         }
+        self.watermark = if blobs.is_empty() { i64::MIN } else { min_watermark };
 
-        self.watermark = watermark.unwrap_or(i64::MIN);
         self.state.restore(store, blobs.is_empty())?;
-        if self.state.keys().is_cold() { self.set_cold_timers(store) } else { Ok(()) }
+        if self.state.keys().is_cold() {
+            self.set_cold_timers(store)?;
+        }
+        Ok(())
     }
 
     fn spill(&mut self, store: &mut dyn KeyedStateStore) -> Result<()> {
@@ -321,9 +339,9 @@ impl StreamOperator for SessionWindowOperator {
     }
 
     fn contents(&self) -> Option<StateSummary> {
-        let SessionWindowValues { list, cold, .. } = &self.state.values;
-        let windows = list.iter().filter(|session| session.open).count() as u64;
-        Some(StateSummary { windows, at_least: !cold.is_empty(), ..self.state.contents() })
+        let values = &self.state.values;
+        let windows = values.sessions.iter().filter(|session| session.open).count() as u64;
+        Some(StateSummary { windows, at_least: !values.cold.is_empty(), ..self.state.contents() })
     }
 
     fn memory_bytes(&self) -> usize {
@@ -338,6 +356,27 @@ impl StreamOperator for SessionWindowOperator {
 
     fn untimely(&self) -> UntimelyRowCounts {
         self.untimely
+    }
+}
+
+fn invalid_plan_error(what: &str) -> Error {
+    Error::new(ErrorCode::Internal, format!("session aggregate: {what}"))
+}
+
+/// A subtask's non-keyed checkpoint state.
+struct SessionBlob {
+    watermark: i64,
+    next_sequence: u64,
+}
+
+impl SessionBlob {
+    /// None if the format is unknown.
+    fn decode(blob: &[u8]) -> Option<SessionBlob> {
+        let ([watermark, next_sequence], []) = blob.strip_prefix(&[VERSION])?.as_chunks() else { return None };
+        Some(SessionBlob {
+            watermark: i64::from_le_bytes(*watermark),
+            next_sequence: u64::from_le_bytes(*next_sequence),
+        })
     }
 }
 

@@ -23,6 +23,7 @@ pub struct SliceBoundaries {
 
 impl SliceBoundaries {
     /// Returns None if the window type has no slices.
+    #[deprecated(note = "RENAME of from_window")]
     pub fn of(window: &WindowKind, zone: Option<&str>) -> Result<Option<SliceBoundaries>> {
         let zone = zone.map_or(Ok(ZoneRules::Fixed(0)), ZoneRules::parse).map_err(Error::invalid)?;
         Ok(WindowSlicer::of(window).map(|slicer| SliceBoundaries { slicer, zone }))
@@ -30,57 +31,79 @@ impl SliceBoundaries {
 
     /// The first boundary after this instant. A daylight saving change is also a boundary, because the times before and
     /// after it may belong to different slices.
+    #[deprecated(note = "RENAME after next_boundary_after")]
     pub fn after(&self, instant: i64) -> i64 {
         let offset = self.zone.offset_ms(instant);
-        let end = self.slicer.slice_end(instant.saturating_add(offset)).saturating_sub(offset);
-        let mut same = instant;
-        let mut changed = end.saturating_sub(1);
-        if self.zone.offset_ms(changed) == offset {
-            return end;
+        let slice_end = self.slicer.slice_end(instant.saturating_add(offset)).saturating_sub(offset);
+        let last_instant = slice_end.saturating_sub(1);
+        if self.zone.offset_ms(last_instant) == offset {
+            return slice_end;
         }
-        while changed - same > 1 {
-            let middle = same + (changed - same) / 2;
-            if self.zone.offset_ms(middle) == offset { same = middle } else { changed = middle }
+
+        // The UTC offset changes within the slice. Find that instant by bisection.
+        let mut before_change = instant;
+        let mut after_change = last_instant;
+        while after_change - before_change > 1 {
+            let middle = before_change + (after_change - before_change) / 2;
+            if self.zone.offset_ms(middle) == offset {
+                before_change = middle;
+            } else {
+                after_change = middle;
+            }
         }
-        changed
+        after_change
     }
 
     /// The last boundary at or before this instant.
+    #[deprecated(note = "RENAME until last_boundary_at_or_before")]
     pub fn until(&self, instant: i64) -> i64 {
         let offset = self.zone.offset_ms(instant);
-        let start = self.slicer.slice_start(self.slicer.slice_end(instant.saturating_add(offset)));
-        // The UTC offset may have changed since the slice started.
-        let mut border = start.saturating_sub(offset.max(self.zone.offset_ms(start.saturating_sub(offset))));
-        while let Some(next) = Some(self.after(border)).filter(|next| (border + 1..=instant).contains(next)) {
-            border = next;
+        let local_start = self.slicer.slice_start(self.slicer.slice_end(instant.saturating_add(offset)));
+
+        // The UTC offset may have changed since the slice started, so begin with the earlier candidate.
+        let offset_at_start = self.zone.offset_ms(local_start.saturating_sub(offset));
+        let mut boundary = local_start.saturating_sub(offset.max(offset_at_start));
+        loop {
+            let next = self.after(boundary);
+            if !(boundary + 1..=instant).contains(&next) {
+                return boundary;
+            }
+            boundary = next;
         }
-        border
     }
 
     /// The first instant after this one at which local time reaches the end of a slice or jumps over it.
+    #[deprecated(note = "RENAME shown_after next_local_slice_end_after")]
     pub fn shown_after(&self, instant: i64) -> i64 {
-        let mut border = instant;
+        let mut boundary = instant;
         loop {
-            border = self.after(border);
-            let slice = |instant: i64| self.slicer.slice_end(self.zone.wall_ms(instant));
-            let is_shown = self.slicer.slice_start(slice(border)) == self.zone.wall_ms(border);
-            if border == i64::MAX || is_shown || slice(border) > slice(border - 1) {
-                return border;
+            boundary = self.after(boundary);
+            let local_time = self.zone.wall_ms(boundary);
+            let slice_end = self.slicer.slice_end(local_time);
+            if boundary == i64::MAX || self.slicer.slice_start(slice_end) == local_time {
+                return boundary;
+            }
+
+            // The UTC offset changed here. That counts only if local time jumped into a later slice.
+            let previous_slice_end = self.slicer.slice_end(self.zone.wall_ms(boundary - 1));
+            if slice_end > previous_slice_end {
+                return boundary;
             }
         }
     }
 }
 
 /// Builds a timestamp column of type `ty` from milliseconds.
+#[deprecated(note = "RENAME timestamps build_timestamp_column")]
 pub fn timestamps(times_ms: impl Iterator<Item = i64>, ty: &Arrow) -> ArrayRef {
-    let ticks = |per_milli: i64| times_ms.map(move |time| time.saturating_mul(per_milli));
+    let scale_times = |units_per_ms: i64| times_ms.map(move |time| time.saturating_mul(units_per_ms));
     match ty {
         Arrow::Timestamp(TimeUnit::Nanosecond, _) => {
-            Arc::new(TimestampNanosecondArray::from_iter_values(ticks(1_000_000)).with_data_type(ty.clone()))
+            Arc::new(TimestampNanosecondArray::from_iter_values(scale_times(1_000_000)).with_data_type(ty.clone()))
         }
         Arrow::Timestamp(TimeUnit::Microsecond, _) => {
-            Arc::new(TimestampMicrosecondArray::from_iter_values(ticks(1_000)).with_data_type(ty.clone()))
+            Arc::new(TimestampMicrosecondArray::from_iter_values(scale_times(1_000)).with_data_type(ty.clone()))
         }
-        _ => Arc::new(TimestampMillisecondArray::from_iter_values(ticks(1)).with_data_type(ty.clone())),
+        _ => Arc::new(TimestampMillisecondArray::from_iter_values(scale_times(1)).with_data_type(ty.clone())),
     }
 }

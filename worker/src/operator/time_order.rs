@@ -22,6 +22,7 @@ pub fn insert_near_end<T>(rows: &mut VecDeque<T>, row: T, time_of: impl Fn(&T) -
 
 /// Many keys never have a second row, but a queue would begin with capacity for four.
 #[inline]
+#[deprecated(note = "RENAME reserve_first reserve_first_row")]
 pub fn reserve_first<T>(rows: &mut VecDeque<T>) {
     if rows.capacity() == 0 {
         rows.reserve_exact(1);
@@ -29,16 +30,24 @@ pub fn reserve_first<T>(rows: &mut VecDeque<T>) {
 }
 
 /// Groups rows by key, each group in time order. Rows with equal times keep their order.
+#[deprecated(note = "RENAME by_key_and_time group_by_key_in_time_order")]
 pub fn by_key_and_time<T>(rows: Vec<(u32, T)>, time_of: impl Fn(&T) -> i64) -> Vec<(u32, Vec<T>)> {
     let mut order: Vec<(u32, i64, usize)> =
-        rows.iter().zip(0..).map(|((key, row), at)| (*key, time_of(row), at)).collect();
+        rows.iter().enumerate().map(|(index, (key, row))| (*key, time_of(row), index)).collect();
     order.sort_unstable();
-    let mut rows: Vec<Option<T>> = rows.into_iter().map(|(_, row)| Some(row)).collect();
-    let group = |of: &[(u32, i64, usize)]| (of[0].0, of.iter().filter_map(|(.., at)| rows[*at].take()).collect());
-    order.chunk_by(|a, b| a.0 == b.0).map(group).collect()
+
+    let mut remaining_rows: Vec<Option<T>> = rows.into_iter().map(|(_, row)| Some(row)).collect();
+    let mut groups = Vec::new();
+    for run in order.chunk_by(|(key, ..), (next_key, ..)| key == next_key) {
+        let (key, ..) = run[0];
+        let key_rows = run.iter().filter_map(|(.., index)| remaining_rows[*index].take()).collect();
+        groups.push((key, key_rows));
+    }
+    groups
 }
 
 /// Merges rows in time order into the buffered ones, after those with equal times.
+#[deprecated(note = "RENAME merge merge_by_time")]
 pub fn merge<T>(rows: &mut VecDeque<T>, older: Vec<T>, time_of: impl Fn(&T) -> i64) {
     let Some(first) = older.first().map(&time_of) else { return };
     let mut newer = rows.split_off(first_not(rows.len(), |at| time_of(&rows[at]) <= first));

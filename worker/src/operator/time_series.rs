@@ -36,13 +36,15 @@ use tally::TimeSeriesTally;
 /// Sorts each key's readings by event time and emits partial results of time-series aggregates.
 pub struct TimeSeriesOperator {
     plan: plan::Figures,
-    rules: TimeSeriesSettings,
+    settings: TimeSeriesSettings,
     input: Schema,
     output: SchemaRef,
-    series: KeyedEntryState<TimeSeriesState>,
-    reached: EventTimeProgress,
+    state: KeyedEntryState<TimeSeriesState>,
+    progress: EventTimeProgress,
     jumps: TimeJumps,
-    /// The windows of the downstream aggregate, if it receives the readings too, and so counts those of closed windows as late.
+    /// The windows of the downstream aggregate, if it receives the readings too, and so counts those of closed windows
+    /// as late.
+    #[deprecated(note = "RENAME windows downstream_windows")]
     windows: Option<(WindowSlicer, WindowTimeZone)>,
     untimely: UntimelyRowCounts,
 }
@@ -54,7 +56,7 @@ impl TimeSeriesOperator {
         output: &Schema,
         max_parallelism: u16,
     ) -> Result<TimeSeriesOperator> {
-        let mut figures = plan.figures.clone();
+        let mut aggregates = plan.figures.clone();
         let periods = match &plan.window {
             Some(WindowKind::Session { gap_ms }) => TimeSeriesPeriods::Sessions(*gap_ms),
             Some(window) => SliceBoundaries::of(window, plan.zone.as_deref())?
@@ -63,22 +65,23 @@ impl TimeSeriesOperator {
         };
 
         let grid = plan.window.as_ref().and_then(WindowKind::grid);
-        for aggregate in &mut figures {
-            aggregate.max_age_ms =
-                aggregate.max_age_ms.or(grid.map(|grid| grid.step_ms.saturating_mul(SILENT_STEPS_MAX)));
+        let default_max_age_ms = grid.map(|grid| grid.step_ms.saturating_mul(SILENT_STEPS_MAX));
+        for aggregate in &mut aggregates {
+            aggregate.max_age_ms = aggregate.max_age_ms.or(default_max_age_ms);
         }
 
-        let delay_ms = i64::from(grid.is_some() && figures.iter().any(|aggregate| aggregate.measure.is_counter()));
-        let slicer = plan.window.as_ref().and_then(WindowSlicer::of).filter(|_| plan.passes);
+        let has_counter = aggregates.iter().any(|aggregate| aggregate.measure.is_counter());
+        let delay_ms = if grid.is_some() && has_counter { 1 } else { 0 };
+        let slicer = if plan.passes { plan.window.as_ref().and_then(WindowSlicer::of) } else { None };
         let zone = WindowTimeZone::of(plan.zone.as_deref())?;
         Ok(TimeSeriesOperator {
             jumps: TimeJumps::new(grid.map(|grid| grid.step_ms)),
             windows: slicer.map(|slicer| (slicer, zone)),
-            rules: TimeSeriesSettings { figures, periods, delay_ms },
+            settings: TimeSeriesSettings { aggregates, periods, delay_ms },
             input: input.clone(),
             output: output.to_arrow(),
-            series: KeyedEntryState::new(key_types(&plan.keys, input)?, max_parallelism, plan.ttl_ms)?,
-            reached: EventTimeProgress::new(),
+            state: KeyedEntryState::new(key_types(&plan.keys, input)?, max_parallelism, plan.ttl_ms)?,
+            progress: EventTimeProgress::new(),
             untimely: UntimelyRowCounts::default(),
             plan: plan.clone(),
         })
@@ -86,89 +89,106 @@ impl TimeSeriesOperator {
 
     /// Whether the downstream aggregate counts a reading with this time as late, so that this operator must not.
     fn is_late_downstream(&mut self, time_ms: i64) -> bool {
-        let passed_ms = self.reached.watermark.saturating_sub(self.rules.delay_ms);
-        let Some((slicer, zone)) = self.windows.as_mut().filter(|_| passed_ms != i64::MIN) else { return false };
-        let end = slicer.last_window_end(slicer.slice_end(zone.of_row(time_ms)));
-        end.is_some_and(|end| end.saturating_sub(1) <= zone.passed(passed_ms))
+        let Some((slicer, zone)) = &mut self.windows else { return false };
+        let downstream_watermark = self.progress.watermark.saturating_sub(self.settings.delay_ms);
+        if downstream_watermark == i64::MIN {
+            return false;
+        }
+
+        let last_window_end = slicer.last_window_end(slicer.slice_end(zone.of_row(time_ms)));
+        last_window_end.is_some_and(|end| end.saturating_sub(1) <= zone.passed(downstream_watermark))
     }
 
     /// Advances event time to `time` and emits what is due.
-    fn pass(&mut self, time: i64, scope: &mut OperatorContext<'_>) -> Result<()> {
-        let until_ms = time.saturating_sub(self.rules.delay_ms);
-        if let TimeSeriesPeriods::Slices(borders) = &self.rules.periods
+    #[deprecated(note = "RENAME pass advance_event_time")]
+    fn pass(&mut self, time: i64, context: &mut OperatorContext<'_>) -> Result<()> {
+        let until_ms = time.saturating_sub(self.settings.delay_ms);
+        if let TimeSeriesPeriods::Slices(boundaries) = &self.settings.periods
             && time != i64::MIN
         {
-            self.reached.sent_ms = self.reached.sent_ms.max(borders.until(until_ms + 1) - 1);
+            self.progress.emitted_until_ms = self.progress.emitted_until_ms.max(boundaries.until(until_ms + 1) - 1);
         }
-        self.send_until(until_ms, END_OF_TIME, scope)
+        self.emit_until(until_ms, END_OF_TIME, context)
     }
 
-    /// Emits the partial results that are due by `until_ms`. A key's last reading counts as still valid until `last_ms` at most.
-    fn send_until(&mut self, until_ms: i64, last_ms: i64, scope: &mut OperatorContext<'_>) -> Result<()> {
-        self.series.tick(scope.now_ms);
-        self.jumps.approach(until_ms.min(last_ms));
-        while let Some(due) = self.series.due(until_ms, scope.store)? {
+    /// Emits the partial results that are due by `until_ms`. A key's last reading counts as still valid until
+    /// `input_end_ms` at most.
+    fn emit_until(&mut self, until_ms: i64, input_end_ms: i64, context: &mut OperatorContext<'_>) -> Result<()> {
+        self.state.tick(context.now_ms);
+        self.jumps.approach(until_ms.min(input_end_ms));
+        while let Some(due) = self.state.due(until_ms, context.store)? {
             let mut slots = Vec::new();
             let mut times = Vec::new();
             let mut tallies = Vec::<TimeSeriesTally>::new();
             for slot in due {
-                let send = |time_ms, sent: &[TimeSeriesTally]| {
-                    slots.push(slot);
-                    times.push(time_ms);
-                    tallies.extend_from_slice(sent);
-                };
-                self.series.change(slot, |series| {
-                    series.close(&self.rules, until_ms, last_ms, send);
-                    series.stop_at_jump(&self.rules, &self.plan.figures, &mut self.jumps);
+                self.state.change(slot, |series| {
+                    series.close(&self.settings, until_ms, input_end_ms, |time_ms, key_tallies| {
+                        slots.push(slot);
+                        times.push(time_ms);
+                        tallies.extend_from_slice(key_tallies);
+                    });
+                    series.expire_values_at_time_jump(&self.settings, &self.plan.figures, &mut self.jumps);
                 });
-                self.series.touch(slot);
+                self.state.touch(slot);
             }
 
-            self.send(&slots, times, &tallies, scope)?;
-            self.series.settle();
+            self.send(&slots, times, &tallies, context)?;
+            self.state.settle();
         }
         Ok(())
     }
 
     /// Emits one row of partial results for each key whose index is in `slots`. `tallies` holds each key's running
     /// state, one per aggregate.
+    #[deprecated(note = "RENAME send emit_partial_results")]
     fn send(
         &self,
         slots: &[u32],
         times: Vec<i64>,
         tallies: &[TimeSeriesTally],
-        scope: &mut OperatorContext<'_>,
+        context: &mut OperatorContext<'_>,
     ) -> Result<()> {
         let fields = self.output.fields();
-        let figures = &self.rules.figures;
+        let aggregates = &self.settings.aggregates;
+
+        // The input's columns are NULL, except for the keys and the time. So is the flag that marks forwarded readings.
         let nulls =
             fields.iter().take(self.input.len() + 1).map(|field| new_null_array(field.data_type(), slots.len()));
         let mut columns: Vec<ArrayRef> = nulls.collect();
-        for (at, key) in self.plan.keys.iter().zip(self.series.keys().export(slots)?) {
-            columns[*at] = key;
+        for (index, key) in self.plan.keys.iter().zip(self.state.keys().export(slots)?) {
+            columns[*index] = key;
         }
 
         if !self.plan.keys.contains(&self.plan.time) {
             columns[self.plan.time] = timestamps(times.into_iter(), fields[self.plan.time].data_type());
         }
 
-        for (at, aggregate) in figures.iter().enumerate() {
+        for (index, aggregate) in aggregates.iter().enumerate() {
             for part in aggregate.measure.parts() {
-                let of_keys = tallies.chunks(figures.len()).map(|of_key| of_key[at].part(*part));
-                columns.push(Arc::new(of_keys.collect::<Float64Array>()));
+                let values = tallies.chunks(aggregates.len()).map(|key_tallies| key_tallies[index].part(*part));
+                columns.push(Arc::new(values.collect::<Float64Array>()));
             }
         }
-        scope.emit(&self.output, columns, "cannot build the partial results of time-series aggregates")
+        context.emit(&self.output, columns, "cannot build the partial results of time-series aggregates")
+    }
+
+    /// Emits the input rows themselves, flagged as readings and with NULL for the partial results.
+    fn forward_readings(&self, batch: &RecordBatch, context: &mut OperatorContext<'_>) -> Result<()> {
+        let mut columns = batch.columns().to_vec();
+        columns.push(Arc::new(BooleanArray::from(vec![true; batch.num_rows()])));
+        columns.resize(self.output.fields().len(), new_null_array(&Arrow::Float64, batch.num_rows()));
+        context.emit(&self.output, columns, "readings")
     }
 }
 
 /// Converts a column to doubles, with NaN for NULL. Values of other types are only compared for equality, so their
 /// hashes are used.
+#[deprecated(note = "RENAME numbers convert_to_doubles")]
 fn numbers(column: &ArrayRef, field: &Field) -> Result<Vec<f64>> {
     let mut numbers: Vec<f64> = match column.data_type() {
         Arrow::Float64 => {
-            let finite = |value: &f64| if value.is_finite() { *value } else { f64::NAN };
-            column.as_primitive::<Float64Type>().values().iter().map(finite).collect()
+            let values = column.as_primitive::<Float64Type>().values();
+            values.iter().map(|value| if value.is_finite() { *value } else { f64::NAN }).collect()
         }
         _ => {
             let format = RowFormat::of([field]).invalid(|| format!("values of {} cannot be compared", field.ty))?;
@@ -185,56 +205,54 @@ fn numbers(column: &ArrayRef, field: &Field) -> Result<Vec<f64>> {
 }
 
 impl StreamOperator for TimeSeriesOperator {
-    fn on_batch(&mut self, _input: usize, batch: RecordBatch, scope: &mut OperatorContext<'_>) -> Result<()> {
-        let rows = batch.num_rows();
+    fn on_batch(&mut self, _input: usize, batch: RecordBatch, context: &mut OperatorContext<'_>) -> Result<()> {
         let mut times = Vec::new();
         times_ms(batch.column(self.plan.time), &mut times)?;
-        let of = |aggregate: &plan::TimeSeriesCall| {
-            numbers(batch.column(aggregate.value), &self.input.fields[aggregate.value])
-        };
-        let values = self.rules.figures.iter().map(of).collect::<Result<Vec<_>>>()?;
-        let keys: Vec<ArrayRef> = self.plan.keys.iter().map(|key| batch.column(*key).clone()).collect();
-        self.series.tick(scope.now_ms);
+        let mut value_columns = Vec::new();
+        for aggregate in &self.settings.aggregates {
+            value_columns.push(numbers(batch.column(aggregate.value), &self.input.fields[aggregate.value])?);
+        }
 
-        let slots = self.series.find(&keys, RowSelection::All(rows), scope.store)?;
-        let passed = (self.reached.watermark, self.reached.sent_ms);
+        let keys: Vec<ArrayRef> = self.plan.keys.iter().map(|key| batch.column(*key).clone()).collect();
+        self.state.tick(context.now_ms);
+        let slots = self.state.find(&keys, RowSelection::All(batch.num_rows()), context.store)?;
+
+        let EventTimeProgress { watermark, emitted_until_ms, .. } = self.progress;
         for (row, (time_ms, slot)) in times.into_iter().zip(slots).enumerate() {
             let Some(time_ms) = time_ms else {
                 self.untimely.null_time_rows += 1;
                 continue;
             };
-            self.reached.newest_ms = self.reached.newest_ms.max(time_ms);
-            let values = values.iter().map(|of_figure| of_figure[row]);
-            if !self.series.change(slot, |series| series.add(&self.rules, time_ms, values, passed))
-                && !self.is_late_downstream(time_ms)
-            {
-                self.untimely.count_late(1, time_ms, self.reached.watermark);
+
+            self.progress.newest_ms = self.progress.newest_ms.max(time_ms);
+            let values = value_columns.iter().map(|column| column[row]);
+            let is_buffered = self
+                .state
+                .change(slot, |series| series.add(&self.settings, time_ms, values, watermark, emitted_until_ms));
+            if !is_buffered && !self.is_late_downstream(time_ms) {
+                self.untimely.count_late(1, time_ms, watermark);
             }
         }
+        self.state.settle();
 
-        self.series.settle();
-        if !self.plan.passes {
-            return Ok(());
+        if self.plan.passes {
+            self.forward_readings(&batch, context)?;
         }
-
-        let mut columns = batch.columns().to_vec();
-        columns.push(Arc::new(BooleanArray::from(vec![true; rows])));
-        columns.resize(self.output.fields().len(), new_null_array(&Arrow::Float64, rows));
-        scope.emit(&self.output, columns, "readings")
+        Ok(())
     }
 
-    fn on_watermark(&mut self, watermark: i64, scope: &mut OperatorContext<'_>) -> Result<()> {
-        self.reached.advance(watermark);
+    fn on_watermark(&mut self, watermark: i64, context: &mut OperatorContext<'_>) -> Result<()> {
+        self.progress.advance(watermark);
         match watermark {
-            END_OF_TIME => self.send_until(END_OF_TIME, self.reached.newest_ms, scope),
-            _ => self.pass(watermark, scope),
+            END_OF_TIME => self.emit_until(END_OF_TIME, self.progress.newest_ms, context),
+            _ => self.pass(watermark, context),
         }
     }
 
-    fn on_settled(&mut self, time: i64, scope: &mut OperatorContext<'_>) -> Result<()> {
+    fn on_settled(&mut self, time: i64, context: &mut OperatorContext<'_>) -> Result<()> {
         // The sources have no more rows for now, but more with this time may follow. So only aggregates without windows
         // can emit; windows and sessions must wait for the watermark.
-        if matches!(self.rules.periods, TimeSeriesPeriods::Whole) { self.pass(time, scope) } else { Ok(()) }
+        if matches!(self.settings.periods, TimeSeriesPeriods::Whole) { self.pass(time, context) } else { Ok(()) }
     }
 
     fn count(&self, metrics: &OperatorMetrics) {
@@ -246,48 +264,51 @@ impl StreamOperator for TimeSeriesOperator {
     }
 
     fn next_stop(&self) -> Option<i64> {
-        let due_ms = self.series.first_due_ms().filter(|_| matches!(self.rules.periods, TimeSeriesPeriods::Slices(_)));
-        due_ms.map(|due_ms| due_ms + self.rules.delay_ms)
+        if !matches!(self.settings.periods, TimeSeriesPeriods::Slices(_)) {
+            return None;
+        }
+        self.state.first_due_ms().map(|due_ms| due_ms + self.settings.delay_ms)
     }
 
     fn delay_ms(&self) -> u64 {
-        self.rules.delay_ms.unsigned_abs()
+        self.settings.delay_ms.unsigned_abs()
     }
 
     fn set_position(&mut self, pause: IdleEventTime) {
-        self.reached.pause = pause;
+        self.progress.pause = pause;
     }
 
     fn on_pause(&mut self, since_ms: Option<i64>) {
-        self.reached.pause.begin(since_ms);
+        self.progress.pause.begin(since_ms);
     }
 
-    fn on_clock(&mut self, scope: &mut OperatorContext<'_>) -> Result<()> {
-        if let Some(time) = self.reached.pause.reached(self.reached.watermark, scope.now_ms) {
-            self.pass(time, scope)?;
+    fn on_clock(&mut self, context: &mut OperatorContext<'_>) -> Result<()> {
+        if let Some(time) = self.progress.pause.reached(self.progress.watermark, context.now_ms) {
+            self.pass(time, context)?;
         }
-        self.series.on_clock(scope.now_ms, scope.store)
+        self.state.on_clock(context.now_ms, context.store)
     }
 
     fn clocked(&self) -> bool {
-        self.series.clocked() || self.reached.pause.is_on()
+        self.state.clocked() || self.progress.pause.is_on()
     }
 
     fn keyed(&self) -> Option<&dyn AnyKeyedState> {
-        Some(&self.series)
+        Some(&self.state)
     }
 
     fn keyed_mut(&mut self) -> Option<&mut dyn AnyKeyedState> {
-        Some(&mut self.series)
+        Some(&mut self.state)
     }
 
     fn snapshot(&mut self, store: &mut dyn KeyedStateStore) -> Result<Vec<u8>> {
-        self.series.write(store).map(|()| self.reached.blob())
+        self.state.write(store)?;
+        Ok(self.progress.blob())
     }
 
     fn restore(&mut self, store: &mut dyn KeyedStateStore, blobs: &[Vec<u8>]) -> Result<()> {
-        self.reached.restore(blobs).ok_or_else(|| self.series.unknown_form())?;
-        self.series.restore(store, blobs.is_empty())
+        self.progress.restore(blobs).ok_or_else(|| self.state.unknown_form())?;
+        self.state.restore(store, blobs.is_empty())
     }
 
     fn untimely(&self) -> UntimelyRowCounts {

@@ -8,22 +8,38 @@ use ef_columns::select::interleave;
 /// A batch and some of its rows, each with its event time.
 pub struct TimedBatch {
     pub batch: RecordBatch,
+    /// Each row's time in milliseconds, and its index in the batch.
     pub rows: Vec<(i64, u32)>,
 }
 
 impl TimedBatch {
     /// Merges these rows with stored ones, which come first among equal times. Both must be in time order.
-    pub fn merged_with(&self, stored: &[ArrayRef], stored_ms: impl Iterator<Item = i64>) -> Result<Vec<ArrayRef>> {
-        let mut stored_ms = stored_ms.enumerate().peekable();
-        let mut places = Vec::with_capacity(self.batch.num_rows());
+    #[deprecated(note = "RENAME merged_with merge_in_time_order")]
+    pub fn merged_with(
+        &self,
+        stored_columns: &[ArrayRef],
+        stored_times_ms: impl Iterator<Item = i64>,
+    ) -> Result<Vec<ArrayRef>> {
+        // The positions of the two inputs of `interleave`.
+        const STORED: usize = 0;
+        const NEW: usize = 1;
+
+        let mut stored_rows = stored_times_ms.enumerate().peekable();
+        let mut merged_rows = Vec::with_capacity(self.batch.num_rows());
         for (time_ms, row) in &self.rows {
-            while let Some((at, _)) = stored_ms.next_if(|(_, stored_ms)| stored_ms <= time_ms) {
-                places.push((0, at));
+            while let Some((stored_row, _)) = stored_rows.next_if(|(_, stored_ms)| stored_ms <= time_ms) {
+                merged_rows.push((STORED, stored_row));
             }
-            places.push((1, *row as usize));
+            merged_rows.push((NEW, *row as usize));
         }
-        places.extend(stored_ms.map(|(at, _)| (0, at)));
-        let merged = stored.iter().zip(self.batch.columns()).map(|(old, new)| interleave(&[old, new], &places));
-        merged.map(|column| column.internal(|| "cannot merge new rows with stored ones".into())).collect()
+        merged_rows.extend(stored_rows.map(|(stored_row, _)| (STORED, stored_row)));
+
+        stored_columns
+            .iter()
+            .zip(self.batch.columns())
+            .map(|(stored, new)| {
+                interleave(&[stored, new], &merged_rows).internal(|| "cannot merge new rows with stored ones".into())
+            })
+            .collect()
     }
 }

@@ -2,8 +2,8 @@
 //! `window_end` and `window_time` appended.
 //!
 //! Rows are not copied: a batch is emitted once for the k-th window of its rows, sharing the input's columns. Rows are
-//! filtered only if some have no k-th window (CUMULATE, NULL times). That changes the order of a window's rows, so where it
-//! matters downstream, each row is copied for all its windows before the next.
+//! filtered only if some have no k-th window (CUMULATE, NULL times). That changes the order of a window's rows, so
+//! where it matters downstream, each row is copied for all its windows before the next.
 
 use super::batches::pick;
 use super::{DownstreamState, OperatorContext, StreamOperator, UntimelyRowCounts};
@@ -23,7 +23,7 @@ pub struct WindowAssignOperator {
     calendar: Option<CalendarWindows>,
     time: TimeDomain,
     /// Converts instants to the local time in which windows are measured.
-    wall: WindowTimeZone,
+    time_zone: WindowTimeZone,
     /// The time zones of the `window_start`, `window_end` and `window_time` columns: UTC for instants, otherwise none.
     zones: [Option<Arc<str>>; 3],
     schema: SchemaRef,
@@ -36,32 +36,48 @@ pub struct WindowAssignOperator {
 }
 
 /// How many windows a row has at most.
-fn count_max(grid: WindowGrid) -> i64 {
+fn max_windows_per_row(grid: WindowGrid) -> i64 {
     grid.size_ms.saturating_add(grid.step_ms - 1) / grid.step_ms
 }
 
-/// The bounds of the k-th window of a row at `ts`, ordered by latest start, or by shortest length for windows with the
+/// The start and end of the k-th window of a row, ordered by latest start, or by shortest length for windows with the
 /// same start.
 #[inline]
-fn nth(grid: WindowGrid, ts: i64, k: i64) -> Option<(i64, i64)> {
-    let WindowGrid { size_ms: size, step_ms: step, offset_ms, cumulates } = grid;
+fn kth_window_bounds(grid: WindowGrid, time_ms: i64, k: i64) -> Option<(i64, i64)> {
+    let WindowGrid { size_ms, step_ms, offset_ms, cumulates } = grid;
     if !cumulates {
-        let start = floor_to(ts, step, offset_ms)?.checked_sub(k * step)?;
-        let end = start.checked_add(size)?;
-        return (end > ts).then_some((start, end));
+        let start = floor_to_grid(time_ms, step_ms, offset_ms)?.checked_sub(k * step_ms)?;
+        let end = start.checked_add(size_ms)?;
+        return (end > time_ms).then_some((start, end));
     }
-    let start = floor_to(ts, size, offset_ms)?;
-    let end = ((ts - start) / step * step + step).checked_add(k * step)?;
+
+    let start = floor_to_grid(time_ms, size_ms, offset_ms)?;
+    let shortest_length = (time_ms - start) / step_ms * step_ms + step_ms;
+    let length = shortest_length.checked_add(k * step_ms)?;
+    if length >= size_ms.saturating_add(step_ms) {
+        return None;
+    }
+
     // The last step of a CUMULATE window may be truncated to the maximum window size.
-    (end < size.saturating_add(step)).then_some((start, start.checked_add(end.min(size))?))
+    Some((start, start.checked_add(length.min(size_ms))?))
 }
 
 /// The largest `offset + n * length` that is at most `ts`, for negative times too. None beyond the range of i64.
 #[inline]
-fn floor_to(ts: i64, length: i64, offset: i64) -> Option<i64> {
+fn floor_to_grid(ts: i64, length: i64, offset: i64) -> Option<i64> {
     // Reduce the offset first, so that `ts - offset` overflows only at the extremes of `i64`.
     let offset = offset.rem_euclid(length);
     ts.checked_sub(ts.checked_sub(offset)?.rem_euclid(length))
+}
+
+fn window_column_time_zone(output: &Schema, column: usize) -> Result<Option<Arc<str>>> {
+    match output.fields.get(column).map(|field| &field.ty) {
+        Some(DataType::Timestamp(TimestampUnit::Milli)) => Ok(None),
+        Some(DataType::TimestampLtz(TimestampUnit::Milli)) => Ok(Some("UTC".into())),
+        other => {
+            Err(Error::invalid(format!("the window columns must be TIMESTAMP(3) or TIMESTAMP_LTZ(3), found {other:?}")))
+        }
+    }
 }
 
 impl WindowAssignOperator {
@@ -75,14 +91,6 @@ impl WindowAssignOperator {
             )));
         }
 
-        let zone = |i: usize| match output.fields.get(input.len() + i).map(|field| &field.ty) {
-            Some(DataType::Timestamp(TimestampUnit::Milli)) => Ok(None),
-            Some(DataType::TimestampLtz(TimestampUnit::Milli)) => Ok(Some("UTC".into())),
-            other => Err(Error::invalid(format!(
-                "the window columns must be TIMESTAMP(3) or TIMESTAMP_LTZ(3), found {other:?}"
-            ))),
-        };
-
         let window = &spec.window;
         let windows =
             window.grid().ok_or_else(|| Error::invalid(format!("rows cannot be assigned to the window {window:?}")))?;
@@ -94,8 +102,12 @@ impl WindowAssignOperator {
             windows,
             calendar: window.calendar(),
             time: spec.time,
-            wall: WindowTimeZone::of(spec.zone.as_deref())?,
-            zones: [zone(0)?, zone(1)?, zone(2)?],
+            time_zone: WindowTimeZone::of(spec.zone.as_deref())?,
+            zones: [
+                window_column_time_zone(output, input.len())?,
+                window_column_time_zone(output, input.len() + 1)?,
+                window_column_time_zone(output, input.len() + 2)?,
+            ],
             schema: output.to_arrow(),
             untimely: UntimelyRowCounts::default(),
             keeps_order: false,
@@ -104,23 +116,30 @@ impl WindowAssignOperator {
         })
     }
 
-    fn column(&self, i: usize, values: Vec<i64>) -> ArrayRef {
-        Arc::new(TimestampMillisecondArray::from(values).with_timezone_opt(self.zones[i].clone()))
+    #[deprecated(note = "RENAME column build_window_column")]
+    fn column(&self, window_column: usize, values: Vec<i64>) -> ArrayRef {
+        Arc::new(TimestampMillisecondArray::from(values).with_timezone_opt(self.zones[window_column].clone()))
     }
 
     /// Emits each of these rows of the batch with its k-th window, if it has one.
+    #[deprecated(note = "RENAME emit emit_rows_with_windows")]
     fn emit(
         &mut self,
         batch: &RecordBatch,
         rows_and_windows: impl Iterator<Item = (usize, i64)>,
-        scope: &mut OperatorContext<'_>,
+        context: &mut OperatorContext<'_>,
     ) -> Result<()> {
         self.rows.clear();
         let mut starts = Vec::with_capacity(batch.num_rows());
         let mut ends = Vec::with_capacity(batch.num_rows());
         for (row, k) in rows_and_windows {
-            let window = |ts| self.calendar.map_or_else(|| nth(self.windows, ts, k), |calendar| calendar.nth(ts, k));
-            if let Some((start, end)) = self.times[row].and_then(window) {
+            let Some(time_ms) = self.times[row] else { continue };
+            let bounds = match self.calendar {
+                Some(calendar) => calendar.nth(time_ms, k),
+                None => kth_window_bounds(self.windows, time_ms, k),
+            };
+
+            if let Some((start, end)) = bounds {
                 self.rows.push(row as u32);
                 starts.push(start);
                 ends.push(end);
@@ -135,9 +154,9 @@ impl WindowAssignOperator {
         } else {
             pick(batch.columns(), &UInt32Array::from(self.rows.clone()), "cannot select the rows of a window")?
         };
-        let times = ends.iter().map(|end| self.wall.instant(end - 1)).collect();
+        let times = ends.iter().map(|end| self.time_zone.instant(end - 1)).collect();
         columns.extend([self.column(0, starts), self.column(1, ends), self.column(2, times)]);
-        scope.emit(&self.schema, columns, "appending window columns")
+        context.emit(&self.schema, columns, "appending window columns")
     }
 }
 
@@ -147,10 +166,10 @@ impl StreamOperator for WindowAssignOperator {
     }
 
     fn set_downstream(&mut self, downstream: DownstreamState) {
-        self.keeps_order = downstream.reads_order && count_max(self.windows) > 1;
+        self.keeps_order = downstream.reads_order && max_windows_per_row(self.windows) > 1;
     }
 
-    fn on_batch(&mut self, _input: usize, batch: RecordBatch, scope: &mut OperatorContext<'_>) -> Result<()> {
+    fn on_batch(&mut self, _input: usize, batch: RecordBatch, context: &mut OperatorContext<'_>) -> Result<()> {
         match self.time {
             TimeDomain::Event { column } => {
                 times_ms(batch.column(column), &mut self.times)?;
@@ -158,28 +177,32 @@ impl StreamOperator for WindowAssignOperator {
             }
             TimeDomain::Processing => {
                 self.times.clear();
-                self.times.resize(batch.num_rows(), Some(scope.now_ms));
+                self.times.resize(batch.num_rows(), Some(context.now_ms));
             }
         }
-        if self.wall.is_local() {
-            self.times.iter_mut().flatten().for_each(|time| *time = self.wall.of_row(*time));
+        if self.time_zone.is_local() {
+            self.times.iter_mut().flatten().for_each(|time| *time = self.time_zone.of_row(*time));
         }
 
-        let windows = 0..count_max(self.windows);
+        let windows = 0..max_windows_per_row(self.windows);
         let rows = 0..batch.num_rows();
         if !self.keeps_order {
-            return windows.clone().try_for_each(|k| self.emit(&batch, rows.clone().map(|row| (row, k)), scope));
+            for k in windows {
+                self.emit(&batch, rows.clone().map(|row| (row, k)), context)?;
+            }
+            return Ok(());
         }
 
-        let mut pairs = rows.flat_map(|row| windows.clone().map(move |k| (row, k))).peekable();
-        while pairs.peek().is_some() {
-            self.emit(&batch, pairs.by_ref().take(batch.num_rows()), scope)?;
+        let mut rows_and_windows = rows.flat_map(|row| windows.clone().map(move |k| (row, k))).peekable();
+        while rows_and_windows.peek().is_some() {
+            self.emit(&batch, rows_and_windows.by_ref().take(batch.num_rows()), context)?;
         }
         Ok(())
     }
 }
 
 /// The column's times in milliseconds, rounded down; NULL as None.
+#[deprecated(note = "RENAME times_ms read_timestamps_as_ms")]
 pub fn times_ms(column: &ArrayRef, times: &mut Vec<Option<i64>>) -> Result<()> {
     times.clear();
     match column.data_type() {
@@ -223,8 +246,8 @@ mod tests {
 
     fn feed(operator: &mut WindowAssignOperator, batch: RecordBatch) -> Rows {
         let (mut rows, mut store) = (Rows::default(), SortedMapStore::new(StateStoreKind::Memory, Default::default()));
-        let mut scope = OperatorContext { out: &mut rows, store: &mut store, now_ms: 0 };
-        operator.on_batch(0, batch, &mut scope).expect("assigned");
+        let mut context = OperatorContext { out: &mut rows, store: &mut store, now_ms: 0 };
+        operator.on_batch(0, batch, &mut context).expect("assigned");
         rows
     }
 

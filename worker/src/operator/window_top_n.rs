@@ -18,14 +18,21 @@ use ef_proto::schema::Schema;
 use std::sync::Arc;
 
 /// The estimated memory per row in addition to its data.
-const OVERHEAD: usize = 48;
+const ROW_OVERHEAD_BYTES: usize = 48;
 
+/// A row and its sort key, both in Arrow's row format.
+struct RankedRow {
+    sort_key: Box<[u8]>,
+    row: Box<[u8]>,
+}
+
+/// The top rows of one key and window.
 #[derive(Default)]
 struct WindowTopNState {
     /// The last millisecond of the window.
     due_ms: i64,
-    /// Each row's sort key and data, in sort order; rows that compare equal are in arrival order.
-    rows: Vec<(Box<[u8]>, Box<[u8]>)>,
+    /// The rows in sort order; rows that compare equal are in arrival order.
+    rows: Vec<RankedRow>,
 }
 
 impl KeyedStateEntry for WindowTopNState {
@@ -34,16 +41,18 @@ impl KeyedStateEntry for WindowTopNState {
     fn put(&self, out: &mut Vec<u8>) {
         out.extend_from_slice(&self.due_ms.to_le_bytes());
         out.extend_from_slice(&(self.rows.len() as u32).to_le_bytes());
-        for (place, row) in &self.rows {
-            put_bytes(place, out);
+        for RankedRow { sort_key, row } in &self.rows {
+            put_bytes(sort_key, out);
             put_bytes(row, out);
         }
     }
 
     fn get(bytes: &mut &[u8]) -> Result<WindowTopNState> {
         let due_ms = take_i64(bytes)?;
-        let rows =
-            (0..take_u32(bytes)?).map(|_| Ok((take_bytes(bytes)?, take_bytes(bytes)?))).collect::<Result<_>>()?;
+        let mut rows = Vec::new();
+        for _ in 0..take_u32(bytes)? {
+            rows.push(RankedRow { sort_key: take_bytes(bytes)?, row: take_bytes(bytes)? });
+        }
         Ok(WindowTopNState { due_ms, rows })
     }
 
@@ -52,7 +61,7 @@ impl KeyedStateEntry for WindowTopNState {
     }
 
     fn heap_bytes(&self) -> usize {
-        self.rows.iter().map(|(place, row)| place.len() + row.len() + OVERHEAD).sum()
+        self.rows.iter().map(|ranked| ranked.sort_key.len() + ranked.row.len() + ROW_OVERHEAD_BYTES).sum()
     }
 
     fn due_ms(&self) -> Option<i64> {
@@ -65,10 +74,14 @@ pub struct WindowTopNOperator {
     plan: plan::TopN,
     output: SchemaRef,
     /// The index of the `window_end` column, and the time zone of its values.
+    #[deprecated(note = "RENAME end window_end_column")]
     end: usize,
-    wall: WindowTimeZone,
+    time_zone: WindowTimeZone,
+    #[deprecated(note = "RENAME first state")]
     first: KeyedEntryState<WindowTopNState>,
+    #[deprecated(note = "RENAME order sort_key_format")]
     order: RowFormat,
+    #[deprecated(note = "RENAME rows row_format")]
     rows: RowFormat,
     watermark: i64,
     untimely: UntimelyRowCounts,
@@ -82,7 +95,7 @@ impl WindowTopNOperator {
         Ok(WindowTopNOperator {
             output: output.to_arrow(),
             end,
-            wall: WindowTimeZone::of(plan.zone.as_deref())?,
+            time_zone: WindowTimeZone::of(plan.zone.as_deref())?,
             first: KeyedEntryState::new(key_types(&plan.keys, input)?, max_parallelism, None)?,
             order: RowFormat::ordered(&plan.order, input)
                 .invalid(|| "rows cannot be sorted by these columns in a window Top-N".into())?,
@@ -94,55 +107,57 @@ impl WindowTopNOperator {
         })
     }
 
-    fn emit(&self, rows: &[(i64, Box<[u8]>)], scope: &mut OperatorContext<'_>) -> Result<()> {
+    #[deprecated(note = "RENAME emit emit_ranked_rows")]
+    fn emit(&self, rows: &[(i64, Box<[u8]>)], context: &mut OperatorContext<'_>) -> Result<()> {
         for rows in rows.chunks(BATCH_ROWS) {
             let mut columns = self.rows.decode(rows.iter().map(|(_, row)| &**row), "rows of windows")?;
             if self.plan.numbered {
-                columns.push(Arc::new(Int64Array::from_iter_values(rows.iter().map(|(number, _)| *number))));
+                columns.push(Arc::new(Int64Array::from_iter_values(rows.iter().map(|(rank, _)| *rank))));
             }
-            scope.emit(&self.output, columns, "a window Top-N")?;
+            context.emit(&self.output, columns, "a window Top-N")?;
         }
         Ok(())
     }
 }
 
 impl StreamOperator for WindowTopNOperator {
-    fn on_batch(&mut self, _input: usize, batch: RecordBatch, scope: &mut OperatorContext<'_>) -> Result<()> {
-        let column = |column: &usize| batch.column(*column).clone();
-        let keys: Vec<ArrayRef> = self.plan.keys.iter().map(column).collect();
-        let by: Vec<ArrayRef> = self.plan.order.iter().map(|by| column(&by.column)).collect();
-        let ids = self.first.find(&keys, RowSelection::All(batch.num_rows()), scope.store)?;
-        let places = self.order.encode(&by, "cannot encode the sort key of a window Top-N")?;
+    fn on_batch(&mut self, _input: usize, batch: RecordBatch, context: &mut OperatorContext<'_>) -> Result<()> {
+        let keys: Vec<ArrayRef> = self.plan.keys.iter().map(|key| batch.column(*key).clone()).collect();
+        let slots = self.first.find(&keys, RowSelection::All(batch.num_rows()), context.store)?;
+
+        let sort_columns: Vec<ArrayRef> =
+            self.plan.order.iter().map(|sort| batch.column(sort.column).clone()).collect();
+        let sort_keys = self.order.encode(&sort_columns, "cannot encode the sort key of a window Top-N")?;
         let rows = self.rows.encode(batch.columns(), "encoding rows")?;
-        let mut ends = Vec::new();
-        times_ms(batch.column(self.end), &mut ends)?;
+        let mut window_ends = Vec::new();
+        times_ms(batch.column(self.end), &mut window_ends)?;
 
         let limit = self.plan.limit as usize;
-        for (row, id) in ids.into_iter().enumerate() {
-            let Some(end) = ends[row] else { continue };
-            let due_ms = self.wall.instant(end).saturating_sub(1);
+        for (row, slot) in slots.into_iter().enumerate() {
+            let Some(end) = window_ends[row] else { continue };
+            let due_ms = self.time_zone.instant(end).saturating_sub(1);
             if due_ms <= self.watermark {
                 // The window has already fired.
                 self.untimely.count_late(1, due_ms + 1, self.watermark);
                 continue;
             }
 
-            let place = places.row(row);
-            let known = &self.first.entry(id).rows;
+            let sort_key = sort_keys.row(row);
+            let top_rows = &self.first.entry(slot).rows;
             // When selecting the newest row by time, the last arrival wins a tie.
-            let at = match self.plan.time {
-                None => known.partition_point(|(other, _)| **other <= *place.as_ref()),
-                Some(_) => known.partition_point(|(other, _)| **other < *place.as_ref()),
+            let position = match self.plan.time {
+                None => top_rows.partition_point(|other| *other.sort_key <= *sort_key.as_ref()),
+                Some(_) => top_rows.partition_point(|other| *other.sort_key < *sort_key.as_ref()),
             };
-            if at >= limit {
+            if position >= limit {
                 continue;
             }
 
-            let kept = (place.as_ref().into(), rows.row(row).as_ref().into());
-            self.first.change(id, |first| {
-                first.due_ms = due_ms;
-                first.rows.insert(at, kept);
-                first.rows.truncate(limit);
+            let ranked = RankedRow { sort_key: sort_key.as_ref().into(), row: rows.row(row).as_ref().into() };
+            self.first.change(slot, |window| {
+                window.due_ms = due_ms;
+                window.rows.insert(position, ranked);
+                window.rows.truncate(limit);
             });
         }
 
@@ -154,17 +169,17 @@ impl StreamOperator for WindowTopNOperator {
         true
     }
 
-    fn on_watermark(&mut self, watermark: i64, scope: &mut OperatorContext<'_>) -> Result<()> {
+    fn on_watermark(&mut self, watermark: i64, context: &mut OperatorContext<'_>) -> Result<()> {
         self.watermark = self.watermark.max(watermark);
-        while let Some(due) = self.first.due(watermark, scope.store)? {
-            let mut leaving = Vec::new();
-            for id in due {
-                let rows = self.first.change(id, |first| std::mem::take(&mut first.rows));
-                leaving.extend((1..).zip(rows).map(|(number, (_, row))| (number, row)));
-                self.first.touch(id);
+        while let Some(due_slots) = self.first.due(watermark, context.store)? {
+            let mut ranked_rows = Vec::new();
+            for slot in due_slots {
+                let rows = self.first.change(slot, |window| std::mem::take(&mut window.rows));
+                ranked_rows.extend((1..).zip(rows).map(|(rank, ranked)| (rank, ranked.row)));
+                self.first.touch(slot);
             }
             self.first.settle();
-            self.emit(&leaving, scope)?;
+            self.emit(&ranked_rows, context)?;
         }
         Ok(())
     }

@@ -13,9 +13,10 @@ pub struct GroupAggregateValues {
     pub retracting: bool,
     pub accumulators: GroupAccumulators,
     /// The row count of each key; maintained only if rows can be retracted.
+    #[deprecated(note = "RENAME rows row_counts")]
     pub rows: Vec<i64>,
     /// The number of rows received so far, over all keys.
-    pub arrived: u64,
+    pub next_sequence: u64,
 }
 
 impl KeyedValues for GroupAggregateValues {
@@ -36,17 +37,18 @@ impl KeyedValues for GroupAggregateValues {
     }
 
     fn load(&mut self, slot: u32, value: &[u8]) -> Result<()> {
-        let rows = number_at(value, 0)?;
-        let mut rest = &value[HEAD..];
+        let row_count = read_header_field(value, 0)?;
         if self.retracting {
-            self.rows[slot as usize] = rows;
+            self.rows[slot as usize] = row_count;
         }
-        self.arrived = self.arrived.max(1 + self.accumulators.merge_bytes(slot, &mut rest)?);
+
+        let max_sequence = self.accumulators.merge_bytes(slot, &mut &value[HEADER_BYTES..])?;
+        self.next_sequence = self.next_sequence.max(max_sequence + 1);
         Ok(())
     }
 
     fn changed_ms(value: &[u8]) -> Result<i64> {
-        number_at(value, 8)
+        read_header_field(value, 8)
     }
 
     fn reset(&mut self, slot: u32) {
@@ -68,11 +70,13 @@ impl KeyedValues for GroupAggregateValues {
 }
 
 /// The size of a stored value's header, which is two `i64`s before the accumulators.
-const HEAD: usize = 16;
+const HEADER_BYTES: usize = 16;
 
-/// Reads the `i64` at offset `at` of a stored value's header.
-fn number_at(value: &[u8], at: usize) -> Result<i64> {
-    let number = value.get(..HEAD).and_then(|head| head[at..].first_chunk());
-    let number = number.ok_or_else(|| Error::corrupt("a value of a group aggregate's state is cut short"))?;
-    Ok(i64::from_le_bytes(*number))
+/// Reads the `i64` at this offset of a stored value's header.
+fn read_header_field(value: &[u8], offset: usize) -> Result<i64> {
+    let bytes = value
+        .get(..HEADER_BYTES)
+        .and_then(|header| header[offset..].first_chunk())
+        .ok_or_else(|| Error::corrupt("a value of a group aggregate's state is cut short"))?;
+    Ok(i64::from_le_bytes(*bytes))
 }

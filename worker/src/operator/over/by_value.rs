@@ -10,7 +10,7 @@ use crate::operator::batches::take_retractions;
 use crate::operator::keyed::{KeyedEntryState, KeyedStateEntry, put_bytes, take_bytes, take_u32};
 use crate::operator::row_format::RowFormat;
 use crate::operator::state::AnyKeyedState;
-use crate::operator::{OperatorContext, StreamOperator, key_types};
+use crate::operator::{BatchBudget, OperatorContext, StreamOperator, key_types};
 use arrow_array::{Array, ArrayRef, Int8Array, RecordBatch};
 use arrow_schema::SchemaRef;
 use arrow_select::concat::concat;
@@ -19,11 +19,11 @@ use ef_proto::schema::{RowKind, Schema};
 use std::collections::BTreeMap;
 
 /// The estimated memory per row in addition to its data.
-const OVERHEAD: usize = 48;
+const ROW_OVERHEAD_BYTES: usize = 48;
 
 struct SortedOverRow {
     /// The row's encoded sort key.
-    order: Box<[u8]>,
+    sort_key: Box<[u8]>,
     row: Box<[u8]>,
     /// The result last emitted downstream; None if the row has not been emitted yet.
     result: Option<Box<[u8]>>,
@@ -31,7 +31,10 @@ struct SortedOverRow {
 
 impl SortedOverRow {
     fn heap_bytes(&self) -> usize {
-        self.order.len() + self.row.len() + self.result.as_ref().map_or(0, |result| result.len()) + OVERHEAD
+        self.sort_key.len()
+            + self.row.len()
+            + self.result.as_ref().map_or(0, |result| result.len())
+            + ROW_OVERHEAD_BYTES
     }
 }
 
@@ -39,7 +42,7 @@ impl SortedOverRow {
 #[derive(Default)]
 struct SortedOverRows {
     rows: Vec<SortedOverRow>,
-    heap: usize,
+    heap_bytes: usize,
 }
 
 impl KeyedStateEntry for SortedOverRows {
@@ -47,20 +50,23 @@ impl KeyedStateEntry for SortedOverRows {
 
     fn put(&self, out: &mut Vec<u8>) {
         out.extend_from_slice(&(self.rows.len() as u32).to_le_bytes());
-        for SortedOverRow { order, row, result } in &self.rows {
-            [order, row, result.as_ref().unwrap_or(order)].into_iter().for_each(|bytes| put_bytes(bytes, out));
+        for SortedOverRow { sort_key, row, result } in &self.rows {
+            put_bytes(sort_key, out);
+            put_bytes(row, out);
+            // Between batches every row has a result, so the fallback is only a placeholder.
+            put_bytes(result.as_ref().unwrap_or(sort_key), out);
         }
     }
 
     fn get(bytes: &mut &[u8]) -> Result<SortedOverRows> {
         let mut sorted = SortedOverRows::default();
         for _ in 0..take_u32(bytes)? {
-            let order = take_bytes(bytes)?;
+            let sort_key = take_bytes(bytes)?;
             let row = take_bytes(bytes)?;
             let result = take_bytes(bytes)?;
-            let held = SortedOverRow { order, row, result: Some(result) };
-            sorted.heap += held.heap_bytes();
-            sorted.rows.push(held);
+            let stored = SortedOverRow { sort_key, row, result: Some(result) };
+            sorted.heap_bytes += stored.heap_bytes();
+            sorted.rows.push(stored);
         }
         Ok(sorted)
     }
@@ -70,7 +76,7 @@ impl KeyedStateEntry for SortedOverRows {
     }
 
     fn heap_bytes(&self) -> usize {
-        self.heap
+        self.heap_bytes
     }
 
     fn rows(&self) -> usize {
@@ -83,21 +89,39 @@ impl KeyedStateEntry for SortedOverRows {
 }
 
 impl SortedOverRows {
-    fn insert(&mut self, order: &[u8], row: &[u8]) {
-        let place = self.rows.partition_point(|held| *held.order <= *order);
-        let held = SortedOverRow { order: order.into(), row: row.into(), result: None };
-        self.heap += held.heap_bytes();
-        self.rows.insert(place, held);
+    fn insert(&mut self, sort_key: &[u8], row: &[u8]) {
+        let index = self.rows.partition_point(|stored| *stored.sort_key <= *sort_key);
+        let stored = SortedOverRow { sort_key: sort_key.into(), row: row.into(), result: None };
+        self.heap_bytes += stored.heap_bytes();
+        self.rows.insert(index, stored);
     }
 
     /// Removes and returns a row. None if it is not in the state.
-    fn remove(&mut self, order: &[u8], row: &[u8]) -> Option<SortedOverRow> {
-        let from = self.rows.partition_point(|held| *held.order < *order);
-        let to = self.rows.partition_point(|held| *held.order <= *order);
-        let at = from + self.rows[from..to].iter().position(|held| *held.row == *row)?;
-        let held = self.rows.remove(at);
-        self.heap -= held.heap_bytes();
-        Some(held)
+    fn remove(&mut self, sort_key: &[u8], row: &[u8]) -> Option<SortedOverRow> {
+        let peers_start = self.rows.partition_point(|stored| *stored.sort_key < *sort_key);
+        let peers_end = self.rows.partition_point(|stored| *stored.sort_key <= *sort_key);
+        let index = peers_start + self.rows[peers_start..peers_end].iter().position(|stored| *stored.row == *row)?;
+        let stored = self.rows.remove(index);
+        self.heap_bytes -= stored.heap_bytes();
+        Some(stored)
+    }
+
+    /// Stores each row's new result, and appends changelog rows for those that differ from the emitted ones.
+    fn update_results(&mut self, results: Vec<Box<[u8]>>, changes: &mut Vec<OverOutputChange>) {
+        for (stored, result) in self.rows.iter_mut().zip(results) {
+            match &stored.result {
+                Some(emitted) if *emitted == result => continue,
+                Some(emitted) => {
+                    changes.push(OverOutputChange::new(RowKind::UpdateBefore, &stored.row, emitted));
+                    changes.push(OverOutputChange::new(RowKind::UpdateAfter, &stored.row, &result));
+                }
+                None => changes.push(OverOutputChange::new(RowKind::Insert, &stored.row, &result)),
+            }
+
+            let bytes_before = stored.heap_bytes();
+            stored.result = Some(result);
+            self.heap_bytes = self.heap_bytes + stored.heap_bytes() - bytes_before;
+        }
     }
 }
 
@@ -108,14 +132,24 @@ struct OverOutputChange {
     result: Box<[u8]>,
 }
 
+impl OverOutputChange {
+    fn new(kind: RowKind, row: &[u8], result: &[u8]) -> OverOutputChange {
+        OverOutputChange { kind, row: row.into(), result: result.into() }
+    }
+}
+
 /// Computes OVER aggregates ordered by a non-time column, and emits a changelog.
 pub struct NonTimeOverOperator {
     plan: plan::TopN,
     output: SchemaRef,
+    #[deprecated(note = "RENAME sorted state")]
     sorted: KeyedEntryState<SortedOverRows>,
     frames: Vec<FrameState>,
+    #[deprecated(note = "RENAME orders sort_key_format")]
     orders: RowFormat,
+    #[deprecated(note = "RENAME rows row_format")]
     rows: RowFormat,
+    #[deprecated(note = "RENAME results result_format")]
     results: RowFormat,
 }
 
@@ -126,8 +160,8 @@ impl NonTimeOverOperator {
         output: &Schema,
         max_parallelism: u16,
     ) -> Result<NonTimeOverOperator> {
-        let cannot = || "rows with these columns cannot be stored in an OVER window's state".to_string();
-        let width = input.len() - usize::from(plan.retracting);
+        let describe_failure = || "rows with these columns cannot be stored in an OVER window's state".to_string();
+        let data_columns = input.len() - usize::from(plan.retracting);
         let mut frames = FrameState::of(&plan.calls, false)?;
         frames.iter_mut().for_each(|frame| frame.resize(1));
 
@@ -135,139 +169,126 @@ impl NonTimeOverOperator {
             output: output.to_arrow(),
             sorted: KeyedEntryState::new(key_types(&plan.keys, input)?, max_parallelism, plan.ttl_ms)?,
             frames,
-            orders: RowFormat::ordered(&plan.order, input).invalid(cannot)?,
-            rows: RowFormat::of(&input.fields[..width]).invalid(cannot)?,
-            results: RowFormat::of(&output.fields[width..output.len() - 1]).invalid(cannot)?,
+            orders: RowFormat::ordered(&plan.order, input).invalid(describe_failure)?,
+            rows: RowFormat::of(&input.fields[..data_columns]).invalid(describe_failure)?,
+            results: RowFormat::of(&output.fields[data_columns..output.len() - 1]).invalid(describe_failure)?,
             plan: plan.clone(),
         })
     }
 
     /// Computes the results of all rows of a key, in Arrow's row format.
-    fn compute(&mut self, id: u32, budget: crate::operator::BatchBudget) -> Result<Vec<Box<[u8]>>> {
-        let held = &self.sorted.entry(id).rows;
-        if held.is_empty() {
+    fn compute_key_results(&mut self, slot: u32, budget: BatchBudget) -> Result<Vec<Box<[u8]>>> {
+        let rows = &self.sorted.entry(slot).rows;
+        if rows.is_empty() {
             return Ok(vec![]);
         }
 
-        let columns = self.rows.decode(held.iter().map(|held| &*held.row), "cannot read the rows of an OVER window")?;
+        let columns =
+            self.rows.decode(rows.iter().map(|stored| &*stored.row), "cannot read the rows of an OVER window")?;
         let mut results: Vec<Option<ArrayRef>> = vec![None; self.plan.calls.len()];
         for frame in &mut self.frames {
-            frame.reset(0);
-            let mut parts: Vec<Vec<ArrayRef>> = vec![Vec::with_capacity(held.len()); frame.calls.len()];
-            let mut from = 0;
-            let mut bytes = 0;
-
-            while from < held.len() {
-                // In a RANGE frame, peers (rows with equal sort keys) share one result.
-                let peers = |next: &SortedOverRow| frame.unit() == FrameUnit::Range && next.order == held[from].order;
-                let to = from + 1 + held[from + 1..].iter().take_while(|next| peers(next)).count();
-                let rows: Vec<ArrayRef> = columns.iter().map(|column| column.slice(from, to - from)).collect();
-                frame.update(&vec![0; to - from], &rows, &[])?;
-                let found = frame.finish(&[0], None)?;
-                budget.spend(&mut bytes, &found)?;
-                for (part, found) in parts.iter_mut().zip(found) {
-                    part.extend(std::iter::repeat_n(found, to - from));
-                }
-                from = to;
-            }
-
-            for (call, part) in frame.calls.iter().zip(&parts) {
-                let part: Vec<&dyn Array> = part.iter().map(|value| value.as_ref()).collect();
+            let results_by_call = compute_running_aggregates(frame, rows, &columns, budget)?;
+            for (call, row_results) in frame.calls.iter().zip(&results_by_call) {
+                let parts: Vec<&dyn Array> = row_results.iter().map(|value| value.as_ref()).collect();
                 results[*call] =
-                    Some(concat(&part).internal(|| "cannot combine the results of an OVER window".into())?);
+                    Some(concat(&parts).internal(|| "cannot combine the results of an OVER window".into())?);
             }
         }
 
-        let results: Vec<ArrayRef> = results.into_iter().flatten().collect();
-        let results = self.results.encode(&results, "encoding results")?;
-        Ok(results.iter().map(|row| row.as_ref().into()).collect())
+        let result_columns: Vec<ArrayRef> = results.into_iter().flatten().collect();
+        let encoded = self.results.encode(&result_columns, "encoding results")?;
+        Ok(encoded.iter().map(|row| row.as_ref().into()).collect())
     }
 
-    fn emit(&self, changes: &[OverOutputChange], scope: &mut OperatorContext<'_>) -> Result<()> {
-        let what = "cannot read the rows of an OVER window";
-        for piece in changes.chunks(BATCH_ROWS) {
-            let mut columns = self.rows.decode(piece.iter().map(|change| &*change.row), what)?;
-            columns.extend(self.results.decode(piece.iter().map(|change| &*change.result), what)?);
-            columns
-                .push(std::sync::Arc::new(Int8Array::from_iter_values(piece.iter().map(|change| change.kind as i8))));
-            scope.emit(&self.output, columns, "cannot build the output of an OVER window")?;
+    fn emit_changes(&self, changes: &[OverOutputChange], context: &mut OperatorContext<'_>) -> Result<()> {
+        let error_message = "cannot read the rows of an OVER window";
+        for chunk in changes.chunks(BATCH_ROWS) {
+            let mut columns = self.rows.decode(chunk.iter().map(|change| &*change.row), error_message)?;
+            columns.extend(self.results.decode(chunk.iter().map(|change| &*change.result), error_message)?);
+
+            let kinds = Int8Array::from_iter_values(chunk.iter().map(|change| change.kind as i8));
+            columns.push(std::sync::Arc::new(kinds));
+            context.emit(&self.output, columns, "cannot build the output of an OVER window")?;
         }
         Ok(())
     }
 }
 
+/// Aggregates one key's rows, decoded in `columns`, from scratch. For each call of the frame, returns one single-value
+/// array per row.
+fn compute_running_aggregates(
+    frame: &mut FrameState,
+    rows: &[SortedOverRow],
+    columns: &[ArrayRef],
+    budget: BatchBudget,
+) -> Result<Vec<Vec<ArrayRef>>> {
+    frame.reset(0);
+    let mut results_by_call: Vec<Vec<ArrayRef>> = vec![Vec::with_capacity(rows.len()); frame.calls.len()];
+    let mut offset = 0;
+    let mut result_bytes = 0;
+
+    // In a RANGE frame, peers (rows with equal sort keys) share one result.
+    let is_range = frame.unit() == FrameUnit::Range;
+    for peers in rows.chunk_by(|a, b| is_range && a.sort_key == b.sort_key) {
+        let peer_columns: Vec<ArrayRef> = columns.iter().map(|column| column.slice(offset, peers.len())).collect();
+        frame.update(&vec![0; peers.len()], &peer_columns, &[])?;
+        offset += peers.len();
+
+        let results = frame.finish(&[0], None)?;
+        budget.spend(&mut result_bytes, &results)?;
+        for (row_results, result) in results_by_call.iter_mut().zip(results) {
+            row_results.extend(std::iter::repeat_n(result, peers.len()));
+        }
+    }
+    Ok(results_by_call)
+}
+
 impl StreamOperator for NonTimeOverOperator {
-    fn on_batch(&mut self, _input: usize, mut batch: RecordBatch, scope: &mut OperatorContext<'_>) -> Result<()> {
+    fn on_batch(&mut self, _input: usize, mut batch: RecordBatch, context: &mut OperatorContext<'_>) -> Result<()> {
         if batch.num_rows() == 0 {
             return Ok(());
         }
 
-        self.sorted.on_clock(scope.now_ms, scope.store)?;
-        let retracts = take_retractions(&mut batch, self.plan.retracting)?;
+        self.sorted.on_clock(context.now_ms, context.store)?;
+        let is_retraction = take_retractions(&mut batch, self.plan.retracting)?;
         let keys: Vec<ArrayRef> = self.plan.keys.iter().map(|key| batch.column(*key).clone()).collect();
-        let ids = self.sorted.find(&keys, RowSelection::All(batch.num_rows()), scope.store)?;
-        let by: Vec<ArrayRef> = self.plan.order.iter().map(|order| batch.column(order.column).clone()).collect();
-        let orders = self.orders.encode(&by, "encoding an order")?;
+        let slots = self.sorted.find(&keys, RowSelection::All(batch.num_rows()), context.store)?;
+
+        let sort_columns: Vec<ArrayRef> =
+            self.plan.order.iter().map(|sort| batch.column(sort.column).clone()).collect();
+        let sort_keys = self.orders.encode(&sort_columns, "encoding an order")?;
         let rows = self.rows.encode(batch.columns(), "encoding rows")?;
 
         // The touched keys, each with the rows that this batch removed.
-        let mut touched: BTreeMap<u32, Vec<SortedOverRow>> = BTreeMap::new();
-        for (at, id) in ids.into_iter().enumerate() {
-            let order = orders.row(at);
-            let row = rows.row(at);
-            let order = order.as_ref();
-            let row = row.as_ref();
-
-            let gone = self.sorted.change(id, |sorted| {
-                if retracts[at] {
-                    sorted.remove(order, row)
+        let mut touched_keys: BTreeMap<u32, Vec<SortedOverRow>> = BTreeMap::new();
+        for (index, slot) in slots.into_iter().enumerate() {
+            let sort_key = sort_keys.row(index).data();
+            let row = rows.row(index).data();
+            let removed_rows = touched_keys.entry(slot).or_default();
+            self.sorted.change(slot, |key_rows| {
+                if is_retraction[index] {
+                    removed_rows.extend(key_rows.remove(sort_key, row));
                 } else {
-                    sorted.insert(order, row);
-                    None
+                    key_rows.insert(sort_key, row);
                 }
             });
-            touched.entry(id).or_default().extend(gone);
         }
 
         let mut changes = Vec::new();
-        for (id, gone) in touched {
-            for SortedOverRow { row, result, .. } in gone {
-                changes.extend(result.map(|result| OverOutputChange { kind: RowKind::Delete, row, result }));
+        for (slot, removed_rows) in touched_keys {
+            for SortedOverRow { row, result, .. } in removed_rows {
+                if let Some(result) = result {
+                    changes.push(OverOutputChange { kind: RowKind::Delete, row, result });
+                }
             }
 
-            let results = self.compute(id, scope.out.budget())?;
-            self.sorted.change(id, |sorted| {
-                for (held, result) in sorted.rows.iter_mut().zip(results) {
-                    let row = || held.row.clone();
-                    match &held.result {
-                        Some(known) if *known == result => continue,
-                        Some(known) => {
-                            changes.push(OverOutputChange {
-                                kind: RowKind::UpdateBefore,
-                                row: row(),
-                                result: known.clone(),
-                            });
-                            changes.push(OverOutputChange {
-                                kind: RowKind::UpdateAfter,
-                                row: row(),
-                                result: result.clone(),
-                            });
-                        }
-                        None => {
-                            changes.push(OverOutputChange { kind: RowKind::Insert, row: row(), result: result.clone() })
-                        }
-                    }
-
-                    let before = held.heap_bytes();
-                    held.result = Some(result);
-                    sorted.heap = sorted.heap + held.heap_bytes() - before;
-                }
-            });
-            self.sorted.touch(id);
+            let results = self.compute_key_results(slot, context.out.budget())?;
+            self.sorted.change(slot, |key_rows| key_rows.update_results(results, &mut changes));
+            self.sorted.touch(slot);
         }
 
         self.sorted.settle();
-        self.emit(&changes, scope)
+        self.emit_changes(&changes, context)
     }
 
     fn keyed(&self) -> Option<&dyn AnyKeyedState> {

@@ -6,6 +6,7 @@ use super::stored::{OverRowPosition, OverWindowValues};
 use crate::error::{ErrorContext, Result};
 use crate::frame::{BATCH_BYTES, BATCH_ROWS};
 use crate::operator::batches::spread;
+use crate::operator::percentiles::PercentileFractions;
 use crate::operator::timed_batch::TimedBatch;
 use crate::operator::{BatchBudget, OperatorContext};
 use arrow_array::{Array, ArrayRef, UInt32Array};
@@ -13,223 +14,315 @@ use arrow_select::concat::concat;
 use ef_columns::select::take;
 use ef_proto::plan;
 use std::collections::BTreeSet;
+use std::ops::Range;
+
+/// A stored row that event time has reached.
+struct DueRow {
+    time_ms: i64,
+    position: OverRowPosition,
+}
+
+/// The rows that enter or exit a frame, in the order in which its accumulators receive them.
+struct FrameChanges {
+    groups: Vec<u32>,
+    /// 1 for a row that enters, and -1 for one that exits.
+    signs: Vec<i8>,
+    /// The rows' values. Columns that the frame's aggregates do not read are empty.
+    columns: Vec<ArrayRef>,
+}
+
+impl FrameChanges {
+    fn apply_to_frame(&self, rows: Range<usize>, frame: &mut FrameState) -> Result<()> {
+        let columns: Vec<ArrayRef> = self
+            .columns
+            .iter()
+            .map(|column| column.slice(rows.start.min(column.len()), rows.len().min(column.len())))
+            .collect();
+        frame.update(&self.groups[rows.clone()], &columns, &self.signs[rows])
+    }
+}
+
+fn describe_combine_failure() -> String {
+    "cannot combine the results of an OVER window".into()
+}
 
 impl OverWindowOperator {
     /// Emits the rows up to this time with their results.
-    pub(super) fn fire(&mut self, until_ms: i64, scope: &mut OperatorContext<'_>) -> Result<()> {
+    #[deprecated(note = "RENAME fire emit_due_rows")]
+    pub(super) fn fire(&mut self, until_ms: i64, context: &mut OperatorContext<'_>) -> Result<()> {
         let released = self.release_pending(until_ms);
-        self.buffer_pending(scope.store)?;
-        let due = &mut self.state.values.due;
-        let later = if until_ms == i64::MAX { BTreeSet::new() } else { due.split_off(&(until_ms + 1, 0)) };
-        let mut fired: Vec<u32> = std::mem::replace(due, later).into_iter().map(|(_, slot)| slot).collect();
-        fired.sort_unstable();
-        fired.dedup();
+        self.buffer_pending(context.store)?;
 
         // Process several keys together, but limit their rows to bound memory.
-        let mut some = Vec::new();
-        let mut rows = 0;
-        for id in fired {
-            let group = &self.state.values.list[id as usize];
-            rows += group.end(until_ms) - group.left;
-            some.push(id);
-            if rows >= BATCH_ROWS && released.is_none() {
-                self.fire_some(&std::mem::take(&mut some), None, until_ms, scope)?;
-                rows = 0;
+        let mut slots = Vec::new();
+        let mut row_count = 0;
+        for slot in self.state.values.take_due_keys(until_ms) {
+            row_count += self.state.values.keys[slot as usize].find_due_rows(until_ms).len();
+            slots.push(slot);
+            if row_count >= BATCH_ROWS && released.is_none() {
+                self.emit_due_rows_of_keys(&std::mem::take(&mut slots), None, until_ms, context)?;
+                row_count = 0;
             }
         }
 
-        self.fire_some(&some, released, until_ms, scope)?;
+        self.emit_due_rows_of_keys(&slots, released, until_ms, context)?;
         self.state.settle();
         Ok(())
     }
 
     /// Takes the pending rows up to this time, in time order. They must be merged with all stored rows that are due, so
     /// none are taken if those may not fit into one batch.
+    #[deprecated(note = "RENAME release_pending take_due_pending_rows")]
     fn release_pending(&mut self, until_ms: i64) -> Option<TimedBatch> {
-        let pending = self.pending.as_mut().filter(|_| self.state.values.bytes <= 2 * BATCH_BYTES)?;
+        if self.state.values.bytes > 2 * BATCH_BYTES {
+            return None;
+        }
+
+        let pending = self.pending.as_mut()?;
         let mut rows: Vec<(i64, u32)> = pending.rows.extract_if(.., |(time_ms, _)| *time_ms <= until_ms).collect();
         rows.sort_unstable();
-        self.sorted_ms = self.sorted_ms.max(rows.last()?.0);
+
+        let (newest_ms, _) = *rows.last()?;
+        self.newest_emitted_ms = self.newest_emitted_ms.max(newest_ms);
         Some(TimedBatch { batch: pending.batch.clone(), rows })
     }
 
-    fn fire_some(
+    /// Emits one batch: these keys' stored rows up to this time, merged with the `released` pending rows.
+    fn emit_due_rows_of_keys(
         &mut self,
-        ids: &[u32],
+        slots: &[u32],
         released: Option<TimedBatch>,
         until_ms: i64,
-        scope: &mut OperatorContext<'_>,
+        context: &mut OperatorContext<'_>,
     ) -> Result<()> {
-        let groups = &mut self.state.values;
-        // The rows to emit with their times, grouped by key.
-        let mut leaving: Vec<(i64, OverRowPosition)> = Vec::new();
-        for id in ids {
-            let group = &groups.list[*id as usize];
-            leaving.extend((group.left..group.end(until_ms)).map(|at| (group.rows[at].time_ms, (*id, at))));
-        }
-
-        if leaving.is_empty() && released.is_none() {
+        let due_rows = self.state.values.list_due_rows(slots, until_ms);
+        if due_rows.is_empty() && released.is_none() {
             return Ok(());
         }
+        self.newest_emitted_ms = due_rows.iter().map(|row| row.time_ms).fold(self.newest_emitted_ms, i64::max);
 
-        self.sorted_ms = leaving.iter().fold(self.sorted_ms, |newest, (time_ms, _)| newest.max(*time_ms));
-        let mut order: Vec<u32> = (0..leaving.len() as u32).collect();
-        order.sort_by_key(|row| leaving[*row as usize].0);
-        if let Some(ties) = &self.ties {
-            let columns = groups.decode(leaving.iter().map(|(_, place)| *place))?;
-            let by: Vec<ArrayRef> = self.plan.ties.iter().map(|by| columns[by.column].clone()).collect();
-            let by = ties.encode(&by, "encoding an order")?;
-            order.sort_by_key(|row| (leaving[*row as usize].0, by.row(*row as usize)));
-        }
+        let output_order = self.compute_output_order(&due_rows)?;
+        let positions: Vec<OverRowPosition> = output_order.iter().map(|row| due_rows[*row as usize].position).collect();
+        let values = &mut self.state.values;
+        let mut columns = values.decode(positions.iter().copied())?;
 
-        let places: Vec<OverRowPosition> = order.iter().map(|row| leaving[*row as usize].1).collect();
-        let mut columns = groups.decode(places.iter().copied())?;
         let mut results: Vec<Option<ArrayRef>> = vec![None; self.plan.calls.len()];
-        for (number, call) in self.plan.calls.iter().enumerate() {
+        for (result, call) in results.iter_mut().zip(&self.plan.calls) {
             if let plan::OverCall::Lag(lag) = call {
-                results[number] = Some(groups.lag(&places, lag)?);
+                *result = Some(values.compute_lag(&positions, lag)?);
             }
         }
 
-        let mut frames = std::mem::take(&mut groups.frames);
-        for (number, frame) in frames.iter_mut().enumerate() {
-            let steps = groups.steps(frame, ids, until_ms);
-            groups.aggregate((number, frame), steps, &order, &columns, &mut results, scope.out.budget())?;
+        let mut frames = std::mem::take(&mut values.frames);
+        for (frame_index, frame) in frames.iter_mut().enumerate() {
+            let steps = values.plan_frame_steps(frame, slots, until_ms);
+            let changes = values.collect_frame_changes(frame, &steps, &output_order, &columns)?;
+            let fractions = values.fractions.get(frame_index);
+            compute_frame_results(
+                frame,
+                &steps,
+                &changes,
+                &output_order,
+                fractions,
+                context.out.budget(),
+                &mut results,
+            )?;
         }
+        values.frames = frames;
 
-        groups.frames = frames;
         columns.extend(results.into_iter().flatten());
         if let Some(released) = released {
-            columns = released.merged_with(&columns, order.iter().map(|row| leaving[*row as usize].0))?;
+            columns = released.merged_with(&columns, output_order.iter().map(|row| due_rows[*row as usize].time_ms))?;
         }
+        context.emit(&self.output, columns, "cannot build the output of an OVER window")?;
 
-        scope.emit(&self.output, columns, "cannot build the output of an OVER window")?;
-        for id in ids {
-            self.state.values.trim(*id, until_ms, self.lag);
-            self.state.changed(*id);
-            self.state.touch(*id);
+        for slot in slots {
+            self.state.values.mark_emitted_and_trim_rows(*slot, until_ms, self.lag);
+            self.state.changed(*slot);
+            self.state.touch(*slot);
         }
         Ok(())
+    }
+
+    /// Returns the indexes of the due rows, sorted by time and then by the columns that break ties.
+    fn compute_output_order(&self, due_rows: &[DueRow]) -> Result<Vec<u32>> {
+        let mut order: Vec<u32> = (0..due_rows.len() as u32).collect();
+        order.sort_by_key(|row| due_rows[*row as usize].time_ms);
+
+        if let Some(format) = &self.ties {
+            let columns = self.state.values.decode(due_rows.iter().map(|row| row.position))?;
+            let sort_columns: Vec<ArrayRef> = self.plan.ties.iter().map(|sort| columns[sort.column].clone()).collect();
+            let sort_keys = format.encode(&sort_columns, "encoding an order")?;
+            order.sort_by_key(|row| (due_rows[*row as usize].time_ms, sort_keys.row(*row as usize)));
+        }
+        Ok(order)
     }
 }
 
 impl OverWindowValues {
-    /// Computes LAG: for each row, the value `lag.offset` rows earlier.
-    fn lag(&self, places: &[OverRowPosition], lag: &plan::LagCall) -> Result<ArrayRef> {
-        let source = |place: &OverRowPosition| place.1.checked_sub(lag.offset as usize).map(|at| (place.0, at));
-        let values = self.decode(places.iter().filter_map(source))?.swap_remove(lag.column);
-        let at = spread(places.iter().map(|place| source(place).is_some()));
-        let Some(column) = lag.default.filter(|_| at.null_count() > 0) else {
-            return take(&values, &at).internal(|| "values of LAG".into());
-        };
-        // Append the LAG default values after the lagged values, so that one index array can select from both.
-        let defaults = self.decode(places.iter().copied())?.swap_remove(column);
-        let all = concat(&[&values, &defaults]).internal(|| "values of LAG".into())?;
-        let at = at.iter().enumerate().map(|(row, at)| at.unwrap_or((values.len() + row) as u32));
-        take(&all, &UInt32Array::from_iter_values(at)).internal(|| "values of LAG".into())
+    /// Unschedules the keys that have rows to emit up to this time, and returns their slots.
+    fn take_due_keys(&mut self, until_ms: i64) -> Vec<u32> {
+        let not_due = if until_ms == i64::MAX { BTreeSet::new() } else { self.due.split_off(&(until_ms + 1, 0)) };
+        let mut slots: Vec<u32> = std::mem::replace(&mut self.due, not_due).into_iter().map(|(_, slot)| slot).collect();
+        slots.sort_unstable();
+        slots.dedup();
+        slots
     }
 
-    /// Returns, for each key and row, which rows enter and exit the OVER frame.
-    fn steps(&self, frame: &mut FrameState, ids: &[u32], until_ms: i64) -> Vec<OverFrameStep> {
-        let mut steps = Vec::new();
-        let mut before = 0;
-        for id in ids {
-            let group = &self.list[*id as usize];
-            let rows = group.left..group.end(until_ms);
-            frame.steps(*id, rows.clone(), before, |at| group.rows[at].time_ms, &mut steps);
-            before += rows.len();
+    /// The rows to emit up to this time, grouped by key.
+    fn list_due_rows(&self, slots: &[u32], until_ms: i64) -> Vec<DueRow> {
+        let mut due_rows = Vec::new();
+        for &slot in slots {
+            let key = &self.keys[slot as usize];
+            due_rows.extend(
+                key.find_due_rows(until_ms).map(|index| DueRow {
+                    time_ms: key.rows[index].time_ms,
+                    position: OverRowPosition { slot, index },
+                }),
+            );
         }
+        due_rows
+    }
+
+    /// Computes LAG: for each row, the value `lag.offset` rows earlier.
+    fn compute_lag(&self, positions: &[OverRowPosition], lag: &plan::LagCall) -> Result<ArrayRef> {
+        let offset = lag.offset as usize;
+        let lagged_positions = positions
+            .iter()
+            .filter(|position| position.index >= offset)
+            .map(|position| OverRowPosition { slot: position.slot, index: position.index - offset });
+        let values = self.decode(lagged_positions)?.swap_remove(lag.column);
+        let value_indexes = spread(positions.iter().map(|position| position.index >= offset));
+
+        let default_column = match lag.default {
+            Some(column) if value_indexes.null_count() > 0 => column,
+            _ => return take(&values, &value_indexes).internal(|| "values of LAG".into()),
+        };
+
+        // Append the LAG default values after the lagged values, so that one index array can select from both.
+        let defaults = self.decode(positions.iter().copied())?.swap_remove(default_column);
+        let values_and_defaults = concat(&[&values, &defaults]).internal(|| "values of LAG".into())?;
+        let indexes = value_indexes.iter().enumerate().map(|(row, index)| index.unwrap_or((values.len() + row) as u32));
+        take(&values_and_defaults, &UInt32Array::from_iter_values(indexes)).internal(|| "values of LAG".into())
+    }
+
+    /// Returns the steps that move each key's frame across its due rows: the first steps of all keys, then the second
+    /// steps, and so on.
+    fn plan_frame_steps(&self, frame: &mut FrameState, slots: &[u32], until_ms: i64) -> Vec<OverFrameStep> {
+        let mut steps = Vec::new();
+        let mut due_row_offset = 0;
+        for slot in slots {
+            let key = &self.keys[*slot as usize];
+            let due_rows = key.find_due_rows(until_ms);
+            frame.append_slide_steps(*slot, due_rows.clone(), due_row_offset, |row| key.rows[row].time_ms, &mut steps);
+            due_row_offset += due_rows.len();
+        }
+
+        steps.sort_by_key(|step| step.number);
         steps
     }
 
-    /// Computes the aggregates of one OVER frame. Each step moves one key's frame to its next row. Keys are
-    /// independent, so the first steps of all keys are applied as one batch, then the second steps, and so on.
-    /// `columns` hold the rows to emit in time order; `order` gives each row's index when they are grouped by key.
-    fn aggregate(
+    /// Gathers the rows that enter or exit the frame in these steps. `due_columns` hold the due rows in time order;
+    /// `output_order` gives each one's index when they are grouped by key.
+    fn collect_frame_changes(
         &self,
-        (frame_number, frame): (usize, &mut FrameState),
-        mut steps: Vec<OverFrameStep>,
-        order: &[u32],
-        columns: &[ArrayRef],
-        results: &mut [Option<ArrayRef>],
-        budget: BatchBudget,
-    ) -> Result<()> {
-        let merged = || "cannot combine the results of an OVER window".into();
-        let mut position = vec![0; order.len()];
-        order.iter().zip(0..).for_each(|(number, at)| position[*number as usize] = at);
-        steps.sort_by_key(|step| step.number);
+        frame: &FrameState,
+        steps: &[OverFrameStep],
+        output_order: &[u32],
+        due_columns: &[ArrayRef],
+    ) -> Result<FrameChanges> {
+        let mut output_row_by_due_row = vec![0; output_order.len()];
+        for (due_row, output_row) in output_order.iter().zip(0..) {
+            output_row_by_due_row[*due_row as usize] = output_row;
+        }
 
-        // `columns` holds only the rows to emit now, so earlier rows that enter or exit the frame are appended to it.
+        // Rows that were emitted earlier are not in `due_columns`, so they are decoded and appended to them.
         let mut groups = Vec::new();
         let mut signs = Vec::new();
-        let mut rows = Vec::new();
-        let mut earlier = Vec::new();
-
-        for step in &steps {
-            for (row, sign) in step.changes() {
-                rows.push(step.leaving(row).map_or((order.len() + earlier.len()) as u32, |number| position[number]));
-                if row < step.left {
-                    earlier.push((step.group, row));
+        let mut source_rows = Vec::new();
+        let mut earlier_rows = Vec::new();
+        for step in steps {
+            for (index, sign) in step.iter_row_changes() {
+                if let Some(due_row) = step.index_among_due_rows(index) {
+                    source_rows.push(output_row_by_due_row[due_row]);
+                } else {
+                    source_rows.push((output_order.len() + earlier_rows.len()) as u32);
+                    earlier_rows.push(OverRowPosition { slot: step.group, index });
                 }
                 groups.push(step.group);
                 signs.push(sign);
             }
         }
 
-        let rows = UInt32Array::from(rows);
-        let earlier = self.decode(earlier.into_iter())?;
-        let mut changes: Vec<ArrayRef> = columns.iter().map(|column| column.slice(0, 0)).collect();
-        for column in &frame.columns {
-            let all = concat(&[&columns[*column], &earlier[*column]]).internal(merged)?;
-            changes[*column] = take(&all, &rows).internal(merged)?;
+        let source_rows = UInt32Array::from(source_rows);
+        let earlier_columns = self.decode(earlier_rows.into_iter())?;
+        let mut columns: Vec<ArrayRef> = due_columns.iter().map(|column| column.slice(0, 0)).collect();
+        for &column in &frame.columns {
+            let source =
+                concat(&[&due_columns[column], &earlier_columns[column]]).internal(describe_combine_failure)?;
+            columns[column] = take(&source, &source_rows).internal(describe_combine_failure)?;
         }
-
-        let mut from = 0;
-        let mut finished = Vec::new();
-        let mut bytes = 0;
-
-        // For each row to emit, the index of its aggregate result.
-        let mut found = vec![0; order.len()];
-        let mut count = 0;
-        for wave in steps.chunk_by(|a, b| a.number == b.number) {
-            let to = from + wave.iter().map(|step| step.changes().count()).sum::<usize>();
-            let slice = |column: &ArrayRef| column.slice(from.min(column.len()), (to - from).min(column.len()));
-            let slices: Vec<ArrayRef> = changes.iter().map(slice).collect();
-            frame.update(&groups[from..to], &slices, &signs[from..to])?;
-            from = to;
-
-            let ids: Vec<u32> = wave.iter().map(|step| step.group).collect();
-            let wave_results = frame.finish(&ids, self.fractions.get(frame_number))?;
-            budget.spend(&mut bytes, &wave_results)?;
-            finished.push(wave_results);
-            for step in wave {
-                step.adds.clone().filter_map(|row| step.leaving(row)).for_each(|number| found[number] = count);
-                count += 1;
-            }
-        }
-
-        let order = UInt32Array::from_iter_values(order.iter().map(|number| found[*number as usize]));
-        for (number, call) in frame.calls.iter().enumerate() {
-            let parts: Vec<&dyn Array> = finished.iter().map(|columns| columns[number].as_ref()).collect();
-            let all = concat(&parts).internal(merged)?;
-            results[*call] = Some(take(&all, &order).internal(merged)?);
-        }
-        Ok(())
+        Ok(FrameChanges { groups, signs, columns })
     }
 
-    /// Drops the rows that no frame needs any more. `lag` is the number of preceding rows that LAG needs.
-    fn trim(&mut self, id: u32, until_ms: i64, lag: usize) {
-        let group = &mut self.list[id as usize];
-        let left = group.end(until_ms);
-        let needed = self.frames.iter().filter_map(|frame| frame.first(id)).chain([left.saturating_sub(lag)]).min();
-        let gone = needed.unwrap_or(left);
-        self.bytes -= group.rows.drain(..gone).map(|row| row.memory_bytes()).sum::<usize>();
-        group.left = left - gone;
-        self.frames.iter_mut().for_each(|frame| frame.forget(id, gone));
-        if let Some(next) = group.rows.get(group.left) {
-            self.due.insert((next.time_ms, id));
-            return;
+    /// Marks the key's rows up to this time as emitted, and drops those that no frame and no LAG needs any more.
+    fn mark_emitted_and_trim_rows(&mut self, slot: u32, until_ms: i64, max_lag_offset: usize) {
+        let key = &mut self.keys[slot as usize];
+        let emitted_rows = key.find_due_rows(until_ms).end;
+        let first_needed_by_lag = emitted_rows.saturating_sub(max_lag_offset);
+        let dropped_rows =
+            self.frames.iter().filter_map(|frame| frame.first(slot)).fold(first_needed_by_lag, usize::min);
+
+        self.bytes -= key.rows.drain(..dropped_rows).map(|row| row.memory_bytes()).sum::<usize>();
+        key.emitted_rows = emitted_rows - dropped_rows;
+        self.frames.iter_mut().for_each(|frame| frame.forget(slot, dropped_rows));
+
+        if let Some(next_row) = key.rows.get(key.emitted_rows) {
+            self.due.insert((next_row.time_ms, slot));
+        } else {
+            self.rest(slot);
         }
-        self.rest(id);
     }
+}
+
+/// Computes the aggregates of one frame, and stores each call's column in `results`. Keys are independent, so the steps
+/// with the same number are applied as one batch, a round.
+fn compute_frame_results(
+    frame: &mut FrameState,
+    steps: &[OverFrameStep],
+    changes: &FrameChanges,
+    output_order: &[u32],
+    fractions: Option<&PercentileFractions>,
+    budget: BatchBudget,
+    results: &mut [Option<ArrayRef>],
+) -> Result<()> {
+    let mut applied_changes = 0;
+    let mut results_by_round = Vec::new();
+    let mut result_bytes = 0;
+    for round in steps.chunk_by(|a, b| a.number == b.number) {
+        let change_count: usize = round.iter().map(|step| step.iter_row_changes().count()).sum();
+        changes.apply_to_frame(applied_changes..applied_changes + change_count, frame)?;
+        applied_changes += change_count;
+
+        let groups: Vec<u32> = round.iter().map(|step| step.group).collect();
+        let round_results = frame.finish(&groups, fractions)?;
+        budget.spend(&mut result_bytes, &round_results)?;
+        results_by_round.push(round_results);
+    }
+
+    // Each step has yielded one result, which belongs to all rows that entered the frame in that step.
+    let mut step_by_due_row = vec![0; output_order.len()];
+    for (step, step_index) in steps.iter().zip(0..) {
+        for due_row in step.entering.clone().filter_map(|row| step.index_among_due_rows(row)) {
+            step_by_due_row[due_row] = step_index;
+        }
+    }
+
+    let output_steps = UInt32Array::from_iter_values(output_order.iter().map(|row| step_by_due_row[*row as usize]));
+    for (column, call) in frame.calls.iter().enumerate() {
+        let parts: Vec<&dyn Array> = results_by_round.iter().map(|columns| columns[column].as_ref()).collect();
+        let results_by_step = concat(&parts).internal(describe_combine_failure)?;
+        results[*call] = Some(take(&results_by_step, &output_steps).internal(describe_combine_failure)?);
+    }
+    Ok(())
 }

@@ -1,7 +1,7 @@
 //! The frames of an OVER window. Aggregates with the same frame are computed together. A bounded frame retracts rows as
 //! they exit it; an unbounded frame only adds rows.
 
-use super::damaged;
+use super::truncated_state_error;
 use crate::error::Result;
 use crate::keys::RowSelection;
 use crate::operator::accumulate::GroupAccumulators;
@@ -21,62 +21,80 @@ pub struct FrameState {
     accumulators: GroupAccumulators,
 
     /// For each key, the index of its first buffered row that is inside the OVER frame.
+    #[deprecated(note = "RENAME first frame_starts")]
     first: Vec<usize>,
-    /// The sequence number for the next row. Rows are numbered so that order-dependent aggregates can be restored in order.
-    arrived: u64,
+    /// The sequence number for the next row. Rows are numbered so that order-dependent aggregates can be restored in
+    /// order.
+    next_sequence: u64,
 }
 
-/// The rows that enter and exit an OVER frame when it moves to the next row, or to the next group of rows with equal times.
+/// The rows that enter and exit an OVER frame when it moves to the next row, or to the next group of rows with equal
+/// times.
 pub struct OverFrameStep {
     pub group: u32,
     /// The sequence number of this step among the steps that move one key's OVER frame, which must be applied in order.
     pub number: u32,
-    pub adds: Range<usize>,
-    gone: Range<usize>,
-    /// Among the key's buffered rows, the index of the first that is being emitted. The next field is the number of
-    /// other keys' rows that precede it in the output.
-    pub left: usize,
-    before: usize,
+    pub entering: Range<usize>,
+    exiting: Range<usize>,
+    /// The number of the key's retained rows that were emitted earlier.
+    emitted_rows: usize,
+    /// The number of other keys' due rows that precede this key's.
+    due_row_offset: usize,
 }
 
 impl OverFrameStep {
     /// The indexes of the key's rows that enter (1) or exit (-1) the frame.
-    pub fn changes(&self) -> impl Iterator<Item = (usize, i8)> {
-        let gone = self.gone.clone().map(|row| (row, -1));
-        self.adds.clone().map(|row| (row, 1)).chain(gone)
+    pub fn iter_row_changes(&self) -> impl Iterator<Item = (usize, i8)> {
+        let additions = self.entering.clone().map(|row| (row, 1));
+        let retractions = self.exiting.clone().map(|row| (row, -1));
+        additions.chain(retractions)
     }
 
     /// A row's index among all rows being emitted, grouped by key. None if it was emitted earlier.
-    pub fn leaving(&self, row: usize) -> Option<usize> {
-        Some(self.before + row.checked_sub(self.left)?)
+    pub fn index_among_due_rows(&self, row: usize) -> Option<usize> {
+        Some(self.due_row_offset + row.checked_sub(self.emitted_rows)?)
     }
 }
 
+/// The aggregate calls that have the same frame, and their indexes in the plan.
+struct FrameCalls {
+    frame: OverFrame,
+    calls: Vec<usize>,
+    aggregates: Vec<AggregateCall>,
+}
+
 impl FrameState {
-    /// Groups the calls by frame. `row_by_row` is set for processing time, where rows have no peers: as in Flink, each
-    /// result is computed before the next row is processed.
-    pub fn of(calls: &[OverCall], row_by_row: bool) -> Result<Vec<FrameState>> {
-        let mut frames: Vec<(OverFrame, Vec<usize>, Vec<AggregateCall>)> = Vec::new();
-        for (number, call) in calls.iter().enumerate() {
+    /// Groups the calls by frame. In processing time, rows have no peers: as in Flink, each result is computed before
+    /// the next row is processed.
+    #[deprecated(note = "RENAME of create_per_distinct_frame")]
+    pub fn of(calls: &[OverCall], is_processing_time: bool) -> Result<Vec<FrameState>> {
+        let mut frames: Vec<FrameCalls> = Vec::new();
+        for (call_index, call) in calls.iter().enumerate() {
             let OverCall::Framed(call) = call else { continue };
-            let at = frames.iter().position(|(frame, ..)| *frame == call.frame).unwrap_or_else(|| {
-                frames.push((call.frame, Vec::new(), Vec::new()));
-                frames.len() - 1
-            });
-            frames[at].1.push(number);
-            frames[at].2.push(call.aggregate.clone());
+            let index = frames.iter().position(|existing| existing.frame == call.frame).unwrap_or(frames.len());
+            if index == frames.len() {
+                frames.push(FrameCalls { frame: call.frame, calls: Vec::new(), aggregates: Vec::new() });
+            }
+            frames[index].calls.push(call_index);
+            frames[index].aggregates.push(call.aggregate.clone());
         }
 
-        let state = |(mut frame, calls, aggregates): (OverFrame, Vec<usize>, Vec<AggregateCall>)| {
-            if row_by_row && frame.preceding.is_none_or(|ms| ms == 0) {
-                frame.unit = FrameUnit::Rows;
-            }
-            let accumulators = GroupAccumulators::new(&aggregates, frame.preceding.is_some())?;
-            let columns = GroupAccumulators::columns(&aggregates);
+        frames.into_iter().map(|frame_calls| FrameState::new(frame_calls, is_processing_time)).collect()
+    }
 
-            Ok(FrameState { frame, calls, columns, accumulators, first: Vec::new(), arrived: 0 })
-        };
-        frames.into_iter().map(state).collect()
+    fn new(frame_calls: FrameCalls, is_processing_time: bool) -> Result<FrameState> {
+        let FrameCalls { mut frame, calls, aggregates } = frame_calls;
+        if is_processing_time && frame.preceding.is_none_or(|ms| ms == 0) {
+            frame.unit = FrameUnit::Rows;
+        }
+
+        let accumulators = GroupAccumulators::new(&aggregates, frame.preceding.is_some())?;
+        let columns = GroupAccumulators::columns(&aggregates);
+        Ok(FrameState { frame, calls, columns, accumulators, first: Vec::new(), next_sequence: 0 })
+    }
+
+    fn is_bounded(&self) -> bool {
+        self.frame.preceding.is_some()
     }
 
     pub fn unit(&self) -> FrameUnit {
@@ -90,125 +108,150 @@ impl FrameState {
         }
     }
 
-    /// Appends the steps that move a key's OVER frame across these rows, which are preceded by `before` rows of other keys.
-    pub fn steps(
+    /// Appends the steps that move a key's OVER frame across its due rows, which are preceded by `due_row_offset` rows
+    /// of other keys.
+    pub fn append_slide_steps(
         &mut self,
         group: u32,
-        rows: Range<usize>,
-        before: usize,
-        time_ms: impl Fn(usize) -> i64,
+        due_rows: Range<usize>,
+        due_row_offset: usize,
+        time_of_row: impl Fn(usize) -> i64,
         steps: &mut Vec<OverFrameStep>,
     ) {
-        let first = &mut self.first[group as usize];
+        let frame_start = &mut self.first[group as usize];
         let mut number = 0;
-        let mut at = rows.start;
-        let left = rows.start;
+        let mut current_row = due_rows.start;
 
-        while at < rows.end {
-            let time = time_ms(at);
-            let end = match self.frame.unit {
-                FrameUnit::Rows => at + 1,
+        while current_row < due_rows.end {
+            let time_ms = time_of_row(current_row);
+            let frame_end = match self.frame.unit {
+                FrameUnit::Rows => current_row + 1,
                 // Rows of equal time have equal results.
-                FrameUnit::Range => (at + 1..rows.end).find(|row| time_ms(*row) != time).unwrap_or(rows.end),
-            };
-            let since = *first;
-
-            match (self.frame.unit, self.frame.preceding) {
-                (_, None) => {}
-                (FrameUnit::Rows, Some(rows)) => *first = since.max(at.saturating_sub(rows as usize)),
-                (FrameUnit::Range, Some(ms)) => {
-                    let least = time.saturating_sub_unsigned(ms);
-                    *first = (since..at).find(|row| time_ms(*row) >= least).unwrap_or(at);
+                FrameUnit::Range => {
+                    (current_row + 1..due_rows.end).find(|row| time_of_row(*row) != time_ms).unwrap_or(due_rows.end)
                 }
-            }
+            };
 
-            steps.push(OverFrameStep { group, number, adds: at..end, gone: since..*first, left, before });
-            (number, at) = (number + 1, end);
+            let previous_start = *frame_start;
+            *frame_start = match (self.frame.unit, self.frame.preceding) {
+                (_, None) => previous_start,
+                (FrameUnit::Rows, Some(rows)) => previous_start.max(current_row.saturating_sub(rows as usize)),
+                (FrameUnit::Range, Some(ms)) => {
+                    let earliest_ms = time_ms.saturating_sub_unsigned(ms);
+                    (previous_start..current_row).find(|row| time_of_row(*row) >= earliest_ms).unwrap_or(current_row)
+                }
+            };
+
+            steps.push(OverFrameStep {
+                group,
+                number,
+                entering: current_row..frame_end,
+                exiting: previous_start..*frame_start,
+                emitted_rows: due_rows.start,
+                due_row_offset,
+            });
+            number += 1;
+            current_row = frame_end;
         }
     }
 
+    #[deprecated(note = "RENAME update update_accumulators")]
     pub fn update(&mut self, groups: &[u32], columns: &[ArrayRef], signs: &[i8]) -> Result<()> {
-        let signs = self.frame.preceding.map(|_| signs);
-        let first = self.arrived;
-        self.arrived += groups.len() as u64;
-        self.accumulators.update(groups, columns, signs, first, RowSelection::All(groups.len()))
+        let signs = if self.is_bounded() { Some(signs) } else { None };
+        let first_sequence = self.next_sequence;
+        self.next_sequence += groups.len() as u64;
+        self.accumulators.update(groups, columns, signs, first_sequence, RowSelection::All(groups.len()))
     }
 
     /// Returns one result column per call.
+    #[deprecated(note = "RENAME finish build_results")]
     pub fn finish(&self, groups: &[u32], fractions: Option<&PercentileFractions>) -> Result<Vec<ArrayRef>> {
         self.accumulators.finish_for(groups, fractions.unwrap_or(&PercentileFractions::default()))
     }
 
-    /// The index of the key's first row that the OVER frame still needs. None for an unbounded frame, which needs no rows.
+    /// The index of the key's first row that the OVER frame still needs. None for an unbounded frame, which needs no
+    /// rows.
+    #[deprecated(note = "RENAME first first_needed_row")]
     pub fn first(&self, group: u32) -> Option<usize> {
-        self.frame.preceding.map(|_| self.first[group as usize])
+        if self.is_bounded() { Some(self.first[group as usize]) } else { None }
     }
 
-    /// Adjusts the frame start after the key's first `rows` rows were dropped.
-    pub fn forget(&mut self, group: u32, rows: usize) {
-        let first = &mut self.first[group as usize];
-        *first = first.saturating_sub(rows);
+    /// Adjusts the frame start after the key's oldest rows were dropped.
+    #[deprecated(note = "RENAME forget shift_frame_start")]
+    pub fn forget(&mut self, group: u32, dropped_rows: usize) {
+        let frame_start = &mut self.first[group as usize];
+        *frame_start = frame_start.saturating_sub(dropped_rows);
     }
 
     /// Moves a key's OVER frame so that it ends at the last emitted row. `times` are those of the emitted rows. Returns
     /// the index of the first row inside the frame.
+    #[deprecated(note = "RENAME begin restore_frame_start")]
     pub fn begin(&mut self, group: u32, times: &[i64]) -> usize {
-        let first = match (self.frame.unit, self.frame.preceding, times.last()) {
+        let frame_start = match (self.frame.unit, self.frame.preceding, times.last()) {
             (_, None, _) | (_, _, None) => times.len(),
             (FrameUnit::Rows, Some(rows), _) => times.len().saturating_sub(rows as usize + 1),
-            (FrameUnit::Range, Some(ms), Some(last)) => {
-                let least = last.saturating_sub_unsigned(ms);
-                times.partition_point(|time| *time < least)
+            (FrameUnit::Range, Some(ms), Some(last_ms)) => {
+                let earliest_ms = last_ms.saturating_sub_unsigned(ms);
+                times.partition_point(|time| *time < earliest_ms)
             }
         };
-        self.first[group as usize] = first;
-        first
+        self.first[group as usize] = frame_start;
+        frame_start
     }
 
-    /// Rebuilds the accumulators from the rows inside the frame. `columns` hold the last `count` emitted rows.
-    pub fn refill(&mut self, group: u32, columns: &[ArrayRef], count: usize, left: usize) -> Result<()> {
-        if self.frame.preceding.is_none() {
-            return Ok(());
-        }
-        let from = self.first[group as usize] + count - left;
-        let rows = left - self.first[group as usize];
-        let columns: Vec<ArrayRef> = columns.iter().map(|column| column.slice(from, rows)).collect();
-        self.update(&vec![group; rows], &columns, &vec![1; rows])
+    /// Rebuilds the accumulators from the rows inside the frame. `columns` hold the key's rows with these indexes,
+    /// which end with the last emitted row.
+    pub fn rebuild_accumulators(&mut self, group: u32, columns: &[ArrayRef], rows: Range<usize>) -> Result<()> {
+        let Some(frame_start) = self.first(group) else { return Ok(()) };
+
+        let offset = frame_start - rows.start;
+        let row_count = rows.end - frame_start;
+        let frame_columns: Vec<ArrayRef> = columns.iter().map(|column| column.slice(offset, row_count)).collect();
+        self.update(&vec![group; row_count], &frame_columns, &vec![1; row_count])
     }
 
     /// Encodes a key's accumulators if the OVER frame is unbounded, because they cannot be rebuilt from stored rows.
+    #[deprecated(note = "RENAME put encode_accumulators")]
     pub fn put(&self, group: u32, out: &mut Vec<u8>) {
-        if self.frame.preceding.is_some() {
+        if self.is_bounded() {
             return;
         }
-        let at = out.len();
+
+        let length_offset = out.len();
         out.extend_from_slice(&[0; 4]);
         self.accumulators.put(group, out);
-        let length = (out.len() - at - 4) as u32;
-        out[at..at + 4].copy_from_slice(&length.to_le_bytes());
+
+        let length = (out.len() - length_offset - 4) as u32;
+        out[length_offset..length_offset + 4].copy_from_slice(&length.to_le_bytes());
     }
 
-    /// Loads the accumulators that `put` wrote, and returns whether there were any.
-    pub fn load(&mut self, group: u32, all: bool, value: &mut &[u8]) -> Result<bool> {
-        let sums = self.take(all, value)?.filter(|sums| !sums.is_empty() && self.frame.preceding.is_none());
-        if let Some(mut sums) = sums {
-            let latest = self.accumulators.merge_bytes(group, &mut sums)?;
-            self.arrived = self.arrived.max(latest + 1);
+    /// Loads what [`Self::encode_accumulators`] wrote, and returns whether there was anything. Values of earlier
+    /// releases also have accumulators for bounded frames, which are skipped.
+    #[deprecated(note = "RENAME load load_accumulators")]
+    pub fn load(&mut self, group: u32, has_bounded_accumulators: bool, value: &mut &[u8]) -> Result<bool> {
+        let Some(mut encoded) = self.take(has_bounded_accumulators, value)? else { return Ok(false) };
+        if encoded.is_empty() || self.is_bounded() {
+            return Ok(false);
         }
-        Ok(sums.is_some())
+
+        let max_sequence = self.accumulators.merge_bytes(group, &mut encoded)?;
+        self.next_sequence = self.next_sequence.max(max_sequence + 1);
+        Ok(true)
     }
 
-    /// Skips the bytes that [`FrameState::put`] wrote.
-    pub fn skip(&self, all: bool, value: &mut &[u8]) -> Result<()> {
-        self.take(all, value).map(drop)
+    /// Skips the bytes that [`Self::encode_accumulators`] wrote.
+    #[deprecated(note = "RENAME skip skip_encoded_accumulators")]
+    pub fn skip(&self, has_bounded_accumulators: bool, value: &mut &[u8]) -> Result<()> {
+        self.take(has_bounded_accumulators, value).map(drop)
     }
 
-    fn take<'a>(&self, all: bool, value: &mut &'a [u8]) -> Result<Option<&'a [u8]>> {
-        if self.frame.preceding.is_some() && !all {
+    #[deprecated(note = "RENAME take read_accumulator_bytes")]
+    fn take<'a>(&self, has_bounded_accumulators: bool, value: &mut &'a [u8]) -> Result<Option<&'a [u8]>> {
+        if self.is_bounded() && !has_bounded_accumulators {
             return Ok(None);
         }
-        let length = value.try_get_u32_le().map_err(|_| damaged())? as usize;
-        value.split_off(..length).map(Some).ok_or_else(damaged)
+        let length = value.try_get_u32_le().map_err(|_| truncated_state_error())? as usize;
+        value.split_off(..length).map(Some).ok_or_else(truncated_state_error)
     }
 
     pub fn reset(&mut self, group: u32) {

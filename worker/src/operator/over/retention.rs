@@ -17,66 +17,87 @@ pub enum OverKeyRetention {
 }
 
 impl OverKeyRetention {
+    #[deprecated(note = "RENAME of from_calls")]
     pub fn of(calls: &[OverCall]) -> OverKeyRetention {
-        let range = |call: &OverCall| match call {
-            OverCall::Framed(framed) if framed.frame.unit == FrameUnit::Range => framed.frame.preceding,
-            OverCall::Framed(_) | OverCall::Lag(_) => None,
-        };
-        let ranges: Option<Vec<u64>> = calls.iter().map(range).collect();
-        match ranges.map(|ranges| ranges.into_iter().max()) {
-            None => OverKeyRetention::Never,
-            Some(None) => OverKeyRetention::AtOnce,
-            Some(Some(ms)) => OverKeyRetention::After(i64::try_from(ms.saturating_add(ms / 2)).unwrap_or(i64::MAX)),
+        if calls.is_empty() {
+            return OverKeyRetention::AtOnce;
         }
+
+        let mut longest_frame_ms: u64 = 0;
+        for call in calls {
+            if let OverCall::Framed(framed) = call
+                && framed.frame.unit == FrameUnit::Range
+                && let Some(preceding_ms) = framed.frame.preceding
+            {
+                longest_frame_ms = longest_frame_ms.max(preceding_ms);
+            } else {
+                return OverKeyRetention::Never;
+            }
+        }
+
+        let retention_ms = longest_frame_ms.saturating_add(longest_frame_ms / 2);
+        OverKeyRetention::After(i64::try_from(retention_ms).unwrap_or(i64::MAX))
     }
 
     /// Whether a key without buffered rows, whose last row has time `last_ms`, can be removed.
-    pub fn has_passed(self, last_ms: Option<i64>, reached: i64) -> bool {
+    #[deprecated(note = "RENAME has_passed has_expired")]
+    pub fn has_passed(self, last_ms: Option<i64>, reached_ms: i64) -> bool {
         match self {
             OverKeyRetention::Never => false,
             OverKeyRetention::AtOnce => true,
-            OverKeyRetention::After(ms) => last_ms.is_none_or(|last| last.saturating_add(ms) <= reached),
+            OverKeyRetention::After(retention_ms) => {
+                last_ms.is_none_or(|last| last.saturating_add(retention_ms) <= reached_ms)
+            }
         }
     }
 }
 
 impl OverWindowValues {
     /// Schedules the removal of a key's state if the key has no rows left to emit.
+    #[deprecated(note = "RENAME rest schedule_removal_if_drained")]
     pub fn rest(&mut self, slot: u32) {
-        let group = &mut self.list[slot as usize];
-        if let (OverKeyRetention::After(ms), Some(last_ms)) = (self.forget, group.last_ms())
-            && group.rests()
-            && group.goes_ms.is_none()
+        let key = &mut self.keys[slot as usize];
+        if let (OverKeyRetention::After(retention_ms), Some(last_ms)) = (self.forget, key.last_ms())
+            && key.has_emitted_all_rows()
+            && key.removal_ms.is_none()
         {
-            let goes_ms = last_ms.saturating_add(ms);
-            group.goes_ms = Some(goes_ms);
-            self.going.entry(goes_ms).or_default().push(slot);
+            let removal_ms = last_ms.saturating_add(retention_ms);
+            key.removal_ms = Some(removal_ms);
+            self.removals.entry(removal_ms).or_default().push(slot);
         }
     }
 }
 
 impl OverWindowOperator {
     /// Removes the keys whose retention time has passed.
+    #[deprecated(note = "RENAME forget remove_expired_keys")]
     pub(super) fn forget(&mut self) {
-        let groups = &mut self.state.values;
-        let mut gone = Vec::new();
-        while let Some(first) = groups.going.first_entry()
-            && *first.key() <= groups.reached_ms
+        let values = &mut self.state.values;
+        let mut expired_slots = Vec::new();
+        while let Some(earliest) = values.removals.first_entry()
+            && *earliest.key() <= values.reached_ms
         {
-            let (goes_ms, slots) = first.remove_entry();
+            let (removal_ms, slots) = earliest.remove_entry();
             for slot in slots {
-                let group = &mut groups.list[slot as usize];
-                // Skip an outdated removal: since it was scheduled, the key's index may have been reused for another key.
-                if group.goes_ms.take_if(|at| *at == goes_ms).is_none() || !group.rests() {
+                let key = &mut values.keys[slot as usize];
+                // Skip an outdated removal: since it was scheduled, the key's index may have been reused for another
+                // key.
+                if key.removal_ms != Some(removal_ms) {
                     continue;
                 }
-                if groups.forget.has_passed(group.last_ms(), groups.reached_ms) {
-                    gone.push(slot)
+
+                key.removal_ms = None;
+                if !key.has_emitted_all_rows() {
+                    continue;
+                }
+                if values.forget.has_passed(key.last_ms(), values.reached_ms) {
+                    expired_slots.push(slot)
                 } else {
-                    groups.rest(slot)
+                    values.rest(slot)
                 }
             }
         }
-        gone.into_iter().for_each(|slot| self.state.remove(slot));
+
+        expired_slots.into_iter().for_each(|slot| self.state.remove(slot));
     }
 }

@@ -1,12 +1,12 @@
 //! An OVER window's state for each key: the buffered rows, the rows that a frame still needs, and the accumulators.
 //!
-//! Stored value: last change (i64), the number of emitted rows (u32, with the flag [`SUMS`] in its highest bit), the
-//! frames' accumulators with a u32 length prefix, then for each row its time (i64), length (u32) and bytes in Arrow's
-//! row format.
+//! Stored value: last change (i64), the number of emitted rows (u32, with the flag [`HAS_BOUNDED_ACCUMULATORS`] in its
+//! highest bit), the frames' accumulators with a u32 length prefix, then for each row its time (i64), length (u32) and
+//! bytes in Arrow's row format.
 
-use super::damaged;
 use super::frames::FrameState;
 use super::retention::OverKeyRetention;
+use super::truncated_state_error;
 use crate::error::Result;
 use crate::operator::inline_bytes::InlineRow;
 use crate::operator::percentiles::PercentileFractions;
@@ -19,12 +19,14 @@ use arrow_row::Rows;
 use bytes::Buf;
 use ef_proto::plan::{self, OverCall, TimeDomain};
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::ops::Range;
 
-/// Flag in the values of earlier releases: they also hold the accumulators of bounded OVER frames. Those are skipped, because
-/// rebuilding them from the rows is exact.
-const SUMS: u32 = 1 << 31;
+/// Flag in the values of earlier releases: they also hold the accumulators of bounded OVER frames. Those are skipped,
+/// because rebuilding them from the rows is exact.
+const HAS_BOUNDED_ACCUMULATORS: u32 = 1 << 31;
 
-/// A row that would move more newer rows than this is appended instead, and sorted with the rest of its batch. Lower in tests.
+/// A row that would move more newer rows than this is appended instead, and sorted with the rest of its batch. Lower in
+/// tests.
 const MOVED_MAX: usize = if cfg!(test) { 2 } else { 32 };
 
 /// A row in an OVER window's state: its time and its encoded columns.
@@ -46,9 +48,9 @@ pub struct OverKeyState {
     /// The rows in time order; rows with equal times are in arrival order.
     pub rows: VecDeque<BufferedOverRow>,
     /// The number of leading rows that have been emitted.
-    pub left: usize,
+    pub emitted_rows: usize,
     /// The event time at which the operator checks whether the key can be removed.
-    pub goes_ms: Option<i64>,
+    pub removal_ms: Option<i64>,
     /// While a batch is inserted: the number of rows at the end that are not sorted yet.
     unsorted: u32,
 }
@@ -56,119 +58,171 @@ pub struct OverKeyState {
 impl OverKeyState {
     /// The index after the last row whose time is at most `until_ms`.
     pub fn end(&self, until_ms: i64) -> usize {
-        self.left + first_not(self.rows.len() - self.left, |at| self.rows[self.left + at].time_ms <= until_ms)
+        self.emitted_rows
+            + first_not(self.rows.len() - self.emitted_rows, |at| self.rows[self.emitted_rows + at].time_ms <= until_ms)
     }
 
     /// Whether all of the key's rows have been emitted.
-    pub fn rests(&self) -> bool {
-        self.left == self.rows.len()
+    pub fn has_emitted_all_rows(&self) -> bool {
+        self.emitted_rows == self.rows.len()
     }
 
+    #[deprecated(note = "RENAME last_ms last_row_ms")]
     pub fn last_ms(&self) -> Option<i64> {
         self.rows.back().map(|row| row.time_ms)
     }
+
+    /// The indexes of the rows up to this time that have not been emitted yet.
+    pub fn find_due_rows(&self, until_ms: i64) -> Range<usize> {
+        self.emitted_rows..self.end(until_ms)
+    }
+
+    /// The time of the newest retained row that has been emitted; `i64::MIN` if there is none.
+    #[inline]
+    pub fn last_emitted_ms(&self) -> i64 {
+        if self.emitted_rows == 0 { i64::MIN } else { self.rows[self.emitted_rows - 1].time_ms }
+    }
 }
 
-/// The position of a row in an OVER window's state: the index of its key among the keys in memory, and its index among
-/// that key's rows.
-pub type OverRowPosition = (u32, usize);
+/// The position of a row in an OVER window's state.
+#[derive(Clone, Copy)]
+pub struct OverRowPosition {
+    /// The index of the row's key among the keys in memory.
+    pub slot: u32,
+    /// The index among that key's rows.
+    pub index: usize,
+}
 
 /// An OVER window's in-memory state for all keys: their rows and their frames' accumulators.
 pub struct OverWindowValues {
-    pub list: Vec<OverKeyState>,
+    pub keys: Vec<OverKeyState>,
     pub frames: Vec<FrameState>,
     /// For each frame, what PERCENTILE reads of its results. Empty if that is unknown.
     pub fractions: Vec<PercentileFractions>,
     calls: Vec<OverCall>,
-    row_by_row: bool,
-    converter: RowFormat,
+    is_processing_time: bool,
+    row_format: RowFormat,
     /// The keys with buffered rows, by the time of their first buffered row.
+    #[deprecated(note = "RENAME due due_keys")]
     pub due: BTreeSet<(i64, u32)>,
+    #[deprecated(note = "RENAME forget retention")]
     pub forget: OverKeyRetention,
     /// The keys scheduled for removal, by the event time of that removal.
-    pub going: BTreeMap<i64, Vec<u32>>,
+    pub removals: BTreeMap<i64, Vec<u32>>,
     /// The time that the operator has reached: any row that still arrives is either after it or late.
     pub reached_ms: i64,
+    #[deprecated(note = "RENAME bytes row_bytes")]
     pub bytes: usize,
     /// The keys that have unsorted rows.
     unsorted: Vec<u32>,
 }
 
 impl OverWindowValues {
-    pub fn new(plan: &plan::Over, converter: RowFormat) -> Result<OverWindowValues> {
-        let row_by_row = plan.time == TimeDomain::Processing;
+    pub fn new(plan: &plan::Over, row_format: RowFormat) -> Result<OverWindowValues> {
+        let is_processing_time = plan.time == TimeDomain::Processing;
         Ok(OverWindowValues {
-            list: Vec::new(),
-            frames: FrameState::of(&plan.calls, row_by_row)?,
+            keys: Vec::new(),
+            frames: FrameState::of(&plan.calls, is_processing_time)?,
             fractions: Vec::new(),
             calls: plan.calls.clone(),
-            row_by_row,
-            converter,
+            is_processing_time,
+            row_format,
             due: BTreeSet::new(),
             forget: OverKeyRetention::of(&plan.calls),
-            going: BTreeMap::new(),
+            removals: BTreeMap::new(),
             reached_ms: i64::MIN,
             bytes: 0,
             unsorted: Vec::new(),
         })
     }
 
-    pub fn decode(&self, places: impl Iterator<Item = OverRowPosition>) -> Result<Vec<ArrayRef>> {
-        let rows = places.map(|(group, at)| &*self.list[group as usize].rows[at].bytes);
-        self.converter.decode(rows, "cannot read the rows of an OVER window")
+    #[deprecated(note = "RENAME decode decode_rows")]
+    pub fn decode(&self, positions: impl Iterator<Item = OverRowPosition>) -> Result<Vec<ArrayRef>> {
+        let rows = positions.map(|position| &*self.keys[position.slot as usize].rows[position.index].bytes);
+        self.row_format.decode(rows, "cannot read the rows of an OVER window")
     }
 
+    #[deprecated(note = "RENAME encode encode_rows")]
     pub fn encode(&self, columns: &[ArrayRef]) -> Result<Rows> {
-        self.converter.encode(columns, "encoding rows")
+        self.row_format.encode(columns, "encoding rows")
     }
 
     /// Buffers a row until it is due. [`OverWindowValues::sort`] must be called after the batch.
     pub fn insert(&mut self, slot: u32, row: BufferedOverRow) {
         self.bytes += row.memory_bytes();
-        let group = &mut self.list[slot as usize];
-        reserve_first(&mut group.rows);
-        let at = (group.unsorted == 0).then(|| group.end(row.time_ms)).filter(|at| group.rows.len() - at <= MOVED_MAX);
+        let key = &mut self.keys[slot as usize];
+        reserve_first(&mut key.rows);
+        let at = (key.unsorted == 0).then(|| key.end(row.time_ms)).filter(|at| key.rows.len() - at <= MOVED_MAX);
         let Some(at) = at else {
-            self.unsorted.extend((group.unsorted == 0).then_some(slot));
-            group.unsorted += 1;
-            return group.rows.push_back(row);
+            self.unsorted.extend((key.unsorted == 0).then_some(slot));
+            key.unsorted += 1;
+            return key.rows.push_back(row);
         };
 
-        if at == group.left {
-            if let Some(next) = group.rows.get(at) {
+        if at == key.emitted_rows {
+            if let Some(next) = key.rows.get(at) {
                 self.due.remove(&(next.time_ms, slot));
             }
             self.due.insert((row.time_ms, slot));
         }
-        group.rows.insert(at, row);
+        key.rows.insert(at, row);
     }
 
     /// Merges the unsorted rows into the others.
     pub fn sort(&mut self) {
         for slot in self.unsorted.drain(..) {
-            let group = &mut self.list[slot as usize];
-            let sorted = group.rows.len() - std::mem::take(&mut group.unsorted) as usize;
-            let oldest_ms = group.rows.range(sorted..).map(|row| row.time_ms).min().unwrap_or(i64::MAX);
-            self.due.remove(&(group.rows[group.left].time_ms, slot));
-            let from =
-                group.left + first_not(sorted - group.left, |at| group.rows[group.left + at].time_ms <= oldest_ms);
-            let mut newer: Vec<BufferedOverRow> = group.rows.drain(from..).collect();
+            let key = &mut self.keys[slot as usize];
+            let sorted = key.rows.len() - std::mem::take(&mut key.unsorted) as usize;
+            let oldest_ms = key.rows.range(sorted..).map(|row| row.time_ms).min().unwrap_or(i64::MAX);
+            self.due.remove(&(key.rows[key.emitted_rows].time_ms, slot));
+            let from = key.emitted_rows
+                + first_not(sorted - key.emitted_rows, |at| key.rows[key.emitted_rows + at].time_ms <= oldest_ms);
+            let mut newer: Vec<BufferedOverRow> = key.rows.drain(from..).collect();
             newer.sort_by_key(|row| row.time_ms);
-            group.rows.extend(newer);
-            self.due.insert((group.rows[group.left].time_ms, slot));
+            key.rows.extend(newer);
+            self.due.insert((key.rows[key.emitted_rows].time_ms, slot));
         }
     }
 
     /// Returns the row count of a stored value and the time of its last row.
-    fn outline(&self, head: &OverValueHeader<'_>) -> Result<(usize, Option<i64>)> {
-        let mut rest = head.rows;
-        self.frames.iter().try_for_each(|frame| frame.skip(head.sums, &mut rest))?;
-        let mut count = 0;
-        let mut last_ms = None;
-        while let Some(row) = next_row(&mut rest)? {
-            (count, last_ms) = (count + 1, Some(row.0));
+    fn summarize_stored_rows(&self, value: &[u8]) -> Result<StoredRowsSummary> {
+        let OverValueHeader { emitted_rows, has_bounded_accumulators, mut body } = OverValueHeader::parse(value)?;
+        for frame in &self.frames {
+            frame.skip(has_bounded_accumulators, &mut body)?;
         }
-        Ok((count, last_ms))
+
+        let mut row_count = 0;
+        let mut last_row_ms = None;
+        while let Some((time_ms, _)) = next_row(&mut body)? {
+            row_count += 1;
+            last_row_ms = Some(time_ms);
+        }
+        Ok(StoredRowsSummary { has_unemitted_rows: row_count > emitted_rows, last_row_ms })
+    }
+
+    /// Positions each frame at the key's last emitted row, and rebuilds the accumulators that were not loaded.
+    fn restore_frames(&mut self, slot: u32, is_frame_loaded: &[bool]) -> Result<()> {
+        let key = &self.keys[slot as usize];
+        let emitted_times: Vec<i64> = key.rows.range(..key.emitted_rows).map(|row| row.time_ms).collect();
+
+        let mut needed_rows = key.emitted_rows..key.emitted_rows;
+        for (frame, is_loaded) in self.frames.iter_mut().zip(is_frame_loaded) {
+            let frame_start = frame.begin(slot, &emitted_times);
+            if !is_loaded {
+                needed_rows.start = needed_rows.start.min(frame_start);
+            }
+        }
+        if needed_rows.is_empty() {
+            return Ok(());
+        }
+
+        let columns = self.decode(needed_rows.clone().map(|index| OverRowPosition { slot, index }))?;
+        for (frame, is_loaded) in self.frames.iter_mut().zip(is_frame_loaded) {
+            if !is_loaded {
+                frame.rebuild_accumulators(slot, &columns, needed_rows.clone())?;
+            }
+        }
+        Ok(())
     }
 }
 
@@ -177,17 +231,17 @@ impl KeyedValues for OverWindowValues {
     const NEEDED: bool = true;
 
     fn resize(&mut self, slots: usize) {
-        self.list.resize_with(slots, OverKeyState::default);
+        self.keys.resize_with(slots, OverKeyState::default);
         self.frames.iter_mut().for_each(|frame| frame.resize(slots));
     }
 
     fn put(&self, slot: u32, changed_ms: i64, out: &mut Vec<u8>) {
-        let group = &self.list[slot as usize];
+        let key = &self.keys[slot as usize];
 
         out.extend_from_slice(&changed_ms.to_le_bytes());
-        out.extend_from_slice(&(group.left as u32).to_le_bytes());
+        out.extend_from_slice(&(key.emitted_rows as u32).to_le_bytes());
         self.frames.iter().for_each(|frame| frame.put(slot, out));
-        for BufferedOverRow { time_ms, bytes } in &group.rows {
+        for BufferedOverRow { time_ms, bytes } in &key.rows {
             out.extend_from_slice(&time_ms.to_le_bytes());
             out.extend_from_slice(&(bytes.len() as u32).to_le_bytes());
             out.extend_from_slice(bytes);
@@ -195,58 +249,49 @@ impl KeyedValues for OverWindowValues {
     }
 
     fn load(&mut self, slot: u32, value: &[u8]) -> Result<()> {
-        let OverValueHeader { left, sums, rows: mut value } = OverValueHeader::of(value)?;
-        let with_sums = self.frames.iter_mut().map(|frame| frame.load(slot, sums, &mut value));
-        let with_sums = with_sums.collect::<Result<Vec<bool>>>()?;
-        let mut rows = Vec::new();
-        while let Some((time_ms, bytes)) = next_row(&mut value)? {
-            rows.push(BufferedOverRow { time_ms, bytes: bytes.into() });
+        let OverValueHeader { emitted_rows, has_bounded_accumulators, mut body } = OverValueHeader::parse(value)?;
+        let mut is_frame_loaded = Vec::new();
+        for frame in &mut self.frames {
+            is_frame_loaded.push(frame.load(slot, has_bounded_accumulators, &mut body)?);
         }
 
-        if left > rows.len() {
-            return Err(damaged());
+        let mut rows = Vec::new();
+        while let Some((time_ms, bytes)) = next_row(&mut body)? {
+            rows.push(BufferedOverRow { time_ms, bytes: bytes.into() });
+        }
+        if emitted_rows > rows.len() {
+            return Err(truncated_state_error());
         }
 
         self.bytes += rows.iter().map(BufferedOverRow::memory_bytes).sum::<usize>();
-        if let Some(first) = rows.get(left) {
-            self.due.insert((first.time_ms, slot));
+        if let Some(first_unemitted) = rows.get(emitted_rows) {
+            self.due.insert((first_unemitted.time_ms, slot));
         }
+        self.keys[slot as usize] = OverKeyState { rows: rows.into(), emitted_rows, removal_ms: None, unsorted: 0 };
 
-        let times: Vec<i64> = rows[..left].iter().map(|row| row.time_ms).collect();
-        self.list[slot as usize] = OverKeyState { rows: rows.into(), left, goes_ms: None, unsorted: 0 };
-        let begins: Vec<usize> = self.frames.iter_mut().map(|frame| frame.begin(slot, &times)).collect();
-        let to_rebuild = || begins.iter().zip(&with_sums).enumerate().filter(|(_, (_, with_sums))| !**with_sums);
-        let least = to_rebuild().map(|(_, (begin, _))| *begin).min().unwrap_or(left);
-        if least < left {
-            let columns = self.decode((least..left).map(|at| (slot, at)))?;
-            for (frame, _) in to_rebuild() {
-                self.frames[frame].refill(slot, &columns, left - least, left)?;
-            }
-        }
-
+        self.restore_frames(slot, &is_frame_loaded)?;
         self.rest(slot);
         Ok(())
     }
 
     /// A key expires by its TTL, or when no frame reaches back to its rows, but never while it has buffered rows.
-    fn is_over(&self, value: &[u8], lifetime: &StateTtl) -> Result<bool> {
-        let has_expired = lifetime.is_over(Self::changed_ms(value)?);
+    fn is_over(&self, value: &[u8], ttl: &StateTtl) -> Result<bool> {
+        let has_expired = ttl.is_over(Self::changed_ms(value)?);
         if !has_expired && self.forget == OverKeyRetention::Never {
             return Ok(false);
         }
-        let head = OverValueHeader::of(value)?;
-        let (count, last_ms) = self.outline(&head)?;
-        Ok(count <= head.left && (has_expired || self.forget.has_passed(last_ms, self.reached_ms)))
+
+        let stored = self.summarize_stored_rows(value)?;
+        Ok(!stored.has_unemitted_rows && (has_expired || self.forget.has_passed(stored.last_row_ms, self.reached_ms)))
     }
 
     fn may_expire(&self, slot: u32) -> bool {
-        self.list[slot as usize].rests()
+        self.keys[slot as usize].has_emitted_all_rows()
     }
 
     /// Keys with buffered rows must be loaded, so that the rows are emitted on time.
     fn is_needed(&mut self, _key: &[u8], value: &[u8]) -> Result<bool> {
-        let head = OverValueHeader::of(value)?;
-        Ok(self.outline(&head)?.0 > head.left)
+        Ok(self.summarize_stored_rows(value)?.has_unemitted_rows)
     }
 
     /// Whether all keys with state are in memory. That holds if a key is removed as soon as its rows are emitted
@@ -256,52 +301,66 @@ impl KeyedValues for OverWindowValues {
     }
 
     fn is_empty(&self, slot: u32) -> bool {
-        self.forget == OverKeyRetention::AtOnce && self.list[slot as usize].rests()
+        self.forget == OverKeyRetention::AtOnce && self.keys[slot as usize].has_emitted_all_rows()
     }
 
     fn reset(&mut self, slot: u32) {
         self.frames.iter_mut().for_each(|frame| frame.reset(slot));
-        let gone = std::mem::take(&mut self.list[slot as usize]);
-        self.bytes -= gone.rows.iter().map(BufferedOverRow::memory_bytes).sum::<usize>();
+        let removed = std::mem::take(&mut self.keys[slot as usize]);
+        self.bytes -= removed.rows.iter().map(BufferedOverRow::memory_bytes).sum::<usize>();
     }
 
     fn clear(&mut self, _keys: &KeySlots) -> Result<()> {
-        self.frames = FrameState::of(&self.calls, self.row_by_row)?;
-        (self.list, self.due, self.going, self.bytes) = Default::default();
+        self.frames = FrameState::of(&self.calls, self.is_processing_time)?;
+        self.keys = Vec::new();
+        self.due = BTreeSet::new();
+        self.removals = BTreeMap::new();
+        self.bytes = 0;
         Ok(())
     }
 
     fn rows(&self) -> usize {
-        self.list.iter().map(|group| group.rows.len() - group.left).sum()
+        self.keys.iter().map(|key| key.rows.len() - key.emitted_rows).sum()
     }
 
     fn memory_bytes(&self) -> usize {
         let frames: usize = self.frames.iter().map(FrameState::memory_bytes).sum();
-        self.bytes + self.list.capacity() * size_of::<OverKeyState>() + frames
+        self.bytes + self.keys.capacity() * size_of::<OverKeyState>() + frames
     }
+}
+
+/// The facts that decide whether a stored key must be loaded or can be removed.
+struct StoredRowsSummary {
+    has_unemitted_rows: bool,
+    last_row_ms: Option<i64>,
 }
 
 /// The parsed header of one key's OVER window state as read from the state store, and the bytes that follow it.
 struct OverValueHeader<'a> {
-    left: usize,
-    sums: bool,
-    rows: &'a [u8],
+    emitted_rows: usize,
+    has_bounded_accumulators: bool,
+    body: &'a [u8],
 }
 
 impl OverValueHeader<'_> {
-    fn of(value: &[u8]) -> Result<OverValueHeader<'_>> {
-        let mut rows = value.get(8..).ok_or_else(damaged)?;
-        let left = rows.try_get_u32_le().map_err(|_| damaged())?;
-        Ok(OverValueHeader { left: (left & !SUMS) as usize, sums: left & SUMS != 0, rows })
+    fn parse(value: &[u8]) -> Result<OverValueHeader<'_>> {
+        let mut body = value.get(8..).ok_or_else(truncated_state_error)?;
+        let count_and_flag = body.try_get_u32_le().map_err(|_| truncated_state_error())?;
+        Ok(OverValueHeader {
+            emitted_rows: (count_and_flag & !HAS_BOUNDED_ACCUMULATORS) as usize,
+            has_bounded_accumulators: count_and_flag & HAS_BOUNDED_ACCUMULATORS != 0,
+            body,
+        })
     }
 }
 
 /// Reads the time and bytes of the next stored row.
+#[deprecated(note = "RENAME next_row read_next_row")]
 fn next_row<'a>(rest: &mut &'a [u8]) -> Result<Option<(i64, &'a [u8])>> {
     if rest.is_empty() {
         return Ok(None);
     }
-    let time_ms = rest.try_get_i64_le().map_err(|_| damaged())?;
-    let length = rest.try_get_u32_le().map_err(|_| damaged())? as usize;
-    Ok(Some((time_ms, rest.split_off(..length).ok_or_else(damaged)?)))
+    let time_ms = rest.try_get_i64_le().map_err(|_| truncated_state_error())?;
+    let length = rest.try_get_u32_le().map_err(|_| truncated_state_error())? as usize;
+    Ok(Some((time_ms, rest.split_off(..length).ok_or_else(truncated_state_error)?)))
 }

@@ -165,7 +165,7 @@ fn each_row_is_emitted_once_with_aggregates_of_preceding_rows() {
         over.on_batch(0, batch(&[Row::new(1, watermark, None)]), &mut world.scope()).expect("late");
         // A row is late by the watermark, or because newer rows of its key were emitted.
         let is_newer = |row: &Row| row.key == 1 && row.left.is_some() && row.time > watermark;
-        let is_late = !over.looks_back || all.iter().any(is_newer);
+        let is_late = !over.has_only_bounded_frames || all.iter().any(is_newer);
         assert_eq!(over.untimely().late_rows, u64::from(is_late), "seed {seed}, {plan:?}");
     }
 }

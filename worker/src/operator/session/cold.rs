@@ -15,29 +15,30 @@ use std::collections::BTreeMap;
 use std::ops::Range;
 
 /// The offset of the grouping key in a timer's store key.
-const TIMER_PREFIX: usize = 11;
+const TIMER_PREFIX_BYTES: usize = 11;
 /// The offset of the grouping key in the store key of its sessions.
-const SESSIONS_PREFIX: usize = 3;
+const SESSIONS_PREFIX_BYTES: usize = 3;
 
 pub const SESSIONS: u8 = 0;
 const TIMERS: u8 = 1;
 
 /// The range of store keys that holds a key group's sessions.
-pub fn sessions_range(key_group: u16) -> (Vec<u8>, Vec<u8>) {
+pub fn session_store_key_range(key_group: u16) -> (Vec<u8>, Vec<u8>) {
     let [high, low] = key_group.to_be_bytes();
     (vec![high, low, SESSIONS], vec![high, low, TIMERS])
 }
 
 /// Extracts the grouping key from a sessions entry's store key; None for a timer entry.
-pub fn sessions_key(key: &[u8]) -> Result<Option<&[u8]>> {
-    match key {
-        [_, _, SESSIONS, key @ ..] => Ok(Some(key)),
+#[deprecated(note = "RENAME sessions_key extract_grouping_key")]
+pub fn sessions_key(store_key: &[u8]) -> Result<Option<&[u8]>> {
+    match store_key {
+        [_, _, SESSIONS, grouping_key @ ..] => Ok(Some(grouping_key)),
         [_, _, TIMERS, ..] => Ok(None),
         _ => Err(Error::corrupt("a key of a session window's state is cut short")),
     }
 }
 
-fn timer_prefix(key_group: u16, due: i64, out: &mut Vec<u8>) {
+fn write_timer_key_prefix(key_group: u16, due: i64, out: &mut Vec<u8>) {
     out.clear();
     out.extend_from_slice(&key_group.to_be_bytes());
     out.push(TIMERS);
@@ -47,7 +48,9 @@ fn timer_prefix(key_group: u16, due: i64, out: &mut Vec<u8>) {
 /// The due times of session windows that were spilled to the store, each with the key groups that have such a timer.
 #[derive(Default)]
 pub struct SpilledSessionTimers {
+    #[deprecated(note = "RENAME due key_groups_by_due_time")]
     due: BTreeMap<i64, KeyGroupSet>,
+    #[deprecated(note = "RENAME buffer key_buffer")]
     buffer: Vec<u8>,
 }
 
@@ -65,50 +68,67 @@ impl SpilledSessionTimers {
     pub fn set_timer(&mut self, key: &[u8], due: i64, store: &mut dyn KeyedStateStore) -> Result<()> {
         let key_group = key.first_chunk().map_or(0, |group| u16::from_be_bytes(*group));
         self.due.entry(due).or_default().insert(key_group);
-        timer_prefix(key_group, due, &mut self.buffer);
-        self.buffer.extend_from_slice(&key[SESSIONS_PREFIX..]);
+        write_timer_key_prefix(key_group, due, &mut self.buffer);
+        self.buffer.extend_from_slice(&key[SESSIONS_PREFIX_BYTES..]);
         store.put(&self.buffer, &[])
     }
 
-    /// Deletes timers due by `reach` and returns their keys, one key group at a time until there are at least `enough`.
-    /// Empty if no timer is due.
-    pub fn take_due(&mut self, reach: i64, enough: usize, store: &mut dyn KeyedStateStore) -> Result<Vec<Vec<u8>>> {
+    /// Deletes timers due by `timer_limit` and returns their keys, one key group at a time until there are at least
+    /// `min_keys`. Empty if no timer is due.
+    #[deprecated(note = "RENAME take_due take_due_keys")]
+    pub fn take_due(
+        &mut self,
+        timer_limit: i64,
+        min_keys: usize,
+        store: &mut dyn KeyedStateStore,
+    ) -> Result<Vec<Vec<u8>>> {
         let mut keys = Vec::new();
-        while keys.len() < enough
+        while keys.len() < min_keys
             && let Some(mut entry) = self.due.first_entry()
-            && *entry.key() <= reach
+            && *entry.key() <= timer_limit
         {
             let due = *entry.key();
-            match entry.get_mut().pop() {
-                Some(key_group) => {
-                    timer_prefix(key_group, due, &mut self.buffer);
-                    let mut to = vec![self.buffer[0], self.buffer[1], TIMERS + 1];
-                    if let Some(next) = due.checked_add(1) {
-                        timer_prefix(key_group, next, &mut to);
-                    }
-
-                    let first = keys.len();
-                    store.scan(&self.buffer, &to, &mut |key, _| {
-                        keys.push(key.to_vec());
-                        Ok(true)
-                    })?;
-
-                    for key in &mut keys[first..] {
-                        store.delete(key)?;
-                        key.drain(..TIMER_PREFIX);
-                    }
-                }
-                None => {
-                    entry.remove();
-                }
+            if let Some(key_group) = entry.get_mut().pop() {
+                self.drain_timers_of_key_group(key_group, due, &mut keys, store)?;
+            } else {
+                entry.remove();
             }
         }
         Ok(keys)
     }
 
+    /// Deletes the key group's stored timers with this due time, and appends their grouping keys to `keys`.
+    fn drain_timers_of_key_group(
+        &mut self,
+        key_group: u16,
+        due: i64,
+        keys: &mut Vec<Vec<u8>>,
+        store: &mut dyn KeyedStateStore,
+    ) -> Result<()> {
+        // The scan ends at the next due time or, if there is none, after all timers of the key group.
+        write_timer_key_prefix(key_group, due, &mut self.buffer);
+        let [high, low] = key_group.to_be_bytes();
+        let mut scan_end = vec![high, low, TIMERS + 1];
+        if let Some(next_due) = due.checked_add(1) {
+            write_timer_key_prefix(key_group, next_due, &mut scan_end);
+        }
+
+        let first_new_key = keys.len();
+        store.scan(&self.buffer, &scan_end, &mut |key, _| {
+            keys.push(key.to_vec());
+            Ok(true)
+        })?;
+
+        for key in &mut keys[first_new_key..] {
+            store.delete(key)?;
+            key.drain(..TIMER_PREFIX_BYTES);
+        }
+        Ok(())
+    }
+
     /// Deletes the session timers that the job stored before its restart. They are incomplete, because sessions that
     /// were in memory had no stored timer.
-    pub fn forget_timers(key_groups: Range<u16>, store: &mut dyn KeyedStateStore) -> Result<()> {
+    pub fn delete_stored_timers(key_groups: Range<u16>, store: &mut dyn KeyedStateStore) -> Result<()> {
         for group in key_groups {
             let [high, low] = group.to_be_bytes();
             let mut keys: Vec<Vec<u8>> = Vec::new();

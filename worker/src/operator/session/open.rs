@@ -19,7 +19,9 @@ pub struct OpenSessionWindow {
     pub key: u32,
     /// The next session in the key's unordered linked list.
     pub next: u32,
-    /// False once the session window has fired or was merged into another. Its index is freed for reuse when its timer fires.
+    /// False once the session window has fired or was merged into another. Its index is freed for reuse when its timer
+    /// fires.
+    #[deprecated(note = "RENAME open is_open")]
     pub open: bool,
 }
 
@@ -28,24 +30,34 @@ pub struct SessionWindowValues {
     pub gap: i64,
     /// For each key in memory, the head of its linked list of session windows.
     pub heads: Vec<u32>,
-    pub list: Vec<OpenSessionWindow>,
-    free: Vec<u32>,
+    pub sessions: Vec<OpenSessionWindow>,
+    free_indexes: Vec<u32>,
     aggregates: Vec<AggregateCall>,
     pub accumulators: GroupAccumulators,
     /// The session windows by the time at which they are due, rounded up to the timer granularity.
     timers: BTreeMap<i64, Vec<u32>>,
-    pub grain: i64,
+    pub timer_granularity: i64,
     /// The number of rows received so far.
-    pub arrived: u64,
+    pub next_sequence: u64,
+    #[deprecated(note = "RENAME cold spilled_timers")]
     pub cold: SpilledSessionTimers,
     /// Set while keys are loaded for due timers: keys with no session due by this time stay in the store.
     pub due_by: Option<i64>,
+}
+
+/// A session that is ready to fire. The order of the fields is the order of firing.
+#[derive(PartialEq, Eq, PartialOrd, Ord)]
+pub struct EndedSession {
+    pub end: i64,
+    pub start: i64,
+    pub index: u32,
 }
 
 /// An input batch, with the rows that are assigned to sessions but not yet added to the accumulators.
 pub struct PendingSessionRows<'a> {
     pub columns: &'a [ArrayRef],
     /// The arrival sequence number of the batch's first row.
+    #[deprecated(note = "RENAME first first_sequence")]
     pub first: u64,
     /// Sessions that have ended by this watermark accept no rows.
     pub watermark: i64,
@@ -58,74 +70,79 @@ impl SessionWindowValues {
         Ok(SessionWindowValues {
             gap,
             heads: Vec::new(),
-            list: Vec::new(),
-            free: Vec::new(),
+            sessions: Vec::new(),
+            free_indexes: Vec::new(),
             aggregates: aggregates.to_vec(),
             accumulators: GroupAccumulators::new(aggregates, false)?,
             timers: BTreeMap::new(),
-            grain: (gap / 32).max(1),
-            arrived: 0,
+            timer_granularity: (gap / 32).max(1),
+            next_sequence: 0,
             cold: SpilledSessionTimers::default(),
             due_by: None,
         })
     }
 
+    #[deprecated(note = "RENAME end session_end")]
     pub fn end(&self, session: u32) -> i64 {
-        self.list[session as usize].last.saturating_add(self.gap)
+        self.sessions[session as usize].last.saturating_add(self.gap)
     }
 
-    /// The time of the timer for a session window whose last row has time `last`: its end, rounded up to the timer granularity.
-    pub fn due(&self, last: i64) -> i64 {
-        let end = last.saturating_add(self.gap);
-        end.saturating_add(end.wrapping_neg().rem_euclid(self.grain))
+    /// The time of the timer for a session window: its end, rounded up to the timer granularity.
+    #[deprecated(note = "RENAME due compute_timer_time")]
+    pub fn due(&self, last_row_time: i64) -> i64 {
+        let end = last_row_time.saturating_add(self.gap);
+        end.saturating_add(end.wrapping_neg().rem_euclid(self.timer_granularity))
     }
 
     pub fn set_timer(&mut self, session: u32) {
-        let due = self.due(self.list[session as usize].last);
+        let due = self.due(self.sessions[session as usize].last);
         self.timers.entry(due).or_default().push(session);
     }
 
+    #[deprecated(note = "RENAME open open_session")]
     fn open(&mut self, key: u32, start: i64, last: i64) -> u32 {
         let session = OpenSessionWindow { start, last, key, next: self.heads[key as usize], open: true };
-        let number = match self.free.pop() {
-            Some(number) => {
-                self.list[number as usize] = session;
-                number
+        let index = match self.free_indexes.pop() {
+            Some(index) => {
+                self.sessions[index as usize] = session;
+                index
             }
             None => {
-                self.list.push(session);
-                self.list.len() as u32 - 1
+                self.sessions.push(session);
+                self.sessions.len() as u32 - 1
             }
         };
 
-        self.accumulators.resize(self.list.len());
-        self.heads[key as usize] = number;
-        self.set_timer(number);
-        number
+        self.accumulators.resize(self.sessions.len());
+        self.heads[key as usize] = index;
+        self.set_timer(index);
+        index
     }
 
     /// Removes the session from its key's list.
-    fn unlink(&mut self, number: u32) {
-        let OpenSessionWindow { key, next, .. } = self.list[number as usize];
+    fn unlink_session(&mut self, index: u32) {
+        let OpenSessionWindow { key, next, .. } = self.sessions[index as usize];
         let head = &mut self.heads[key as usize];
-        if *head == number {
+        if *head == index {
             *head = next;
             return;
         }
-        let mut at = *head;
-        while self.list[at as usize].next != number {
-            at = self.list[at as usize].next;
+
+        let mut previous = *head;
+        while self.sessions[previous as usize].next != index {
+            previous = self.sessions[previous as usize].next;
         }
-        self.list[at as usize].next = next;
+        self.sessions[previous as usize].next = next;
     }
 
     /// Assigns a row of `key` at `time` to a session, creating or merging sessions as needed. None if the row is late.
     #[inline]
-    pub fn place(&mut self, key: u32, time: i64, batch: &mut PendingSessionRows<'_>) -> Result<Option<u32>> {
+    #[deprecated(note = "RENAME place assign_row_to_session")]
+    pub fn place(&mut self, key: u32, time: i64, pending: &mut PendingSessionRows<'_>) -> Result<Option<u32>> {
         // Fast path: the key has one session, and the row extends it or falls into it.
         let head = self.heads[key as usize];
         if head != NO_GROUP {
-            let session = &mut self.list[head as usize];
+            let session = &mut self.sessions[head as usize];
             if session.next == NO_GROUP && time >= session.start && time <= session.last.saturating_add(self.gap) {
                 session.last = session.last.max(time);
                 return Ok(Some(head));
@@ -133,103 +150,106 @@ impl SessionWindowValues {
         }
 
         let end = time.saturating_add(self.gap);
-        let mut found: Option<u32> = None;
-        let mut at = head;
-        while at != NO_GROUP {
-            let session = self.list[at as usize];
+        let mut assigned: Option<u32> = None;
+        let mut candidate = head;
+        while candidate != NO_GROUP {
+            let session = self.sessions[candidate as usize];
             if time <= session.last.saturating_add(self.gap) && end >= session.start {
-                match found {
+                match assigned {
                     None => {
-                        let session = &mut self.list[at as usize];
+                        let session = &mut self.sessions[candidate as usize];
                         session.start = session.start.min(time);
                         session.last = session.last.max(time);
-                        found = Some(at);
+                        assigned = Some(candidate);
                     }
-                    Some(into) => {
+                    Some(target) => {
                         // The row bridges two sessions. Add the pending rows of both before merging them.
-                        self.flush(batch)?;
-                        self.absorb(into, at)?;
+                        self.flush(pending)?;
+                        self.merge_sessions(target, candidate)?;
                     }
                 }
             }
-            at = session.next;
+            candidate = session.next;
         }
 
-        if found.is_none() && end.saturating_sub(1) <= batch.watermark {
+        if assigned.is_none() && end.saturating_sub(1) <= pending.watermark {
             return Ok(None);
         }
 
-        Ok(Some(match found {
-            Some(number) => number,
+        Ok(Some(match assigned {
+            Some(index) => index,
             None => self.open(key, time, time),
         }))
     }
 
-    fn absorb(&mut self, into: u32, from: u32) -> Result<()> {
-        self.unlink(from);
-        let OpenSessionWindow { start, last, .. } = self.list[from as usize];
-        let session = &mut self.list[into as usize];
+    fn merge_sessions(&mut self, target: u32, source: u32) -> Result<()> {
+        self.unlink_session(source);
+        let OpenSessionWindow { start, last, .. } = self.sessions[source as usize];
+        let session = &mut self.sessions[target as usize];
         session.start = session.start.min(start);
         session.last = session.last.max(last);
-        self.list[from as usize].open = false;
+        self.sessions[source as usize].open = false;
 
         // Two groups of the same accumulator cannot be merged directly, so merge through encoded bytes. That is slower,
         // but sessions rarely merge.
         let mut bytes = Vec::new();
-        self.accumulators.put(from, &mut bytes);
-        self.accumulators.merge_bytes(into, &mut bytes.as_slice())?;
-        self.accumulators.reset(from);
+        self.accumulators.put(source, &mut bytes);
+        self.accumulators.merge_bytes(target, &mut bytes.as_slice())?;
+        self.accumulators.reset(source);
         Ok(())
     }
 
     /// Adds the batch's pending rows to their sessions' accumulators.
-    pub fn flush(&mut self, batch: &mut PendingSessionRows<'_>) -> Result<()> {
-        let PendingSessionRows { columns, first, rows: chosen, sessions, .. } = batch;
-        if chosen.is_empty() {
+    #[deprecated(note = "RENAME flush accumulate_pending_rows")]
+    pub fn flush(&mut self, pending: &mut PendingSessionRows<'_>) -> Result<()> {
+        if pending.rows.is_empty() {
             return Ok(());
         }
 
-        let rows = columns.iter().map(|c| c.len()).max().unwrap_or(chosen.len());
-        if chosen.len() == rows {
-            self.accumulators.update(sessions, columns, None, *first, RowSelection::All(rows))?;
+        let batch_rows = pending.columns.iter().map(|column| column.len()).max().unwrap_or(pending.rows.len());
+        if pending.rows.len() == batch_rows {
+            let all_rows = RowSelection::All(batch_rows);
+            self.accumulators.update(&pending.sessions, pending.columns, None, pending.first, all_rows)?;
         } else {
-            let places = UInt32Array::from(chosen.clone());
-            let mut part = columns.to_vec();
+            let row_indexes = UInt32Array::from(pending.rows.clone());
+            let mut columns = pending.columns.to_vec();
             for index in GroupAccumulators::columns(&self.aggregates) {
-                part[index] = ef_columns::select::take(&part[index], &places).internal(|| "rows of sessions".into())?;
+                columns[index] =
+                    ef_columns::select::take(&columns[index], &row_indexes).internal(|| "rows of sessions".into())?;
             }
-            self.accumulators.update(sessions, &part, None, *first, RowSelection::Some(chosen))?;
+
+            let selected_rows = RowSelection::Some(&pending.rows);
+            self.accumulators.update(&pending.sessions, &columns, None, pending.first, selected_rows)?;
         }
 
-        chosen.clear();
-        sessions.clear();
+        pending.rows.clear();
+        pending.sessions.clear();
         Ok(())
     }
 
-    /// Removes the timers of the sessions that have ended by `time`, and returns those sessions sorted by end and start.
-    pub fn take_due(&mut self, time: i64, reach: i64) -> Vec<(i64, i64, u32)> {
-        let mut due: Vec<(i64, i64, u32)> = Vec::new();
-        let mut again = Vec::new();
-        while let Some(entry) = self.timers.first_entry() {
-            if *entry.key() > reach {
-                break;
-            }
-
-            for number in entry.remove() {
-                let session = self.list[number as usize];
+    /// Removes the timers of the sessions that have ended by `time`, and returns those sessions sorted by end and
+    /// start.
+    pub fn take_ended_sessions(&mut self, time: i64, timer_limit: i64) -> Vec<EndedSession> {
+        let mut ended = Vec::new();
+        let mut still_open = Vec::new();
+        while let Some(entry) = self.timers.first_entry()
+            && *entry.key() <= timer_limit
+        {
+            for index in entry.remove() {
+                let session = self.sessions[index as usize];
                 if !session.open {
-                    self.free.push(number);
-                } else if self.end(number).saturating_sub(1) <= time {
-                    due.push((self.end(number), session.start, number));
+                    self.free_indexes.push(index);
+                } else if self.end(index).saturating_sub(1) <= time {
+                    ended.push(EndedSession { end: self.end(index), start: session.start, index });
                 } else {
-                    again.push(number);
+                    still_open.push(index);
                 }
             }
         }
 
-        again.into_iter().for_each(|number| self.set_timer(number));
-        due.sort_unstable();
-        due
+        still_open.into_iter().for_each(|index| self.set_timer(index));
+        ended.sort_unstable();
+        ended
     }
 
     /// The time of the earliest timer, in memory or in the store.
@@ -238,23 +258,33 @@ impl SessionWindowValues {
     }
 
     /// Closes a session window whose timer was already removed, and returns the index of its key.
-    pub fn close(&mut self, number: u32) -> u32 {
-        self.unlink(number);
-        self.accumulators.reset(number);
-        self.list[number as usize].open = false;
-        self.free.push(number);
-        self.list[number as usize].key
+    #[deprecated(note = "RENAME close close_session")]
+    pub fn close(&mut self, index: u32) -> u32 {
+        self.unlink_session(index);
+        self.accumulators.reset(index);
+        self.sessions[index as usize].open = false;
+        self.free_indexes.push(index);
+        self.sessions[index as usize].key
     }
 
-    /// The sessions of a key.
-    fn of_key(&self, slot: u32) -> impl Iterator<Item = (u32, OpenSessionWindow)> {
-        let session = |number: u32| (number != NO_GROUP).then(|| (number, self.list[number as usize]));
-        std::iter::successors(session(self.heads[slot as usize]), move |(_, before)| session(before.next))
+    /// The sessions of a key, each with its index.
+    fn iter_key_sessions(&self, slot: u32) -> impl Iterator<Item = (u32, OpenSessionWindow)> {
+        let mut next = self.heads[slot as usize];
+        std::iter::from_fn(move || {
+            if next == NO_GROUP {
+                return None;
+            }
+            let index = next;
+            let session = self.sessions[index as usize];
+            next = session.next;
+            Some((index, session))
+        })
     }
 
     /// Stores timers for all sessions of a key that is being spilled.
+    #[deprecated(note = "RENAME set_cold_timers store_timers_of_spilled_key")]
     pub fn set_cold_timers(&mut self, slot: u32, store_key: &[u8], store: &mut dyn KeyedStateStore) -> Result<()> {
-        let due: Vec<i64> = self.of_key(slot).map(|(_, session)| self.due(session.last)).collect();
+        let due: Vec<i64> = self.iter_key_sessions(slot).map(|(_, session)| self.due(session.last)).collect();
         due.into_iter().try_for_each(|due| self.cold.set_timer(store_key, due, store))
     }
 }
@@ -269,26 +299,27 @@ impl KeyedValues for SessionWindowValues {
     }
 
     fn put(&self, slot: u32, _changed_ms: i64, out: &mut Vec<u8>) {
-        out.extend_from_slice(&(self.of_key(slot).count() as u32).to_le_bytes());
-        for (_, session) in self.of_key(slot) {
+        out.extend_from_slice(&(self.iter_key_sessions(slot).count() as u32).to_le_bytes());
+        for (_, session) in self.iter_key_sessions(slot) {
             out.extend_from_slice(&session.start.to_le_bytes());
             out.extend_from_slice(&session.last.to_le_bytes());
         }
-        self.of_key(slot).for_each(|(number, _)| self.accumulators.put(number, out));
+        self.iter_key_sessions(slot).for_each(|(index, _)| self.accumulators.put(index, out));
     }
 
     fn load(&mut self, slot: u32, value: &[u8]) -> Result<()> {
-        let (times, mut rest) = parse_times(value)?;
-        for (start, last) in times {
-            let number = self.open(slot, start, last);
-            self.arrived = self.arrived.max(1 + self.accumulators.merge_bytes(number, &mut rest)?);
+        let mut stored = parse_stored_sessions(value)?;
+        for (start, last) in stored.times {
+            let index = self.open(slot, start, last);
+            let max_sequence = self.accumulators.merge_bytes(index, &mut stored.accumulators)?;
+            self.next_sequence = self.next_sequence.max(1 + max_sequence);
         }
         Ok(())
     }
 
     fn is_unwanted(&self, value: &[u8]) -> Result<bool> {
         let Some(due_by) = self.due_by else { return Ok(false) };
-        Ok(parse_times(value)?.0.iter().all(|(_, last)| self.due(*last) > due_by))
+        Ok(parse_stored_sessions(value)?.times.iter().all(|(_, last)| self.due(*last) > due_by))
     }
 
     fn is_complete(&self) -> bool {
@@ -301,32 +332,53 @@ impl KeyedValues for SessionWindowValues {
 
     fn clear(&mut self, _keys: &KeySlots) -> Result<()> {
         self.accumulators = GroupAccumulators::new(&self.aggregates, false)?;
-        (self.heads, self.list, self.free, self.timers) = Default::default();
+        self.heads = Vec::new();
+        self.sessions = Vec::new();
+        self.free_indexes = Vec::new();
+        self.timers = BTreeMap::new();
         Ok(())
     }
 
     fn memory_bytes(&self) -> usize {
-        let timers = (self.list.len() + self.timers.len() * 16) * 4;
-        let sessions = self.list.capacity() * size_of::<OpenSessionWindow>() + self.heads.capacity() * 4;
+        let timers = (self.sessions.len() + self.timers.len() * 16) * 4;
+        let sessions = self.sessions.capacity() * size_of::<OpenSessionWindow>() + self.heads.capacity() * 4;
         self.accumulators.memory_bytes() + sessions + timers + self.cold.memory_bytes()
     }
 }
 
-/// For a stored entry of session windows, returns the size of its header and the number of accumulator states that follow.
+/// For a stored entry of session windows, returns the size of its header and the number of accumulator states that
+/// follow.
+#[deprecated(note = "RENAME head measure_header_and_count_sessions")]
 pub fn head(key: &[u8], value: &[u8]) -> Result<(usize, usize)> {
     if cold::sessions_key(key)?.is_none() {
         return Ok((value.len(), 0));
     }
-    let (times, states) = parse_times(value)?;
-    Ok((value.len() - states.len(), times.len()))
+    let stored = parse_stored_sessions(value)?;
+    Ok((value.len() - stored.accumulators.len(), stored.times.len()))
 }
 
-/// The first and last times of a state value's sessions, and the bytes of their accumulators.
-pub fn parse_times(value: &[u8]) -> Result<(Vec<(i64, i64)>, &[u8])> {
-    let broken = || Error::corrupt("a value of a session window's state is cut short");
-    let (sessions, rest) = value.split_first_chunk::<4>().ok_or_else(broken)?;
-    let bytes = (u32::from_le_bytes(*sessions) as usize).checked_mul(16).ok_or_else(broken)?;
-    let (times, rest) = rest.split_at_checked(bytes).ok_or_else(broken)?;
-    let time = |bytes: &[u8]| i64::from_le_bytes(bytes.try_into().expect("8 bytes"));
-    Ok((times.chunks_exact(16).map(|pair| (time(&pair[..8]), time(&pair[8..]))).collect(), rest))
+/// One key's sessions as read from the state store.
+pub struct StoredSessions<'a> {
+    /// The times of each session's first and last row.
+    pub times: Vec<(i64, i64)>,
+    /// The encoded accumulators of all sessions, in the same order.
+    accumulators: &'a [u8],
+}
+
+pub fn parse_stored_sessions(value: &[u8]) -> Result<StoredSessions<'_>> {
+    let (session_count, body) = value.split_first_chunk::<4>().ok_or_else(truncated_state_error)?;
+    let times_bytes =
+        (u32::from_le_bytes(*session_count) as usize).checked_mul(16).ok_or_else(truncated_state_error)?;
+    let (encoded_times, accumulators) = body.split_at_checked(times_bytes).ok_or_else(truncated_state_error)?;
+
+    let times = encoded_times.chunks_exact(16).map(|pair| (decode_time(&pair[..8]), decode_time(&pair[8..]))).collect();
+    Ok(StoredSessions { times, accumulators })
+}
+
+fn decode_time(bytes: &[u8]) -> i64 {
+    i64::from_le_bytes(bytes.try_into().expect("8 bytes"))
+}
+
+fn truncated_state_error() -> Error {
+    Error::corrupt("a value of a session window's state is cut short")
 }

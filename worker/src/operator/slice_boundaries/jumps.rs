@@ -2,15 +2,19 @@
 
 use crate::frame::END_OF_TIME;
 
-/// A gap in a key's readings counts as a jump of event time if it exceeds both limits: a duration, and a number of windows.
+/// A gap in a key's readings counts as a jump of event time if it exceeds both limits: a duration, and a number of
+/// windows.
 const JUMP_MS: i64 = 5 * 365 * 86_400_000;
 const JUMP_STEPS: i64 = 5_000;
 
-/// Recognises jumps of event time by years, as when a clock that started in 1970 is set. No value is carried across them.
+/// Recognises jumps of event time by years, as when a clock that started in 1970 is set. No value is carried across
+/// them.
 pub struct TimeJumps {
     /// The longest gap that is filled.
+    #[deprecated(note = "RENAME gap_ms max_gap_ms")]
     gap_ms: i64,
     /// The time up to which the input is known to be complete. The operator may not have reached it yet.
+    #[deprecated(note = "RENAME known_ms complete_until_ms")]
     known_ms: i64,
     /// Number of values that were not carried across a jump.
     pub count: u64,
@@ -24,6 +28,7 @@ impl TimeJumps {
     }
 
     /// Records that the input is complete up to this time.
+    #[deprecated(note = "RENAME approach record_input_complete_until")]
     pub fn approach(&mut self, time_ms: i64) {
         if time_ms != END_OF_TIME {
             self.known_ms = self.known_ms.max(time_ms);
@@ -31,6 +36,7 @@ impl TimeJumps {
     }
 
     /// Whether event time jumps after `from_ms`, for a key whose next reading is at `next_ms`.
+    #[deprecated(note = "RENAME is_jump is_jump_between")]
     pub fn is_jump(&self, from_ms: i64, next_ms: i64) -> bool {
         next_ms.min(self.known_ms).saturating_sub(from_ms) > self.gap_ms
     }

@@ -6,7 +6,7 @@ use crate::time::IdleEventTime;
 /// How far an operator has emitted rows in event time, and the time of its newest input row.
 pub struct EventTimeProgress {
     /// The operator has emitted all rows up to this time.
-    pub sent_ms: i64,
+    pub emitted_until_ms: i64,
     /// The time of the newest row in the whole input, up to which gaps are filled when the input ends. Sources send it
     /// as their last watermark, because the row itself may go to another subtask.
     pub newest_ms: i64,
@@ -20,13 +20,14 @@ const VERSION: u8 = 1;
 impl EventTimeProgress {
     pub fn new() -> EventTimeProgress {
         EventTimeProgress {
-            sent_ms: i64::MIN,
+            emitted_until_ms: i64::MIN,
             newest_ms: i64::MIN,
             watermark: i64::MIN,
             pause: IdleEventTime::default(),
         }
     }
 
+    #[deprecated(note = "RENAME advance advance_watermark")]
     pub fn advance(&mut self, watermark: i64) {
         self.pause.end();
         self.watermark = self.watermark.max(watermark);
@@ -35,17 +36,20 @@ impl EventTimeProgress {
         }
     }
 
+    #[deprecated(note = "RENAME blob encode")]
     pub fn blob(&self) -> Vec<u8> {
-        let times = [self.sent_ms, self.newest_ms, self.watermark];
+        let times = [self.emitted_until_ms, self.newest_ms, self.watermark];
         [VERSION].into_iter().chain(times.into_iter().flat_map(i64::to_le_bytes)).collect()
     }
 
     /// Restores the progress from the checkpoint state of all old subtasks. None if any of it has an unknown format.
     pub fn restore(&mut self, blobs: &[Vec<u8>]) -> Option<()> {
         for blob in blobs {
-            let ([sent, newest, watermark], []) = blob.strip_prefix(&[VERSION])?.as_chunks() else { return None };
+            let ([emitted_until, newest, watermark], []) = blob.strip_prefix(&[VERSION])?.as_chunks() else {
+                return None;
+            };
             // Take the maximum, so that no subtask re-emits a row that an old subtask has emitted.
-            self.sent_ms = self.sent_ms.max(i64::from_le_bytes(*sent));
+            self.emitted_until_ms = self.emitted_until_ms.max(i64::from_le_bytes(*emitted_until));
             self.newest_ms = self.newest_ms.max(i64::from_le_bytes(*newest));
             self.watermark = self.watermark.max(i64::from_le_bytes(*watermark));
         }

@@ -9,7 +9,8 @@ use ef_proto::plan::TimeSeriesCall;
 
 /// When a key's partial time-series aggregates are emitted.
 pub enum TimeSeriesPeriods {
-    /// Partial results are emitted at the end of each window slice in which the key has a row or a carried-forward value.
+    /// Partial results are emitted at the end of each window slice in which the key has a row or a carried-forward
+    /// value.
     Slices(SliceBoundaries),
     /// Partial results are emitted whenever readings are aggregated. The aggregates reset after this many milliseconds
     /// without a row.
@@ -32,9 +33,9 @@ pub struct TimeSeriesState {
     waiting: Vec<BufferedReading>,
     is_sorted: bool,
     /// The time of the oldest waiting reading.
-    least_ms: i64,
+    oldest_waiting_ms: i64,
     /// The time of the newest reading that has been added to the aggregates.
-    counted_ms: i64,
+    aggregated_until_ms: i64,
     /// The event time at which this key must next be processed. With windows, it is the last millisecond of the open
     /// slice; otherwise, when the next reading is aggregated or the session ends.
     due_ms: i64,
@@ -48,183 +49,212 @@ const NEVER: i64 = i64::MAX;
 
 impl Default for TimeSeriesState {
     fn default() -> TimeSeriesState {
-        let (waiting, tallies) = Default::default();
         TimeSeriesState {
-            waiting,
+            waiting: Vec::new(),
             is_sorted: true,
-            least_ms: NEVER,
-            counted_ms: i64::MIN,
+            oldest_waiting_ms: NEVER,
+            aggregated_until_ms: i64::MIN,
             due_ms: NEVER,
             has_row: false,
-            tallies,
+            tallies: Vec::new(),
         }
     }
 }
 
 /// The settings of a time-series aggregate operator, shared by all its keys.
 pub struct TimeSeriesSettings {
-    pub figures: Vec<TimeSeriesCall>,
+    pub aggregates: Vec<TimeSeriesCall>,
     pub periods: TimeSeriesPeriods,
     /// 1 ms if a counter reading exactly at the end of a window slice still counts for that slice, else 0.
     pub delay_ms: i64,
 }
 
 impl TimeSeriesState {
-    /// Adds a row with one value per aggregate; returns false if it is late. Readings up to `counts_ms` can be counted
-    /// without waiting, and slices up to `sent_ms` have been emitted.
+    /// Adds a row with one value per aggregate; returns false if it is late. Readings up to the watermark can be
+    /// aggregated without waiting, and slices up to `emitted_until_ms` have been emitted.
     #[inline]
+    #[deprecated(note = "RENAME add buffer_row_unless_late")]
     pub fn add(
         &mut self,
-        rules: &TimeSeriesSettings,
+        settings: &TimeSeriesSettings,
         time_ms: i64,
         values: impl Iterator<Item = f64>,
-        (counts_ms, sent_ms): (i64, i64),
+        watermark: i64,
+        emitted_until_ms: i64,
     ) -> bool {
         if self.tallies.is_empty() {
-            self.tallies = vec![TimeSeriesTally::EMPTY; rules.figures.len()];
+            self.tallies = vec![TimeSeriesTally::EMPTY; settings.aggregates.len()];
         }
-        if self.least_ms <= counts_ms {
-            let has_slices = matches!(rules.periods, TimeSeriesPeriods::Slices(_));
-            self.count(rules, if has_slices { counts_ms.min(self.due_ms) } else { counts_ms });
+        if self.oldest_waiting_ms <= watermark {
+            let has_slices = matches!(settings.periods, TimeSeriesPeriods::Slices(_));
+            self.count(settings, if has_slices { watermark.min(self.due_ms) } else { watermark });
         }
-        if time_ms < self.counted_ms || time_ms <= sent_ms {
+        if time_ms < self.aggregated_until_ms || time_ms <= emitted_until_ms {
             return false;
         }
 
         self.is_sorted &= self.waiting.last().is_none_or(|last| last.time_ms <= time_ms);
         self.waiting.extend(values.zip(0..).map(|(value, aggregate)| BufferedReading { time_ms, value, aggregate }));
-        if time_ms < self.least_ms {
-            self.least_ms = time_ms;
-            self.due_ms = self.due_ms.min(self.first_due(rules, sent_ms));
+        if time_ms < self.oldest_waiting_ms {
+            self.oldest_waiting_ms = time_ms;
+            self.due_ms = self.due_ms.min(self.oldest_reading_due_ms(settings, emitted_until_ms));
         }
         true
     }
 
     /// When the oldest waiting reading is due.
-    fn first_due(&self, rules: &TimeSeriesSettings, sent_ms: i64) -> i64 {
-        match &rules.periods {
-            TimeSeriesPeriods::Slices(borders) if self.least_ms != NEVER => {
-                borders.after(self.least_ms.saturating_sub(rules.delay_ms).max(sent_ms.saturating_add(1))) - 1
+    fn oldest_reading_due_ms(&self, settings: &TimeSeriesSettings, emitted_until_ms: i64) -> i64 {
+        match &settings.periods {
+            TimeSeriesPeriods::Slices(boundaries) if self.oldest_waiting_ms != NEVER => {
+                let reading_ms = self.oldest_waiting_ms.saturating_sub(settings.delay_ms);
+                let first_open_ms = emitted_until_ms.saturating_add(1);
+                boundaries.after(reading_ms.max(first_open_ms)) - 1
             }
-            _ => self.least_ms,
+            _ => self.oldest_waiting_ms,
         }
     }
 
-    fn sort(&mut self) {
-        if !std::mem::replace(&mut self.is_sorted, true) {
+    fn sort_waiting_readings(&mut self) {
+        if !self.is_sorted {
             self.waiting.sort_by_key(|reading| reading.time_ms);
+            self.is_sorted = true;
         }
     }
 
     /// Adds the buffered readings up to this time to the aggregates, stopping early at the end of a session.
-    fn count(&mut self, rules: &TimeSeriesSettings, until_ms: i64) {
-        self.sort();
-        let mut counted = 0;
-        for BufferedReading { time_ms, value, aggregate } in
-            self.waiting.iter().take_while(|reading| reading.time_ms <= until_ms)
-        {
-            if *time_ms > self.session_end(rules) {
+    #[deprecated(note = "RENAME count aggregate_readings_until")]
+    fn count(&mut self, settings: &TimeSeriesSettings, until_ms: i64) {
+        self.sort_waiting_readings();
+
+        let mut aggregated_readings = 0;
+        for reading in &self.waiting {
+            if reading.time_ms > until_ms || reading.time_ms > self.session_end_ms(settings) {
                 break;
             }
-            if !value.is_nan() {
-                self.tallies[*aggregate as usize].read(&rules.figures[*aggregate as usize], *time_ms, *value);
+
+            if !reading.value.is_nan() {
+                let index = reading.aggregate as usize;
+                self.tallies[index].read(&settings.aggregates[index], reading.time_ms, reading.value);
             }
-            (self.counted_ms, self.has_row, counted) = (*time_ms, true, counted + 1);
+            self.aggregated_until_ms = reading.time_ms;
+            self.has_row = true;
+            aggregated_readings += 1;
         }
 
-        self.waiting.drain(..counted);
-        self.least_ms = self.waiting.first().map_or(NEVER, |first| first.time_ms);
+        self.waiting.drain(..aggregated_readings);
+        self.oldest_waiting_ms = self.waiting.first().map_or(NEVER, |first| first.time_ms);
     }
 
     /// The last time at which a row belongs to the open session.
-    fn session_end(&self, rules: &TimeSeriesSettings) -> i64 {
-        match rules.periods {
-            TimeSeriesPeriods::Sessions(gap_ms) if self.counted_ms != i64::MIN => {
-                self.counted_ms.saturating_add(gap_ms)
+    fn session_end_ms(&self, settings: &TimeSeriesSettings) -> i64 {
+        match settings.periods {
+            TimeSeriesPeriods::Sessions(gap_ms) if self.aggregated_until_ms != i64::MIN => {
+                self.aggregated_until_ms.saturating_add(gap_ms)
             }
             _ => NEVER,
         }
     }
 
     /// Closes the window slice or session that is due at `until_ms`, and passes its time and aggregate states to
-    /// `send`. The last reading counts as still valid until `last_ms` at most.
+    /// `emit`. The last reading counts as still valid until `input_end_ms` at most.
+    #[deprecated(note = "RENAME close close_due_period")]
     pub fn close(
         &mut self,
-        rules: &TimeSeriesSettings,
+        settings: &TimeSeriesSettings,
         until_ms: i64,
-        last_ms: i64,
-        send: impl FnOnce(i64, &[TimeSeriesTally]),
+        input_end_ms: i64,
+        emit: impl FnOnce(i64, &[TimeSeriesTally]),
     ) {
-        let time_ms = match rules.periods {
-            TimeSeriesPeriods::Slices(_) => self.close_slice(rules, last_ms),
+        let time_ms = match settings.periods {
+            TimeSeriesPeriods::Slices(_) => self.close_slice(settings, input_end_ms),
             _ => {
-                self.count(rules, until_ms);
-                self.counted_ms
+                self.count(settings, until_ms);
+                self.aggregated_until_ms
             }
         };
 
-        if std::mem::take(&mut self.has_row) || self.tallies.iter().any(TimeSeriesTally::has_parts) {
-            send(time_ms, &self.tallies);
+        if self.has_row || self.tallies.iter().any(TimeSeriesTally::has_partial_result) {
+            emit(time_ms, &self.tallies);
         }
+        self.has_row = false;
+        self.tallies.iter_mut().for_each(TimeSeriesTally::clear_partial_result);
 
-        self.tallies.iter_mut().for_each(TimeSeriesTally::clear_parts);
-        if let TimeSeriesPeriods::Slices(borders) = &rules.periods {
+        if let TimeSeriesPeriods::Slices(boundaries) = &settings.periods {
+            // A value that is carried forward makes the next slice due, even if that has no reading.
             let end_ms = time_ms + 1;
-            let holds =
-                self.tallies.iter().zip(&rules.figures).any(|(tally, aggregate)| tally.holds_at(aggregate, end_ms));
-            self.due_ms =
-                if holds && end_ms < last_ms { borders.after(end_ms) - 1 } else { self.first_due(rules, time_ms) };
+            self.due_ms = if self.has_valid_value_at(settings, end_ms) && end_ms < input_end_ms {
+                boundaries.after(end_ms) - 1
+            } else {
+                self.oldest_reading_due_ms(settings, time_ms)
+            };
             self.waiting.shrink_to(2 * self.waiting.len() + SPARE_READINGS);
-            return;
+        } else {
+            self.reset_if_session_ended(settings, until_ms);
+            self.due_ms = self.oldest_waiting_ms.min(self.session_end_ms(settings));
         }
-
-        if self.session_end(rules) <= until_ms && self.session_end(rules) != NEVER {
-            (self.counted_ms, self.tallies) = (i64::MIN, vec![TimeSeriesTally::EMPTY; rules.figures.len()]);
-        }
-        self.due_ms = self.least_ms.min(self.session_end(rules));
     }
 
-    /// Called after [`TimeSeriesState::close`]: ends the validity of the key's values if event time jumps by years before
-    /// its next reading. `declared`: the aggregates as in the SQL. Those with their own `max_age` keep it.
-    pub fn stop_at_jump(&mut self, rules: &TimeSeriesSettings, declared: &[TimeSeriesCall], jumps: &mut TimeJumps) {
-        if self.due_ms == NEVER || !jumps.is_jump(self.due_ms, self.least_ms) {
+    fn has_valid_value_at(&self, settings: &TimeSeriesSettings, time_ms: i64) -> bool {
+        self.tallies
+            .iter()
+            .zip(&settings.aggregates)
+            .any(|(tally, aggregate)| tally.is_value_valid_at(aggregate, time_ms))
+    }
+
+    fn reset_if_session_ended(&mut self, settings: &TimeSeriesSettings, time_ms: i64) {
+        let session_end_ms = self.session_end_ms(settings);
+        if session_end_ms <= time_ms && session_end_ms != NEVER {
+            self.aggregated_until_ms = i64::MIN;
+            self.tallies = vec![TimeSeriesTally::EMPTY; settings.aggregates.len()];
+        }
+    }
+
+    /// Called after [`TimeSeriesState::close_due_period`]: ends the validity of the key's values if event time jumps by
+    /// years before its next reading. `declared`: the aggregates as in the SQL. Those with their own `max_age` keep it.
+    pub fn expire_values_at_time_jump(
+        &mut self,
+        settings: &TimeSeriesSettings,
+        declared: &[TimeSeriesCall],
+        jumps: &mut TimeJumps,
+    ) {
+        if self.due_ms == NEVER || !jumps.is_jump(self.due_ms, self.oldest_waiting_ms) {
             return;
         }
 
-        let mut expired = false;
-        let mut holds = false;
-        for ((tally, aggregate), declared) in self.tallies.iter_mut().zip(&rules.figures).zip(declared) {
+        let mut has_expired = false;
+        let mut carries_value = false;
+        for ((tally, aggregate), declared) in self.tallies.iter_mut().zip(&settings.aggregates).zip(declared) {
             if declared.max_age_ms.is_some() {
-                holds |= aggregate.measure.holds();
-            } else if tally.holds_at(aggregate, self.due_ms) {
-                (tally.read_ms, expired) = (i64::MIN, true);
+                carries_value |= aggregate.measure.holds();
+            } else if tally.is_value_valid_at(aggregate, self.due_ms) {
+                tally.last_reading_ms = i64::MIN;
+                has_expired = true;
             }
         }
 
-        jumps.count += u64::from(expired);
-        if expired && !holds {
-            self.due_ms = self.first_due(rules, self.due_ms);
+        jumps.count += u64::from(has_expired);
+        if has_expired && !carries_value {
+            self.due_ms = self.oldest_reading_due_ms(settings, self.due_ms);
         }
     }
 
     /// Closes the open window slice and returns its last millisecond.
-    fn close_slice(&mut self, rules: &TimeSeriesSettings, last_ms: i64) -> i64 {
+    fn close_slice(&mut self, settings: &TimeSeriesSettings, input_end_ms: i64) -> i64 {
         let end_ms = self.due_ms + 1;
-        self.count(rules, self.due_ms);
+        self.count(settings, self.due_ms);
         // A counter reading exactly at the end of a window slice reflects growth before it, so count that growth for
         // this slice. The row itself still belongs to the next one.
         for reading in self.waiting.iter_mut().take_while(|reading| reading.time_ms == end_ms) {
-            let aggregate = &rules.figures[reading.aggregate as usize];
+            let aggregate = &settings.aggregates[reading.aggregate as usize];
             if aggregate.measure.is_counter() && !reading.value.is_nan() {
                 self.tallies[reading.aggregate as usize].read(aggregate, end_ms, reading.value);
                 reading.value = f64::NAN;
             }
         }
 
-        self.tallies
-            .iter_mut()
-            .zip(&rules.figures)
-            .for_each(|(tally, aggregate)| tally.hold(aggregate, end_ms.min(last_ms)));
+        for (tally, aggregate) in self.tallies.iter_mut().zip(&settings.aggregates) {
+            tally.carry_value_forward(aggregate, end_ms.min(input_end_ms));
+        }
         self.due_ms
     }
 }
@@ -236,27 +266,47 @@ impl KeyedStateEntry for TimeSeriesState {
     const OWNER: &'static str = "time-series aggregates";
 
     fn put(&self, out: &mut Vec<u8>) {
-        out.extend([self.counted_ms, self.due_ms].into_iter().flat_map(i64::to_le_bytes));
-        let counts = [self.has_row.into(), self.tallies.len() as u32, self.waiting.len() as u32];
-        out.extend(counts.into_iter().flat_map(u32::to_le_bytes));
+        out.extend_from_slice(&self.aggregated_until_ms.to_le_bytes());
+        out.extend_from_slice(&self.due_ms.to_le_bytes());
+        out.extend_from_slice(&u32::from(self.has_row).to_le_bytes());
+        out.extend_from_slice(&(self.tallies.len() as u32).to_le_bytes());
+        out.extend_from_slice(&(self.waiting.len() as u32).to_le_bytes());
+
         self.tallies.iter().for_each(|tally| tally.put(out));
-        for BufferedReading { time_ms, value, aggregate } in &self.waiting {
-            out.extend(time_ms.to_le_bytes().into_iter().chain(value.to_le_bytes()).chain(aggregate.to_le_bytes()));
+        for reading in &self.waiting {
+            out.extend_from_slice(&reading.time_ms.to_le_bytes());
+            out.extend_from_slice(&reading.value.to_le_bytes());
+            out.extend_from_slice(&reading.aggregate.to_le_bytes());
         }
     }
 
     fn get(bytes: &mut &[u8]) -> Result<TimeSeriesState> {
-        let counted_ms = take_i64(bytes)?;
+        let aggregated_until_ms = take_i64(bytes)?;
         let due_ms = take_i64(bytes)?;
         let has_row = take_u32(bytes)? != 0;
-        let tallies = take_u32(bytes)?;
-        let readings = take_u32(bytes)?;
-        let tallies = (0..tallies).map(|_| TimeSeriesTally::get(bytes)).collect::<Result<_>>()?;
-        let reading =
-            |_| Ok(BufferedReading { time_ms: take_i64(bytes)?, value: take_f64(bytes)?, aggregate: take_u32(bytes)? });
-        let waiting: Vec<BufferedReading> = (0..readings).map(reading).collect::<Result<_>>()?;
-        let least_ms = waiting.iter().map(|reading| reading.time_ms).min().unwrap_or(NEVER);
-        Ok(TimeSeriesState { waiting, is_sorted: false, least_ms, counted_ms, due_ms, has_row, tallies })
+        let tally_count = take_u32(bytes)?;
+        let reading_count = take_u32(bytes)?;
+
+        let tallies = (0..tally_count).map(|_| TimeSeriesTally::get(bytes)).collect::<Result<_>>()?;
+        let mut waiting = Vec::new();
+        for _ in 0..reading_count {
+            waiting.push(BufferedReading {
+                time_ms: take_i64(bytes)?,
+                value: take_f64(bytes)?,
+                aggregate: take_u32(bytes)?,
+            });
+        }
+
+        let oldest_waiting_ms = waiting.iter().map(|reading| reading.time_ms).min().unwrap_or(NEVER);
+        Ok(TimeSeriesState {
+            waiting,
+            is_sorted: false,
+            oldest_waiting_ms,
+            aggregated_until_ms,
+            due_ms,
+            has_row,
+            tallies,
+        })
     }
 
     fn is_empty(&self) -> bool {

@@ -3,8 +3,11 @@
 use super::pane::SliceSpan;
 use super::slicer::WindowSlicer;
 
-/// The number of a row without a slice, because its time is NULL.
+/// The slice index of a row without a slice, because its time is NULL.
 const NO_SLICE: u32 = u32::MAX;
+
+/// Slice arithmetic cannot overflow for times of a smaller magnitude.
+const SAFE_TIME_LIMIT: u64 = 1 << 60;
 
 /// The slices of a batch, and the rows of each. Its buffers are reused.
 #[derive(Default)]
@@ -12,7 +15,7 @@ pub struct BatchSlices {
     /// The slices in time order. Some may have no rows.
     spans: Vec<SliceSpan>,
     /// The index of each row's slice.
-    numbers: Vec<u32>,
+    slice_by_row: Vec<u32>,
     /// The rows, ordered by slice and then by arrival.
     pub rows: Vec<u32>,
     /// Where each slice ends in `rows`.
@@ -20,66 +23,90 @@ pub struct BatchSlices {
 }
 
 impl BatchSlices {
-    /// Groups rows with any slices.
-    pub fn of_spans(&mut self, spans: &[Option<SliceSpan>]) {
+    /// Groups rows whose slices are given, one for each row.
+    pub fn group_rows_by_span(&mut self, row_spans: &[Option<SliceSpan>]) {
+        // Neighboring rows mostly have the same slice, so each run of them is looked up once.
+        let runs = row_spans.chunk_by(|a, b| a == b);
+
         self.spans.clear();
-        let runs = || spans.chunk_by(|a, b| a == b);
-        for span in runs().filter_map(|run| run[0]) {
-            if let Err(at) = self.spans.binary_search(&span) {
-                self.spans.insert(at, span);
+        for span in runs.clone().filter_map(|run| run[0]) {
+            if let Err(index) = self.spans.binary_search(&span) {
+                self.spans.insert(index, span);
             }
         }
 
-        self.numbers.clear();
-        for run in runs() {
-            let number = run[0].and_then(|span| self.spans.binary_search(&span).ok());
-            self.numbers.resize(self.numbers.len() + run.len(), number.map_or(NO_SLICE, |number| number as u32));
+        self.slice_by_row.clear();
+        for run in runs {
+            let index = run[0].and_then(|span| self.spans.binary_search(&span).ok());
+            self.slice_by_row.resize(self.slice_by_row.len() + run.len(), index.map_or(NO_SLICE, |index| index as u32));
         }
-        self.sort();
+        self.sort_rows_by_slice();
     }
 
-    /// Groups rows by their times, without a branch that depends on their order. Returns false, and does nothing, if the
-    /// slices differ in length or the times are far apart.
-    pub fn of_close_times(&mut self, times: &[i64], slicer: &WindowSlicer) -> bool {
-        let (least, most) =
-            times.iter().fold((i64::MAX, i64::MIN), |(least, most), time| (least.min(*time), most.max(*time)));
-        let is_ordinary = |time: i64| time.unsigned_abs() < 1 << 60;
-        let length = slicer.slice_length().and_then(|length| u32::try_from(length).ok());
-        let Some(length) = length.filter(|_| is_ordinary(least) && is_ordinary(most)) else { return false };
-        let start = slicer.slice_start(slicer.slice_end(least));
-        let last = u32::try_from(most.saturating_sub(start)).ok().map(|range| range / length);
-        let Some(last) = last.filter(|last| start <= least && *last as usize <= times.len()) else { return false };
-        let span = |number: i64| (start + (number + 1) * i64::from(length), start + number * i64::from(length));
-        self.spans.clear();
-        self.spans.extend((0..=i64::from(last)).map(span));
-        self.numbers.clear();
-        match last {
-            0 => self.numbers.resize(times.len(), 0),
-            _ => self.numbers.extend(times.iter().map(|time| (time - start) as u32 / length)),
+    /// Groups rows by their times, without a branch that depends on their order. Returns false, and does nothing, if
+    /// the slices differ in length or the times are far apart.
+    pub fn try_group_rows_by_time(&mut self, times: &[i64], slicer: &WindowSlicer) -> bool {
+        let Some(Ok(slice_length)) = slicer.slice_length().map(u32::try_from) else { return false };
+        let (min_time, max_time) =
+            times.iter().fold((i64::MAX, i64::MIN), |(min, max), time| (min.min(*time), max.max(*time)));
+        if min_time.unsigned_abs() >= SAFE_TIME_LIMIT || max_time.unsigned_abs() >= SAFE_TIME_LIMIT {
+            return false;
         }
 
-        self.sort();
+        let first_start = slicer.slice_start(slicer.slice_end(min_time));
+        let Ok(time_range) = u32::try_from(max_time.saturating_sub(first_start)) else { return false };
+        let last_index = time_range / slice_length;
+        if first_start > min_time || last_index as usize > times.len() {
+            return false;
+        }
+
+        self.spans.clear();
+        self.spans.extend((0..=i64::from(last_index)).map(|index| {
+            let start = first_start + index * i64::from(slice_length);
+            SliceSpan { start, end: start + i64::from(slice_length) }
+        }));
+
+        self.slice_by_row.clear();
+        if last_index == 0 {
+            self.slice_by_row.resize(times.len(), 0);
+        } else {
+            self.slice_by_row.extend(times.iter().map(|time| (time - first_start) as u32 / slice_length));
+        }
+
+        self.sort_rows_by_slice();
         true
     }
 
     /// A counting sort of the rows by slice.
-    fn sort(&mut self) {
-        let BatchSlices { spans, numbers, rows, ends } = self;
+    fn sort_rows_by_slice(&mut self) {
+        let BatchSlices { spans, slice_by_row, rows, ends } = self;
         rows.clear();
         ends.clear();
-        if spans.len() == 1 && !numbers.contains(&NO_SLICE) {
-            rows.extend(0..numbers.len() as u32);
-            return ends.push(rows.len() as u32);
+        if spans.len() == 1 && !slice_by_row.contains(&NO_SLICE) {
+            rows.extend(0..slice_by_row.len() as u32);
+            ends.push(rows.len() as u32);
+            return;
         }
 
+        // Count the rows of each slice. `NO_SLICE` is out of bounds, so those rows are skipped.
         ends.resize(spans.len(), 0);
         let ends = ends.as_mut_slice();
+        for slice in slice_by_row.iter() {
+            if let Some(count) = ends.get_mut(*slice as usize) {
+                *count += 1;
+            }
+        }
+
+        // Replace each count by the slice's start. Placing its rows then moves that to its end.
         let mut total = 0;
-        numbers.iter().for_each(|number| ends.get_mut(*number as usize).into_iter().for_each(|count| *count += 1));
-        ends.iter_mut().for_each(|end| total += std::mem::replace(end, total));
+        for end in ends.iter_mut() {
+            let count = std::mem::replace(end, total);
+            total += count;
+        }
+
         rows.resize(total as usize, 0);
-        for (number, row) in numbers.iter().zip(0..) {
-            if let Some(end) = ends.get_mut(*number as usize) {
+        for (slice, row) in slice_by_row.iter().zip(0..) {
+            if let Some(end) = ends.get_mut(*slice as usize) {
                 rows[*end as usize] = row;
                 *end += 1;
             }
@@ -88,8 +115,11 @@ impl BatchSlices {
 
     /// The slices that have rows, each with its part of [`BatchSlices::rows`].
     pub fn iter(&self) -> impl Iterator<Item = (SliceSpan, std::ops::Range<usize>)> {
-        let ranges =
-            self.ends.iter().scan(0, |start, end| Some(std::mem::replace(start, *end as usize)..*end as usize));
-        self.spans.iter().copied().zip(ranges).filter(|(_, rows)| !rows.is_empty())
+        let mut start = 0;
+        self.spans.iter().zip(&self.ends).filter_map(move |(span, end)| {
+            let rows = start..*end as usize;
+            start = rows.end;
+            if rows.is_empty() { None } else { Some((*span, rows)) }
+        })
     }
 }

@@ -12,41 +12,61 @@ use std::collections::BTreeSet;
 use std::ops::Range;
 
 const VERSION: u8 = 2;
-const WITH_SHOWN: u8 = 3;
+const VERSION_EARLY_FIRED: u8 = 3;
+
+/// The number of fields of an encoded span: its end and its start.
+const SPAN_FIELDS: usize = 2;
+/// The words of a set of all 65,536 possible key groups.
+const WORDS_PER_SET_MAX: u64 = 1024;
 
 /// A window aggregate's non-keyed checkpoint state.
 #[derive(Debug, Default)]
 pub struct WindowAggregateBlob {
     pub progress: i64,
-    pub arrived: u64,
-    pub shown: BTreeSet<SliceSpan>,
-    /// Each window slice with the key groups in which the store has entries for it, limited to the key groups being restored.
+    pub next_sequence: u64,
+    pub early_fired: BTreeSet<SliceSpan>,
+    /// Each window slice with the key groups in which the store has entries for it, limited to the key groups being
+    /// restored.
     pub slices: Vec<(SliceSpan, KeyGroupSet)>,
 }
 
+#[deprecated(note = "RENAME write encode_checkpoint_blob")]
 pub fn write(
     progress: i64,
-    arrived: u64,
-    shown: &BTreeSet<SliceSpan>,
+    next_sequence: u64,
+    early_fired: &BTreeSet<SliceSpan>,
     slices: &[(SliceSpan, &KeyGroupSet)],
 ) -> Vec<u8> {
-    let words = slices.iter().map(|(_, stored)| stored.words().len()).max().unwrap_or(0);
-    let mut blob = vec![if shown.is_empty() { VERSION } else { WITH_SHOWN }];
-    let mut put = |number: u64| blob.extend_from_slice(&number.to_le_bytes());
-    if !shown.is_empty() {
-        put(shown.len() as u64);
-        shown.iter().for_each(|(end, start)| [*end, *start].into_iter().for_each(|time| put(time as u64)));
+    let mut blob = Vec::new();
+    if early_fired.is_empty() {
+        blob.push(VERSION);
+    } else {
+        blob.push(VERSION_EARLY_FIRED);
+        write_u64(early_fired.len() as u64, &mut blob);
+        early_fired.iter().for_each(|window| write_span(*window, &mut blob));
     }
 
-    put(progress as u64);
-    put(arrived);
-    put(words as u64);
-    for ((end, start), stored) in slices {
-        put(*end as u64);
-        put(*start as u64);
-        (0..words).for_each(|i| put(stored.words().get(i).copied().unwrap_or(0)));
+    let words_per_set = slices.iter().map(|(_, key_groups)| key_groups.words().len()).max().unwrap_or(0);
+    write_u64(progress as u64, &mut blob);
+    write_u64(next_sequence, &mut blob);
+    write_u64(words_per_set as u64, &mut blob);
+
+    for (span, key_groups) in slices {
+        write_span(*span, &mut blob);
+        for index in 0..words_per_set {
+            write_u64(key_groups.words().get(index).copied().unwrap_or(0), &mut blob);
+        }
     }
     blob
+}
+
+fn write_u64(value: u64, blob: &mut Vec<u8>) {
+    blob.extend_from_slice(&value.to_le_bytes());
+}
+
+fn write_span(span: SliceSpan, blob: &mut Vec<u8>) {
+    write_u64(span.end as u64, blob);
+    write_u64(span.start as u64, blob);
 }
 
 impl WindowAggregateBlob {
@@ -60,31 +80,43 @@ impl WindowAggregateBlob {
     }
 }
 
-pub fn parse(blob: &[u8], range: &Range<u16>) -> Result<WindowAggregateBlob> {
-    let broken = || Error::corrupt("the state of a window aggregate has an unknown format");
-    let [version @ (VERSION | WITH_SHOWN), rest @ ..] = blob else { return Err(broken()) };
-    let (numbers, []) = rest.as_chunks::<8>() else { return Err(broken()) };
-    let numbers: Vec<u64> = numbers.iter().map(|number| u64::from_le_bytes(*number)).collect();
-    let (shown, numbers) = match (*version, numbers.as_slice()) {
-        (WITH_SHOWN, [count, rest @ ..]) => {
-            let times = usize::try_from(*count).ok().and_then(|count| count.checked_mul(2)).ok_or_else(broken)?;
-            rest.split_at_checked(times).ok_or_else(broken)?
-        }
-        (_, numbers) => (&[][..], numbers),
-    };
+/// Decodes a blob, keeping only these key groups for each slice.
+#[deprecated(note = "RENAME parse decode_checkpoint_blob")]
+pub fn parse(blob: &[u8], key_groups: &Range<u16>) -> Result<WindowAggregateBlob> {
+    try_decode_blob(blob, key_groups)
+        .ok_or_else(|| Error::corrupt("the state of a window aggregate has an unknown format"))
+}
 
-    let [progress, arrived, words, slices @ ..] = numbers else { return Err(broken()) };
-    let width = usize::try_from(*words).ok().filter(|words| *words <= 1024).ok_or_else(broken)? + 2;
-    if slices.len() % width != 0 {
-        return Err(broken());
+fn try_decode_blob(blob: &[u8], key_groups: &Range<u16>) -> Option<WindowAggregateBlob> {
+    let [version @ (VERSION | VERSION_EARLY_FIRED), body @ ..] = blob else { return None };
+    let (encoded_fields, []) = body.as_chunks::<8>() else { return None };
+    let fields: Vec<u64> = encoded_fields.iter().map(|field| u64::from_le_bytes(*field)).collect();
+    let mut remaining = fields.as_slice();
+
+    let mut early_fired = BTreeSet::new();
+    if *version == VERSION_EARLY_FIRED {
+        let window_count = *remaining.split_off_first()?;
+        for _ in 0..window_count {
+            early_fired.insert(decode_span(remaining.split_off(..SPAN_FIELDS)?));
+        }
     }
 
-    let span = |times: &[u64]| (times[0] as i64, times[1] as i64);
-    let slice = |slice: &[u64]| (span(slice), KeyGroupSet::from_words(&slice[2..], range.clone()));
-    Ok(WindowAggregateBlob {
-        progress: *progress as i64,
-        arrived: *arrived,
-        shown: shown.chunks_exact(2).map(span).collect(),
-        slices: slices.chunks_exact(width).map(slice).collect(),
-    })
+    let progress = *remaining.split_off_first()? as i64;
+    let next_sequence = *remaining.split_off_first()?;
+    let words_per_set = *remaining.split_off_first()?;
+    if words_per_set > WORDS_PER_SET_MAX {
+        return None;
+    }
+
+    let mut slices = Vec::new();
+    while !remaining.is_empty() {
+        let span = decode_span(remaining.split_off(..SPAN_FIELDS)?);
+        let words = remaining.split_off(..words_per_set as usize)?;
+        slices.push((span, KeyGroupSet::from_words(words, key_groups.clone())));
+    }
+    Some(WindowAggregateBlob { progress, next_sequence, early_fired, slices })
+}
+
+fn decode_span(fields: &[u64]) -> SliceSpan {
+    SliceSpan { end: fields[0] as i64, start: fields[1] as i64 }
 }

@@ -1,4 +1,5 @@
-//! Counts the open windows and their keys at each checkpoint, to show users which state a change to the job's SQL would drop.
+//! Counts the open windows and their keys at each checkpoint, to show users which state a change to the job's SQL would
+//! drop.
 
 use super::{SliceSpan, WindowAggregateOperator};
 use ef_proto::checkpoint::StateSummary;
@@ -8,47 +9,51 @@ use ef_proto::checkpoint::StateSummary;
 const EXACT_COUNT_MAX: usize = 1 << 14;
 
 impl WindowAggregateOperator {
-    pub(super) fn count(&self) -> StateSummary {
-        let Some(mut open) = self.open_windows() else {
-            let groups = self.panes.values().map(|pane| pane.keys.len() as u64);
+    pub(super) fn summarize_state(&self) -> StateSummary {
+        let Some(mut key_windows) = self.list_open_windows_per_key() else {
+            let key_counts = self.panes.values().map(|pane| pane.keys.len() as u64);
             return StateSummary {
-                windows: groups.clone().sum(),
-                keys: groups.max().unwrap_or(0),
+                windows: key_counts.clone().sum(),
+                keys: key_counts.max().unwrap_or(0),
                 rows: 0,
                 at_least: true,
             };
         };
 
-        open.sort_unstable();
-        open.dedup();
-        let windows = open.len() as u64;
-        open.dedup_by_key(|(key, _)| *key);
+        key_windows.sort_unstable();
+        key_windows.dedup();
+        let windows = key_windows.len() as u64;
 
-        let at_least = self.panes.values().any(|pane| pane.spilled);
-        StateSummary { windows, keys: open.len() as u64, rows: 0, at_least }
+        key_windows.dedup_by_key(|(key_hash, _)| *key_hash);
+        let keys = key_windows.len() as u64;
+
+        StateSummary { windows, keys, rows: 0, at_least: self.panes.values().any(|pane| pane.spilled) }
     }
 
-    /// The key hash and (end, start) of each window that has not been emitted yet. None if there are too many.
-    fn open_windows(&self) -> Option<Vec<(u64, SliceSpan)>> {
-        let mut open = Vec::new();
+    /// The key hash and span of each window that has not been emitted yet. None if there are too many.
+    fn list_open_windows_per_key(&self) -> Option<Vec<(u64, SliceSpan)>> {
+        let mut key_windows = Vec::new();
         for (span, pane) in self.panes.iter().filter(|(_, pane)| !pane.keys.is_empty()) {
-            for window in self.windows_of(*span).filter(|window| !self.shown.windows.contains(window)) {
-                if open.len() + pane.keys.len() > EXACT_COUNT_MAX {
+            for window in self.windows_of(*span).filter(|window| !self.early_fired.windows.contains(window)) {
+                if key_windows.len() + pane.keys.len() > EXACT_COUNT_MAX {
                     return None;
                 }
-                open.extend((0..pane.keys.bound() as u32).map(|group| (pane.keys.hash_of(group), window)));
+                key_windows.extend((0..pane.keys.bound() as u32).map(|group| (pane.keys.hash_of(group), window)));
             }
         }
-        Some(open)
+        Some(key_windows)
     }
 
     /// The windows that contain this slice and have not fired yet.
-    fn windows_of(&self, span: SliceSpan) -> impl Iterator<Item = SliceSpan> {
-        let slicer = self.slicer;
-        let last = self.last_end(span);
-        let start = move |end| slicer.map_or(span.1, |slicer| slicer.window_start(end));
-        let next = move |end: &i64| slicer.map(|slicer| slicer.next_window_end(span.0, end - 1));
-        let ends = std::iter::successors(Some(self.next_end(span)), next);
-        ends.take_while(move |end| last.is_some_and(|last| *end <= last)).map(move |end| (end, start(end)))
+    #[deprecated(note = "RENAME windows_of iter_unfired_windows")]
+    pub(super) fn windows_of(&self, span: SliceSpan) -> impl Iterator<Item = SliceSpan> {
+        let last_end = self.last_end(span);
+        let window_ends = std::iter::successors(Some(self.next_end(span)), move |end| {
+            self.slicer.map(|slicer| slicer.next_window_end(span.end, end - 1))
+        });
+
+        window_ends
+            .take_while(move |end| last_end.is_some_and(|last_end| *end <= last_end))
+            .map(move |end| self.window_ending_at(end, span))
     }
 }

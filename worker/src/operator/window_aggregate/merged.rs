@@ -11,10 +11,11 @@ use crate::operator::accumulate::SlidingAccumulators;
 use ef_proto::plan::AggregateCall;
 use ef_proto::schema::DataType;
 use std::collections::BTreeMap;
+use std::collections::btree_map::RangeMut;
 use std::ops::Bound::{self, Excluded, Included};
 
 /// The number of unused keys that may stay in the hash table into which a window's slices are merged.
-const STALE: usize = 1 << 10;
+const STALE_KEYS_MAX: usize = 1 << 10;
 
 /// A window `[start, end)`, and the time at which its slices are divided; see [`SlidingAccumulators`].
 #[derive(Clone, Copy)]
@@ -26,7 +27,8 @@ pub struct PivotedWindow {
 
 /// The range of the slices that end after `start` and by `end`.
 pub fn slices_between(start: i64, end: i64) -> (Bound<SliceSpan>, Bound<SliceSpan>) {
-    (Excluded((start, i64::MAX)), Included((end.max(start), i64::MAX)))
+    // Among the spans with the same end, one that starts at `i64::MAX` sorts last.
+    (Excluded(SliceSpan { end: start, start: i64::MAX }), Included(SliceSpan { end: end.max(start), start: i64::MAX }))
 }
 
 /// The keys and accumulators into which the slices of a window are merged when it fires.
@@ -34,9 +36,10 @@ pub struct SliceMergeTable {
     pub keys: KeyTable,
     pub accumulators: SlidingAccumulators,
     /// For each grouping key, the number of merged slices that have it.
+    #[deprecated(note = "RENAME slices slice_counts")]
     slices: Vec<u32>,
     /// The time range whose slices are merged.
-    held: Option<PivotedWindow>,
+    current_window: Option<PivotedWindow>,
     /// How many groups of slices have entered the table.
     #[cfg(test)]
     pub merged_groups: usize,
@@ -48,41 +51,70 @@ impl SliceMergeTable {
             keys: KeyTable::new(types)?,
             accumulators: SlidingAccumulators::new(aggregates)?,
             slices: Vec::new(),
-            held: None,
+            current_window: None,
             #[cfg(test)]
             merged_groups: 0,
         })
     }
 
     /// Prepares the move to `window`. Returns the time after which its slices are not merged yet.
+    #[deprecated(note = "RENAME begin prepare_slide_to")]
     pub fn begin(&mut self, window: PivotedWindow) -> i64 {
-        let moves_on =
-            |held: &PivotedWindow| held.pivot == window.pivot && held.start <= window.start && held.end <= window.end;
-        self.held = self.held.filter(moves_on);
-        self.held.map_or(window.start, |held| held.end)
+        if let Some(current) = self.current_window
+            && current.pivot == window.pivot
+            && current.start <= window.start
+            && current.end <= window.end
+        {
+            return current.end;
+        }
+
+        self.current_window = None;
+        window.start
     }
 
     /// Moves to `window`, and returns the groups that have rows in it. Its slices must be in memory.
+    #[deprecated(note = "RENAME merge slide_to_window")]
     pub fn merge(&mut self, panes: &mut BTreeMap<SliceSpan, WindowPane>, window: PivotedWindow) -> Result<Vec<u32>> {
-        let from = self.begin(window);
-        match self.held {
-            Some(held) => panes
-                .range(slices_between(held.start, window.start))
-                .try_for_each(|(span, pane)| self.remove(*span, pane))?,
-            None => {
-                self.accumulators.clear();
-                self.slices.fill(0);
+        let merged_until = self.begin(window);
+        if let Some(current) = self.current_window {
+            for (span, pane) in panes.range(slices_between(current.start, window.start)) {
+                self.remove(*span, pane)?;
             }
+        } else {
+            self.accumulators.clear();
+            self.slices.fill(0);
         }
 
+        self.register_pane_keys(panes.range_mut(slices_between(merged_until, window.end)))?;
+        self.accumulators.resize(self.keys.bound());
+        for (_, pane) in panes.range(slices_between(merged_until, window.pivot)).rev() {
+            self.accumulators.push_older(&pane.merged, &pane.accumulators)?;
+        }
+        for (_, pane) in panes.range(slices_between(merged_until.max(window.pivot), window.end)) {
+            self.accumulators.push_newer(&pane.merged, &pane.accumulators)?;
+        }
+
+        let mut all_slices = panes
+            .range(slices_between(window.start, window.end))
+            .map(|(_, pane)| (pane.merged.as_slice(), &pane.accumulators));
+        self.accumulators.merge_again(&mut all_slices)?;
+        self.current_window = Some(window);
+
+        let groups: Vec<u32> = (0..self.slices.len() as u32).filter(|group| self.slices[*group as usize] > 0).collect();
+        self.accumulators.window(&groups)?;
+        Ok(groups)
+    }
+
+    /// Counts the keys of the slices that enter the window, and looks up those whose index is not cached yet.
+    fn register_pane_keys(&mut self, entering_panes: RangeMut<'_, SliceSpan, WindowPane>) -> Result<()> {
         let mut hashes = Vec::new();
         let mut groups = Vec::new();
-        for (_, pane) in panes.range_mut(slices_between(from, window.end)) {
-            let new: Vec<u32> = (pane.merged.len() as u32..pane.keys.bound() as u32).collect();
-            if !new.is_empty() {
-                let columns = pane.keys.export(&new)?;
+        for (_, pane) in entering_panes {
+            let uncached: Vec<u32> = (pane.merged.len() as u32..pane.keys.bound() as u32).collect();
+            if !uncached.is_empty() {
+                let columns = pane.keys.export(&uncached)?;
                 hash_rows(&columns, &mut hashes)?;
-                self.keys.intern(&columns, &hashes, RowSelection::All(new.len()), &mut groups)?;
+                self.keys.intern(&columns, &hashes, RowSelection::All(uncached.len()), &mut groups)?;
                 pane.merged.extend_from_slice(&groups);
                 self.slices.resize(self.keys.bound(), 0);
             }
@@ -93,54 +125,49 @@ impl SliceMergeTable {
                 self.merged_groups += pane.merged.len();
             }
         }
-
-        self.accumulators.resize(self.keys.bound());
-        for (_, pane) in panes.range(slices_between(from, window.pivot)).rev() {
-            self.accumulators.push_older(&pane.merged, &pane.accumulators)?;
-        }
-
-        for (_, pane) in panes.range(slices_between(from.max(window.pivot), window.end)) {
-            self.accumulators.push_newer(&pane.merged, &pane.accumulators)?;
-        }
-
-        let all = panes.range(slices_between(window.start, window.end));
-        self.accumulators.merge_again(&mut all.map(|(_, pane)| (pane.merged.as_slice(), &pane.accumulators)))?;
-        self.held = Some(window);
-        let groups: Vec<u32> = (0..self.slices.len() as u32).filter(|group| self.slices[*group as usize] > 0).collect();
-        self.accumulators.window(&groups)?;
-        Ok(groups)
+        Ok(())
     }
 
+    #[deprecated(note = "RENAME holds contains_slice")]
     fn holds(&self, span: SliceSpan) -> bool {
-        self.held.is_some_and(|held| held.start < span.0 && span.0 <= held.end)
+        self.current_window.is_some_and(|window| window.start < span.end && span.end <= window.end)
     }
 
     /// Takes the oldest slice out of the table, if it is there.
+    #[deprecated(note = "RENAME remove remove_oldest_slice")]
     pub fn remove(&mut self, span: SliceSpan, pane: &WindowPane) -> Result<()> {
-        let Some(held) = self.held.filter(|_| self.holds(span)) else { return Ok(()) };
-        if span.0 > held.pivot {
-            self.held = None;
+        let Some(current_window) = self.current_window else { return Ok(()) };
+        if !self.holds(span) {
+            return Ok(());
+        }
+
+        // A slice after the pivot is part of a running total, so the table must be rebuilt without it.
+        if span.end > current_window.pivot {
+            self.current_window = None;
             self.accumulators.clear();
             return Ok(());
         }
-        self.held = Some(PivotedWindow { start: span.0, ..held });
+
+        self.current_window = Some(PivotedWindow { start: span.end, ..current_window });
         pane.merged.iter().for_each(|group| self.slices[*group as usize] -= 1);
         self.accumulators.pop_older(&pane.merged, &pane.accumulators)
     }
 
     /// Notes that a slice gets rows.
+    #[deprecated(note = "RENAME changed invalidate_if_slice_is_merged")]
     pub fn changed(&mut self, span: SliceSpan) {
         if self.holds(span) {
-            self.held = None;
+            self.current_window = None;
         }
     }
 
-    /// Clears the key table once most of its keys are stale. `live` is the number of keys in the last window.
-    pub fn tidy(&mut self, live: usize, panes: &mut BTreeMap<SliceSpan, WindowPane>) {
-        if self.keys.bound() > 2 * live + STALE {
+    /// Clears the key table once most of its keys are stale. `live_keys` is the number of keys in the last window.
+    #[deprecated(note = "RENAME tidy clear_if_mostly_stale")]
+    pub fn tidy(&mut self, live_keys: usize, panes: &mut BTreeMap<SliceSpan, WindowPane>) {
+        if self.keys.bound() > 2 * live_keys + STALE_KEYS_MAX {
             self.keys.clear();
             self.slices.clear();
-            self.held = None;
+            self.current_window = None;
             panes.values_mut().for_each(|pane| pane.merged.clear());
         }
     }

@@ -5,14 +5,14 @@
 //! rows are counted and, if a late output is planned, forwarded unchanged. A watermark jump costs work only for windows
 //! that have rows.
 //!
-//! At a site (`AggregationPhase::Slices`), windows are not merged: a slice is emitted as partial results when the watermark
-//! passes its end. Later rows for it that still belong to an open window are emitted with the next watermark.
+//! At a site (`AggregationPhase::Slices`), windows are not merged: a slice is emitted as partial results when the
+//! watermark passes its end. Later rows for it that still belong to an open window are emitted with the next watermark.
 
 use super::percentiles::{ColumnFractions, PercentileFractions};
 use super::{OperatorContext, StreamOperator, UntimelyRowCounts, key_types};
 use crate::error::{Error, ErrorCode, ErrorContext, Result};
 use crate::frame::END_OF_TIME;
-use crate::state::{KeyedStateStore, StateStoreKind};
+use crate::state::KeyedStateStore;
 use crate::time::{IdleEventTime, WindowTimeZone};
 use arrow_array::{Array, ArrayRef, RecordBatch, UInt32Array};
 use arrow_schema::{DataType as Arrow, SchemaRef, TimeUnit};
@@ -30,14 +30,14 @@ mod early_firing;
 mod fire;
 mod merged;
 mod pane;
+mod restore;
 mod restored_progress;
 mod rows;
 pub(super) mod slicer;
 mod spilled;
-use blob::WindowAggregateBlob;
 use early_firing::EarlyFiredWindows;
 use merged::SliceMergeTable;
-pub(super) use pane::parse as parse_store_key;
+pub(super) use pane::parse_store_key;
 use pane::{SliceSpan, WindowPane};
 use restored_progress::RestoredProgress;
 use slicer::WindowSlicer;
@@ -48,7 +48,7 @@ const LOCAL_GROUPS: usize = 1 << 16;
 const LOCAL_BYTES: usize = 8 << 20;
 
 /// The number of emptied window slices whose key tables and accumulators are kept for reuse.
-const SPARE: usize = 16;
+const SPARE_PANES_MAX: usize = 16;
 
 /// The COUNT that is appended to the aggregates of partial results: the number of input rows that they cover.
 pub const ROWS: AggregateCall = AggregateCall {
@@ -69,12 +69,14 @@ pub struct WindowAggregateOperator {
     /// Maps times to window slices. None if an upstream operator has already attached the window bounds as columns.
     slicer: Option<WindowSlicer>,
     /// Converts instants to the local time in which windows are measured.
-    wall: WindowTimeZone,
+    time_zone: WindowTimeZone,
     schema: SchemaRef,
     max_parallelism: u16,
     key_groups: Range<u16>,
+    /// The keys and accumulators of each slice that has rows.
     panes: BTreeMap<SliceSpan, WindowPane>,
-    spare: Vec<WindowPane>,
+    spare_panes: Vec<WindowPane>,
+    #[deprecated(note = "RENAME merged merge_table")]
     merged: SliceMergeTable,
     fractions: PercentileFractions,
     /// Windows that end at or before this time have fired.
@@ -85,18 +87,19 @@ pub struct WindowAggregateOperator {
     watermark: i64,
     pause: IdleEventTime,
     /// Whether the input has just become idle.
-    rests: bool,
+    has_become_idle: bool,
     /// Whether the input is idle. Rows can still arrive then, from operators that release them by the clock.
     is_idle: bool,
     /// The end of the last window that the watermark has fired.
+    #[deprecated(note = "RENAME last_end last_fired_end")]
     last_end: Option<i64>,
-    shown: EarlyFiredWindows,
+    early_fired: EarlyFiredWindows,
     /// The current processing time, for processing-time windows.
     now: i64,
     /// The number of rows received so far, which is the next arrival sequence number.
-    arrived: u64,
+    next_sequence: u64,
     untimely: UntimelyRowCounts,
-    disk: bool,
+    uses_disk_store: bool,
     memory_share: usize,
     /// Whether a window that was read from disk was small, and nothing has been spilled since.
     fits_in_memory: bool,
@@ -108,7 +111,7 @@ struct SliceAssignBuffers {
     hashes: Vec<u64>,
     groups: Vec<u32>,
     slices: batch_slices::BatchSlices,
-    wide: Vec<i64>,
+    time_buffer: Vec<i64>,
 }
 
 impl WindowAggregateOperator {
@@ -119,16 +122,17 @@ impl WindowAggregateOperator {
         max_parallelism: u16,
         key_groups: Range<u16>,
     ) -> Result<WindowAggregateOperator> {
-        let broken = |what: &str| Error::new(ErrorCode::Internal, format!("window aggregate: {what}"));
         let slicer = WindowSlicer::of(&plan.window);
         if matches!(plan.window, WindowKind::Session { .. }) {
-            return Err(broken("SESSION windows must be run by the session window operator"));
+            return Err(invalid_plan_error("SESSION windows must be run by the session window operator"));
         }
         if slicer.is_none() && plan.phase != AggregationPhase::Single {
-            return Err(broken("windows attached by an upstream operator do not support two-phase aggregation"));
+            return Err(invalid_plan_error(
+                "windows attached by an upstream operator do not support two-phase aggregation",
+            ));
         }
         if plan.time == TimeDomain::Processing && plan.phase != AggregationPhase::Single {
-            return Err(broken("processing-time windows do not support two-phase aggregation"));
+            return Err(invalid_plan_error("processing-time windows do not support two-phase aggregation"));
         }
 
         let key_types = key_types(&plan.keys, input)?;
@@ -138,17 +142,17 @@ impl WindowAggregateOperator {
         }
 
         let merged = SliceMergeTable::new(&key_types, &plan.aggregates)?;
-        let wall = WindowTimeZone::of(plan.zone.as_deref())?;
+        let time_zone = WindowTimeZone::of(plan.zone.as_deref())?;
         Ok(WindowAggregateOperator {
             plan,
             key_types,
             slicer,
-            wall,
+            time_zone,
             schema: output.to_arrow(),
             max_parallelism,
             key_groups,
             panes: BTreeMap::new(),
-            spare: Vec::new(),
+            spare_panes: Vec::new(),
             merged,
             fractions: PercentileFractions::default(),
             progress: i64::MIN,
@@ -156,111 +160,120 @@ impl WindowAggregateOperator {
             must_rewind: false,
             watermark: i64::MIN,
             pause: IdleEventTime::default(),
-            rests: false,
+            has_become_idle: false,
             is_idle: false,
             last_end: None,
-            shown: EarlyFiredWindows::default(),
+            early_fired: EarlyFiredWindows::default(),
             now: i64::MIN,
-            arrived: 0,
+            next_sequence: 0,
             untimely: UntimelyRowCounts::default(),
-            disk: false,
+            uses_disk_store: false,
             memory_share: usize::MAX,
             fits_in_memory: false,
             scratch: SliceAssignBuffers::default(),
         })
     }
 
-    fn processing(&self) -> bool {
+    fn uses_processing_time(&self) -> bool {
         self.plan.time == TimeDomain::Processing
     }
 
     /// Advances processing time. Fired windows do not reopen if the clock jumps back.
+    #[deprecated(note = "RENAME tick advance_processing_time")]
     fn tick(&mut self, now_ms: i64) {
-        if self.processing() {
+        if self.uses_processing_time() {
             // Local time may go back at a daylight saving change; the repeated hour's windows are still open.
-            let now = if self.wall.is_local() { self.wall.of_row(now_ms) } else { self.now.max(now_ms) };
+            let now = if self.time_zone.is_local() { self.time_zone.of_row(now_ms) } else { self.now.max(now_ms) };
             self.now = now.max(self.progress.saturating_add(1));
         }
     }
 }
 
 impl StreamOperator for WindowAggregateOperator {
-    fn on_start(&mut self, scope: &mut OperatorContext<'_>) -> Result<()> {
-        self.catch_up(scope)?;
-        if std::mem::take(&mut self.must_rewind) { self.rewind(scope) } else { Ok(()) }
+    fn on_start(&mut self, context: &mut OperatorContext<'_>) -> Result<()> {
+        self.catch_up(context)?;
+        if std::mem::take(&mut self.must_rewind) { self.rewind(context) } else { Ok(()) }
     }
 
-    fn on_batch(&mut self, _input: usize, batch: RecordBatch, scope: &mut OperatorContext<'_>) -> Result<()> {
-        self.tick(scope.now_ms);
+    fn on_batch(&mut self, _input: usize, batch: RecordBatch, context: &mut OperatorContext<'_>) -> Result<()> {
+        self.tick(context.now_ms);
         let late = self.assign(&batch)?;
         if !late.is_empty() && self.plan.late_output {
             let rows = UInt32Array::from(late);
             let late = ef_columns::select::take_record_batch(&batch, &rows).internal(|| "late rows".into())?;
-            scope.out.emit_to(EdgeOutput::Late, late)?;
+            context.out.emit_to(EdgeOutput::Late, late)?;
         }
 
         self.add(&batch)?;
         if self.is_idle && self.plan.phase.is_partial() {
             // No watermark will follow, and the next phase does not wait for one.
-            self.flush(END_OF_TIME, scope)?;
+            self.flush(END_OF_TIME, context)?;
         } else if self.plan.phase == AggregationPhase::Local {
             let groups: usize = self.panes.values().map(|pane| pane.keys.len()).sum();
             if groups > LOCAL_GROUPS || self.memory_bytes() > LOCAL_BYTES {
-                self.flush(END_OF_TIME, scope)?;
+                self.flush(END_OF_TIME, context)?;
             }
         }
         Ok(())
     }
 
-    fn on_watermark(&mut self, watermark: i64, scope: &mut OperatorContext<'_>) -> Result<()> {
+    fn on_watermark(&mut self, watermark: i64, context: &mut OperatorContext<'_>) -> Result<()> {
         self.pause.end();
         self.is_idle = false;
         self.watermark = self.watermark.max(watermark);
-        match (self.plan.phase, self.processing()) {
-            (AggregationPhase::Local, _) => self.flush(self.wall.passed(watermark), scope),
-            (AggregationPhase::Slices | AggregationPhase::Merge, _) => {
-                let time = self.wall.passed(watermark);
+
+        match self.plan.phase {
+            AggregationPhase::Local => self.flush(self.time_zone.passed(watermark), context),
+            AggregationPhase::Slices | AggregationPhase::Merge => {
+                let time = self.time_zone.passed(watermark);
                 self.progress = self.progress.max(time);
-                self.flush(time, scope)
+                self.flush(time, context)
             }
-            (_, false) => self.fire_until(self.wall.passed(watermark), scope),
+            _ if !self.uses_processing_time() => self.fire_until(self.time_zone.passed(watermark), context),
             // Processing-time windows ignore watermarks, except to fire the last windows of a bounded input.
-            (_, true) if watermark == END_OF_TIME => {
-                self.on_clock(scope)?;
-                self.fire_until(END_OF_TIME, scope)
+            _ if watermark == END_OF_TIME => {
+                self.on_clock(context)?;
+                self.fire_until(END_OF_TIME, context)
             }
-            (_, true) => Ok(()),
+            _ => Ok(()),
         }
     }
 
     fn may_hold_result_at(&self, time: i64) -> bool {
-        let is_due = |span: &SliceSpan| self.next_end(*span).saturating_sub(1) <= self.wall.passed(time);
-        self.panes.keys().next().is_some_and(is_due)
+        let Some(oldest_slice) = self.panes.keys().next() else { return false };
+        self.next_end(*oldest_slice).saturating_sub(1) <= self.time_zone.passed(time)
     }
 
     fn oldest_buffered_ms(&self) -> Option<i64> {
-        let span = self.panes.keys().next().filter(|_| !self.processing())?;
-        Some(self.wall.instant(self.next_end(*span) - 1))
+        if self.uses_processing_time() {
+            return None;
+        }
+        let oldest_slice = self.panes.keys().next()?;
+        Some(self.time_zone.instant(self.next_end(*oldest_slice) - 1))
     }
 
     fn closed_until_ms(&self) -> Option<i64> {
-        (!self.processing() && self.progress > i64::MIN).then(|| self.wall.instant(self.progress).saturating_add(1))
+        if self.uses_processing_time() || self.progress == i64::MIN {
+            return None;
+        }
+        Some(self.time_zone.instant(self.progress).saturating_add(1))
     }
 
     fn newest_result_ms(&self, _input_ms: i64) -> Option<i64> {
-        self.last_end.map(|end| self.wall.instant(end - 1))
+        self.last_end.map(|end| self.time_zone.instant(end - 1))
     }
 
     fn on_pause(&mut self, since_ms: Option<i64>) {
-        self.pause.begin(since_ms.filter(|_| !self.processing() && !self.plan.phase.is_partial()));
-        self.shown.due = i64::MIN;
-        self.rests = true;
+        let fires_while_idle = !self.uses_processing_time() && !self.plan.phase.is_partial();
+        self.pause.begin(if fires_while_idle { since_ms } else { None });
+        self.early_fired.due = i64::MIN;
+        self.has_become_idle = true;
         self.is_idle = true;
     }
 
-    fn set_percentile_fractions(&mut self, of_column: &ColumnFractions<'_>) {
+    fn set_percentile_fractions(&mut self, column_fractions: &ColumnFractions<'_>) {
         let columns = self.plan.keys.len()..self.plan.keys.len() + self.plan.aggregates.len();
-        self.fractions = PercentileFractions::new(&mut columns.into_iter(), of_column);
+        self.fractions = PercentileFractions::new(&mut columns.into_iter(), column_fractions);
     }
 
     fn set_memory_share(&mut self, bytes: usize) {
@@ -271,28 +284,32 @@ impl StreamOperator for WindowAggregateOperator {
         self.pause = pause;
     }
 
-    fn on_clock(&mut self, scope: &mut OperatorContext<'_>) -> Result<()> {
-        if !self.processing() {
-            let reached = self.pause.reached(self.watermark, scope.now_ms).map(|time| self.wall.passed(time));
-            return reached.map_or(Ok(()), |time| self.fire_in_pause(time, scope));
+    fn on_clock(&mut self, context: &mut OperatorContext<'_>) -> Result<()> {
+        if self.uses_processing_time() {
+            self.tick(context.now_ms);
+            return self.fire_until(self.time_zone.passed(context.now_ms.saturating_sub(1)), context);
         }
-        self.tick(scope.now_ms);
-        self.fire_until(self.wall.passed(scope.now_ms.saturating_sub(1)), scope)
+
+        if let Some(time) = self.pause.reached(self.watermark, context.now_ms) {
+            self.fire_in_pause(self.time_zone.passed(time), context)?;
+        }
+        Ok(())
     }
 
     fn has_processing_timers(&self) -> bool {
-        self.processing()
+        self.uses_processing_time()
     }
 
     fn clocked(&self) -> bool {
-        self.processing() || self.pause.is_on()
+        self.uses_processing_time() || self.pause.is_on()
     }
 
-    fn before_barrier(&mut self, scope: &mut OperatorContext<'_>) -> Result<()> {
-        // Emit the partial results when the input becomes idle, because downstream windows no longer wait for this operator.
-        let rests = std::mem::take(&mut self.rests);
-        if self.plan.phase == AggregationPhase::Local || self.plan.phase.keeps_slices() && rests {
-            self.flush(END_OF_TIME, scope)?;
+    fn before_barrier(&mut self, context: &mut OperatorContext<'_>) -> Result<()> {
+        // Emit the partial results when the input becomes idle, because downstream windows no longer wait for this
+        // operator.
+        let has_become_idle = std::mem::take(&mut self.has_become_idle);
+        if self.plan.phase == AggregationPhase::Local || self.plan.phase.keeps_slices() && has_become_idle {
+            self.flush(END_OF_TIME, context)?;
         }
         Ok(())
     }
@@ -307,7 +324,7 @@ impl StreamOperator for WindowAggregateOperator {
             pane.put(*span, self.max_parallelism, store)?;
         }
         let slices: Vec<_> = self.panes.iter().map(|(span, pane)| (*span, &pane.stored)).collect();
-        Ok(blob::write(self.progress, self.arrived, &self.shown.windows, &slices))
+        Ok(blob::write(self.progress, self.next_sequence, &self.early_fired.windows, &slices))
     }
 
     fn set_stored_key_order(&mut self, order: &[usize]) {
@@ -315,53 +332,11 @@ impl StreamOperator for WindowAggregateOperator {
     }
 
     fn restore(&mut self, store: &mut dyn KeyedStateStore, blobs: &[Vec<u8>]) -> Result<()> {
-        self.disk = store.kind() == StateStoreKind::Disk;
-        let is_reordered = !self.restored.key_order.is_empty();
-        let stored_groups = if is_reordered { 0..self.max_parallelism } else { self.key_groups.clone() };
-        let blobs = blobs.iter().filter(|blob| !blob.is_empty()).map(|blob| blob::parse(blob, &stored_groups));
-        let mut blobs = blobs.collect::<Result<Vec<WindowAggregateBlob>>>()?;
-
-        if !self.plan.phase.is_partial() {
-            self.restored.record_subtasks(&blobs);
-        }
-        if is_reordered {
-            blobs.iter_mut().for_each(|blob| blob.spread_over_key_groups(&self.key_groups));
-        }
-
-        self.arrived = blobs.iter().map(|blob| blob.arrived).fold(self.arrived, u64::max);
-        if let Some(progress) = blobs.iter().map(|blob| blob.progress).min() {
-            self.progress = progress;
-            self.watermark = if progress == i64::MIN { progress } else { self.wall.instant(progress) };
-            self.shown.restore(&blobs, self.slicer.is_some());
-        }
-
-        if self.disk {
-            for (span, stored) in
-                blobs.into_iter().flat_map(|blob| blob.slices).filter(|(_, stored)| !stored.is_empty())
-            {
-                let pane = self.pane(span)?;
-                pane.spilled = true;
-                pane.stored.extend(&stored);
-            }
-            return Ok(());
-        }
-        let mut pending: (Option<SliceSpan>, Vec<(Vec<u8>, Vec<u8>)>) = (None, Vec::new());
-        store.scan(&[], &[0xff; 32], &mut |key, value| {
-            let (span, key) = pane::parse(key)?;
-            if pending.0 != Some(span) || pending.1.len() == 4096 {
-                self.take_in(&mut pending)?;
-                pending.0 = Some(span);
-            }
-            pending.1.push((key.to_vec(), value.to_vec()));
-            Ok(true)
-        })?;
-        self.take_in(&mut pending)?;
-        store.forget_restored();
-        Ok(())
+        self.restore_checkpoint(store, blobs)
     }
 
-    /// A pause advances `progress` by another amount in each of several chained windows. After a restart, their clocks must
-    /// start from the same time again, or a window would fire before its input.
+    /// A pause advances `progress` by another amount in each of several chained windows. After a restart, their clocks
+    /// must start from the same time again, or a window would fire before its input.
     fn snapshot_watermark(&self) -> Option<i64> {
         (!self.plan.phase.is_partial()).then_some(self.watermark)
     }
@@ -370,11 +345,12 @@ impl StreamOperator for WindowAggregateOperator {
         self.watermark = watermark;
     }
 
-    /// After a step of less than a window, the present may be in an open window, which must not fire early.
+    /// If the clock was set back by less than a window, the present may be in an open window, which must not fire
+    /// early.
     fn rewind_to_clock(&mut self, now_ms: i64) {
         let size_ms = self.plan.window.grid().map_or(0, |grid| grid.size_ms);
         self.must_rewind = !matches!(self.progress, i64::MIN | END_OF_TIME)
-            && ef_proto::clock::is_ahead(self.wall.instant(self.progress).saturating_sub(size_ms), now_ms);
+            && ef_proto::clock::is_ahead(self.time_zone.instant(self.progress).saturating_sub(size_ms), now_ms);
     }
 
     fn spill(&mut self, store: &mut dyn KeyedStateStore) -> Result<()> {
@@ -383,13 +359,13 @@ impl StreamOperator for WindowAggregateOperator {
             pane.spilled(WindowPane::new(&self.key_types, &self.plan.aggregates)?);
         }
         self.fits_in_memory = false;
-        self.spare.clear();
+        self.spare_panes.clear();
         self.merged = SliceMergeTable::new(&self.key_types, &self.plan.aggregates)?;
         Ok(())
     }
 
     fn contents(&self) -> Option<StateSummary> {
-        Some(self.count())
+        Some(self.summarize_state())
     }
 
     fn memory_bytes(&self) -> usize {
@@ -403,25 +379,23 @@ impl StreamOperator for WindowAggregateOperator {
 
 impl WindowAggregateOperator {
     /// Returns the keys and accumulators of a window slice, creating empty ones if the slice is new.
+    #[deprecated(note = "RENAME pane get_or_create_pane")]
     fn pane(&mut self, span: SliceSpan) -> Result<&mut WindowPane> {
-        let new = || WindowPane::new(&self.key_types, &self.plan.aggregates);
-        Ok(match self.panes.entry(span) {
-            Entry::Occupied(entry) => entry.into_mut(),
-            Entry::Vacant(entry) => entry.insert(self.spare.pop().map_or_else(new, Ok)?),
-        })
-    }
-
-    fn take_in(&mut self, pending: &mut (Option<SliceSpan>, Vec<(Vec<u8>, Vec<u8>)>)) -> Result<()> {
-        if let Some(span) = pending.0 {
-            let latest = self.pane(span)?.take_in(&pending.1)?;
-            self.arrived = self.arrived.max(1 + latest);
-            pending.1.clear();
+        match self.panes.entry(span) {
+            Entry::Occupied(entry) => Ok(entry.into_mut()),
+            Entry::Vacant(entry) => {
+                let pane = match self.spare_panes.pop() {
+                    Some(pane) => pane,
+                    None => WindowPane::new(&self.key_types, &self.plan.aggregates)?,
+                };
+                Ok(entry.insert(pane))
+            }
         }
-        Ok(())
     }
 }
 
 /// The number of a timestamp column's units in one millisecond.
+#[deprecated(note = "RENAME per_milli timestamp_units_per_ms")]
 pub(super) fn per_milli(column: &ArrayRef) -> Result<i64> {
     match column.data_type() {
         Arrow::Timestamp(TimeUnit::Millisecond, _) => Ok(1),
@@ -429,6 +403,10 @@ pub(super) fn per_milli(column: &ArrayRef) -> Result<i64> {
         Arrow::Timestamp(TimeUnit::Nanosecond, _) => Ok(1_000_000),
         other => Err(Error::new(ErrorCode::Internal, format!("expected a timestamp column, found type {other}"))),
     }
+}
+
+fn invalid_plan_error(what: &str) -> Error {
+    Error::new(ErrorCode::Internal, format!("window aggregate: {what}"))
 }
 
 #[cfg(test)]

@@ -1,4 +1,4 @@
-//! The keys and accumulators of one slice (or one attached window), and their storage. Store key: key group (u16 BE),
+//! A pane: the keys and accumulators of one slice (or one attached window). Store key: key group (u16 BE),
 //! end and start (i64 BE, sign flipped), the key's bytes. Value: the accumulator state.
 //!
 //! A slice records the key groups in which the store has entries for it, even across a restore. So loading it costs one
@@ -18,9 +18,24 @@ use ef_proto::keys::key_group;
 use ef_proto::plan::AggregateCall;
 use ef_proto::schema::DataType;
 
-/// The end and the start of a window slice, in that order so that slices sort by end. The start matters only for
-/// windows whose bounds are input columns, which may share an end.
-pub type SliceSpan = (i64, i64);
+/// The time range `[start, end)` of a slice or a window. Spans sort by their end. The start matters only for windows
+/// whose bounds are input columns, which may share an end.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub struct SliceSpan {
+    pub end: i64,
+    pub start: i64,
+}
+
+impl SliceSpan {
+    /// Whether this window includes the rows of a pane. Without `is_sliced`, panes are whole windows, which may
+    /// overlap.
+    pub fn includes_pane(self, pane: SliceSpan, is_sliced: bool) -> bool {
+        if is_sliced { self.start < pane.end && pane.end <= self.end } else { self == pane }
+    }
+}
+
+/// The number of store entries that are merged into a slice at a time.
+pub const LOAD_CHUNK_ENTRIES: usize = 4096;
 
 /// Flag of a key in a window slice: its accumulators changed since they were last written to the state store.
 const DIRTY: u8 = 1;
@@ -29,11 +44,12 @@ const COMPLETE: u8 = 2;
 /// Flag of a key in a window slice: the state store has an entry for it.
 const STORED: u8 = 4;
 
-/// If a window slice has at least this many keys in a key group, they are removed with one range deletion instead of one by one.
+/// If a window slice has at least this many keys in a key group, they are removed with one range deletion instead of
+/// one by one.
 const RANGE_KEYS: usize = 1024;
 
 /// The length of a store key's prefix, before the grouping key.
-pub const PREFIX: usize = 18;
+pub const KEY_PREFIX_BYTES: usize = 18;
 
 /// The grouping keys and their accumulators in one window slice, the unit of time of which windows are composed.
 pub struct WindowPane {
@@ -41,30 +57,36 @@ pub struct WindowPane {
     pub accumulators: GroupAccumulators,
     /// For each key of this window slice that was merged into a window before, its cached index in the
     /// [`super::merged::SliceMergeTable`].
+    #[deprecated(note = "RENAME merged merge_table_groups")]
     pub merged: Vec<u32>,
     flags: Vec<u8>,
     /// Whether the store may hold state of this window slice that is not in memory.
+    #[deprecated(note = "RENAME spilled is_spilled")]
     pub spilled: bool,
     /// The key groups in which the store, or the last snapshot, has entries for this window slice.
+    #[deprecated(note = "RENAME stored stored_key_groups")]
     pub stored: KeyGroupSet,
 }
 
-pub fn prefix(group: u16, span: SliceSpan, out: &mut Vec<u8>) {
-    out.extend_from_slice(&group.to_be_bytes());
-    for time in [span.0, span.1] {
+#[deprecated(note = "RENAME prefix write_store_key_prefix")]
+pub fn prefix(key_group: u16, span: SliceSpan, out: &mut Vec<u8>) {
+    out.extend_from_slice(&key_group.to_be_bytes());
+    for time in [span.end, span.start] {
         out.extend_from_slice(&((time as u64) ^ (1 << 63)).to_be_bytes());
     }
 }
 
-pub fn parse(key: &[u8]) -> Result<(SliceSpan, &[u8])> {
-    let time = |at: usize| {
-        let bytes: Option<[u8; 8]> = key.get(at..at + 8).and_then(|bytes| bytes.try_into().ok());
-        bytes.map(|bytes| (u64::from_be_bytes(bytes) ^ (1 << 63)) as i64)
-    };
-    match (time(2), time(10)) {
-        (Some(end), Some(start)) => Ok(((end, start), &key[PREFIX..])),
+/// Splits a store key into its slice and its grouping key.
+pub fn parse_store_key(key: &[u8]) -> Result<(SliceSpan, &[u8])> {
+    match (decode_time_at(key, 2), decode_time_at(key, 10)) {
+        (Some(end), Some(start)) => Ok((SliceSpan { end, start }, &key[KEY_PREFIX_BYTES..])),
         _ => Err(Error::corrupt("a key of a window's state is cut short")),
     }
+}
+
+fn decode_time_at(key: &[u8], offset: usize) -> Option<i64> {
+    let bytes = key.get(offset..)?.first_chunk()?;
+    Some((u64::from_be_bytes(*bytes) ^ (1 << 63)) as i64)
 }
 
 impl WindowPane {
@@ -80,6 +102,7 @@ impl WindowPane {
     }
 
     /// Looks up or creates the groups of these rows, and grows the accumulators to match.
+    #[deprecated(note = "RENAME intern find_or_create_groups")]
     pub fn intern(
         &mut self,
         columns: &[ArrayRef],
@@ -92,6 +115,7 @@ impl WindowPane {
         Ok(())
     }
 
+    #[deprecated(note = "RENAME mark mark_dirty")]
     pub fn mark(&mut self, groups: &[u32]) {
         self.grow_flags();
         for group in groups {
@@ -100,8 +124,8 @@ impl WindowPane {
     }
 
     fn grow_flags(&mut self) {
-        let fresh = if self.spilled { 0 } else { COMPLETE };
-        self.flags.resize(self.keys.bound().max(self.flags.len()), fresh);
+        let initial_flags = if self.spilled { 0 } else { COMPLETE };
+        self.flags.resize(self.keys.bound().max(self.flags.len()), initial_flags);
     }
 
     pub fn clear(&mut self) {
@@ -114,6 +138,7 @@ impl WindowPane {
     }
 
     /// Appends the group's store key to `out` and returns its key group.
+    #[deprecated(note = "RENAME store_key write_store_key")]
     fn store_key(&self, group: u32, span: SliceSpan, max_parallelism: u16, out: &mut Vec<u8>) -> u16 {
         let key_group = key_group(self.keys.hash_of(group), max_parallelism);
         prefix(key_group, span, out);
@@ -123,43 +148,59 @@ impl WindowPane {
 
     /// Writes the changed groups to the store, first merging in any spilled state for them. A memory store gets all
     /// groups, in any order.
+    #[deprecated(note = "RENAME put write_to_store")]
     pub fn put(&mut self, span: SliceSpan, max_parallelism: u16, store: &mut dyn KeyedStateStore) -> Result<()> {
         self.grow_flags();
-        let groups = 0..self.keys.bound() as u32;
-        let mut value = Vec::new();
         if store.kind() == StateStoreKind::Memory {
-            let mut key = Vec::new();
-            for group in groups {
-                key.clear();
-                value.clear();
-                let key_group = self.store_key(group, span, max_parallelism, &mut key);
-                self.stored.insert(key_group);
-                self.accumulators.put(group, &mut value);
-                store.put(&key, &value)?;
+            self.write_all_groups(span, max_parallelism, store)
+        } else {
+            self.write_dirty_groups(span, max_parallelism, store)
+        }
+    }
+
+    fn write_all_groups(
+        &mut self,
+        span: SliceSpan,
+        max_parallelism: u16,
+        store: &mut dyn KeyedStateStore,
+    ) -> Result<()> {
+        let mut key = Vec::new();
+        let mut value = Vec::new();
+        for group in 0..self.keys.bound() as u32 {
+            key.clear();
+            let key_group = self.store_key(group, span, max_parallelism, &mut key);
+            self.stored.insert(key_group);
+
+            value.clear();
+            self.accumulators.put(group, &mut value);
+            store.put(&key, &value)?;
+        }
+        Ok(())
+    }
+
+    fn write_dirty_groups(
+        &mut self,
+        span: SliceSpan,
+        max_parallelism: u16,
+        store: &mut dyn KeyedStateStore,
+    ) -> Result<()> {
+        let mut dirty_keys = SortedStoreKeys::with_common(2..KEY_PREFIX_BYTES);
+        for group in 0..self.keys.bound() as u32 {
+            if self.flags[group as usize] & DIRTY != 0 {
+                dirty_keys.push(group, |out| {
+                    let key_group = self.store_key(group, span, max_parallelism, out);
+                    self.stored.insert(key_group);
+                });
             }
-            return Ok(());
         }
+        dirty_keys.sort();
 
-        let mut dirty = SortedStoreKeys::with_common(2..PREFIX);
-        let mut stored = std::mem::take(&mut self.stored);
-        for group in groups.filter(|group| self.flags[*group as usize] & DIRTY != 0) {
-            dirty.push(group, |out| stored.insert(self.store_key(group, span, max_parallelism, out)));
-        }
-
-        self.stored = stored;
-        dirty.sort();
         if self.spilled {
-            let unknown: Vec<(&[u8], u32)> =
-                dirty.iter().filter(|(_, group)| self.flags[*group as usize] & COMPLETE == 0).collect();
-            let keys: Vec<&[u8]> = unknown.iter().map(|(key, _)| *key).collect();
-            let accumulators = &mut self.accumulators;
-            store.get_many(&keys, &mut |i, value| match value {
-                Some(mut value) => accumulators.merge_bytes(unknown[i].1, &mut value).map(|_| ()),
-                None => Ok(()),
-            })?;
+            self.merge_spilled_state(&dirty_keys, store)?;
         }
 
-        for (key, group) in dirty.iter() {
+        let mut value = Vec::new();
+        for (key, group) in dirty_keys.iter() {
             value.clear();
             self.accumulators.put(group, &mut value);
             store.put(key, &value)?;
@@ -168,8 +209,22 @@ impl WindowPane {
         Ok(())
     }
 
+    /// Merges the stored state of these keys into the accumulators that lack it, so that a write does not lose it.
+    fn merge_spilled_state(&mut self, keys: &SortedStoreKeys, store: &mut dyn KeyedStateStore) -> Result<()> {
+        let (incomplete_keys, groups): (Vec<&[u8]>, Vec<u32>) =
+            keys.iter().filter(|(_, group)| self.flags[*group as usize] & COMPLETE == 0).unzip();
+
+        store.get_many(&incomplete_keys, &mut |index, value| {
+            if let Some(mut value) = value {
+                self.accumulators.merge_bytes(groups[index], &mut value)?;
+            }
+            Ok(())
+        })
+    }
+
     /// Marks the slice as spilled and replaces its tables with the empty ones of `fresh`. The old tables are dropped
     /// rather than reused, to free their memory.
+    #[deprecated(note = "RENAME spilled release_memory_after_spill")]
     pub fn spilled(&mut self, fresh: WindowPane) {
         let stored = std::mem::take(&mut self.stored);
         *self = WindowPane { spilled: true, stored, ..fresh };
@@ -177,35 +232,37 @@ impl WindowPane {
 
     /// Loads the window slice's state that was spilled to disk. Returns the highest row number in it (rows are numbered
     /// in arrival order).
+    #[deprecated(note = "RENAME unspill load_spilled_state")]
     pub fn unspill(&mut self, span: SliceSpan, store: &mut dyn KeyedStateStore) -> Result<u64> {
         if !self.spilled {
             return Ok(0);
         }
 
         self.grow_flags();
-        let mut latest = 0;
+        let mut max_sequence = 0;
         let mut from = Vec::new();
         let mut to = Vec::new();
         let mut entries: Vec<(Vec<u8>, Vec<u8>)> = Vec::new();
 
-        for group in self.stored.clone().iter() {
-            range(group, span, &mut from, &mut to);
+        for key_group in self.stored.clone().iter() {
+            range(key_group, span, &mut from, &mut to);
             store.scan(&from, &to, &mut |key, value| {
-                entries.push((key[PREFIX..].to_vec(), value.to_vec()));
-                if entries.len() == 4096 {
-                    latest = latest.max(self.take_in(&entries)?);
+                entries.push((key[KEY_PREFIX_BYTES..].to_vec(), value.to_vec()));
+                if entries.len() == LOAD_CHUNK_ENTRIES {
+                    max_sequence = max_sequence.max(self.take_in(&entries)?);
                     entries.clear();
                 }
                 Ok(true)
             })?;
         }
 
-        latest = latest.max(self.take_in(&entries)?);
+        max_sequence = max_sequence.max(self.take_in(&entries)?);
         self.spilled = false;
-        Ok(latest)
+        Ok(max_sequence)
     }
 
-    /// Adds one key group of a stored slice to these keys, which must be of other key groups. Returns what `unspill` does.
+    /// Adds one key group of a stored slice to these keys, which must be of other key groups. Returns the highest row
+    /// number.
     pub fn load_key_group(&mut self, key_group: u16, span: SliceSpan, store: &mut dyn KeyedStateStore) -> Result<u64> {
         self.stored.clear();
         self.stored.insert(key_group);
@@ -214,9 +271,10 @@ impl WindowPane {
     }
 
     /// Deletes the window slice from the state store. All its keys must be in memory.
+    #[deprecated(note = "RENAME delete delete_from_store")]
     pub fn delete(&self, span: SliceSpan, max_parallelism: u16, store: &mut dyn KeyedStateStore) -> Result<()> {
         assert!(!self.spilled, "a spilled window slice must be loaded into memory before it is deleted");
-        let mut keys = SortedStoreKeys::with_common(2..PREFIX);
+        let mut keys = SortedStoreKeys::with_common(2..KEY_PREFIX_BYTES);
         for (group, flags) in self.flags.iter().enumerate() {
             if flags & STORED != 0 {
                 keys.push(group as u32, |out| {
@@ -230,11 +288,11 @@ impl WindowPane {
         let mut from = Vec::new();
         let mut to = Vec::new();
 
-        for of_group in keys.chunk_by(|a, b| a[..2] == b[..2]) {
-            if of_group.len() < RANGE_KEYS {
-                of_group.iter().try_for_each(|key| store.delete(key))?;
+        for group_keys in keys.chunk_by(|a, b| a[..2] == b[..2]) {
+            if group_keys.len() < RANGE_KEYS {
+                group_keys.iter().try_for_each(|key| store.delete(key))?;
             } else {
-                range(u16::from_be_bytes([of_group[0][0], of_group[0][1]]), span, &mut from, &mut to);
+                range(u16::from_be_bytes([group_keys[0][0], group_keys[0][1]]), span, &mut from, &mut to);
                 store.delete_range(&from, &to)?;
             }
         }
@@ -243,6 +301,7 @@ impl WindowPane {
 
     /// Merges entries read from the state store, each a grouping key and its state, into the accumulators that do not
     /// include them yet.
+    #[deprecated(note = "RENAME take_in merge_stored_entries")]
     pub fn take_in(&mut self, entries: &[(Vec<u8>, Vec<u8>)]) -> Result<u64> {
         if entries.is_empty() {
             return Ok(0);
@@ -253,15 +312,15 @@ impl WindowPane {
         self.accumulators.resize(self.keys.bound());
         self.grow_flags();
 
-        let mut latest = 0;
+        let mut max_sequence = 0;
         for (group, (_, state)) in groups.iter().zip(entries) {
-            let group_known = self.spilled && self.flags[*group as usize] & COMPLETE != 0;
-            if !group_known {
-                latest = latest.max(self.accumulators.merge_bytes(*group, &mut state.as_slice())?);
+            let is_already_loaded = self.spilled && self.flags[*group as usize] & COMPLETE != 0;
+            if !is_already_loaded {
+                max_sequence = max_sequence.max(self.accumulators.merge_bytes(*group, &mut state.as_slice())?);
                 self.flags[*group as usize] |= COMPLETE | STORED;
             }
         }
-        Ok(latest)
+        Ok(max_sequence)
     }
 
     pub fn memory_bytes(&self) -> usize {
@@ -270,9 +329,10 @@ impl WindowPane {
 }
 
 /// Computes the store key range of one window slice in one key group.
-pub fn range(group: u16, span: SliceSpan, from: &mut Vec<u8>, to: &mut Vec<u8>) {
+#[deprecated(note = "RENAME range write_store_key_range")]
+pub fn range(key_group: u16, span: SliceSpan, from: &mut Vec<u8>, to: &mut Vec<u8>) {
     from.clear();
-    prefix(group, span, from);
+    prefix(key_group, span, from);
     to.clear();
     to.extend_from_slice(from);
     // The range ends at the next prefix: increment the last byte, with carry.

@@ -1,6 +1,7 @@
-//! Subtasks that fire windows by the clock, in a pause or in processing time, may be at different windows when a checkpoint
-//! is taken. A restored subtask continues from the latest of them. It first emits the windows in between, but only for the
-//! keys of the subtasks that had not emitted them, because overlapping windows still have their slices.
+//! Subtasks that fire windows by the clock, in a pause or in processing time, may be at different windows when a
+//! checkpoint is taken. A restored subtask continues from the latest of them. It first emits the windows in between,
+//! but only for the keys of the subtasks that had not emitted them, because overlapping windows still have their
+//! slices.
 
 use super::WindowAggregateOperator;
 use super::blob::WindowAggregateBlob;
@@ -14,42 +15,49 @@ use ef_proto::keys::key_group;
 /// What the checkpointed subtasks had emitted. Empty once the restored subtask has caught up.
 #[derive(Default)]
 pub struct RestoredProgress {
-    /// The progress and the key groups of each.
-    subtasks: Vec<(i64, KeyGroupSet)>,
-    /// The position that each grouping key had in them. Empty if the order is unchanged.
+    subtasks: Vec<SubtaskProgress>,
+    /// The position that each grouping key had in the checkpoint. Empty if the order is unchanged.
     pub key_order: Vec<usize>,
+}
+
+/// Up to which time a checkpointed subtask had fired its windows, and in which key groups it had state.
+struct SubtaskProgress {
+    fired_until: i64,
+    key_groups: KeyGroupSet,
 }
 
 impl RestoredProgress {
     pub fn record_subtasks(&mut self, subtasks: &[WindowAggregateBlob]) {
-        let describe = |subtask: &WindowAggregateBlob| {
+        self.subtasks.clear();
+        for subtask in subtasks.iter().filter(|subtask| subtask.progress != END_OF_TIME) {
             let mut key_groups = KeyGroupSet::default();
-            subtask.slices.iter().for_each(|(_, stored)| key_groups.extend(stored));
-            (subtask.progress, key_groups)
-        };
-        self.subtasks = subtasks.iter().filter(|subtask| subtask.progress != END_OF_TIME).map(describe).collect();
+            subtask.slices.iter().for_each(|(_, slice_key_groups)| key_groups.extend(slice_key_groups));
+            self.subtasks.push(SubtaskProgress { fired_until: subtask.progress, key_groups });
+        }
     }
 
     pub fn is_empty(&self) -> bool {
         self.subtasks.is_empty()
     }
 
-    /// Whether the window that ends at `end` was emitted for this key group before the checkpoint.
-    fn has_emitted(&self, end: i64, key_group: u16) -> bool {
-        let owners = self.subtasks.iter().filter(|(_, key_groups)| key_groups.contains(key_group));
-        owners.map(|(progress, _)| *progress).min().is_some_and(|progress| end - 1 <= progress)
+    /// Whether the window was emitted for this key group before the checkpoint.
+    fn has_emitted(&self, window_end: i64, key_group: u16) -> bool {
+        let owners = self.subtasks.iter().filter(|subtask| subtask.key_groups.contains(key_group));
+        owners.map(|subtask| subtask.fired_until).min().is_some_and(|fired_until| window_end - 1 <= fired_until)
     }
 }
 
 impl WindowAggregateOperator {
-    /// Those of `groups` for which the window that ends at `end` was not emitted before the checkpoint.
-    pub(super) fn list_unemitted(&self, keys: &KeyTable, groups: &[u32], end: i64) -> Result<Vec<u32>> {
+    /// Those of `groups` for which the window was not emitted before the checkpoint.
+    #[deprecated(note = "RENAME list_unemitted list_unemitted_groups")]
+    pub(super) fn list_unemitted(&self, keys: &KeyTable, groups: &[u32], window_end: i64) -> Result<Vec<u32>> {
         let mut unemitted = Vec::new();
-        for groups in groups.chunks(BATCH_ROWS) {
-            let stored = groups.iter().zip(self.hash_stored_keys(keys, groups)?);
-            let pending =
-                stored.filter(|(_, hash)| !self.restored.has_emitted(end, key_group(*hash, self.max_parallelism)));
-            unemitted.extend(pending.map(|(group, _)| *group));
+        for chunk in groups.chunks(BATCH_ROWS) {
+            for (group, hash) in chunk.iter().zip(self.hash_stored_keys(keys, chunk)?) {
+                if !self.restored.has_emitted(window_end, key_group(hash, self.max_parallelism)) {
+                    unemitted.push(*group);
+                }
+            }
         }
         Ok(unemitted)
     }
@@ -72,15 +80,16 @@ impl WindowAggregateOperator {
     }
 
     /// Emits the open windows, whose rows have times from a wrong clock, and starts again without a time.
-    pub(super) fn rewind(&mut self, scope: &mut OperatorContext<'_>) -> Result<()> {
+    #[deprecated(note = "RENAME rewind emit_all_and_reset_time")]
+    pub(super) fn rewind(&mut self, context: &mut OperatorContext<'_>) -> Result<()> {
         if self.plan.phase.is_partial() {
-            self.flush(END_OF_TIME, scope)?;
+            self.flush(END_OF_TIME, context)?;
         } else {
-            self.fire_ended(END_OF_TIME, scope)?;
+            self.fire_ended(END_OF_TIME, context)?;
         }
 
         self.merged = super::SliceMergeTable::new(&self.key_types, &self.plan.aggregates)?;
-        self.shown = Default::default();
+        self.early_fired = Default::default();
         self.progress = i64::MIN;
         self.watermark = i64::MIN;
         self.last_end = None;
@@ -88,17 +97,18 @@ impl WindowAggregateOperator {
     }
 
     /// Fires the windows that only some of the checkpointed subtasks had fired.
-    pub(super) fn catch_up(&mut self, scope: &mut OperatorContext<'_>) -> Result<()> {
-        let Some(mut latest) = self.restored.subtasks.iter().map(|(progress, _)| *progress).max() else {
+    #[deprecated(note = "RENAME catch_up fire_until_restored_progress")]
+    pub(super) fn catch_up(&mut self, context: &mut OperatorContext<'_>) -> Result<()> {
+        let Some(mut latest) = self.restored.subtasks.iter().map(|subtask| subtask.fired_until).max() else {
             return Ok(());
         };
-        if self.processing() {
+        if self.uses_processing_time() {
             // Another machine's clock may have been wrong.
-            latest = latest.min(self.wall.passed(scope.now_ms.saturating_sub(1)));
+            latest = latest.min(self.time_zone.passed(context.now_ms.saturating_sub(1)));
         }
 
         if latest > self.progress {
-            self.fire_until(latest, scope)?;
+            self.fire_until(latest, context)?;
         }
         self.restored = RestoredProgress::default();
         Ok(())

@@ -1,6 +1,7 @@
 //! Assigns rows to slices, detects late rows and adds the others to their slices' accumulators.
 
 use super::pane::SliceSpan;
+use super::slicer::WindowSlicer;
 use super::{SliceAssignBuffers, WindowAggregateOperator, per_milli};
 use crate::error::{Error, ErrorCode, ErrorContext, Result};
 use crate::keys::{RowSelection, as_i64, hash_rows};
@@ -12,133 +13,160 @@ use std::borrow::Cow;
 
 impl WindowAggregateOperator {
     /// End of the last window that the slice belongs to.
+    #[deprecated(note = "RENAME last_end last_window_end")]
     pub(super) fn last_end(&self, span: SliceSpan) -> Option<i64> {
-        self.slicer.map_or(Some(span.0), |slicer| slicer.last_window_end(span.0))
+        self.slicer.map_or(Some(span.end), |slicer| slicer.last_window_end(span.end))
     }
 
+    #[deprecated(note = "RENAME next_end next_unfired_window_end")]
     pub(super) fn next_end(&self, span: SliceSpan) -> i64 {
-        self.slicer.map_or(span.0, |slicer| slicer.next_window_end(span.0, self.progress))
+        self.slicer.map_or(span.end, |slicer| slicer.next_window_end(span.end, self.progress))
+    }
+
+    /// The span of the window that contains this slice and has this end.
+    pub(super) fn window_ending_at(&self, end: i64, slice: SliceSpan) -> SliceSpan {
+        SliceSpan { end, start: self.slicer.map_or(slice.start, |slicer| slicer.window_start(end)) }
+    }
+
+    fn require_slicer(&self) -> Result<WindowSlicer> {
+        let message = "windows attached by an upstream operator do not support two-phase aggregation";
+        self.slicer.ok_or_else(|| Error::new(ErrorCode::Internal, message))
     }
 
     fn is_late(&self, span: SliceSpan) -> bool {
         // If an upstream operator assigned the processing-time windows, they have always ended before their rows arrive
         // here. So do not treat the rows as late; they are emitted at the next clock tick.
-        if self.processing() && self.slicer.is_none() {
+        if self.uses_processing_time() && self.slicer.is_none() {
             return false;
         }
         self.plan.phase != AggregationPhase::Local && self.last_end(span).is_some_and(|end| end - 1 <= self.progress)
     }
 
+    #[deprecated(note = "RENAME late_row describe_late_row")]
     fn late_row(&self, span: SliceSpan) -> LateRow {
         LateRow {
-            window_end_ms: self.last_end(span).unwrap_or(span.0),
-            event_time_ms: if self.wall.is_local() { self.progress } else { self.progress.max(self.watermark) },
+            window_end_ms: self.last_end(span).unwrap_or(span.end),
+            event_time_ms: if self.time_zone.is_local() { self.progress } else { self.progress.max(self.watermark) },
         }
     }
 
     /// Groups the batch's rows by window slice, in `scratch.slices`.
-    fn find_slices(&mut self, batch: &RecordBatch) -> Result<()> {
-        let SliceAssignBuffers { slices, wide, .. } = &mut self.scratch;
-        let sliced = || {
-            let message = "windows attached by an upstream operator do not support two-phase aggregation";
-            self.slicer.ok_or_else(|| Error::new(ErrorCode::Internal, message))
-        };
-
-        let spans: Vec<Option<SliceSpan>> = match (&self.plan.window, self.plan.phase, self.plan.time) {
+    fn group_rows_by_slice(&mut self, batch: &RecordBatch) -> Result<()> {
+        let row_spans: Vec<Option<SliceSpan>> = match (&self.plan.window, self.plan.phase, self.plan.time) {
+            // Partial results carry the end of their slice.
             (_, AggregationPhase::Global | AggregationPhase::Merge, _) => {
-                let slicer = sliced()?;
-                let ends = long(batch.column(batch.num_columns() - 2))?;
-                ends.values().iter().map(|end| Some((*end, slicer.slice_start(*end)))).collect()
+                let slicer = self.require_slicer()?;
+                let ends = as_bigint_array(batch.column(batch.num_columns() - 2))?;
+                ends.values().iter().map(|&end| Some(SliceSpan { end, start: slicer.slice_start(end) })).collect()
             }
             (WindowKind::Attached { start, end }, ..) => {
-                let starts = batch.column(*start);
-                let ends = batch.column(*end);
-                let mut other = Vec::new();
-                let start_ms = as_i64(starts, wide);
-                let end_ms = as_i64(ends, &mut other);
-                let units = (per_milli(starts)?, per_milli(ends)?);
-                let span = |row: usize| (end_ms[row].div_euclid(units.1), start_ms[row].div_euclid(units.0));
-                (0..batch.num_rows())
-                    .map(|row| (starts.is_valid(row) && ends.is_valid(row)).then(|| span(row)))
-                    .collect()
+                read_window_spans(batch.column(*start), batch.column(*end), &mut self.scratch.time_buffer)?
             }
             (_, _, TimeDomain::Processing) => {
-                let end = sliced()?.slice_end(self.now);
-                vec![Some((end, sliced()?.slice_start(end))); batch.num_rows()]
+                let slicer = self.require_slicer()?;
+                let end = slicer.slice_end(self.now);
+                vec![Some(SliceSpan { end, start: slicer.slice_start(end) }); batch.num_rows()]
             }
-            (_, _, TimeDomain::Event { column }) => {
-                let slicer = sliced()?;
-                let times = batch.column(column);
-                let unit = per_milli(times)?;
-                let nulls = times.nulls().filter(|nulls| nulls.null_count() > 0);
-                let is_null = |row: usize| nulls.is_some_and(|nulls| nulls.is_null(row));
-                let mut times = Cow::Borrowed(as_i64(times, wide));
-                if unit > 1 || self.wall.is_local() {
-                    let valid = times.to_mut().iter_mut().enumerate().filter(|(row, _)| !is_null(*row));
-                    valid.for_each(|(_, time)| *time = self.wall.of_row(time.div_euclid(unit)));
-                }
-                if nulls.is_none() && slices.of_close_times(&times, &slicer) {
-                    return Ok(());
-                }
-
-                let mut end = i64::MIN;
-                let mut start = i64::MAX;
-                let mut span = |time: i64| {
-                    if !(start..end).contains(&time) {
-                        end = slicer.slice_end(time);
-                        start = slicer.slice_start(end);
-                    }
-                    (end, start)
-                };
-                times.iter().enumerate().map(|(row, time)| (!is_null(row)).then(|| span(*time))).collect()
-            }
+            (_, _, TimeDomain::Event { column }) => return self.group_rows_by_event_time(batch.column(column)),
         };
 
-        slices.of_spans(&spans);
-        self.untimely.null_time_rows += (spans.len() - slices.rows.len()) as u64;
+        self.group_rows_by_span(&row_spans);
         Ok(())
     }
 
-    /// Assigns the batch's rows to window slices for [`WindowAggregateOperator::add`]. Returns the late rows.
+    fn group_rows_by_event_time(&mut self, time_column: &ArrayRef) -> Result<()> {
+        let slicer = self.require_slicer()?;
+        let units_per_ms = per_milli(time_column)?;
+        let nulls = time_column.nulls().filter(|nulls| nulls.null_count() > 0);
+        let is_null = |row: usize| nulls.is_some_and(|nulls| nulls.is_null(row));
+
+        // Slices are measured in milliseconds of local time.
+        let mut times = Cow::Borrowed(as_i64(time_column, &mut self.scratch.time_buffer));
+        if units_per_ms > 1 || self.time_zone.is_local() {
+            for (row, time) in times.to_mut().iter_mut().enumerate() {
+                if !is_null(row) {
+                    *time = self.time_zone.of_row(time.div_euclid(units_per_ms));
+                }
+            }
+        }
+
+        if nulls.is_none() && self.scratch.slices.try_group_rows_by_time(&times, &slicer) {
+            return Ok(());
+        }
+
+        // The previous row's slice is reused if it fits. It starts as an empty range.
+        let mut span = SliceSpan { start: i64::MAX, end: i64::MIN };
+        let row_spans: Vec<Option<SliceSpan>> = times
+            .iter()
+            .enumerate()
+            .map(|(row, time)| {
+                if is_null(row) {
+                    return None;
+                }
+                if !(span.start..span.end).contains(time) {
+                    span.end = slicer.slice_end(*time);
+                    span.start = slicer.slice_start(span.end);
+                }
+                Some(span)
+            })
+            .collect();
+
+        self.group_rows_by_span(&row_spans);
+        Ok(())
+    }
+
+    /// Rows without a span have a NULL time, and are only counted.
+    fn group_rows_by_span(&mut self, row_spans: &[Option<SliceSpan>]) {
+        self.scratch.slices.group_rows_by_span(row_spans);
+        self.untimely.null_time_rows += (row_spans.len() - self.scratch.slices.rows.len()) as u64;
+    }
+
+    /// Assigns the batch's rows to window slices for [`Self::accumulate_batch`]. Counts and returns the late rows.
+    #[deprecated(note = "RENAME assign assign_slices_and_find_late_rows")]
     pub(super) fn assign(&mut self, batch: &RecordBatch) -> Result<Vec<u32>> {
-        self.find_slices(batch)?;
+        self.group_rows_by_slice(batch)?;
         let slices = &self.scratch.slices;
-        let mut is_late = Vec::new();
         let late_slices = || slices.iter().filter(|(span, _)| self.is_late(*span));
-        let Some((first, _)) = late_slices().min_by_key(|(_, rows)| slices.rows[rows.start]) else {
+        let Some((first_late_slice, _)) = late_slices().min_by_key(|(_, rows)| slices.rows[rows.start]) else {
             return Ok(Vec::new());
         };
 
-        is_late.resize(batch.num_rows(), false);
-        late_slices().flat_map(|(_, rows)| &slices.rows[rows]).for_each(|row| is_late[*row as usize] = true);
-        let late: Vec<u32> = (0..batch.num_rows() as u32).filter(|row| is_late[*row as usize]).collect();
-        self.untimely.first_late = self.untimely.first_late.or(Some(self.late_row(first)));
+        // List the late rows in arrival order.
+        let mut is_late = vec![false; batch.num_rows()];
+        for row in late_slices().flat_map(|(_, rows)| &slices.rows[rows]) {
+            is_late[*row as usize] = true;
+        }
+        let late_rows: Vec<u32> = (0..batch.num_rows() as u32).filter(|row| is_late[*row as usize]).collect();
 
+        if self.untimely.first_late.is_none() {
+            self.untimely.first_late = Some(self.late_row(first_late_slice));
+        }
         self.untimely.late_rows += match self.plan.phase {
             // A partial result stands for several rows.
             AggregationPhase::Global | AggregationPhase::Merge => {
-                let counts = long(batch.column(batch.num_columns() - 1))?;
-                late.iter().map(|row| counts.value(*row as usize) as u64).sum()
+                let counts = as_bigint_array(batch.column(batch.num_columns() - 1))?;
+                late_rows.iter().map(|row| counts.value(*row as usize) as u64).sum()
             }
-            _ => late.len() as u64,
+            _ => late_rows.len() as u64,
         };
-        Ok(late)
+        Ok(late_rows)
     }
 
     /// Adds the rows that are not late to their slices.
+    #[deprecated(note = "RENAME add accumulate_batch")]
     pub(super) fn add(&mut self, batch: &RecordBatch) -> Result<()> {
         let keys: Vec<ArrayRef> = self.plan.keys.iter().map(|key| batch.column(*key).clone()).collect();
         hash_rows(&keys, &mut self.scratch.hashes)?;
-        let first = self.arrived;
-        self.arrived += batch.num_rows() as u64;
+        let first_sequence = self.next_sequence;
+        self.next_sequence += batch.num_rows() as u64;
 
         let slices = std::mem::take(&mut self.scratch.slices);
-        let open: Vec<_> =
+        let open_slices: Vec<_> =
             slices.iter().filter(|(span, _)| !self.is_late(*span) && self.last_end(*span).is_some()).collect();
-        match open.as_slice() {
+        match open_slices.as_slice() {
             [] => {}
             [(span, rows)] if rows.len() == batch.num_rows() => {
-                self.add_slice(*span, batch.columns(), &keys, RowSelection::All(rows.len()), first)?
+                self.add_slice(*span, batch.columns(), &keys, RowSelection::All(rows.len()), first_sequence)?
             }
             // Reorder the argument columns once, and give each slice its range.
             _ => {
@@ -148,10 +176,16 @@ impl WindowAggregateOperator {
                     columns[index] =
                         ef_columns::select::take(&columns[index], &rows).internal(|| "rows by slice".into())?;
                 }
-                for (span, rows) in open {
-                    let part: Vec<ArrayRef> =
+                for (span, rows) in open_slices {
+                    let slice_columns: Vec<ArrayRef> =
                         columns.iter().map(|column| column.slice(rows.start, rows.len())).collect();
-                    self.add_slice(span, &part, &keys, RowSelection::Some(&slices.rows[rows]), first)?;
+                    self.add_slice(
+                        span,
+                        &slice_columns,
+                        &keys,
+                        RowSelection::Some(&slices.rows[rows]),
+                        first_sequence,
+                    )?;
                 }
             }
         }
@@ -160,7 +194,8 @@ impl WindowAggregateOperator {
         Ok(())
     }
 
-    /// The non-key columns that `add_slice` reads.
+    /// The non-key columns that `add_rows_to_slice` reads.
+    #[deprecated(note = "RENAME read_columns list_aggregated_columns")]
     fn read_columns(&self, batch: &RecordBatch) -> Vec<usize> {
         match self.plan.phase {
             AggregationPhase::Global | AggregationPhase::Merge => (self.plan.keys.len()..batch.num_columns()).collect(),
@@ -169,17 +204,17 @@ impl WindowAggregateOperator {
     }
 
     /// Adds rows to one window slice. `scratch.hashes` must hold the hashes of `keys`.
+    #[deprecated(note = "RENAME add_slice add_rows_to_slice")]
     fn add_slice(
         &mut self,
         span: SliceSpan,
         columns: &[ArrayRef],
         keys: &[ArrayRef],
         rows: RowSelection<'_>,
-        first: u64,
+        first_sequence: u64,
     ) -> Result<()> {
-        if self.pause.is_on() || !self.shown.windows.is_empty() {
-            let sliced = self.slicer.is_some();
-            self.shown.changed(|window| if sliced { window.1 < span.0 && span.0 <= window.0 } else { *window == span });
+        if self.pause.is_on() || !self.early_fired.windows.is_empty() {
+            self.early_fired.reopen_windows_including(span, self.slicer.is_some());
         }
 
         self.merged.changed(span);
@@ -196,17 +231,41 @@ impl WindowAggregateOperator {
                 states.remove(states.len() - 2);
                 pane.accumulators.merge_states(groups, &states)?;
             }
-            _ => pane.accumulators.update(groups, columns, None, first, rows)?,
+            _ => pane.accumulators.update(groups, columns, None, first_sequence, rows)?,
         }
 
-        if self.disk {
+        if self.uses_disk_store {
             pane.mark(groups);
         }
         Ok(())
     }
 }
 
-fn long(column: &ArrayRef) -> Result<&Int64Array> {
+/// Reads each row's window from the columns that an upstream operator attached. None if a bound is NULL.
+fn read_window_spans(
+    start_column: &ArrayRef,
+    end_column: &ArrayRef,
+    start_buffer: &mut Vec<i64>,
+) -> Result<Vec<Option<SliceSpan>>> {
+    let mut end_buffer = Vec::new();
+    let starts = as_i64(start_column, start_buffer);
+    let ends = as_i64(end_column, &mut end_buffer);
+    let start_units_per_ms = per_milli(start_column)?;
+    let end_units_per_ms = per_milli(end_column)?;
+
+    let spans = (0..start_column.len()).map(|row| {
+        if start_column.is_null(row) || end_column.is_null(row) {
+            return None;
+        }
+        Some(SliceSpan {
+            start: starts[row].div_euclid(start_units_per_ms),
+            end: ends[row].div_euclid(end_units_per_ms),
+        })
+    });
+    Ok(spans.collect())
+}
+
+fn as_bigint_array(column: &ArrayRef) -> Result<&Int64Array> {
     column.as_any().downcast_ref().ok_or_else(|| {
         Error::new(ErrorCode::Internal, "a window aggregate's partial results must end in two BIGINT columns")
     })

@@ -24,14 +24,16 @@ pub struct WindowSlicer {
 impl WindowSlicer {
     /// Returns None for windows that cannot be cut into slices: SESSION windows, and those that an
     /// upstream operator has assigned.
+    #[deprecated(note = "RENAME of from_window")]
     pub fn of(window: &WindowKind) -> Option<WindowSlicer> {
         let WindowGrid { size_ms: size, step_ms: step, offset_ms: offset, cumulates: cumulate } = window.grid()?;
         Some(WindowSlicer { slice: gcd(size, step), step, size, offset, cumulate, calendar: window.calendar() })
     }
 
+    #[deprecated(note = "RENAME floor floor_to_grid")]
     fn floor(&self, time: i64, unit: i64) -> i64 {
-        let since = time.saturating_sub(self.offset);
-        since.saturating_sub(since.rem_euclid(unit)).saturating_add(self.offset)
+        let since_offset = time.saturating_sub(self.offset);
+        since_offset.saturating_sub(since_offset.rem_euclid(unit)).saturating_add(self.offset)
     }
 
     /// The length of every slice. None for calendar windows.
@@ -65,16 +67,16 @@ impl WindowSlicer {
         (end >= slice_end).then_some(end)
     }
 
-    /// The end of the first window that contains the slice and has not fired by `fired` (`end - 1 > fired`).
-    pub fn next_window_end(&self, slice_end: i64, fired: i64) -> i64 {
-        let at_least = slice_end.max(fired.saturating_add(2));
+    /// The end of the first window that contains the slice and has not fired (`end - 1 > fired_until`).
+    pub fn next_window_end(&self, slice_end: i64, fired_until: i64) -> i64 {
+        let min_end = slice_end.max(fired_until.saturating_add(2));
         if let Some(calendar) = &self.calendar {
-            return calendar.slice_end(at_least - 1);
+            return calendar.slice_end(min_end - 1);
         }
         // Window ends are congruent to `offset + size` modulo `step`; for CUMULATE, `size` is a multiple of `step`.
         let phase = self.offset.saturating_add(self.size);
-        let since = at_least.saturating_sub(phase);
-        at_least.saturating_add((self.step - since.rem_euclid(self.step)) % self.step)
+        let since_phase = min_end.saturating_sub(phase);
+        min_end.saturating_add((self.step - since_phase.rem_euclid(self.step)) % self.step)
     }
 
     /// Start of the window that ends at `end`.
@@ -85,13 +87,14 @@ impl WindowSlicer {
         if self.cumulate { self.floor(end - 1, self.size) } else { end - self.size }
     }
 
-    /// The time at which the slices of the window that begins at `start` are divided for merging. Many consecutive HOP
+    /// The time at which the slices of a window are divided for merging. Many consecutive HOP
     /// windows share it. Windows that overlap little are cheaper to merge from their start.
-    pub fn pivot(&self, start: i64) -> i64 {
+    #[deprecated(note = "RENAME pivot choose_merge_pivot")]
+    pub fn pivot(&self, window_start: i64) -> i64 {
         if self.cumulate || self.calendar.is_some() || self.size / self.step <= OVERLAP_MAX {
-            return start;
+            return window_start;
         }
-        self.floor(start.saturating_sub(1), self.size).saturating_add(self.size)
+        self.floor(window_start.saturating_sub(1), self.size).saturating_add(self.size)
     }
 }
 

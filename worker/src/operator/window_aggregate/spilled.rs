@@ -1,5 +1,5 @@
-//! Fires a HOP or CUMULATE window that may be larger than memory, a few key groups at a time. The slices are merged in the
-//! same order as in memory, so floating-point results have the same digits.
+//! Fires a HOP or CUMULATE window that may be larger than memory, a few key groups at a time. The slices are merged in
+//! the same order as in memory, so floating-point results have the same digits.
 
 use super::WindowAggregateOperator;
 use super::merged::{PivotedWindow, SliceMergeTable, slices_between};
@@ -18,46 +18,51 @@ const SLICES_MAX: usize = 32;
 impl WindowAggregateOperator {
     /// Whether the window has slices on disk, and is not known to fit into memory.
     #[inline]
-    pub(super) fn is_on_disk(&self, (end, start): SliceSpan) -> bool {
-        let slices = || self.panes.range(slices_between(start, end));
+    #[deprecated(note = "RENAME is_on_disk should_emit_from_disk")]
+    pub(super) fn is_on_disk(&self, window: SliceSpan) -> bool {
+        let slices = slices_between(window.start, window.end);
         // Small runtimes leave this code out. Other builds without RocksDB may have a simulated disk.
         (CLUSTER || cfg!(feature = "rocksdb"))
             && !self.fits_in_memory
-            && slices().nth(SLICES_MAX).is_none()
-            && slices().any(|(_, pane)| pane.spilled)
+            && self.panes.range(slices).nth(SLICES_MAX).is_none()
+            && self.panes.range(slices).any(|(_, pane)| pane.spilled)
     }
 
     /// Emits a window without loading its slices, and notes whether they would fit into memory.
-    pub(super) fn emit_from_disk(&mut self, window: PivotedWindow, scope: &mut OperatorContext<'_>) -> Result<()> {
+    pub(super) fn emit_from_disk(&mut self, window: PivotedWindow, context: &mut OperatorContext<'_>) -> Result<()> {
         let slices = slices_between(window.start, window.end);
         let mut key_groups = KeyGroupSet::default();
         for (span, pane) in self.panes.range_mut(slices) {
-            pane.put(*span, self.max_parallelism, scope.store)?;
+            pane.put(*span, self.max_parallelism, context.store)?;
             key_groups.extend(&pane.stored);
         }
 
-        let mut parts = BTreeMap::<SliceSpan, WindowPane>::new();
-        let mut bytes = 0;
+        let mut loaded_parts = BTreeMap::<SliceSpan, WindowPane>::new();
+        let mut window_bytes = 0;
         while let Some(key_group) = key_groups.pop() {
             for (span, _) in self.panes.range(slices).filter(|(_, pane)| pane.stored.contains(key_group)) {
-                let part = match parts.entry(*span) {
+                let part = match loaded_parts.entry(*span) {
                     Entry::Occupied(part) => part.into_mut(),
                     Entry::Vacant(part) => part.insert(WindowPane::new(&self.key_types, &self.plan.aggregates)?),
                 };
-                self.arrived = self.arrived.max(1 + part.load_key_group(key_group, *span, scope.store)?);
+                self.next_sequence = self.next_sequence.max(1 + part.load_key_group(key_group, *span, context.store)?);
             }
 
-            if key_groups.is_empty() || parts.values().map(|part| part.keys.len()).sum::<usize>() >= BATCH_ROWS {
-                let mut merged = SliceMergeTable::new(&self.key_types, &self.plan.aggregates)?;
-                let groups = merged.merge(&mut parts, window)?;
-                let accumulators = merged.accumulators.last_window();
-                self.emit_window(&merged.keys, accumulators, &groups, (window.end, window.start), scope)?;
-                bytes += merged.memory_bytes() + parts.values().map(WindowPane::memory_bytes).sum::<usize>();
-                parts.clear();
+            let loaded_keys: usize = loaded_parts.values().map(|part| part.keys.len()).sum();
+            if key_groups.is_empty() || loaded_keys >= BATCH_ROWS {
+                let mut merge_table = SliceMergeTable::new(&self.key_types, &self.plan.aggregates)?;
+                let groups = merge_table.merge(&mut loaded_parts, window)?;
+                let accumulators = merge_table.accumulators.last_window();
+                let window_span = SliceSpan { start: window.start, end: window.end };
+                self.emit_window(&merge_table.keys, accumulators, &groups, window_span, context)?;
+
+                window_bytes +=
+                    merge_table.memory_bytes() + loaded_parts.values().map(WindowPane::memory_bytes).sum::<usize>();
+                loaded_parts.clear();
             }
         }
 
-        self.fits_in_memory = bytes <= self.memory_share / 2;
+        self.fits_in_memory = window_bytes <= self.memory_share / 2;
         Ok(())
     }
 }

@@ -8,6 +8,7 @@ mod zones;
 
 use super::*;
 use crate::operator::testing::*;
+use crate::state::StateStoreKind;
 use arrow_array::TimestampMillisecondArray;
 use ef_proto::plan::AggregateCall;
 use ef_proto::schema::{Field, TimestampUnit};
@@ -232,7 +233,7 @@ fn agrees(
     below.on_watermark(END_OF_TIME, &mut between.scope()).unwrap();
     pass_on(&mut between, &mut operator, &mut out);
     let results = |out: &OperatorTestEnv| out.sink.main.iter().map(|batch| batch.num_rows() as u64).sum::<u64>();
-    let (open, before) = (operator.count(), results(&out));
+    let (open, before) = (operator.summarize_state(), results(&out));
     operator.on_watermark(END_OF_TIME, &mut out.scope()).unwrap();
     let came = results(&out) - before;
     assert!(open.windows == came || open.at_least && open.windows <= came, "{open} were open, and {came} came out");

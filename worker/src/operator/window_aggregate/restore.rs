@@ -1,0 +1,91 @@
+//! Restores a window aggregate from a checkpoint: first its progress, then its slices. With a disk store, the slices
+//! stay on disk until a window needs them.
+
+use super::WindowAggregateOperator;
+use super::blob::{self, WindowAggregateBlob};
+use super::pane::{self, LOAD_CHUNK_ENTRIES, SliceSpan};
+use crate::error::Result;
+use crate::state::{KeyedStateStore, StateStoreKind};
+
+/// Consecutive store entries of one slice, which are loaded together.
+#[derive(Default)]
+struct SliceChunk {
+    /// None before the first entry.
+    span: Option<SliceSpan>,
+    /// Each grouping key with its encoded accumulators.
+    entries: Vec<(Vec<u8>, Vec<u8>)>,
+}
+
+impl WindowAggregateOperator {
+    /// `blobs` hold the non-keyed state of the checkpointed subtasks.
+    pub(super) fn restore_checkpoint(&mut self, store: &mut dyn KeyedStateStore, blobs: &[Vec<u8>]) -> Result<()> {
+        self.uses_disk_store = store.kind() == StateStoreKind::Disk;
+
+        // Reordering the grouping keys changes their hashes, so a key may have been in any key group.
+        let are_keys_reordered = !self.restored.key_order.is_empty();
+        let stored_key_groups = if are_keys_reordered { 0..self.max_parallelism } else { self.key_groups.clone() };
+        let mut subtasks = Vec::new();
+        for blob in blobs.iter().filter(|blob| !blob.is_empty()) {
+            subtasks.push(blob::parse(blob, &stored_key_groups)?);
+        }
+
+        if !self.plan.phase.is_partial() {
+            self.restored.record_subtasks(&subtasks);
+        }
+        if are_keys_reordered {
+            subtasks.iter_mut().for_each(|subtask| subtask.spread_over_key_groups(&self.key_groups));
+        }
+        self.restore_progress(&subtasks);
+
+        if self.uses_disk_store { self.register_spilled_slices(&subtasks) } else { self.load_all_slices(store) }
+    }
+
+    /// Resumes from the subtask that had fired the fewest windows.
+    fn restore_progress(&mut self, subtasks: &[WindowAggregateBlob]) {
+        self.next_sequence = subtasks.iter().map(|subtask| subtask.next_sequence).fold(self.next_sequence, u64::max);
+
+        if let Some(progress) = subtasks.iter().map(|subtask| subtask.progress).min() {
+            self.progress = progress;
+            self.watermark = if progress == i64::MIN { progress } else { self.time_zone.instant(progress) };
+            self.early_fired.restore(subtasks, self.slicer.is_some());
+        }
+    }
+
+    /// Creates an empty pane for each stored slice, which records in which key groups its entries are.
+    fn register_spilled_slices(&mut self, subtasks: &[WindowAggregateBlob]) -> Result<()> {
+        for (span, key_groups) in subtasks.iter().flat_map(|subtask| &subtask.slices) {
+            if !key_groups.is_empty() {
+                let pane = self.pane(*span)?;
+                pane.spilled = true;
+                pane.stored.extend(key_groups);
+            }
+        }
+        Ok(())
+    }
+
+    fn load_all_slices(&mut self, store: &mut dyn KeyedStateStore) -> Result<()> {
+        let mut chunk = SliceChunk::default();
+        store.scan(&[], &[0xff; 32], &mut |store_key, value| {
+            let (span, key) = pane::parse_store_key(store_key)?;
+            if chunk.span != Some(span) || chunk.entries.len() == LOAD_CHUNK_ENTRIES {
+                self.move_chunk_into_pane(&mut chunk)?;
+                chunk.span = Some(span);
+            }
+            chunk.entries.push((key.to_vec(), value.to_vec()));
+            Ok(true)
+        })?;
+
+        self.move_chunk_into_pane(&mut chunk)?;
+        store.forget_restored();
+        Ok(())
+    }
+
+    fn move_chunk_into_pane(&mut self, chunk: &mut SliceChunk) -> Result<()> {
+        if let Some(span) = chunk.span {
+            let max_sequence = self.pane(span)?.take_in(&chunk.entries)?;
+            self.next_sequence = self.next_sequence.max(1 + max_sequence);
+            chunk.entries.clear();
+        }
+        Ok(())
+    }
+}
