@@ -128,11 +128,11 @@ impl OverWindowOperator {
                 // The row is not late, but newer ones were emitted while the input was idle. It follows them.
                 time_ms = emitted_ms;
             }
-            self.state.values.insert(slot, BufferedOverRow { time_ms, bytes: row.data().into() });
+            self.state.values.buffer_row(slot, BufferedOverRow { time_ms, bytes: row.data().into() });
             self.state.changed(slot);
         }
 
-        self.state.values.sort();
+        self.state.values.merge_deferred_rows();
         self.state.settle();
         Ok(())
     }

@@ -10,14 +10,31 @@ const MOVED_MAX: usize = if cfg!(test) { 2 } else { 32 };
 /// Inserts a row after those with the same or an earlier time. Gives it back if that would move too many.
 #[inline]
 pub fn insert_near_end<T>(rows: &mut VecDeque<T>, row: T, time_of: impl Fn(&T) -> i64) -> Option<T> {
-    let time = time_of(&row);
     reserve_first(rows);
-    match first_not(rows.len(), |at| time_of(&rows[at]) <= time) {
-        at if at == rows.len() => rows.push_back(row),
-        at if at + MOVED_MAX >= rows.len() => rows.insert(at, row),
-        _ => return Some(row),
+    match find_insert_index_near_end(rows, 0, time_of(&row), time_of) {
+        Some(index) if index == rows.len() => rows.push_back(row),
+        Some(index) => rows.insert(index, row),
+        None => return Some(row),
     }
     None
+}
+
+/// Like [`find_index_after_time`], but None if an insertion there would move too many rows.
+#[inline]
+pub fn find_insert_index_near_end<T>(
+    rows: &VecDeque<T>,
+    start: usize,
+    time: i64,
+    time_of: impl Fn(&T) -> i64,
+) -> Option<usize> {
+    let index = find_index_after_time(rows, start, time, time_of);
+    if index + MOVED_MAX >= rows.len() { Some(index) } else { None }
+}
+
+/// The index after the last row with the same or an earlier time. Only the rows from index `start` on are searched.
+#[inline]
+pub fn find_index_after_time<T>(rows: &VecDeque<T>, start: usize, time: i64, time_of: impl Fn(&T) -> i64) -> usize {
+    start + first_not(rows.len() - start, |offset| time_of(&rows[start + offset]) <= time)
 }
 
 /// Many keys never have a second row, but a queue would begin with capacity for four.
@@ -48,14 +65,27 @@ pub fn by_key_and_time<T>(rows: Vec<(u32, T)>, time_of: impl Fn(&T) -> i64) -> V
 
 /// Merges rows in time order into the buffered ones, after those with equal times.
 #[deprecated(note = "RENAME merge merge_by_time")]
-pub fn merge<T>(rows: &mut VecDeque<T>, older: Vec<T>, time_of: impl Fn(&T) -> i64) {
-    let Some(first) = older.first().map(&time_of) else { return };
-    let mut newer = rows.split_off(first_not(rows.len(), |at| time_of(&rows[at]) <= first));
-    for row in older {
-        rows.extend(std::iter::from_fn(|| newer.pop_front_if(|known| time_of(known) <= time_of(&row))));
+pub fn merge<T>(rows: &mut VecDeque<T>, incoming: Vec<T>, time_of: impl Fn(&T) -> i64) {
+    merge_by_time_from_index(rows, 0, incoming, time_of);
+}
+
+/// Like [`merge_by_time`], but the rows before index `start` stay where they are.
+pub fn merge_by_time_from_index<T>(
+    rows: &mut VecDeque<T>,
+    start: usize,
+    incoming: Vec<T>,
+    time_of: impl Fn(&T) -> i64,
+) {
+    let Some(oldest_time) = incoming.first().map(&time_of) else { return };
+    let mut displaced = rows.split_off(find_index_after_time(rows, start, oldest_time, &time_of));
+
+    for row in incoming {
+        while let Some(earlier) = displaced.pop_front_if(|buffered| time_of(buffered) <= time_of(&row)) {
+            rows.push_back(earlier);
+        }
         rows.push_back(row);
     }
-    rows.append(&mut newer);
+    rows.append(&mut displaced);
 }
 
 #[cfg(test)]

@@ -11,9 +11,8 @@ use crate::error::Result;
 use crate::operator::inline_bytes::InlineRow;
 use crate::operator::percentiles::PercentileFractions;
 use crate::operator::row_format::RowFormat;
-use crate::operator::search_from_end::first_not;
 use crate::operator::state::{KeySlots, KeyedValues, StateTtl};
-use crate::operator::time_order::reserve_first;
+use crate::operator::time_order;
 use arrow_array::ArrayRef;
 use arrow_row::Rows;
 use bytes::Buf;
@@ -24,10 +23,6 @@ use std::ops::Range;
 /// Flag in the values of earlier releases: they also hold the accumulators of bounded OVER frames. Those are skipped,
 /// because rebuilding them from the rows is exact.
 const HAS_BOUNDED_ACCUMULATORS: u32 = 1 << 31;
-
-/// A row that would move more newer rows than this is appended instead, and sorted with the rest of its batch. Lower in
-/// tests.
-const MOVED_MAX: usize = if cfg!(test) { 2 } else { 32 };
 
 /// A row in an OVER window's state: its time and its encoded columns.
 pub struct BufferedOverRow {
@@ -51,17 +46,9 @@ pub struct OverKeyState {
     pub emitted_rows: usize,
     /// The event time at which the operator checks whether the key can be removed.
     pub removal_ms: Option<i64>,
-    /// While a batch is inserted: the number of rows at the end that are not sorted yet.
-    unsorted: u32,
 }
 
 impl OverKeyState {
-    /// The index after the last row whose time is at most `until_ms`.
-    pub fn end(&self, until_ms: i64) -> usize {
-        self.emitted_rows
-            + first_not(self.rows.len() - self.emitted_rows, |at| self.rows[self.emitted_rows + at].time_ms <= until_ms)
-    }
-
     /// Whether all of the key's rows have been emitted.
     pub fn has_emitted_all_rows(&self) -> bool {
         self.emitted_rows == self.rows.len()
@@ -74,7 +61,7 @@ impl OverKeyState {
 
     /// The indexes of the rows up to this time that have not been emitted yet.
     pub fn find_due_rows(&self, until_ms: i64) -> Range<usize> {
-        self.emitted_rows..self.end(until_ms)
+        self.emitted_rows..time_order::find_index_after_time(&self.rows, self.emitted_rows, until_ms, |row| row.time_ms)
     }
 
     /// The time of the newest retained row that has been emitted; `i64::MIN` if there is none.
@@ -113,8 +100,8 @@ pub struct OverWindowValues {
     pub reached_ms: i64,
     #[deprecated(note = "RENAME bytes row_bytes")]
     pub bytes: usize,
-    /// The keys that have unsorted rows.
-    unsorted: Vec<u32>,
+    /// While a batch is inserted: its rows that are too far out of order to insert one by one, with their keys' slots.
+    deferred_rows: Vec<(u32, BufferedOverRow)>,
 }
 
 impl OverWindowValues {
@@ -132,7 +119,7 @@ impl OverWindowValues {
             removals: BTreeMap::new(),
             reached_ms: i64::MIN,
             bytes: 0,
-            unsorted: Vec::new(),
+            deferred_rows: Vec::new(),
         })
     }
 
@@ -147,39 +134,36 @@ impl OverWindowValues {
         self.row_format.encode(columns, "encoding rows")
     }
 
-    /// Buffers a row until it is due. [`OverWindowValues::sort`] must be called after the batch.
-    pub fn insert(&mut self, slot: u32, row: BufferedOverRow) {
+    /// Buffers a row until it is due. [`Self::merge_deferred_rows`] must be called after the batch.
+    pub fn buffer_row(&mut self, slot: u32, row: BufferedOverRow) {
         self.bytes += row.memory_bytes();
         let key = &mut self.keys[slot as usize];
-        reserve_first(&mut key.rows);
-        let at = (key.unsorted == 0).then(|| key.end(row.time_ms)).filter(|at| key.rows.len() - at <= MOVED_MAX);
-        let Some(at) = at else {
-            self.unsorted.extend((key.unsorted == 0).then_some(slot));
-            key.unsorted += 1;
-            return key.rows.push_back(row);
+        let Some(index) =
+            time_order::find_insert_index_near_end(&key.rows, key.emitted_rows, row.time_ms, |row| row.time_ms)
+        else {
+            self.deferred_rows.push((slot, row));
+            return;
         };
 
-        if at == key.emitted_rows {
-            if let Some(next) = key.rows.get(at) {
+        // A key is due at the time of its oldest row that has not been emitted.
+        if index == key.emitted_rows {
+            if let Some(next) = key.rows.get(index) {
                 self.due.remove(&(next.time_ms, slot));
             }
             self.due.insert((row.time_ms, slot));
         }
-        key.rows.insert(at, row);
+
+        time_order::reserve_first(&mut key.rows);
+        key.rows.insert(index, row);
     }
 
-    /// Merges the unsorted rows into the others.
-    pub fn sort(&mut self) {
-        for slot in self.unsorted.drain(..) {
+    /// Merges the batch's rows that were far out of order into their keys' rows.
+    pub fn merge_deferred_rows(&mut self) {
+        let deferred_rows = std::mem::take(&mut self.deferred_rows);
+        for (slot, rows) in time_order::by_key_and_time(deferred_rows, |row| row.time_ms) {
             let key = &mut self.keys[slot as usize];
-            let sorted = key.rows.len() - std::mem::take(&mut key.unsorted) as usize;
-            let oldest_ms = key.rows.range(sorted..).map(|row| row.time_ms).min().unwrap_or(i64::MAX);
             self.due.remove(&(key.rows[key.emitted_rows].time_ms, slot));
-            let from = key.emitted_rows
-                + first_not(sorted - key.emitted_rows, |at| key.rows[key.emitted_rows + at].time_ms <= oldest_ms);
-            let mut newer: Vec<BufferedOverRow> = key.rows.drain(from..).collect();
-            newer.sort_by_key(|row| row.time_ms);
-            key.rows.extend(newer);
+            time_order::merge_by_time_from_index(&mut key.rows, key.emitted_rows, rows, |row| row.time_ms);
             self.due.insert((key.rows[key.emitted_rows].time_ms, slot));
         }
     }
@@ -267,7 +251,7 @@ impl KeyedValues for OverWindowValues {
         if let Some(first_unemitted) = rows.get(emitted_rows) {
             self.due.insert((first_unemitted.time_ms, slot));
         }
-        self.keys[slot as usize] = OverKeyState { rows: rows.into(), emitted_rows, removal_ms: None, unsorted: 0 };
+        self.keys[slot as usize] = OverKeyState { rows: rows.into(), emitted_rows, removal_ms: None };
 
         self.restore_frames(slot, &is_frame_loaded)?;
         self.rest(slot);
