@@ -2,9 +2,10 @@
 //! neither a join nor state.
 
 use crate::logical::unnest::{
-    ARRAY, ItemAggregation, UnnestNode, UnnestSource, items_of, read_outer_row, update_item_types,
+    ARRAY, ItemAggregation, UnnestNode, UnnestSource, find_unnest_source, outer_references_to_columns,
+    update_item_types,
 };
-use crate::optimize::{analyze, typed};
+use crate::optimize::{analyze, coerce_and_simplify};
 use datafusion_common::tree_node::{Transformed, TreeNode, TreeNodeRecursion};
 use datafusion_common::{Column, DFSchema, DFSchemaRef, Result};
 use datafusion_expr::{Aggregate, Expr, ExprSchemable, Extension, LogicalPlan, LogicalPlanBuilder, Projection, ident};
@@ -12,41 +13,44 @@ use std::collections::HashMap;
 use std::sync::Arc;
 
 /// Replaces each such subquery by columns that an [`UnnestNode`] adds to the input.
-pub fn resolve(plan: LogicalPlan) -> Result<LogicalPlan> {
+pub fn resolve_array_subqueries(plan: LogicalPlan) -> Result<LogicalPlan> {
     let resolved = plan.transform_up_with_subqueries(|plan| {
-        let is_subquery = |expr: &Expr| Ok(ArraySubquery::parse(expr).is_some());
         let mut has_subquery = false;
         plan.apply_expressions(|expr| {
-            has_subquery |= expr.exists(is_subquery)?;
+            has_subquery |= expr.exists(|expr| Ok(ArraySubquery::parse(expr).is_some()))?;
             Ok(TreeNodeRecursion::Continue)
         })?;
-        if has_subquery { rewrite_node(plan).map(Transformed::yes) } else { Ok(Transformed::no(plan)) }
+        if has_subquery {
+            replace_array_subqueries_in_node(plan).map(Transformed::yes)
+        } else {
+            Ok(Transformed::no(plan))
+        }
     })?;
     Ok(resolved.data)
 }
 
-fn rewrite_node(plan: LogicalPlan) -> Result<LogicalPlan> {
+fn replace_array_subqueries_in_node(plan: LogicalPlan) -> Result<LogicalPlan> {
     match plan {
         LogicalPlan::Projection(Projection { expr, mut input, schema, .. }) => {
             let mut columns = Vec::new();
             for (column, field) in expr.into_iter().zip(schema.fields()) {
-                let column = replace_subqueries(column, &mut input)?;
+                let column = replace_array_subqueries_in_expr(column, &mut input)?;
                 columns.push(if column.transformed { column.data.unalias().alias(field.name()) } else { column.data });
             }
             Projection::try_new(columns, input).map(LogicalPlan::Projection)
         }
         LogicalPlan::Filter(mut filter) => {
             let columns = filter.input.schema().columns().into_iter().map(Expr::Column);
-            let predicate = replace_subqueries(filter.predicate, &mut filter.input)?.data;
+            let predicate = replace_array_subqueries_in_expr(filter.predicate, &mut filter.input)?.data;
             LogicalPlanBuilder::from(filter.input).filter(predicate)?.project(columns)?.build()
         }
         other => Ok(other),
     }
 }
 
-fn replace_subqueries(expr: Expr, input: &mut Arc<LogicalPlan>) -> Result<Transformed<Expr>> {
+fn replace_array_subqueries_in_expr(expr: Expr, input: &mut Arc<LogicalPlan>) -> Result<Transformed<Expr>> {
     expr.transform(|expr| match ArraySubquery::parse(&expr) {
-        Some(subquery) => subquery.append_to(input).map(Transformed::yes),
+        Some(subquery) => subquery.append_aggregates_to_input(input).map(Transformed::yes),
         None => Ok(Transformed::no(expr)),
     })
 }
@@ -69,20 +73,22 @@ impl ArraySubquery<'_> {
             from => (None, from),
         };
 
-        let items = items_of(from).filter(|_| aggregate.group_expr.is_empty() && only_renames(from))?;
+        let items = find_unnest_source(from)?;
+        if !aggregate.group_expr.is_empty() || !only_renames_columns(from) {
+            return None;
+        }
         Some(ArraySubquery { value: projection.expr.first()?, aggregate, filter, items })
     }
 
     /// Adds the aggregates to `input`, and returns the subquery's value.
-    fn append_to(&self, input: &mut Arc<LogicalPlan>) -> Result<Expr> {
+    fn append_aggregates_to_input(&self, input: &mut Arc<LogicalPlan>) -> Result<Expr> {
         let mut columns: Vec<Expr> = input.schema().columns().into_iter().map(Expr::Column).collect();
-        let passed = columns.len();
+        let input_width = columns.len();
         let aggregation = self.bind_aggregation(input, &mut columns)?;
 
-        let name_result = |index: usize| format!("__ef_aggregate_{}", passed + index);
         let mut added = Vec::new();
         for (index, call) in aggregation.calls.iter().enumerate() {
-            added.push(call.clone().alias(name_result(index)).to_field(&aggregation.scope)?);
+            added.push(call.clone().alias(aggregate_column_name(input_width + index)).to_field(&aggregation.scope)?);
         }
 
         let rows = LogicalPlan::Projection(Projection::try_new(columns, input.clone())?);
@@ -98,17 +104,17 @@ impl ArraySubquery<'_> {
         *input = Arc::new(LogicalPlan::Extension(Extension { node: Arc::new(node) }));
 
         let value = self.value.clone().unalias().transform(|expr| match expr {
-            Expr::Column(column) => {
-                Ok(Transformed::yes(ident(name_result(self.aggregate.schema.index_of_column(&column)?))))
-            }
+            Expr::Column(column) => Ok(Transformed::yes(ident(aggregate_column_name(
+                input_width + self.aggregate.schema.index_of_column(&column)?,
+            )))),
             other => Ok(Transformed::no(other)),
         })?;
-        read_outer_row(value.data)
+        outer_references_to_columns(value.data)
     }
 
     /// Checks the types of the subquery's expressions. Appends the values that they read, and the array, to `columns`.
     fn bind_aggregation(&self, input: &Arc<LogicalPlan>, columns: &mut Vec<Expr>) -> Result<ItemAggregation> {
-        let passed = columns.len();
+        let input_width = columns.len();
         let mut exprs = Vec::new();
         for expr in self.aggregate.aggr_expr.iter().chain(self.filter) {
             let bound = expr.clone().transform(|expr| {
@@ -120,23 +126,29 @@ impl ArraySubquery<'_> {
             exprs.push(bound.data);
         }
 
-        let outer_columns = columns.len() - passed;
-        columns.push(read_outer_row(self.items.array.clone())?.alias(ARRAY));
+        let outer_columns = columns.len() - input_width;
+        columns.push(outer_references_to_columns(self.items.array.clone())?.alias(ARRAY));
 
-        let consumed = derive_types(Projection::try_new(columns[passed..].to_vec(), input.clone())?)?;
-        let fields = consumed.iter().take(outer_columns).chain(self.aggregate.input.schema().iter());
-        let mut fields: Vec<_> = fields.map(|(table, field)| (table.cloned(), field.clone())).collect();
+        let consumed =
+            schema_after_union_coercion(Projection::try_new(columns[input_width..].to_vec(), input.clone())?)?;
+        let mut fields: Vec<_> = consumed
+            .iter()
+            .take(outer_columns)
+            .chain(self.aggregate.input.schema().iter())
+            .map(|(table, field)| (table.cloned(), field.clone()))
+            .collect();
         update_item_types(&mut fields[outer_columns..], consumed.field(outer_columns))?;
 
-        let scope = Arc::new(DFSchema::new_with_metadata(fields, HashMap::new())?);
-        let mut calls = exprs.into_iter().map(|expr| typed(expr, &scope)).collect::<Result<Vec<_>>>()?;
-        let filter = calls.pop_if(|_| self.filter.is_some());
-        Ok(ItemAggregation { outer_columns, scope, filter, calls })
+        let schema = Arc::new(DFSchema::new_with_metadata(fields, HashMap::new())?);
+        let mut calls = exprs.into_iter().map(|expr| coerce_and_simplify(expr, &schema)).collect::<Result<Vec<_>>>()?;
+        let filter = if self.filter.is_some() { calls.pop() } else { None };
+        Ok(ItemAggregation { outer_columns, scope: schema, filter, calls })
     }
 }
 
-/// The types of a projection once the unions below it have their common types. Errors are reported with the whole query.
-fn derive_types(projection: Projection) -> Result<DFSchemaRef> {
+/// The types of a projection once the unions below it have their common types. Errors are reported with the whole
+/// query.
+fn schema_after_union_coercion(projection: Projection) -> Result<DFSchemaRef> {
     let bound = projection.schema.clone();
     if !projection.input.exists(|plan| Ok(matches!(plan, LogicalPlan::Union(_))))? {
         return Ok(bound);
@@ -144,16 +156,18 @@ fn derive_types(projection: Projection) -> Result<DFSchemaRef> {
     Ok(analyze(LogicalPlan::Projection(projection)).map_or(bound, |plan| plan.schema().clone()))
 }
 
+fn aggregate_column_name(position: usize) -> String {
+    format!("__ef_aggregate_{position}")
+}
+
 /// Whether the plan has the columns of its scan, in their order.
-fn only_renames(plan: &LogicalPlan) -> bool {
+fn only_renames_columns(plan: &LogicalPlan) -> bool {
     let keeps_columns = match plan {
-        LogicalPlan::Projection(projection) => projection.expr.iter().cloned().map(Expr::unalias).eq(projection
-            .input
-            .schema()
-            .columns()
-            .into_iter()
-            .map(Expr::Column)),
+        LogicalPlan::Projection(projection) => {
+            let input_columns = projection.input.schema().columns().into_iter().map(Expr::Column);
+            projection.expr.iter().cloned().map(Expr::unalias).eq(input_columns)
+        }
         _ => true,
     };
-    keeps_columns && plan.inputs().into_iter().all(only_renames)
+    keeps_columns && plan.inputs().into_iter().all(only_renames_columns)
 }

@@ -28,7 +28,8 @@ pub struct SessionSetting {
 #[derive(Debug)]
 pub struct BoundInsert {
     pub target: InsertTarget,
-    /// The query's optimised logical plan. If it writes to a table, its columns have the order and types of `Table::sink_schema`.
+    /// The query's optimised logical plan. If it writes to a table, its columns have the order and types of
+    /// `CatalogTable::sink_schema`.
     pub plan: LogicalPlan,
     /// The position of the statement in the SQL file.
     pub span: SqlSpan,

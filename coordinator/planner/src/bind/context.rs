@@ -3,7 +3,7 @@
 
 use super::relation::TableCalls;
 use crate::contract::edition::{PlannerEdition, since};
-use crate::functions::{LIBRARY, core};
+use crate::functions::{LIBRARY, call_builtin};
 use crate::logical::catalog::{PlannerTable, SqlCatalog};
 use crate::logical::precision;
 use crate::logical::{lookup, opaque, udf, using, window_functions};
@@ -13,7 +13,7 @@ use crate::rewrite::name_spans::NameSpans;
 use crate::rewrite::table_call::TableCall;
 use crate::text::diagnose::span_of;
 use crate::text::error::{PlannerError, SqlSpan, near};
-use crate::text::types::{FlinkTypes, closed};
+use crate::text::types::{FlinkTypes, from_arrow_type};
 use arrow_schema::{DataType as Arrow, Field, Fields, SchemaRef, TimeUnit};
 use datafusion_common::config::ConfigOptions;
 use datafusion_common::{Column, DFSchema, Result, ScalarValue, TableReference, plan_err};
@@ -34,20 +34,20 @@ use std::sync::Arc;
 /// The tables, views, functions and types that DataFusion's SQL planner can look up while it plans one statement.
 pub struct StatementContext<'a> {
     catalog: &'a SqlCatalog,
-    places: &'a NameSpans,
-    relations: Vec<Arc<dyn RelationPlanner>>,
-    expressions: Vec<Arc<dyn ExprPlanner>>,
+    name_spans: &'a NameSpans,
+    relation_planners: Vec<Arc<dyn RelationPlanner>>,
+    expr_planners: Vec<Arc<dyn ExprPlanner>>,
 }
 
 impl<'a> StatementContext<'a> {
-    pub fn new(catalog: &'a SqlCatalog, calls: Vec<TableCall>, places: &'a NameSpans) -> StatementContext<'a> {
-        let relations: Vec<Arc<dyn RelationPlanner>> = vec![Arc::new(TableCalls {
+    pub fn new(catalog: &'a SqlCatalog, calls: Vec<TableCall>, name_spans: &'a NameSpans) -> StatementContext<'a> {
+        let relation_planners: Vec<Arc<dyn RelationPlanner>> = vec![Arc::new(TableCalls {
             calls,
             models: catalog.models.clone(),
             tables: catalog.tables.clone(),
             zone: catalog.zone.clone(),
         })];
-        StatementContext { catalog, places, relations, expressions: vec![Arc::new(FlinkExpressions)] }
+        StatementContext { catalog, name_spans, relation_planners, expr_planners: vec![Arc::new(FlinkExpressions)] }
     }
 }
 
@@ -63,16 +63,16 @@ impl ContextProvider for StatementContext<'_> {
             return Ok(Arc::new(ViewSource { plan: view.plan.clone() }));
         }
         let known = self.catalog.tables.keys().chain(self.catalog.views.keys()).map(String::as_str);
-        let error = PlannerError::new(format!("table `{table}` does not exist"), self.places.table(table));
+        let error = PlannerError::new(format!("table `{table}` does not exist"), self.name_spans.table(table));
         Err(error.hint(near(table, known)).into())
     }
 
     fn get_expr_planners(&self) -> &[Arc<dyn ExprPlanner>] {
-        &self.expressions
+        &self.expr_planners
     }
 
     fn get_relation_planners(&self) -> &[Arc<dyn RelationPlanner>] {
-        &self.relations
+        &self.relation_planners
     }
 
     fn get_type_planner(&self) -> Option<Arc<dyn TypePlanner>> {
@@ -84,10 +84,10 @@ impl ContextProvider for StatementContext<'_> {
             .scalars
             .get(name)
             .cloned()
-            .or_else(|| opaque::by_name(name))
-            .or_else(|| lookup::by_name(name))
-            .or_else(|| using::by_name(name))
-            .or_else(|| udf::scalar(name, &self.catalog.functions))
+            .or_else(|| opaque::find_opaque_udf(name))
+            .or_else(|| lookup::find_as_of_marker_udf(name))
+            .or_else(|| using::find_qualified_column_marker_udf(name))
+            .or_else(|| udf::find_scalar_udf(name, &self.catalog.functions))
     }
 
     fn get_higher_order_meta(&self, _name: &str) -> Option<Arc<HigherOrderUDF>> {
@@ -95,11 +95,11 @@ impl ContextProvider for StatementContext<'_> {
     }
 
     fn get_aggregate_meta(&self, name: &str) -> Option<Arc<AggregateUDF>> {
-        LIBRARY.aggregates.get(name).cloned().or_else(|| udf::aggregate(name, &self.catalog.functions))
+        LIBRARY.aggregates.get(name).cloned().or_else(|| udf::find_aggregate_udf(name, &self.catalog.functions))
     }
 
     fn get_window_meta(&self, name: &str) -> Option<Arc<WindowUDF>> {
-        window_functions::by_name(name)
+        window_functions::find_window_function(name)
     }
 
     fn get_variable_type(&self, _names: &[String]) -> Option<Arrow> {
@@ -149,132 +149,33 @@ struct FlinkExpressions;
 impl ExprPlanner for FlinkExpressions {
     /// Decimals get Flink's precision and scale, and a string compared with a number is cast to a number. Incompatible
     /// operands are an error at the column's position.
-    fn plan_binary_op(&self, expr: RawBinaryExpr, schema: &DFSchema) -> Result<PlannerResult<RawBinaryExpr>> {
-        let RawBinaryExpr { op, left, mut right } = expr;
-        let (op, adds_time) = match op {
-            BinaryOperator::Custom(name) if name == ADD_MILLIS => {
-                right = precision::mark_millis(right);
-                (BinaryOperator::Plus, true)
-            }
-            BinaryOperator::Custom(name) if name == ADD_TIME => (BinaryOperator::Plus, true),
-            op => (op, false),
-        };
-
-        let original = |left, right| Ok(PlannerResult::Original(RawBinaryExpr { op: op.clone(), left, right }));
-        let (Ok(l), Ok(r)) = (left.get_type(schema), right.get_type(schema)) else { return original(left, right) };
-        let arithmetic = core_operator(&op).is_some();
-        let comparison = matches!(
-            op,
-            BinaryOperator::Eq
-                | BinaryOperator::NotEq
-                | BinaryOperator::Lt
-                | BinaryOperator::LtEq
-                | BinaryOperator::Gt
-                | BinaryOperator::GtEq
-        );
-
-        let refuse = |hint: &str| {
-            let text = |arrow: &Arrow| closed(arrow).map_or(arrow.to_string(), |ty| ty.to_string());
-            let at =
-                [&left, &right].map(span_of).into_iter().filter(SqlSpan::is_known).min().unwrap_or(SqlSpan::UNKNOWN);
-            let error = PlannerError::new(format!("`{op}` between {} and {} is not supported", text(&l), text(&r)), at);
-            Err(error.hint(hint).into())
-        };
-
-        if comparison {
-            match (&l, &r) {
-                (Arrow::Decimal128(..), number) if number.is_integer() => {
-                    return original(left, exact(right, number));
-                }
-                (number, Arrow::Decimal128(..)) if number.is_integer() => {
-                    return original(exact(left, number), right);
-                }
-                // The common type is DOUBLE, because no decimal covers the range of a double.
-                (Arrow::Decimal128(..), float) | (float, Arrow::Decimal128(..)) if float.is_floating() => {
-                    return original(cast(left, &Arrow::Float64), cast(right, &Arrow::Float64));
-                }
-                (Arrow::Date32, Arrow::Timestamp(_, None)) => return original(cast(left, &r), right),
-                (Arrow::Timestamp(_, None), Arrow::Date32) => return original(left, cast(right, &l)),
-                _ => {}
-            }
-        }
-
-        if let Some(operator) = core_operator(&op) {
-            let planned = |left, right| Ok(PlannerResult::Planned(core(operator, vec![left, right])));
-            let number = |ty: &Arrow| matches!(ty, Arrow::Decimal128(..)) || ty.is_integer();
-            let plus_or_minus = matches!(operator, Builtin::Plus | Builtin::Minus);
-            match (&l, &r) {
-                // Both operands are exact and at least one is a decimal: use Flink's precision and scale for the result.
-                (Arrow::Decimal128(..), other) | (other, Arrow::Decimal128(..)) if number(other) => {
-                    return planned(written(left), written(right));
-                }
-                (Arrow::Decimal128(..), Arrow::Float32) | (Arrow::Float32, Arrow::Decimal128(..)) => {
-                    return original(cast(left, &Arrow::Float64), cast(right, &Arrow::Float64));
-                }
-                (Arrow::Interval(_), by) | (by, Arrow::Interval(_))
-                    if operator == Builtin::Times && by.is_integer() =>
-                {
-                    return planned(left, right);
-                }
-                // In Flink a date plus an interval is a date, moved by whole days; but TIMESTAMPADD(HOUR, …) gives a
-                // timestamp.
-                (Arrow::Date32, Arrow::Interval(_)) if plus_or_minus => {
-                    let gives_time = if since(PlannerEdition::Second) { adds_time } else { !whole_days(&right) };
-                    if gives_time {
-                        return original(cast(left, &Arrow::Timestamp(TimeUnit::Millisecond, None)), right);
-                    }
-                    return planned(left, right);
-                }
-                (Arrow::Interval(_), Arrow::Date32) if operator == Builtin::Plus => {
-                    if since(PlannerEdition::Second) || whole_days(&left) {
-                        return planned(left, right);
-                    }
-                    return original(left, cast(right, &Arrow::Timestamp(TimeUnit::Millisecond, None)));
-                }
-                (Arrow::Time32(_), Arrow::Interval(_)) if plus_or_minus => return planned(left, right),
-                (Arrow::Interval(_), Arrow::Time32(_)) if operator == Builtin::Plus => return planned(left, right),
-                _ => {}
-            }
-        }
-
-        if op == BinaryOperator::StringConcat
-            && [&l, &r]
-                .into_iter()
-                .all(|ty| ty.is_numeric() || matches!(kind(ty), TypeFamily::Boolean | TypeFamily::Time))
+    fn plan_binary_op(&self, mut expr: RawBinaryExpr, schema: &DFSchema) -> Result<PlannerResult<RawBinaryExpr>> {
+        // TIMESTAMPADD with hours or smaller units has been rewritten to a custom operator.
+        let mut adds_time = false;
+        if let BinaryOperator::Custom(name) = &expr.op
+            && (name == ADD_TIME || name == ADD_MILLIS)
         {
-            return refuse("accepted: strings, as in CAST(x AS STRING) || 'a'");
+            if name == ADD_MILLIS {
+                expr.right = precision::mark_millisecond_interval(expr.right);
+            }
+            expr.op = BinaryOperator::Plus;
+            adds_time = true;
         }
 
-        if comparison {
-            match (&l, &r) {
-                (Arrow::Utf8, number) if number.is_numeric() => return original(cast(left, number), right),
-                (number, Arrow::Utf8) if number.is_numeric() => return original(left, cast(right, number)),
-                (l, r) if kind(l) != kind(r) && kind(l) != TypeFamily::Any && kind(r) != TypeFamily::Any => {
-                    return refuse("accepted: values of one kind, such as two numbers; CAST one of them");
-                }
-                _ => {}
-            }
+        let (Ok(left_type), Ok(right_type)) = (expr.left.get_type(schema), expr.right.get_type(schema)) else {
+            return Ok(PlannerResult::Original(expr));
+        };
+        if let Some(hint) = hint_for_incompatible_operands(&expr.op, &left_type, &right_type) {
+            return Err(incompatible_operands_error(&expr, &left_type, &right_type).hint(hint).into());
         }
 
-        if arithmetic {
-            match (&l, &r) {
-                (Arrow::Timestamp(..), Arrow::Timestamp(..)) => {
-                    return refuse("accepted: TIMESTAMPDIFF(SECOND, earlier, later)");
-                }
-                (Arrow::Utf8 | Arrow::Boolean, _) | (_, Arrow::Utf8 | Arrow::Boolean) => {
-                    return refuse(
-                        "accepted: numbers, or a time and an INTERVAL; CAST a string, join strings with `||`",
-                    );
-                }
-                (Arrow::Timestamp(..) | Arrow::Date32, number) | (number, Arrow::Timestamp(..) | Arrow::Date32)
-                    if number.is_numeric() =>
-                {
-                    return refuse("accepted: a time and an INTERVAL, as in ts + INTERVAL '5' SECOND");
-                }
-                _ => {}
+        Ok(match arithmetic_builtin(&expr.op) {
+            Some(operator) => plan_arithmetic(expr, operator, &left_type, &right_type, adds_time),
+            None if is_comparison(&expr.op) => {
+                PlannerResult::Original(cast_comparison_operands(expr, &left_type, &right_type))
             }
-        }
-        original(left, right)
+            None => PlannerResult::Original(expr),
+        })
     }
 
     /// Plans an access to a nested value: `row.field`, `array[position]` or `map[key]`.
@@ -284,18 +185,18 @@ impl ExprPlanner for FlinkExpressions {
         schema: &DFSchema,
     ) -> Result<PlannerResult<RawFieldAccessExpr>> {
         let RawFieldAccessExpr { field_access, expr } = expr;
-        let element = |key: Expr, expr: Expr| core(Builtin::ElementAt, vec![expr, key]);
+
         let planned = match field_access {
             GetFieldAccess::NamedStructField { name } => match expr.get_type(schema)? {
                 Arrow::Struct(fields) => {
                     if let ScalarValue::Utf8(Some(name)) = &name {
                         find_field(&expr.schema_name().to_string(), &fields, name)?;
                     }
-                    field(expr, name)
+                    build_field_access(expr, name)
                 }
-                _ => element(Expr::Literal(name, None), expr),
+                _ => call_builtin(Builtin::ElementAt, vec![expr, Expr::Literal(name, None)]),
             },
-            GetFieldAccess::ListIndex { key } => element(*key, expr),
+            GetFieldAccess::ListIndex { key } => call_builtin(Builtin::ElementAt, vec![expr, *key]),
             GetFieldAccess::ListRange { .. } => return plan_err!("a slice of an array is not supported"),
         };
         Ok(PlannerResult::Planned(planned))
@@ -308,41 +209,41 @@ impl ExprPlanner for FlinkExpressions {
         nested: &[String],
     ) -> Result<PlannerResult<Vec<Expr>>> {
         let mut expr = Expr::Column(Column::from((qualifier, root)));
-        let mut at = root;
+        let mut parent = root;
         for name in nested {
-            if let Arrow::Struct(fields) = at.data_type() {
-                at = find_field(at.name(), fields, name)?;
+            if let Arrow::Struct(fields) = parent.data_type() {
+                parent = find_field(parent.name(), fields, name)?;
             }
-            expr = field(expr, ScalarValue::from(name.as_str()));
+            expr = build_field_access(expr, ScalarValue::from(name.as_str()));
         }
         Ok(PlannerResult::Planned(expr))
     }
 
     fn plan_array_literal(&self, exprs: Vec<Expr>, _schema: &DFSchema) -> Result<PlannerResult<Vec<Expr>>> {
-        Ok(PlannerResult::Planned(array(exprs)))
+        Ok(PlannerResult::Planned(build_array(exprs)))
     }
 
     fn plan_make_map(&self, args: Vec<Expr>) -> Result<PlannerResult<Vec<Expr>>> {
         let mut keys = Vec::new();
         let mut values = Vec::new();
-        for (i, arg) in args.into_iter().enumerate() {
-            if i % 2 == 0 { keys.push(arg) } else { values.push(arg) }
+        for (index, arg) in args.into_iter().enumerate() {
+            if index % 2 == 0 { keys.push(arg) } else { values.push(arg) }
         }
         match LIBRARY.scalars.get("map") {
-            Some(map) => Ok(PlannerResult::Planned(map.call(vec![array(keys), array(values)]))),
+            Some(map) => Ok(PlannerResult::Planned(map.call(vec![build_array(keys), build_array(values)]))),
             None => plan_err!("MAP[…] is not supported"),
         }
     }
 
     fn plan_struct_literal(&self, args: Vec<Expr>, _named: bool) -> Result<PlannerResult<Vec<Expr>>> {
-        Ok(PlannerResult::Planned(core(Builtin::MakeRow, args)))
+        Ok(PlannerResult::Planned(call_builtin(Builtin::MakeRow, args)))
     }
 
     /// COUNT(*) and COUNT() count the constant 1, as DataFusion's rules expect.
     #[expect(deprecated)]
     fn plan_aggregate(&self, mut expr: RawAggregateExpr) -> Result<PlannerResult<RawAggregateExpr>> {
-        let star = expr.args.is_empty() || matches!(expr.args.as_slice(), [Expr::Wildcard { .. }]);
-        if expr.func.name() != "count" || !star {
+        let counts_all_rows = expr.args.is_empty() || matches!(expr.args.as_slice(), [Expr::Wildcard { .. }]);
+        if expr.func.name() != "count" || !counts_all_rows {
             return Ok(PlannerResult::Original(expr));
         }
 
@@ -359,7 +260,125 @@ impl ExprPlanner for FlinkExpressions {
     }
 }
 
-/// Finds a field of a ROW. The error message has a form from which [`NameSpans`] can derive the position.
+fn is_comparison(op: &BinaryOperator) -> bool {
+    use BinaryOperator::{Eq, Gt, GtEq, Lt, LtEq, NotEq};
+    matches!(op, Eq | NotEq | Lt | LtEq | Gt | GtEq)
+}
+
+/// If Flink rejects the operator for these types, returns a hint on what it accepts.
+fn hint_for_incompatible_operands(op: &BinaryOperator, left: &Arrow, right: &Arrow) -> Option<&'static str> {
+    let families = [type_family(left), type_family(right)];
+    if *op == BinaryOperator::StringConcat {
+        let lacks_string =
+            families.iter().all(|family| matches!(family, TypeFamily::Number | TypeFamily::Boolean | TypeFamily::Time));
+        return lacks_string.then_some("accepted: strings, as in CAST(x AS STRING) || 'a'");
+    }
+
+    if is_comparison(op) {
+        let is_mixed = families[0] != families[1] && !families.contains(&TypeFamily::Any);
+        return is_mixed.then_some("accepted: values of one kind, such as two numbers; CAST one of them");
+    }
+
+    // The remaining rules are for arithmetic.
+    arithmetic_builtin(op)?;
+    match (left, right) {
+        (Arrow::Timestamp(..), Arrow::Timestamp(..)) => Some("accepted: TIMESTAMPDIFF(SECOND, earlier, later)"),
+        (Arrow::Utf8 | Arrow::Boolean, _) | (_, Arrow::Utf8 | Arrow::Boolean) => {
+            Some("accepted: numbers, or a time and an INTERVAL; CAST a string, join strings with `||`")
+        }
+        (Arrow::Timestamp(..) | Arrow::Date32, number) | (number, Arrow::Timestamp(..) | Arrow::Date32)
+            if number.is_numeric() =>
+        {
+            Some("accepted: a time and an INTERVAL, as in ts + INTERVAL '5' SECOND")
+        }
+        _ => None,
+    }
+}
+
+fn incompatible_operands_error(expr: &RawBinaryExpr, left_type: &Arrow, right_type: &Arrow) -> PlannerError {
+    let first_span = [&expr.left, &expr.right].map(span_of).into_iter().filter(SqlSpan::is_known).min();
+    let message = format!(
+        "`{}` between {} and {} is not supported",
+        expr.op,
+        sql_type_name(left_type),
+        sql_type_name(right_type)
+    );
+    PlannerError::new(message, first_span.unwrap_or(SqlSpan::UNKNOWN))
+}
+
+fn sql_type_name(arrow: &Arrow) -> String {
+    from_arrow_type(arrow).map_or(arrow.to_string(), |ty| ty.to_string())
+}
+
+fn cast_comparison_operands(expr: RawBinaryExpr, left_type: &Arrow, right_type: &Arrow) -> RawBinaryExpr {
+    let RawBinaryExpr { op, mut left, mut right } = expr;
+    match (left_type, right_type) {
+        (Arrow::Decimal128(..), number) if number.is_integer() => right = cast_integer_to_decimal(right, number),
+        (number, Arrow::Decimal128(..)) if number.is_integer() => left = cast_integer_to_decimal(left, number),
+        // The common type is DOUBLE, because no decimal covers the range of a double.
+        (Arrow::Decimal128(..), float) | (float, Arrow::Decimal128(..)) if float.is_floating() => {
+            left = cast_to(left, &Arrow::Float64);
+            right = cast_to(right, &Arrow::Float64);
+        }
+        (Arrow::Date32, Arrow::Timestamp(_, None)) => left = cast_to(left, right_type),
+        (Arrow::Timestamp(_, None), Arrow::Date32) => right = cast_to(right, left_type),
+        (Arrow::Utf8, number) if number.is_numeric() => left = cast_to(left, number),
+        (number, Arrow::Utf8) if number.is_numeric() => right = cast_to(right, number),
+        _ => {}
+    }
+    RawBinaryExpr { op, left, right }
+}
+
+/// Plans arithmetic as a call of the built-in `operator`, or leaves it to DataFusion, with casts where needed.
+fn plan_arithmetic(
+    expr: RawBinaryExpr,
+    operator: Builtin,
+    left_type: &Arrow,
+    right_type: &Arrow,
+    adds_time: bool,
+) -> PlannerResult<RawBinaryExpr> {
+    let RawBinaryExpr { op, mut left, mut right } = expr;
+    let as_builtin = |left, right| PlannerResult::Planned(call_builtin(operator, vec![left, right]));
+    let is_plus_or_minus = matches!(operator, Builtin::Plus | Builtin::Minus);
+
+    match (left_type, right_type) {
+        // Both operands are exact and at least one is a decimal: use Flink's precision and scale for the result.
+        (Arrow::Decimal128(..), other) | (other, Arrow::Decimal128(..))
+            if matches!(other, Arrow::Decimal128(..)) || other.is_integer() =>
+        {
+            return as_builtin(count_leading_zero_in_precision(left), count_leading_zero_in_precision(right));
+        }
+        (Arrow::Decimal128(..), Arrow::Float32) | (Arrow::Float32, Arrow::Decimal128(..)) => {
+            left = cast_to(left, &Arrow::Float64);
+            right = cast_to(right, &Arrow::Float64);
+        }
+        (Arrow::Interval(_), factor) | (factor, Arrow::Interval(_))
+            if operator == Builtin::Times && factor.is_integer() =>
+        {
+            return as_builtin(left, right);
+        }
+        // In Flink a date plus an interval is a date, moved by whole days; but TIMESTAMPADD(HOUR, …) gives a timestamp.
+        (Arrow::Date32, Arrow::Interval(_)) if is_plus_or_minus => {
+            let returns_timestamp = if since(PlannerEdition::Second) { adds_time } else { !is_whole_days(&right) };
+            if !returns_timestamp {
+                return as_builtin(left, right);
+            }
+            left = cast_to(left, &Arrow::Timestamp(TimeUnit::Millisecond, None));
+        }
+        (Arrow::Interval(_), Arrow::Date32) if operator == Builtin::Plus => {
+            if since(PlannerEdition::Second) || is_whole_days(&left) {
+                return as_builtin(left, right);
+            }
+            right = cast_to(right, &Arrow::Timestamp(TimeUnit::Millisecond, None));
+        }
+        (Arrow::Time32(_), Arrow::Interval(_)) if is_plus_or_minus => return as_builtin(left, right),
+        (Arrow::Interval(_), Arrow::Time32(_)) if operator == Builtin::Plus => return as_builtin(left, right),
+        _ => {}
+    }
+    PlannerResult::Original(RawBinaryExpr { op, left, right })
+}
+
+/// Finds a field of a ROW. The error message has a form from which `NameSpans` can derive the position.
 fn find_field<'a>(row: &str, fields: &'a Fields, name: &str) -> Result<&'a Field> {
     fields.iter().find(|field| field.name() == name).map(AsRef::as_ref).ok_or_else(|| {
         let error = PlannerError::new(format!("`{row}` has no field `{name}`"), SqlSpan::UNKNOWN);
@@ -367,16 +386,17 @@ fn find_field<'a>(row: &str, fields: &'a Fields, name: &str) -> Result<&'a Field
     })
 }
 
-fn field(expr: Expr, name: ScalarValue) -> Expr {
+fn build_field_access(expr: Expr, name: ScalarValue) -> Expr {
     datafusion_functions::core::get_field().call(vec![expr, Expr::Literal(name, None)])
 }
 
-fn array(items: Vec<Expr>) -> Expr {
-    core(Builtin::MakeArray, items)
+fn build_array(items: Vec<Expr>) -> Expr {
+    call_builtin(Builtin::MakeArray, items)
 }
 
-/// The built-in function that replaces a SQL operator, such as `/`, whose result type in DataFusion differs from Flink's.
-fn core_operator(op: &BinaryOperator) -> Option<Builtin> {
+/// The built-in function that rename_spans a SQL operator, such as `/`, whose result type in DataFusion differs from
+/// Flink's.
+fn arithmetic_builtin(op: &BinaryOperator) -> Option<Builtin> {
     Some(match op {
         BinaryOperator::Plus => Builtin::Plus,
         BinaryOperator::Minus => Builtin::Minus,
@@ -388,7 +408,7 @@ fn core_operator(op: &BinaryOperator) -> Option<Builtin> {
 }
 
 /// Gives a decimal literal the precision it was written with: DataFusion does not count the zero before the point.
-fn written(expr: Expr) -> Expr {
+fn count_leading_zero_in_precision(expr: Expr) -> Expr {
     match expr {
         Expr::Literal(ScalarValue::Decimal128(value, precision, scale), metadata)
             if scale > 0 && precision == scale as u8 && precision < 38 =>
@@ -399,25 +419,26 @@ fn written(expr: Expr) -> Expr {
     }
 }
 
-/// Whether an interval consists of whole days or months. The literal's unit is no longer known, so 24 hours count as a day.
-fn whole_days(interval: &Expr) -> bool {
+/// Whether an interval consists of whole days or months. The literal's unit is no longer known, so 24 hours count as a
+/// day.
+fn is_whole_days(interval: &Expr) -> bool {
     const NANOS_PER_DAY: i64 = 86_400_000_000_000;
     match interval {
-        Expr::Literal(ScalarValue::IntervalMonthDayNano(Some(by)), _) => by.nanoseconds % NANOS_PER_DAY == 0,
-        Expr::ScalarFunction(call) => call.args.iter().any(whole_days),
-        Expr::Negative(inner) => whole_days(inner),
-        Expr::Cast(cast) => whole_days(&cast.expr),
-        Expr::BinaryExpr(both) => whole_days(&both.left) && whole_days(&both.right),
+        Expr::Literal(ScalarValue::IntervalMonthDayNano(Some(length)), _) => length.nanoseconds % NANOS_PER_DAY == 0,
+        Expr::ScalarFunction(call) => call.args.iter().any(is_whole_days),
+        Expr::Negative(inner) => is_whole_days(inner),
+        Expr::Cast(cast) => is_whole_days(&cast.expr),
+        Expr::BinaryExpr(binary) => is_whole_days(&binary.left) && is_whole_days(&binary.right),
         _ => false,
     }
 }
 
-fn cast(expr: Expr, to: &Arrow) -> Expr {
+fn cast_to(expr: Expr, to: &Arrow) -> Expr {
     Expr::Cast(Cast::new(Box::new(expr), to.clone()))
 }
 
 /// Casts an integer to the DECIMAL with its type's precision (Flink's rule), so that results get no extra digits.
-fn exact(expr: Expr, ty: &Arrow) -> Expr {
+fn cast_integer_to_decimal(expr: Expr, ty: &Arrow) -> Expr {
     let digits = match ty {
         Arrow::Int8 | Arrow::UInt8 => 3,
         Arrow::Int16 | Arrow::UInt16 => 5,
@@ -425,7 +446,7 @@ fn exact(expr: Expr, ty: &Arrow) -> Expr {
         Arrow::UInt64 => 20,
         _ => 19,
     };
-    cast(expr, &Arrow::Decimal128(digits, 0))
+    cast_to(expr, &Arrow::Decimal128(digits, 0))
 }
 
 /// A family of SQL types whose values can be compared with each other.
@@ -441,7 +462,7 @@ enum TypeFamily {
     Any,
 }
 
-fn kind(ty: &Arrow) -> TypeFamily {
+fn type_family(ty: &Arrow) -> TypeFamily {
     match ty {
         ty if ty.is_numeric() => TypeFamily::Number,
         Arrow::Boolean => TypeFamily::Boolean,

@@ -1,8 +1,8 @@
-//! Removes the grouping keys that DataFusion adds because they follow from the written ones, such as the sums of a subquery
-//! that is grouped by the same key.
+//! Removes the grouping keys that DataFusion adds because they follow from the written ones, such as the sums of a
+//! subquery that is grouped by the same key.
 //!
-//! Its optimizer removes them too, but not above an UNNEST or a temporal join. After a temporal join they would split groups,
-//! because a key has other values in each version of the table.
+//! Its optimizer removes them too, but not above an UNNEST or a temporal join. After a temporal join they would split
+//! groups, because a key has other values in each version of the table.
 
 use crate::contract::edition::{PlannerEdition, since};
 use crate::rewrite::TableCall;
@@ -28,20 +28,23 @@ impl VisitorMut for KeyCounter {
         if let ast::GroupByExpr::Expressions(keys, _) = &select.group_by
             && !keys.is_empty()
         {
-            let count = build::string(&format!("{COUNT_PREFIX}{}", keys.len()));
-            let condition = ast::Expr::IsNull(Box::new(build::call(ast::Ident::new("count"), vec![count])));
-            select.having = Some(select.having.take().into_iter().fold(condition, |left, right| ast::Expr::BinaryOp {
-                left: Box::new(left),
-                op: ast::BinaryOperator::And,
-                right: Box::new(right),
-            }));
+            let count = build::string_literal(&format!("{COUNT_PREFIX}{}", keys.len()));
+            let condition = ast::Expr::IsNull(Box::new(build::build_call(ast::Ident::new("count"), vec![count])));
+            select.having = Some(match select.having.take() {
+                Some(having) => ast::Expr::BinaryOp {
+                    left: Box::new(condition),
+                    op: ast::BinaryOperator::And,
+                    right: Box::new(having),
+                },
+                None => condition,
+            });
         }
         ControlFlow::Continue(())
     }
 }
 
-/// Prepares a copy of a query for [`mark_written`].
-pub fn add_key_counts(query: &mut ast::Query, calls: &mut [TableCall]) {
+/// Prepares a copy of a query for [`mark_explicit_group_keys`].
+pub fn annotate_group_key_counts(query: &mut ast::Query, calls: &mut [TableCall]) {
     let _ = query.visit(&mut KeyCounter);
     for call in calls {
         let _ = call.input.visit(&mut KeyCounter);
@@ -49,10 +52,13 @@ pub fn add_key_counts(query: &mut ast::Query, calls: &mut [TableCall]) {
     }
 }
 
-/// Gives all written keys a position in the SQL. DataFusion keeps that only for the columns of named tables. If there are
-/// others, `plan_with_counts` plans the query again after [`add_key_counts`].
-pub fn mark_written(plan: LogicalPlan, plan_with_counts: impl FnOnce() -> Result<LogicalPlan>) -> Result<LogicalPlan> {
-    if !map_aggregates(&plan, has_ambiguous_keys)?.contains(&true) {
+/// Gives all written keys a position in the SQL. DataFusion keeps that only for the columns of named tables. If there
+/// are others, `plan_with_counts` plans the query again after [`annotate_group_key_counts`].
+pub fn mark_explicit_group_keys(
+    plan: LogicalPlan,
+    plan_with_counts: impl FnOnce() -> Result<LogicalPlan>,
+) -> Result<LogicalPlan> {
+    if !map_aggregates(&plan, has_possibly_implied_keys)?.contains(&true) {
         return Ok(plan);
     }
 
@@ -61,7 +67,8 @@ pub fn mark_written(plan: LogicalPlan, plan_with_counts: impl FnOnce() -> Result
         let LogicalPlan::Aggregate(mut aggregate) = plan else { return Ok(Transformed::no(plan)) };
         let start = Location { line: 1, column: 1 };
 
-        for key in aggregate.group_expr.iter_mut().take(counts.next().flatten().unwrap_or(usize::MAX)) {
+        let written_key_count = counts.next().flatten().unwrap_or(usize::MAX);
+        for key in aggregate.group_expr.iter_mut().take(written_key_count) {
             if let Expr::Column(column) = key {
                 column.spans_mut().add_span(Span::new(start, start));
             }
@@ -82,10 +89,10 @@ fn map_aggregates<T>(plan: &LogicalPlan, read: impl Fn(&Aggregate) -> T) -> Resu
     Ok(values)
 }
 
-fn has_ambiguous_keys(aggregate: &Aggregate) -> bool {
+fn has_possibly_implied_keys(aggregate: &Aggregate) -> bool {
     let mut columns = aggregate.group_expr.iter().filter_map(Expr::try_as_col);
     !aggregate.input.schema().functional_dependencies().is_empty()
-        && columns.any(|column| column.relation.is_none() && !is_written(column))
+        && columns.any(|column| column.relation.is_none() && !has_sql_position(column))
 }
 
 /// None for an aggregation that is not from a GROUP BY of this query, such as that of a view.
@@ -96,59 +103,67 @@ fn read_key_count(aggregate: &Aggregate) -> Option<usize> {
     })
 }
 
-fn is_written(column: &Column) -> bool {
+fn has_sql_position(column: &Column) -> bool {
     column.spans().first().is_some()
 }
 
 /// Removes the keys without a position in the SQL, unless the query reads them.
-pub fn remove_implied(plan: LogicalPlan) -> Result<LogicalPlan> {
+pub fn remove_implied_group_keys(plan: LogicalPlan) -> Result<LogicalPlan> {
     let rewritten = plan.transform_down_with_subqueries(|plan| match plan {
-        LogicalPlan::Projection(_) => remove_below(plan, &mut HashSet::new()),
+        LogicalPlan::Projection(_) => remove_implied_keys_in_input(plan, &mut HashSet::new()),
         other => Ok(Transformed::no(other)),
     });
     Ok(rewritten?.data)
 }
 
-/// Descends from a SELECT list to its aggregation, and adds the columns on the way to `read`.
-fn remove_below(plan: LogicalPlan, read: &mut HashSet<Column>) -> Result<Transformed<LogicalPlan>> {
-    if !has_implied_candidates(&plan) {
+/// Descends from a SELECT list to its aggregation, and adds the columns on the way to `read_columns`.
+fn remove_implied_keys_in_input(
+    plan: LogicalPlan,
+    read_columns: &mut HashSet<Column>,
+) -> Result<Transformed<LogicalPlan>> {
+    if !may_have_implied_keys(&plan) {
         return Ok(Transformed::no(plan));
     }
-    collect_columns(&plan, read)?;
+    collect_read_columns(&plan, read_columns)?;
 
     let rewritten = plan.map_children(|input| match input {
-        LogicalPlan::Aggregate(aggregate) => remove_from(aggregate, read),
-        other => remove_below(other, read),
+        LogicalPlan::Aggregate(aggregate) => remove_unread_implied_keys(aggregate, read_columns),
+        other => remove_implied_keys_in_input(other, read_columns),
     })?;
     if rewritten.transformed { rewritten.map_data(LogicalPlan::recompute_schema) } else { Ok(rewritten) }
 }
 
-fn remove_from(aggregate: Aggregate, read: &HashSet<Column>) -> Result<Transformed<LogicalPlan>> {
-    let mut keys = aggregate.group_expr.clone();
-    keys.retain(|key| key.try_as_col().is_none_or(|column| is_written(column) || read.contains(column)));
+fn remove_unread_implied_keys(
+    aggregate: Aggregate,
+    read_columns: &HashSet<Column>,
+) -> Result<Transformed<LogicalPlan>> {
+    let mut required = aggregate.group_expr.clone();
+    required
+        .retain(|key| key.try_as_col().is_none_or(|column| has_sql_position(column) || read_columns.contains(column)));
 
     // Keys that a rewrite of the SQL has added have no position either, but they do not follow from the others.
-    let implied = add_group_by_exprs_from_dependencies(keys.clone(), aggregate.input.schema())?;
-    let is_kept = |key: &&Expr| keys.contains(key) || !implied.contains(key);
-    let kept: Vec<Expr> = aggregate.group_expr.iter().filter(is_kept).cloned().collect();
-    if kept.is_empty() || kept.len() == aggregate.group_expr.len() || !since(PlannerEdition::Fourth) {
+    let implied = add_group_by_exprs_from_dependencies(required.clone(), aggregate.input.schema())?;
+
+    let remaining: Vec<Expr> =
+        aggregate.group_expr.iter().filter(|key| required.contains(key) || !implied.contains(key)).cloned().collect();
+    if remaining.is_empty() || remaining.len() == aggregate.group_expr.len() || !since(PlannerEdition::Fourth) {
         return Ok(Transformed::no(LogicalPlan::Aggregate(aggregate)));
     }
 
-    Ok(Transformed::yes(LogicalPlan::Aggregate(Aggregate::try_new(aggregate.input, kept, aggregate.aggr_expr)?)))
+    Ok(Transformed::yes(LogicalPlan::Aggregate(Aggregate::try_new(aggregate.input, remaining, aggregate.aggr_expr)?)))
 }
 
 /// Whether the node reads an aggregation of the same SELECT, whose input has columns that follow from others.
-fn has_implied_candidates(plan: &LogicalPlan) -> bool {
+fn may_have_implied_keys(plan: &LogicalPlan) -> bool {
     match plan.inputs()[..] {
         [LogicalPlan::Aggregate(aggregate)] => !aggregate.input.schema().functional_dependencies().is_empty(),
-        [input @ (LogicalPlan::Filter(_) | LogicalPlan::Window(_))] => has_implied_candidates(input),
+        [input @ (LogicalPlan::Filter(_) | LogicalPlan::Window(_))] => may_have_implied_keys(input),
         _ => false,
     }
 }
 
 /// Adds the input columns that a node and its subqueries read.
-fn collect_columns(plan: &LogicalPlan, columns: &mut HashSet<Column>) -> Result<()> {
+fn collect_read_columns(plan: &LogicalPlan, columns: &mut HashSet<Column>) -> Result<()> {
     columns.extend(plan.expressions().iter().flat_map(Expr::column_refs).cloned());
 
     plan.apply_subqueries(|subquery| {

@@ -22,14 +22,14 @@ use crate::logical::catalog::{CatalogTable, CatalogView, SqlCatalog};
 use crate::logical::{lookup, opaque, precision, size, subquery, time, udf, unnest, using};
 use crate::optimize::{analyze, optimize};
 use crate::rewrite::name_spans::NameSpans;
-use crate::statement::like::merge;
+use crate::statement::like::apply_like_clause;
 use crate::statement::tree::{
-    ColumnDef, ColumnDefKind, CreateTable, DropTarget, ParsedStatement, ShowTarget, StatementKind,
+    ColumnDef, ColumnDefKind, CreateModel, CreateTable, DropTarget, ParsedStatement, ShowTarget, StatementKind,
 };
-use crate::text::diagnose::from_datafusion;
+use crate::text::diagnose::convert_datafusion_error;
 use crate::text::error::{PlannerError, SqlSpan};
 use crate::text::name::SpannedName;
-use crate::text::types::{LengthConstraint, closed};
+use crate::text::types::{LengthConstraint, from_arrow_type};
 use crate::text::vars;
 use crate::{rewrite, statement};
 use bound::{BoundInsert, BoundScript, InsertTarget, SessionSetting};
@@ -38,11 +38,11 @@ use datafusion_common::Column;
 use datafusion_expr::{Expr, LogicalPlan, LogicalPlanBuilder};
 use datafusion_sql::planner::SqlToRel;
 use datafusion_sql::sqlparser::ast;
-use declare::create_table;
+use declare::bind_create_table;
 use ef_proto::schema::{DataType, Field};
 use ef_proto::zone::ZoneRules;
 use model::sharing::ModelCallSharing;
-use sink_casts::fit;
+use sink_casts::cast_to_sink_schema;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
@@ -50,34 +50,39 @@ use std::sync::Arc;
 pub fn bind(
     sql: &str,
     vars: &BTreeMap<String, String>,
-    models: &dyn ModelInspector,
+    inspector: &dyn ModelInspector,
 ) -> Result<BoundScript, PlannerError> {
-    let run = || {
-        let source = vars::substitute(sql, vars)?;
-        let (statements, ttls, notices) = statement::parse(&source)?;
-        let mut binder =
-            Binder { models, bound: BoundScript::default(), declared: BTreeMap::new(), sharing: Default::default() };
-        statement::width::check(&statements)?;
-        statement::expansion::check(&statements)?;
-        binder.bound.notices = notices;
-        binder.bound.catalog.ttls = ttls;
-        binder.bound.catalog.zone = zone(&statements);
+    parse_and_bind_script(sql, vars, inspector).map_err(|error| opaque::located(error, sql))
+}
 
-        let count = statements.len();
-        for (i, statement) in statements.into_iter().enumerate() {
-            let span = statement.span;
-            binder.statement(statement, i + 1 == count).map_err(|error| error.or_at(span))?;
-        }
+fn parse_and_bind_script(
+    sql: &str,
+    vars: &BTreeMap<String, String>,
+    inspector: &dyn ModelInspector,
+) -> Result<BoundScript, PlannerError> {
+    let source = vars::substitute(sql, vars)?;
+    let (statements, ttls, notices) = statement::parse_script(&source)?;
+    statement::width::check_list_lengths(&statements)?;
+    statement::expansion::check_expanded_size(&statements)?;
 
-        binder.sharing.finish(&mut binder.bound.inserts, binder.bound.catalog.zone.is_some())?;
-        Ok(binder.bound)
-    };
-    run().map_err(|error| opaque::located(error, sql))
+    let catalog = SqlCatalog { ttls, zone: find_session_time_zone(&statements), ..SqlCatalog::default() };
+    let script = BoundScript { catalog, notices, ..BoundScript::default() };
+    let mut binder =
+        Binder { models: inspector, bound: script, declared: BTreeMap::new(), sharing: ModelCallSharing::default() };
+
+    let count = statements.len();
+    for (index, statement) in statements.into_iter().enumerate() {
+        let span = statement.span;
+        binder.bind_statement(statement, index + 1 == count).map_err(|error| error.or_at(span))?;
+    }
+
+    binder.sharing.finish(&mut binder.bound.inserts, binder.bound.catalog.zone.is_some())?;
+    Ok(binder.bound)
 }
 
 /// The session's time zone, from the file's last `SET 'table.local-time-zone'`. None: UTC, or an unknown zone, which is
 /// reported later.
-fn zone(statements: &[ParsedStatement]) -> Option<String> {
+fn find_session_time_zone(statements: &[ParsedStatement]) -> Option<String> {
     const KEY: &str = "table.local-time-zone";
     let mut zone = None;
     for statement in statements {
@@ -91,105 +96,43 @@ fn zone(statements: &[ParsedStatement]) -> Option<String> {
 }
 
 struct Binder<'a> {
+    #[deprecated(note = "RENAME models inspector")]
     models: &'a dyn ModelInspector,
+    #[deprecated(note = "RENAME bound script")]
     bound: BoundScript,
     /// The original table declarations, for `CREATE TABLE … LIKE`.
+    #[deprecated(note = "RENAME declared table_declarations")]
     declared: BTreeMap<String, CreateTable>,
     sharing: ModelCallSharing,
 }
 
 impl Binder<'_> {
-    fn statement(&mut self, statement: ParsedStatement, last: bool) -> Result<(), PlannerError> {
+    fn bind_statement(&mut self, statement: ParsedStatement, is_last: bool) -> Result<(), PlannerError> {
         let span = statement.span;
         let catalog = &mut self.bound.catalog;
         match statement.kind {
-            StatementKind::CreateTable(table) => {
-                if taken(catalog, &table.name, table.unless_exists)? {
-                    return Ok(());
-                }
-
-                let mut table = *table;
-                let query = table.query.take();
-                if let Some(query) = &query {
-                    let columns = self.columns(query, &table, span)?;
-                    table.columns.splice(0..0, columns);
-                }
-
-                let name = table.name.clone();
-                let catalog = &mut self.bound.catalog;
-                if let Some(like) = table.like.take() {
-                    let known = self.declared.keys().map(String::as_str);
-                    let base = self.declared.get(&like.table.text);
-                    table = merge(table, &like, base.ok_or_else(|| like.table.unknown("table", known))?)?;
-                }
-
-                self.declared.insert(table.name.text.clone(), table.clone());
-                let mut table = create_table(catalog, table, span)?;
-                describe(&mut table, self.models)?;
-                catalog.tables.insert(table.name.clone(), Arc::new(table));
-                if let Some(query) = query {
-                    self.insert(name, vec![], *query, span)?;
-                }
-            }
+            StatementKind::CreateTable(table) => self.declare_table(*table, span)?,
             StatementKind::CreateView { name, columns, query, unless_exists } => {
-                if taken(catalog, &name, unless_exists)? {
-                    return Ok(());
+                if !should_skip_existing_name(catalog, &name, unless_exists)? {
+                    self.declare_view(name, &columns, *query, span)?;
                 }
-                let (plan, places) = self.query(*query, span)?;
-                let plan = rename(plan, &columns, &name).map_err(|error| error.or_at(name.span))?;
-                // Analyse the view now, so that its errors point to this statement. It is planned again with each query
-                // that reads it.
-                analyze(plan.clone()).map_err(|error| places.error(error, span))?;
-                self.bound.catalog.views.insert(name.text, CatalogView { plan: Arc::new(plan) });
             }
-            StatementKind::CreateModel(statement) => {
-                let name = &statement.name;
-                if catalog.models.contains_key(&name.text) {
-                    if statement.unless_exists {
-                        return Ok(());
-                    }
-                    return Err(PlannerError::new(format!("model `{}` already exists", name.text), name.span));
-                }
-
-                let declared = model::create(self.models, &statement)?;
-                self.bound.notices.extend(model::learner::warn_of_fixed_baseline(&statement, &declared));
-                catalog.models.insert(name.text.clone(), Arc::new(declared));
-            }
+            StatementKind::CreateModel(statement) => self.declare_model(&statement)?,
             StatementKind::CreateFunction { name, source, unless_exists } => {
-                let key = name.text.to_lowercase();
-                if catalog.functions.contains_key(&key) {
-                    if unless_exists {
-                        return Ok(());
-                    }
-                    return Err(PlannerError::new(format!("function `{}` already exists", name.text), name.span));
-                }
-                catalog.functions.insert(key, Arc::new(udf::create(self.models, &name, &source)?));
+                self.declare_function(&name, &source, unless_exists)?
             }
-            StatementKind::Drop { what, name, if_exists } => {
-                drop_object(catalog, what, &name, if_exists)?;
-                if what == DropTarget::Table {
+            StatementKind::Drop { what: target, name, if_exists } => {
+                drop_object(catalog, target, &name, if_exists)?;
+                if target == DropTarget::Table {
                     self.declared.remove(&name.text);
                 }
             }
             StatementKind::Describe(name) => {
-                let text = described(catalog, &name)?;
+                let text = describe_table_or_view(catalog, &name)?;
                 self.bound.notices.push(format!("line {}: {text}", span.line));
             }
-            StatementKind::Show(shown) => {
-                let list = |names: Vec<&String>| {
-                    if names.is_empty() {
-                        "none".to_string()
-                    } else {
-                        names.into_iter().cloned().collect::<Vec<_>>().join(", ")
-                    }
-                };
-
-                let text = match shown {
-                    ShowTarget::Tables => format!("tables: {}", list(catalog.tables.keys().collect())),
-                    ShowTarget::Views => format!("views: {}", list(catalog.views.keys().collect())),
-                    ShowTarget::Models => format!("models: {}", list(catalog.models.keys().collect())),
-                    ShowTarget::Functions => format!("functions: {}", list(catalog.functions.keys().collect())),
-                };
+            StatementKind::Show(target) => {
+                let text = list_catalog_objects(catalog, target);
                 self.bound.notices.push(format!("line {}: {text}", span.line));
             }
             StatementKind::Set { key, value } => {
@@ -201,65 +144,148 @@ impl Binder<'_> {
             StatementKind::Reset { key: None } => self.bound.config.clear(),
             StatementKind::Insert { table, columns, query } => self.insert(table, columns, *query, span)?,
             StatementKind::Query(query) => {
-                if !last {
+                if !is_last {
                     return Err(PlannerError::new("a SELECT that is not the last statement", span)
                         .hint("accepted: INSERT INTO table SELECT …, and one bare SELECT at the end of the file"));
                 }
-                let (plan, places) = self.query(*query, span)?;
-                let plan = precision::resolve(plan)
-                    .and_then(unique_names)
+                let (plan, name_spans) = self.plan_query(*query, span)?;
+                let plan = precision::truncate_timestamp_strings_to_precision(plan)
+                    .and_then(rename_duplicate_columns)
                     .and_then(analyze)
-                    .and_then(|plan| self.optimized(plan))
-                    .map_err(|error| places.error(error, span))?;
+                    .and_then(|plan| self.optimize_insert_plan(plan))
+                    .map_err(|error| name_spans.error(error, span))?;
                 self.bound.inserts.push(BoundInsert { target: InsertTarget::Stdout, plan, span });
             }
         }
         Ok(())
     }
 
+    fn declare_table(&mut self, mut statement: CreateTable, span: SqlSpan) -> Result<(), PlannerError> {
+        let name = statement.name.clone();
+        if should_skip_existing_name(&self.bound.catalog, &name, statement.unless_exists)? {
+            return Ok(());
+        }
+
+        let query = statement.query.take();
+        if let Some(query) = &query {
+            let columns = self.columns(query, &statement, span)?;
+            statement.columns.splice(0..0, columns);
+        }
+        if let Some(like) = statement.like.take() {
+            let Some(base) = self.declared.get(&like.table.text) else {
+                return Err(like.table.unknown("table", self.declared.keys().map(String::as_str)));
+            };
+            statement = apply_like_clause(statement, &like, base)?;
+        }
+        self.declared.insert(name.text.clone(), statement.clone());
+
+        let mut table = bind_create_table(&self.bound.catalog, statement, span)?;
+        embed_protobuf_descriptors(&mut table, self.models)?;
+        self.bound.catalog.tables.insert(table.name.clone(), Arc::new(table));
+
+        if let Some(query) = query {
+            self.insert(name, vec![], *query, span)?;
+        }
+        Ok(())
+    }
+
+    fn declare_view(
+        &mut self,
+        name: SpannedName,
+        columns: &[SpannedName],
+        query: ast::Query,
+        span: SqlSpan,
+    ) -> Result<(), PlannerError> {
+        let (plan, name_spans) = self.plan_query(query, span)?;
+        let plan = rename_view_columns(plan, columns, &name).map_err(|error| error.or_at(name.span))?;
+
+        // Analyse the view now, so that its errors point to this statement. It is planned again with each query that
+        // reads it.
+        analyze(plan.clone()).map_err(|error| name_spans.error(error, span))?;
+        self.bound.catalog.views.insert(name.text, CatalogView { plan: Arc::new(plan) });
+        Ok(())
+    }
+
+    fn declare_model(&mut self, statement: &CreateModel) -> Result<(), PlannerError> {
+        let name = &statement.name;
+        if self.bound.catalog.models.contains_key(&name.text) {
+            if statement.unless_exists {
+                return Ok(());
+            }
+            return Err(PlannerError::new(format!("model `{}` already exists", name.text), name.span));
+        }
+
+        let declared = model::bind_create_model(self.models, statement)?;
+        self.bound.notices.extend(model::learner::warn_of_fixed_baseline(statement, &declared));
+        self.bound.catalog.models.insert(name.text.clone(), Arc::new(declared));
+        Ok(())
+    }
+
+    fn declare_function(
+        &mut self,
+        name: &SpannedName,
+        source: &SpannedName,
+        unless_exists: bool,
+    ) -> Result<(), PlannerError> {
+        let key = name.text.to_lowercase();
+        if self.bound.catalog.functions.contains_key(&key) {
+            if unless_exists {
+                return Ok(());
+            }
+            return Err(PlannerError::new(format!("function `{}` already exists", name.text), name.span));
+        }
+
+        let function = udf::load_user_function(self.models, name, source)?;
+        self.bound.catalog.functions.insert(key, Arc::new(function));
+        Ok(())
+    }
+
     /// Optimises the analysed plan of the next INSERT.
-    fn optimized(&mut self, plan: LogicalPlan) -> datafusion_common::Result<LogicalPlan> {
+    fn optimize_insert_plan(&mut self, plan: LogicalPlan) -> datafusion_common::Result<LogicalPlan> {
         self.sharing.add(self.bound.inserts.len(), &plan)?;
         optimize(plan, self.bound.catalog.zone.is_some())
     }
 
-    fn query(&self, mut query: ast::Query, span: SqlSpan) -> Result<(LogicalPlan, NameSpans), PlannerError> {
+    /// Plans a query, and tries again whenever an unknown column turns out to be the constant PI.
+    fn plan_query(&self, mut query: ast::Query, span: SqlSpan) -> Result<(LogicalPlan, NameSpans), PlannerError> {
         loop {
-            match self.planned(&query, span) {
-                Err(error) if rewrite::constant(&mut query, &error) => {}
+            match self.plan_query_once(&query, span) {
+                Err(error) if rewrite::replace_unresolved_pi_with_call(&mut query, &error) => {}
                 planned => return planned,
             }
         }
     }
 
-    fn planned(&self, written: &ast::Query, span: SqlSpan) -> Result<(LogicalPlan, NameSpans), PlannerError> {
+    fn plan_query_once(&self, original: &ast::Query, span: SqlSpan) -> Result<(LogicalPlan, NameSpans), PlannerError> {
         let catalog = &self.bound.catalog;
-        let mut query = written.clone();
-        let (calls, places) = rewrite::query(&mut query, catalog)?;
-        let plan_query = |query, calls| {
-            SqlToRel::new(&StatementContext::new(catalog, calls, &places))
+        let mut query = original.clone();
+        let (calls, name_spans) = rewrite::rewrite_query(&mut query, catalog)?;
+        let to_logical_plan = |query, calls| {
+            SqlToRel::new(&StatementContext::new(catalog, calls, &name_spans))
                 .sql_statement_to_plan(ast::Statement::Query(Box::new(query)))
         };
-        let plan = plan_query(query, calls).map_err(|error| places.error(error, span))?;
-        size::plan(&plan, span)?;
+        let plan = to_logical_plan(query, calls).map_err(|error| name_spans.error(error, span))?;
+        size::check_plan_size(&plan, span)?;
 
-        let plan = implied_keys::mark_written(plan, || {
-            let mut query = written.clone();
-            let (mut calls, _) = rewrite::query(&mut query, catalog)?;
-            implied_keys::add_key_counts(&mut query, &mut calls);
-            plan_query(query, calls)
+        let plan = implied_keys::mark_explicit_group_keys(plan, || {
+            let mut query = original.clone();
+            let (mut calls, _) = rewrite::rewrite_query(&mut query, catalog)?;
+            implied_keys::annotate_group_key_counts(&mut query, &mut calls);
+            to_logical_plan(query, calls)
         });
-        let plan = plan.and_then(implied_keys::remove_implied).map_err(|error| places.error(error, span))?;
-        let plan = using::resolve(plan).map_err(|error| places.error(error, span))?;
-        let plan = array_subquery::resolve(plan).map_err(|error| places.error(error, span))?;
-        let plan = unnest::resolve(lookup::resolve(plan)?)?;
-        let plan = subquery::resolve(plan).map_err(|error| places.error(error, span))?;
-        let plan = named_values(plan).map_err(|error| places.error(error, span))?;
-        check_order(&plan, &places)?;
-        Ok((plan, places))
+        let plan =
+            plan.and_then(implied_keys::remove_implied_group_keys).map_err(|error| name_spans.error(error, span))?;
+        let plan = using::resolve_using_join_columns(plan).map_err(|error| name_spans.error(error, span))?;
+        let plan = array_subquery::resolve_array_subqueries(plan).map_err(|error| name_spans.error(error, span))?;
+        let plan = unnest::resolve_unnest_joins(lookup::resolve_system_time_joins(plan)?)?;
+        let plan = subquery::enforce_single_row_subqueries(plan).map_err(|error| name_spans.error(error, span))?;
+        let plan = name_values_columns(plan).map_err(|error| name_spans.error(error, span))?;
+        check_order_by_is_streamable(&plan, &name_spans)?;
+        Ok((plan, name_spans))
     }
 
     /// Derives the columns of a `CREATE TABLE … AS SELECT` from its query.
+    #[deprecated(note = "RENAME columns derive_columns_from_query")]
     fn columns(&self, query: &ast::Query, table: &CreateTable, span: SqlSpan) -> Result<Vec<ColumnDef>, PlannerError> {
         if let Some(column) = table.columns.first() {
             let error = PlannerError::new("columns in a CREATE TABLE … AS SELECT", column.name.span);
@@ -269,24 +295,26 @@ impl Binder<'_> {
             ));
         }
 
-        let (plan, places) = self.query(query.clone(), span)?;
-        let plan = unique_names(plan).and_then(analyze).map_err(|error| places.error(error, span))?;
-        let column = |field: &Arc<arrow_schema::Field>| {
-            let ty = closed(field.data_type()).map_err(|error| from_datafusion(error, span))?;
+        let (plan, name_spans) = self.plan_query(query.clone(), span)?;
+        let plan = rename_duplicate_columns(plan).and_then(analyze).map_err(|error| name_spans.error(error, span))?;
+        let mut columns = Vec::new();
+        for field in plan.schema().fields() {
+            let ty = from_arrow_type(field.data_type()).map_err(|error| convert_datafusion_error(error, span))?;
             if ty == DataType::Null {
                 let error = PlannerError::new(format!("column `{}` has no type", field.name()), span);
                 return Err(error.hint("accepted: CAST(NULL AS type)"));
             }
             let name = SpannedName { text: field.name().clone(), span };
-            Ok(ColumnDef {
+            columns.push(ColumnDef {
                 kind: ColumnDefKind::Physical(Field::new(field.name(), ty, true)),
                 fit: LengthConstraint::Any,
                 name,
-            })
-        };
-        plan.schema().fields().iter().map(column).collect()
+            });
+        }
+        Ok(columns)
     }
 
+    #[deprecated(note = "RENAME insert bind_insert")]
     fn insert(
         &mut self,
         name: SpannedName,
@@ -296,66 +324,67 @@ impl Binder<'_> {
     ) -> Result<(), PlannerError> {
         let Some(table) = self.bound.catalog.tables.get(&name.text).cloned() else {
             if self.bound.catalog.views.contains_key(&name.text) {
-                return Err(PlannerError::new(
-                    format!("`{}` is a view and cannot be written to", name.text),
-                    name.span,
-                )
-                .hint("accepted: INSERT INTO a table"));
+                let message = format!("`{}` is a view and cannot be written to", name.text);
+                return Err(PlannerError::new(message, name.span).hint("accepted: INSERT INTO a table"));
             }
             return Err(name.unknown("table", self.bound.catalog.tables.keys().map(String::as_str)));
         };
 
-        let (plan, places) = self.query(query, span)?;
-        let plan = precision::resolve(plan).and_then(analyze).map_err(|error| places.error(error, span))?;
-        let plan = fit(plan, &table, &name, &columns)?;
-        let plan = analyze(plan).and_then(|plan| self.optimized(plan)).map_err(|error| places.error(error, span))?;
+        let (plan, name_spans) = self.plan_query(query, span)?;
+        let plan = precision::truncate_timestamp_strings_to_precision(plan)
+            .and_then(analyze)
+            .map_err(|error| name_spans.error(error, span))?;
+        let plan = cast_to_sink_schema(plan, &table, &name, &columns)?;
+        let plan = analyze(plan)
+            .and_then(|plan| self.optimize_insert_plan(plan))
+            .map_err(|error| name_spans.error(error, span))?;
         self.bound.inserts.push(BoundInsert { target: InsertTarget::Table(name.text), plan, span });
         Ok(())
     }
 }
 
 /// Names the columns of VALUES as Flink does: `EXPR$0`, `EXPR$1`, and so on.
-fn named_values(plan: LogicalPlan) -> datafusion_common::Result<LogicalPlan> {
+fn name_values_columns(plan: LogicalPlan) -> datafusion_common::Result<LogicalPlan> {
     if !matches!(plan, LogicalPlan::Values(_)) {
         return Ok(plan);
     }
     let columns = plan.schema().columns().into_iter().enumerate();
-    let named: Vec<Expr> = columns.map(|(at, column)| Expr::Column(column).alias(format!("EXPR${at}"))).collect();
+    let named: Vec<Expr> = columns.map(|(index, column)| Expr::Column(column).alias(format!("EXPR${index}"))).collect();
     LogicalPlanBuilder::from(plan).project(named)?.build()
 }
 
 /// Rejects an ORDER BY that a stream cannot support: its rows can only be sorted by their time attribute.
-fn check_order(plan: &LogicalPlan, places: &NameSpans) -> Result<(), PlannerError> {
+fn check_order_by_is_streamable(plan: &LogicalPlan, name_spans: &NameSpans) -> Result<(), PlannerError> {
     match plan {
-        LogicalPlan::Projection(projection) => check_order(&projection.input, places),
-        LogicalPlan::Sort(sort) if time::order(sort).is_none() => Err(time::no_order(places.order)),
+        LogicalPlan::Projection(projection) => check_order_by_is_streamable(&projection.input, name_spans),
+        LogicalPlan::Sort(sort) if time::order(sort).is_none() => Err(time::no_order(name_spans.order)),
         _ => Ok(()),
     }
 }
 
 /// Renames duplicate columns as Flink does: `id` and `id0`.
-fn unique_names(plan: LogicalPlan) -> datafusion_common::Result<LogicalPlan> {
-    let fields: Vec<_> = plan.schema().iter().map(|(table, field)| (table.cloned(), field.name().clone())).collect();
-    let mut taken: BTreeSet<String> = BTreeSet::new();
-    let mut renamed = false;
-    let columns = fields.into_iter().map(|(table, name)| {
+fn rename_duplicate_columns(plan: LogicalPlan) -> datafusion_common::Result<LogicalPlan> {
+    let mut used_names = BTreeSet::new();
+    let mut has_duplicates = false;
+    let mut columns = Vec::new();
+    for (table, field) in plan.schema().iter() {
+        let name = field.name();
         let mut unique = name.clone();
-        let mut number = 0;
-        while !taken.insert(unique.clone()) {
-            unique = format!("{name}{number}");
-            number += 1;
+        let mut suffix = 0;
+        while !used_names.insert(unique.clone()) {
+            unique = format!("{name}{suffix}");
+            suffix += 1;
         }
-        renamed |= unique != name;
-        Expr::Column(Column::new(table, name)).alias(unique)
-    });
+        has_duplicates |= unique != *name;
+        columns.push(Expr::Column(Column::new(table.cloned(), name)).alias(unique));
+    }
 
-    let columns: Vec<Expr> = columns.collect();
-    if renamed { LogicalPlanBuilder::from(plan).project(columns)?.build() } else { Ok(plan) }
+    if has_duplicates { LogicalPlanBuilder::from(plan).project(columns)?.build() } else { Ok(plan) }
 }
 
-/// Reads the descriptor files of a table's protobuf formats, and stores the contents as an option, so that the files are
-/// not needed later.
-fn describe(table: &mut CatalogTable, files: &dyn ModelInspector) -> Result<(), PlannerError> {
+/// Reads the descriptor files of a table's protobuf formats, and stores the contents as an option, so that the files
+/// are not needed later.
+fn embed_protobuf_descriptors(table: &mut CatalogTable, inspector: &dyn ModelInspector) -> Result<(), PlannerError> {
     const FILE: &str = "protobuf.descriptor-file";
     let keys: Vec<String> = table.options.keys().filter(|key| key.ends_with(FILE)).cloned().collect();
     for key in keys {
@@ -363,9 +392,9 @@ fn describe(table: &mut CatalogTable, files: &dyn ModelInspector) -> Result<(), 
         // If the message name option is missing, skip the table: the protobuf format reports a better error later.
         let Some(message) = table.options.get(&format!("{prefix}protobuf.message-class-name")) else { continue };
         let path = &table.options[&key];
-        let descriptor = files.descriptor(path, message).map_err(|error| {
-            let place = table.place_of(&key);
-            PlannerError::new(format!("table `{}`: option '{key}': file '{path}': {error}", table.name), place)
+        let descriptor = inspector.descriptor(path, message).map_err(|error| {
+            let option_span = table.place_of(&key);
+            PlannerError::new(format!("table `{}`: option '{key}': file '{path}': {error}", table.name), option_span)
         })?;
         table.options.insert(format!("{prefix}protobuf.descriptor"), descriptor);
     }
@@ -373,36 +402,61 @@ fn describe(table: &mut CatalogTable, files: &dyn ModelInspector) -> Result<(), 
 }
 
 /// The output of DESCRIBE for a table or view.
-fn described(catalog: &SqlCatalog, name: &SpannedName) -> Result<String, PlannerError> {
-    let column = |field: &Field| {
-        let null = if field.nullable { "" } else { " NOT NULL" };
-        format!("{} {}{null}", field.name, field.ty)
-    };
-
+fn describe_table_or_view(catalog: &SqlCatalog, name: &SpannedName) -> Result<String, PlannerError> {
     if let Some(table) = catalog.tables.get(&name.text) {
-        let mut parts: Vec<String> = table.schema().fields.iter().map(column).collect();
+        let mut parts: Vec<String> = table.schema().fields.iter().map(describe_column).collect();
         if !table.primary_key.is_empty() {
             parts.push(format!("PRIMARY KEY ({})", table.primary_key.join(", ")));
         }
-        parts.extend(table.watermark.iter().map(|watermark| format!("WATERMARK FOR {}", watermark.column)));
+        if let Some(watermark) = &table.watermark {
+            parts.push(format!("WATERMARK FOR {}", watermark.column));
+        }
         return Ok(format!("table `{}`: {}", name.text, parts.join(", ")));
     }
 
     if let Some(view) = catalog.views.get(&name.text) {
-        let schema = analyze(view.plan.as_ref().clone()).map_err(|error| from_datafusion(error, name.span))?;
-        let fields = schema.schema().fields().iter().map(|field| {
-            let ty = closed(field.data_type()).map_err(|error| from_datafusion(error, name.span))?;
-            Ok(column(&Field::new(field.name(), ty, field.is_nullable())))
-        });
-        let fields = fields.collect::<Result<Vec<_>, PlannerError>>()?;
-        return Ok(format!("view `{}`: {}", name.text, fields.join(", ")));
+        let plan = analyze(view.plan.as_ref().clone()).map_err(|error| convert_datafusion_error(error, name.span))?;
+        let mut columns = Vec::new();
+        for field in plan.schema().fields() {
+            let ty = from_arrow_type(field.data_type()).map_err(|error| convert_datafusion_error(error, name.span))?;
+            columns.push(describe_column(&Field::new(field.name(), ty, field.is_nullable())));
+        }
+        return Ok(format!("view `{}`: {}", name.text, columns.join(", ")));
     }
+
     Err(name.unknown("table", catalog.tables.keys().chain(catalog.views.keys()).map(String::as_str)))
 }
 
-/// Whether to skip a `CREATE … IF NOT EXISTS` because the name exists. Without IF NOT EXISTS, an existing name is an error.
-fn taken(catalog: &SqlCatalog, name: &SpannedName, unless_exists: bool) -> Result<bool, PlannerError> {
-    let what = if catalog.tables.contains_key(&name.text) {
+fn describe_column(field: &Field) -> String {
+    let constraint = if field.nullable { "" } else { " NOT NULL" };
+    format!("{} {}{constraint}", field.name, field.ty)
+}
+
+/// The output of SHOW.
+fn list_catalog_objects(catalog: &SqlCatalog, target: ShowTarget) -> String {
+    match target {
+        ShowTarget::Tables => format!("tables: {}", join_names(&catalog.tables)),
+        ShowTarget::Views => format!("views: {}", join_names(&catalog.views)),
+        ShowTarget::Models => format!("models: {}", join_names(&catalog.models)),
+        ShowTarget::Functions => format!("functions: {}", join_names(&catalog.functions)),
+    }
+}
+
+fn join_names<T>(objects: &BTreeMap<String, T>) -> String {
+    if objects.is_empty() {
+        return "none".to_string();
+    }
+    objects.keys().cloned().collect::<Vec<_>>().join(", ")
+}
+
+/// Whether to skip a `CREATE … IF NOT EXISTS` because the name exists. Without IF NOT EXISTS, an existing name is an
+/// error.
+fn should_skip_existing_name(
+    catalog: &SqlCatalog,
+    name: &SpannedName,
+    unless_exists: bool,
+) -> Result<bool, PlannerError> {
+    let object_kind = if catalog.tables.contains_key(&name.text) {
         "table"
     } else if catalog.views.contains_key(&name.text) {
         "view"
@@ -412,17 +466,17 @@ fn taken(catalog: &SqlCatalog, name: &SpannedName, unless_exists: bool) -> Resul
     if unless_exists {
         return Ok(true);
     }
-    Err(PlannerError::new(format!("{what} `{}` already exists", name.text), name.span)
+    Err(PlannerError::new(format!("{object_kind} `{}` already exists", name.text), name.span)
         .hint("accepted: another name, or CREATE … IF NOT EXISTS"))
 }
 
 fn drop_object(
     catalog: &mut SqlCatalog,
-    what: DropTarget,
+    target: DropTarget,
     name: &SpannedName,
     if_exists: bool,
 ) -> Result<(), PlannerError> {
-    let (found, word, known): (bool, &str, Vec<String>) = match what {
+    let (was_removed, object_kind, remaining_names): (bool, &str, Vec<String>) = match target {
         DropTarget::Table => {
             (catalog.tables.remove(&name.text).is_some(), "table", catalog.tables.keys().cloned().collect())
         }
@@ -438,24 +492,26 @@ fn drop_object(
         }
     };
 
-    if found || if_exists {
+    if was_removed || if_exists {
         return Ok(());
     }
-    Err(name.unknown(word, known.iter().map(String::as_str)))
+    Err(name.unknown(object_kind, remaining_names.iter().map(String::as_str)))
 }
 
 /// Renames the query's columns to the view's column list.
-fn rename(plan: LogicalPlan, columns: &[SpannedName], view: &SpannedName) -> Result<LogicalPlan, PlannerError> {
+fn rename_view_columns(
+    plan: LogicalPlan,
+    columns: &[SpannedName],
+    view: &SpannedName,
+) -> Result<LogicalPlan, PlannerError> {
     if columns.is_empty() {
         return Ok(plan);
     }
 
-    let found = plan.schema().fields().len();
-    if found != columns.len() {
-        return Err(PlannerError::new(
-            format!("view `{}` names {} columns, its query gives {found}", view.text, columns.len()),
-            columns[0].span,
-        ));
+    let column_count = plan.schema().fields().len();
+    if column_count != columns.len() {
+        let message = format!("view `{}` names {} columns, its query gives {column_count}", view.text, columns.len());
+        return Err(PlannerError::new(message, columns[0].span));
     }
 
     let exprs: Vec<Expr> =
@@ -463,5 +519,5 @@ fn rename(plan: LogicalPlan, columns: &[SpannedName], view: &SpannedName) -> Res
     LogicalPlanBuilder::from(plan)
         .project(exprs)
         .and_then(LogicalPlanBuilder::build)
-        .map_err(|error| from_datafusion(error, view.span))
+        .map_err(|error| convert_datafusion_error(error, view.span))
 }

@@ -1,11 +1,11 @@
 //! Calls of `TRACK` and `CROSSINGS`.
 
-use super::columns::{find, place, time_attribute};
-use super::readings::{columns, node, time_column, type_of};
-use super::settings::{check_settings, setting};
+use super::columns::{find_column, find_time_attribute, ident_span};
+use super::readings::{build_operator_node, column_type, descriptor_columns, time_column_argument};
+use super::settings::{read_setting, reject_unknown_settings};
 use crate::logical::nodes::{TableOperator, TimeAttribute};
 use crate::rewrite::table_call::{ArgumentValue, TableCall};
-use crate::text::diagnose::from_datafusion;
+use crate::text::diagnose::convert_datafusion_error;
 use crate::text::error::PlannerError;
 use datafusion_common::Column;
 use datafusion_expr::{Expr, LogicalPlan, LogicalPlanBuilder, lit};
@@ -37,7 +37,7 @@ impl TableOperator for TrackTableFunction {
         &self.added
     }
 
-    fn make(&self, args: Vec<usize>, _: Option<u64>) -> OperatorKind {
+    fn make(&self, args: Vec<usize>, _ttl_ms: Option<u64>) -> OperatorKind {
         OperatorKind::Track(Track { time: args[0], objects: args[1], keys: args[2..].into(), settings: self.settings })
     }
 }
@@ -63,7 +63,7 @@ impl TableOperator for CrossingsTableFunction {
         std::slice::from_ref(&self.direction)
     }
 
-    fn make(&self, args: Vec<usize>, _: Option<u64>) -> OperatorKind {
+    fn make(&self, args: Vec<usize>, _ttl_ms: Option<u64>) -> OperatorKind {
         let CrossingsTableFunction { margin, keep_ms, .. } = *self;
         OperatorKind::Crossings(Crossings {
             time: args[0],
@@ -76,92 +76,117 @@ impl TableOperator for CrossingsTableFunction {
     }
 }
 
-pub fn track(call: &TableCall, input: LogicalPlan) -> Result<LogicalPlan> {
-    let time = event_time(call, &input)?;
-    let [objects] = typed_columns(call, &input, "OBJECTS", "one column of type DETECTIONS", DataType::is_detections)?;
-    check_settings(call, &["min-score", "min-frames", "keep"])?;
-    let share = |text: &str| text.parse().ok().filter(|share| (0.0..=1.0).contains(share));
+pub fn plan_track(call: &TableCall, input: LogicalPlan) -> Result<LogicalPlan> {
+    let time = find_event_time_column(call, &input)?;
+    let [objects] = find_descriptor_columns_of_type(
+        call,
+        &input,
+        "OBJECTS",
+        "one column of type DETECTIONS",
+        DataType::is_detections,
+    )?;
+    reject_unknown_settings(call, &["min-score", "min-frames", "keep"])?;
 
     let settings = TrackerSettings {
-        min_score: setting(call, "min-score", "a number from 0 to 1", share)?.unwrap_or(0.5),
-        min_frames: setting(call, "min-frames", "an integer from 1 to 255", |text| {
-            text.parse::<u8>().ok().filter(|it| *it > 0)
-        })?
-        .map_or(2, u32::from),
-        keep_ms: keep_ms(call)?.unwrap_or(2_000),
+        min_score: read_setting(call, "min-score", "a number from 0 to 1", parse_fraction)?.unwrap_or(0.5),
+        min_frames: read_setting(call, "min-frames", "an integer from 1 to 255", parse_frame_count)?.unwrap_or(2),
+        keep_ms: read_keep_setting_ms(call)?.unwrap_or(2_000),
     };
 
-    let added = Track::added(&type_of(&input, &time));
-    let args = [vec![time, objects], keys(call, &input)?].concat();
-    node(call, input, TrackTableFunction { settings, added }, args)
+    let added = Track::added(&column_type(&input, &time));
+    let args = [vec![time, objects], find_partition_columns(call, &input)?].concat();
+    build_operator_node(call, input, TrackTableFunction { settings, added }, args)
 }
 
-pub fn crossings(call: &TableCall, input: LogicalPlan) -> Result<LogicalPlan> {
-    let [x, y] = typed_columns(call, &input, "POSITION", "two numeric columns", DataType::is_numeric)?;
-    let mut args = [vec![event_time(call, &input)?, x, y], keys(call, &input)?].concat();
-    check_settings(call, &["margin", "keep"])?;
-    let margin = setting(call, "margin", "a number of 0 or more", |text| {
-        text.parse().ok().filter(|it| (0.0..f64::INFINITY).contains(it))
+fn parse_fraction(text: &str) -> Option<f64> {
+    text.parse().ok().filter(|fraction| (0.0..=1.0).contains(fraction))
+}
+
+fn parse_frame_count(text: &str) -> Option<u32> {
+    text.parse::<u8>().ok().filter(|count| *count > 0).map(u32::from)
+}
+
+pub fn plan_crossings(call: &TableCall, input: LogicalPlan) -> Result<LogicalPlan> {
+    let [x, y] =
+        find_descriptor_columns_of_type(call, &input, "POSITION", "two numeric columns", DataType::is_numeric)?;
+    let mut args = [vec![find_event_time_column(call, &input)?, x, y], find_partition_columns(call, &input)?].concat();
+
+    reject_unknown_settings(call, &["margin", "keep"])?;
+    let margin = read_setting(call, "margin", "a number of 0 or more", |text| {
+        text.parse().ok().filter(|distance| (0.0..f64::INFINITY).contains(distance))
     })?;
     let direction = Field::new("direction", DataType::Int32, true);
-    let operator =
-        CrossingsTableFunction { margin: margin.unwrap_or(0.03), keep_ms: keep_ms(call)?.unwrap_or(60_000), direction };
+    let operator = CrossingsTableFunction {
+        margin: margin.unwrap_or(0.03),
+        keep_ms: read_keep_setting_ms(call)?.unwrap_or(60_000),
+        direction,
+    };
+
     let line = call.args.iter().find(|arg| arg.parameter == "LINE").expect("the parameter is required");
     let ArgumentValue::Text(text) = &line.value else {
-        args.extend(typed_columns::<1>(call, &input, "LINE", "one STRING column", |ty| *ty == DataType::String)?);
-        return node(call, input, operator, args);
+        args.extend(find_descriptor_columns_of_type::<1>(call, &input, "LINE", "one STRING column", |ty| {
+            *ty == DataType::String
+        })?);
+        return build_operator_node(call, input, operator, args);
     };
 
-    CountingLine::parse(text).map_err(|what| PlannerError::new(format!("CROSSINGS: {what}"), line.span))?;
-    let project = |plan: LogicalPlan, added: Option<Expr>| {
-        let kept = plan.schema().columns().into_iter().filter(|column| column.name != LINE).map(Expr::Column);
-        let projected = LogicalPlanBuilder::from(plan).project(kept.chain(added)).and_then(LogicalPlanBuilder::build);
-        projected.map_err(|error| from_datafusion(error, call.span))
-    };
+    CountingLine::parse(text).map_err(|problem| PlannerError::new(format!("CROSSINGS: {problem}"), line.span))?;
+    let input_with_line = set_or_drop_line_column(call, input, Some(text))?;
     args.push(Column::new_unqualified(LINE));
-    project(node(call, project(input, Some(lit(text.as_str()).alias(LINE)))?, operator, args)?, None)
+    let crossings = build_operator_node(call, input_with_line, operator, args)?;
+    set_or_drop_line_column(call, crossings, None)
 }
 
-fn event_time(call: &TableCall, input: &LogicalPlan) -> Result<Column> {
-    let ident = time_column(call)?;
-    let TimeAttribute::Event(time) = time_attribute(input, ident)? else {
+fn set_or_drop_line_column(call: &TableCall, plan: LogicalPlan, line: Option<&str>) -> Result<LogicalPlan> {
+    let other_columns = plan.schema().columns().into_iter().filter(|column| column.name != LINE).map(Expr::Column);
+    let line_column = line.map(|line| lit(line).alias(LINE));
+    LogicalPlanBuilder::from(plan)
+        .project(other_columns.chain(line_column))
+        .and_then(LogicalPlanBuilder::build)
+        .map_err(|error| convert_datafusion_error(error, call.span))
+}
+
+fn find_event_time_column(call: &TableCall, input: &LogicalPlan) -> Result<Column> {
+    let ident = time_column_argument(call)?;
+    let TimeAttribute::Event(time) = find_time_attribute(input, ident)? else {
         let message = format!("{}: `{}` is processing time, but event time is required", call.function, ident.value);
-        return Err(PlannerError::new(message, place(ident)).hint("accepted: the column named in WATERMARK FOR"));
+        return Err(PlannerError::new(message, ident_span(ident)).hint("accepted: the column named in WATERMARK FOR"));
     };
     Ok(time)
 }
 
-fn keys(call: &TableCall, input: &LogicalPlan) -> Result<Vec<Column>> {
-    call.partition_by.iter().map(|ident| find(input, ident)).collect()
+fn find_partition_columns(call: &TableCall, input: &LogicalPlan) -> Result<Vec<Column>> {
+    call.partition_by.iter().map(|ident| find_column(input, ident)).collect()
 }
 
 /// The columns of a DESCRIPTOR, which must be `N` and have an accepted type.
-fn typed_columns<const N: usize>(
+fn find_descriptor_columns_of_type<const N: usize>(
     call: &TableCall,
     input: &LogicalPlan,
     parameter: &str,
     accepted: &str,
     accepts: impl Fn(&DataType) -> bool,
 ) -> Result<[Column; N]> {
-    let wrong = |what: String, at| {
-        PlannerError::new(format!("{}: {what}", call.function), at).hint(format!("accepted: {accepted}"))
+    let argument_error = |problem: String, span| {
+        PlannerError::new(format!("{}: {problem}", call.function), span).hint(format!("accepted: {accepted}"))
     };
-    let mut found = Vec::new();
-    for ident in columns(call, parameter) {
-        found.push(find(input, ident)?);
-        let ty = type_of(input, &found[found.len() - 1]);
+    let mut resolved = Vec::new();
+    for ident in descriptor_columns(call, parameter) {
+        let column = find_column(input, ident)?;
+        let ty = column_type(input, &column);
         if !accepts(&ty) {
-            return Err(wrong(format!("`{}` is {ty}", ident.value), place(ident)));
+            return Err(argument_error(format!("`{}` is {ty}", ident.value), ident_span(ident)));
         }
+        resolved.push(column);
     }
 
-    found.try_into().map_err(|found: Vec<Column>| {
-        wrong(format!("{} has {} columns", parameter.to_lowercase(), found.len()), call.span)
+    resolved.try_into().map_err(|resolved: Vec<Column>| {
+        argument_error(format!("{} has {} columns", parameter.to_lowercase(), resolved.len()), call.span)
     })
 }
 
-fn keep_ms(call: &TableCall) -> Result<Option<u64>> {
-    setting(call, "keep", "a duration from '1 ms' to '1 d'", |text| {
+fn read_keep_setting_ms(call: &TableCall) -> Result<Option<u64>> {
+    read_setting(call, "keep", "a duration from '1 ms' to '1 d'", |text| {
         parse_duration_ms(text).filter(|ms| (1..=KEEP_MS_MAX).contains(ms))
     })
 }

@@ -27,16 +27,22 @@ impl ScalarUDFImpl for BoundedReplace {
     }
 
     fn invoke_with_args(&self, args: ScalarFunctionArgs) -> Result<ColumnarValue> {
-        let text = |at: usize| match args.args.get(at) {
-            Some(ColumnarValue::Scalar(value)) => value.try_as_str().flatten(),
-            _ => None,
-        };
-        if let (Some(whole), Some(old), Some(new)) = (text(0), text(1), text(2)) {
-            let added = whole.matches(old).count().saturating_mul(new.len().saturating_sub(old.len()));
-            if added > new.len() && whole.len().saturating_add(added) > BYTES_MAX {
+        if let Some(text) = constant_string_argument(&args, 0)
+            && let Some(old) = constant_string_argument(&args, 1)
+            && let Some(new) = constant_string_argument(&args, 2)
+        {
+            let added_bytes = text.matches(old).count().saturating_mul(new.len().saturating_sub(old.len()));
+            if added_bytes > new.len() && text.len().saturating_add(added_bytes) > BYTES_MAX {
                 return not_impl_err!("a long result of REPLACE is computed by the worker, not by the planner");
             }
         }
         self.0.invoke_with_args(args)
+    }
+}
+
+fn constant_string_argument(call: &ScalarFunctionArgs, index: usize) -> Option<&str> {
+    match call.args.get(index) {
+        Some(ColumnarValue::Scalar(value)) => value.try_as_str().flatten(),
+        _ => None,
     }
 }

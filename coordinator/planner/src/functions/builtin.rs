@@ -16,27 +16,30 @@ pub struct BuiltinUdf {
 }
 
 /// The common supertype of the arguments. For arrays and maps it is built from the supertypes of their elements.
-fn common(kind: u32, args: &[DataType]) -> Option<DataType> {
-    let union = |types: Vec<Arrow>| DataType::from_arrow(&type_union_resolution(&types)?).map(Box::new);
-    let mut first = Vec::new();
-    let mut second = Vec::new();
+fn common_supertype(parameter_kind: u32, args: &[DataType]) -> Option<DataType> {
+    let mut item_types = Vec::new();
+    let mut map_value_types = Vec::new();
     for arg in args {
         match arg {
-            DataType::Array(item) if kind & kinds::SAME_ARRAYS != 0 => first.push(item.to_arrow()),
-            DataType::Map(key, value) if kind & kinds::SAME_MAPS != 0 => {
-                first.push(key.to_arrow());
-                second.push(value.to_arrow());
+            DataType::Array(item) if parameter_kind & kinds::SAME_ARRAYS != 0 => item_types.push(item.to_arrow()),
+            DataType::Map(key, value) if parameter_kind & kinds::SAME_MAPS != 0 => {
+                item_types.push(key.to_arrow());
+                map_value_types.push(value.to_arrow());
             }
-            single if kind & kinds::SAME != 0 => first.push(single.to_arrow()),
+            single if parameter_kind & kinds::SAME != 0 => item_types.push(single.to_arrow()),
             _ => return None,
         }
     }
 
-    Some(match union(first)? {
-        single if kind & kinds::SAME != 0 => *single,
-        item if second.is_empty() => DataType::Array(item),
-        key => DataType::Map(key, union(second)?),
+    Some(match unify_types(&item_types)? {
+        single if parameter_kind & kinds::SAME != 0 => *single,
+        item if map_value_types.is_empty() => DataType::Array(item),
+        key => DataType::Map(key, unify_types(&map_value_types)?),
     })
+}
+
+fn unify_types(types: &[Arrow]) -> Option<Box<DataType>> {
+    DataType::from_arrow(&type_union_resolution(types)?).map(Box::new)
 }
 
 impl BuiltinUdf {
@@ -47,6 +50,7 @@ impl BuiltinUdf {
         BuiltinUdf { builtin, signature }
     }
 
+    #[deprecated(note = "RENAME refuse argument_type_error")]
     pub fn refuse(&self, accepted: &str, args: &[DataType]) -> DataFusionError {
         // The planner itself adds a first argument to these ML metric functions: the metric's name. The user did not
         // write it, so omit it from the error message.
@@ -57,43 +61,59 @@ impl BuiltinUdf {
     }
 
     /// The types to which the arguments of this built-in function are cast, given their actual types.
+    #[deprecated(note = "RENAME accepted coerce_argument_types")]
     pub fn accepted(&self, args: Vec<DataType>) -> Vec<DataType> {
-        let is = |place: usize, kinds: u32| self.builtin.kind(place) & kinds != 0;
-        let has_decimal = args.iter().any(|ty| matches!(ty, DataType::Decimal { .. }));
-        let one = |(place, ty): (usize, &DataType)| match ty {
-            ty if is(place, kinds::WORDS) && *ty != DataType::Null && !ty.is_nested() => DataType::String,
-            ty if is(place, kinds::DIGITS) && ty.is_numeric() => DataType::String,
-            DataType::Array(_) if is(place, kinds::TEXTS) => DataType::Array(Box::new(DataType::String)),
-            DataType::Array(item) if is(place, kinds::SHARES) && item.is_numeric() => {
+        if self.parameter_has_kind(0, kinds::SAME_TYPE) {
+            return match common_supertype(self.builtin.kind(0), &args) {
+                Some(supertype) => vec![supertype; args.len()],
+                None => args,
+            };
+        }
+
+        let takes_item = self.parameter_has_kind(1, kinds::ITEM);
+        let takes_key = self.parameter_has_kind(1, kinds::KEY);
+        match args.as_slice() {
+            [DataType::Array(item), second] if takes_item && second.casts_implicitly(item) => {
+                vec![args[0].clone(), (**item).clone()]
+            }
+            [DataType::Array(item), second] if takes_item && item.casts_implicitly(second) => {
+                vec![DataType::Array(Box::new(second.clone())), second.clone()]
+            }
+            [DataType::Map(key, _), second] if takes_key && second.casts_implicitly(key) => {
+                vec![args[0].clone(), (**key).clone()]
+            }
+            _ => {
+                let has_decimal = args.iter().any(|ty| matches!(ty, DataType::Decimal { .. }));
+                args.iter().enumerate().map(|(index, ty)| self.coerce_argument_type(index, ty, has_decimal)).collect()
+            }
+        }
+    }
+
+    /// The type to which one argument is cast. `has_decimal` is whether any argument of the call is a decimal.
+    fn coerce_argument_type(&self, index: usize, ty: &DataType, has_decimal: bool) -> DataType {
+        let has_kind = |kinds| self.parameter_has_kind(index, kinds);
+        match ty {
+            _ if has_kind(kinds::WORDS) && *ty != DataType::Null && !ty.is_nested() => DataType::String,
+            _ if has_kind(kinds::DIGITS) && ty.is_numeric() => DataType::String,
+            DataType::Array(_) if has_kind(kinds::TEXTS) => DataType::Array(Box::new(DataType::String)),
+            DataType::Array(item) if has_kind(kinds::SHARES) && item.is_numeric() => {
                 DataType::Array(Box::new(DataType::Float64))
             }
-            DataType::Array(item) if is(place, kinds::WAVEFORM) && item.is_numeric() && **item != DataType::Float32 => {
+            DataType::Array(item) if has_kind(kinds::WAVEFORM) && item.is_numeric() && **item != DataType::Float32 => {
                 DataType::Array(Box::new(DataType::Float64))
             }
-            ty if is(place, kinds::SHARES | kinds::DOUBLE) && ty.is_numeric() => DataType::Float64,
-            ty => match decimal::digits(ty) {
-                Some((precision, scale)) if has_decimal && is(place, kinds::EXACT) => {
+            _ if has_kind(kinds::SHARES | kinds::DOUBLE) && ty.is_numeric() => DataType::Float64,
+            _ => match decimal::digits(ty) {
+                Some((precision, scale)) if has_decimal && has_kind(kinds::EXACT) => {
                     DataType::Decimal { precision, scale }
                 }
                 _ => ty.clone(),
             },
-        };
-
-        match args.as_slice() {
-            _ if is(0, kinds::SAME_TYPE) => match common(self.builtin.kind(0), &args) {
-                Some(common) => vec![common; args.len()],
-                None => args,
-            },
-            [DataType::Array(item), found] if is(1, kinds::ITEM) && found.casts_implicitly(item) => {
-                vec![args[0].clone(), (**item).clone()]
-            }
-            [DataType::Array(item), found] if is(1, kinds::ITEM) && item.casts_implicitly(found) => {
-                vec![DataType::Array(Box::new(found.clone())), found.clone()]
-            }
-            [DataType::Map(key, _), found] if is(1, kinds::KEY) && found.casts_implicitly(key) => {
-                vec![args[0].clone(), (**key).clone()]
-            }
-            _ => args.iter().enumerate().map(one).collect(),
         }
+    }
+
+    /// Whether the parameter has any of the flags in `kinds`.
+    fn parameter_has_kind(&self, index: usize, kinds: u32) -> bool {
+        self.builtin.kind(index) & kinds != 0
     }
 }

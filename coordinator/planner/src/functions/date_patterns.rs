@@ -11,17 +11,22 @@ const EARLY_LETTERS: &[(&str, usize)] =
 
 /// Whether a call gets the plan that handles time zones. `pattern` is `None` if it is not a literal. `is_misread` tests
 /// for a letter that the earlier plan accepts but handles incorrectly.
+#[deprecated(note = "RENAME needs_zoned_plan needs_time_zone_handling")]
 pub fn needs_zoned_plan(pattern: Option<&str>, is_misread: impl Fn(char) -> bool) -> bool {
     let Some(pattern) = pattern else { return since(PlannerEdition::Third) };
-    let is_early =
-        |(letter, count)| EARLY_LETTERS.iter().any(|(all, most)| all.contains::<char>(letter) && *most >= count);
+
     // No job of an earlier edition has state from a pattern that was rejected then.
-    !pattern_letters(pattern).all(is_early)
+    !pattern_letters(pattern).all(|(letter, count)| is_accepted_by_early_editions(letter, count))
         || (pattern_letters(pattern).any(|(letter, _)| is_misread(letter)) && since(PlannerEdition::Third))
 }
 
-/// The unit of TO_TIMESTAMP_LTZ's result. As in Flink, it is finer than milliseconds if the pattern ends with more than `SSS`.
-pub fn parsed_unit(pattern: &str) -> TimestampUnit {
+fn is_accepted_by_early_editions(letter: char, count: usize) -> bool {
+    EARLY_LETTERS.iter().any(|(letters, count_max)| letters.contains(letter) && count <= *count_max)
+}
+
+/// The unit of TO_TIMESTAMP_LTZ's result. As in Flink, it is finer than milliseconds if the pattern ends with more than
+/// `SSS`.
+pub fn timestamp_unit_for_pattern(pattern: &str) -> TimestampUnit {
     match pattern.len() - pattern.trim_end_matches('S').len() {
         digits @ 4.. if since(PlannerEdition::Third) => TimestampUnit::of_precision(digits.min(9) as u8),
         _ => TimestampUnit::Milli,

@@ -1,7 +1,8 @@
 //! The functions that a query may call: the worker's built-in functions under Flink's names, aggregates with Flink's
 //! result types, and those DataFusion functions that have Flink's semantics.
 //!
-//! The planner never evaluates a built-in function. DataFusion's constant folder tries, gets an error, and keeps the call.
+//! The planner never evaluates a built-in function. DataFusion's constant folder tries, gets an error, and keeps the
+//! call.
 
 pub mod bounded_replace;
 pub mod builtin;
@@ -11,7 +12,7 @@ pub mod static_results;
 pub mod time_series;
 
 use crate::contract::edition::{PlannerEdition, since};
-use crate::text::types::{check_size, closed};
+use crate::text::types::{check_type_size, from_arrow_type};
 use arrow_schema::{DataType as Arrow, Field, FieldRef};
 use builtin::BuiltinUdf;
 use datafusion_common::{DataFusionError, Result, ScalarValue};
@@ -36,11 +37,11 @@ pub struct FunctionLibrary {
 
 pub static LIBRARY: LazyLock<FunctionLibrary> = LazyLock::new(|| {
     let mut scalars = HashMap::new();
-    let theirs = datafusion_functions::all_default_functions()
+    let datafusion_scalars = datafusion_functions::all_default_functions()
         .into_iter()
         .chain(datafusion_functions_nested::all_default_nested_functions());
 
-    for function in theirs {
+    for function in datafusion_scalars {
         if CLOCKS.contains(&function.name()) {
             continue;
         }
@@ -87,17 +88,17 @@ impl ScalarUDFImpl for BuiltinUdf {
     fn coerce_types(&self, args: &[Arrow]) -> Result<Vec<Arrow>> {
         if self.builtin == Builtin::MakeRow {
             // Reject a row that is too large before its fields' types are converted, which is slow.
-            check_size(&Arrow::Struct(args.iter().map(|ty| Field::new("", ty.clone(), true)).collect()))?;
+            check_type_size(&Arrow::Struct(args.iter().map(|ty| Field::new("", ty.clone(), true)).collect()))?;
         }
-        let args = args.iter().map(closed).collect::<Result<Vec<_>>>()?;
-        let accepted = self.accepted(args.clone());
-        self.builtin.result(&accepted).map_err(|what| self.refuse(&what, &args))?;
-        Ok(accepted.iter().map(DataType::to_arrow).collect())
+        let args = args.iter().map(from_arrow_type).collect::<Result<Vec<_>>>()?;
+        let coerced = self.accepted(args.clone());
+        self.builtin.result(&coerced).map_err(|expected| self.refuse(&expected, &args))?;
+        Ok(coerced.iter().map(DataType::to_arrow).collect())
     }
 
     fn return_type(&self, args: &[Arrow]) -> Result<Arrow> {
-        let args = self.accepted(args.iter().map(closed).collect::<Result<Vec<_>>>()?);
-        let ty = self.builtin.result(&args).map_err(|what| self.refuse(&what, &args))?;
+        let args = self.accepted(args.iter().map(from_arrow_type).collect::<Result<Vec<_>>>()?);
+        let ty = self.builtin.result(&args).map_err(|expected| self.refuse(&expected, &args))?;
         // The first version of the planner's rules gave SIGN its argument's type, although a DECIMAL(2, 2) cannot hold
         // 1. Keep that bug for jobs whose state was written under those rules.
         if self.builtin == Builtin::Sign && ty != args[0] && !since(PlannerEdition::Second) {
@@ -108,7 +109,7 @@ impl ScalarUDFImpl for BuiltinUdf {
 
     /// Rounding a decimal to a literal number of digits gives a result with that scale.
     fn return_field_from_args(&self, args: ReturnFieldArgs) -> Result<FieldRef> {
-        if let Some(known) = static_results::result(self, &args)? {
+        if let Some(known) = static_results::argument_dependent_result_field(self, &args)? {
             return Ok(known);
         }
 
@@ -127,15 +128,17 @@ impl ScalarUDFImpl for BuiltinUdf {
                 if let [_, Some(ScalarValue::Utf8(Some(pattern))), ..] = args.scalar_arguments =>
             {
                 self.return_type(&types)?;
-                DataType::TimestampLtz(date_patterns::parsed_unit(pattern)).to_arrow()
+                DataType::TimestampLtz(date_patterns::timestamp_unit_for_pattern(pattern)).to_arrow()
             }
             _ => self.return_type(&types)?,
         };
-        Ok(Arc::new(static_results::marked(Field::new(self.name(), ty, true), |marks| self.builtin.is(marks))))
+        Ok(Arc::new(static_results::with_type_metadata(Field::new(self.name(), ty, true), |marks| {
+            self.builtin.is(marks)
+        })))
     }
 
     fn simplify(&self, args: Vec<Expr>, context: &SimplifyContext) -> Result<ExprSimplifyResult> {
-        static_results::simplified(self, args, context)
+        static_results::simplify_builtin_call(self, args, context)
     }
 
     fn invoke_with_args(&self, _args: ScalarFunctionArgs) -> Result<ColumnarValue> {
@@ -158,13 +161,15 @@ impl FlinkAggregate {
         FlinkAggregate { function, name: function.sql().to_lowercase(), signature }
     }
 
+    #[deprecated(note = "RENAME result result_type")]
     fn result(&self, args: &[DataType]) -> Result<DataType> {
         let name = self.function.sql();
         let [arg] = args else {
             return Err(DataFusionError::Plan(format!("{name} takes one argument, found {}", args.len())));
         };
-        let refused = |accepted| DataFusionError::Plan(format!("{name} takes {accepted}, found ({arg})"));
-        self.function.result(arg).map_err(refused)
+        self.function
+            .result(arg)
+            .map_err(|accepted| DataFusionError::Plan(format!("{name} takes {accepted}, found ({arg})")))
     }
 }
 
@@ -178,20 +183,20 @@ impl AggregateUDFImpl for FlinkAggregate {
     }
 
     fn coerce_types(&self, args: &[Arrow]) -> Result<Vec<Arrow>> {
-        let args = args.iter().map(closed).collect::<Result<Vec<_>>>()?;
+        let args = args.iter().map(from_arrow_type).collect::<Result<Vec<_>>>()?;
         self.result(&args)?;
         Ok(args.iter().map(DataType::to_arrow).collect())
     }
 
     fn return_type(&self, args: &[Arrow]) -> Result<Arrow> {
-        let args = args.iter().map(closed).collect::<Result<Vec<_>>>()?;
+        let args = args.iter().map(from_arrow_type).collect::<Result<Vec<_>>>()?;
         Ok(self.result(&args)?.to_arrow())
     }
 
     fn return_field(&self, args: &[FieldRef]) -> Result<FieldRef> {
         let types: Vec<Arrow> = args.iter().map(|field| field.data_type().clone()).collect();
         let field = Field::new(self.name(), self.return_type(&types)?, self.is_nullable());
-        Ok(Arc::new(static_results::aggregated(self.function, field, args)))
+        Ok(Arc::new(static_results::aggregate_result_field(self.function, field, args)))
     }
 
     fn is_nullable(&self) -> bool {
@@ -209,6 +214,6 @@ impl AggregateUDFImpl for FlinkAggregate {
 }
 
 /// Builds a call of a built-in function.
-pub fn core(builtin: Builtin, args: Vec<Expr>) -> Expr {
+pub fn call_builtin(builtin: Builtin, args: Vec<Expr>) -> Expr {
     LIBRARY.scalars[builtin.name()].call(args)
 }

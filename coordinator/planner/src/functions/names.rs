@@ -81,8 +81,8 @@ const REWRITTEN: &[&str] = &[
     "DAYOFWEEK",
 ];
 
-pub fn theirs_by_flink_name(name: &str) -> Option<&'static str> {
-    DATAFUSION_FUNCTIONS.iter().find(|(flink, _)| *flink == name).map(|(_, theirs)| *theirs)
+pub fn datafusion_function_name(flink_name: &str) -> Option<&'static str> {
+    DATAFUSION_FUNCTIONS.iter().find(|(flink, _)| *flink == flink_name).map(|(_, datafusion)| *datafusion)
 }
 
 /// Aggregates that are rewritten to expressions over other aggregates, by their names in the syntax tree.
@@ -116,7 +116,7 @@ pub fn is_aggregate(name: &str) -> bool {
 
 /// Whether a user-defined function may shadow the built-in function of this name. This is allowed for built-ins added
 /// in later releases, so that existing jobs keep working.
-pub fn yields(name: &str) -> bool {
+pub fn can_be_shadowed_by_udf(name: &str) -> bool {
     Builtin::by_sql(name).is_some_and(|function| function.is(LATER))
         || AggregateFunction::by_sql(name).is_some_and(|function| function.is(LATER))
         || TimeSeriesFunction::by_sql(name).is_some()
@@ -124,11 +124,12 @@ pub fn yields(name: &str) -> bool {
 }
 
 /// All callable function names, for "did you mean" suggestions.
+#[deprecated(note = "RENAME known_names known_function_names")]
 pub fn known_names() -> BTreeSet<String> {
-    let core = Builtin::ALL.iter().flat_map(|function| function.sql_names());
+    let builtins = Builtin::ALL.iter().flat_map(|function| function.sql_names());
     let aggregates = AggregateFunction::ALL.iter().flat_map(|function| function.sql_names());
-    let theirs = DATAFUSION_FUNCTIONS.iter().map(|(name, _)| name);
+    let datafusion = DATAFUSION_FUNCTIONS.iter().map(|(name, _)| name);
     let composed = COMPOSED.iter().filter(|name| !name.contains(' '));
-    let names = core.chain(aggregates).chain(theirs).chain(REWRITTEN).chain(composed).copied();
+    let names = builtins.chain(aggregates).chain(datafusion).chain(REWRITTEN).chain(composed).copied();
     names.chain(TimeSeriesFunction::ALL.map(TimeSeriesFunction::sql)).map(str::to_string).collect()
 }

@@ -2,9 +2,9 @@
 //! already JSON, and the fields that OBJECT_OF and OBJECT_UPDATE produce.
 
 use super::builtin::BuiltinUdf;
-use crate::text::types::closed;
+use crate::text::types::from_arrow_type;
 use arrow_schema::{DataType as Arrow, Field, FieldRef};
-use datafusion_common::{DataFusionError, Result, ScalarValue};
+use datafusion_common::{Result, ScalarValue};
 use datafusion_expr::simplify::{ExprSimplifyResult, SimplifyContext};
 use datafusion_expr::{Expr, ExprSchemable, ReturnFieldArgs, ScalarUDF, lit};
 use ef_proto::function::{Builtin, marks};
@@ -19,129 +19,143 @@ const JSON_TEXT: &str = "json text";
 /// BITMAP as BYTES.
 const FLINK_TYPE: &str = "flink type";
 
-fn mark(field: Field, marks: &[(&str, &str)]) -> Field {
-    field.with_metadata(marks.iter().map(|(key, value)| (key.to_string(), value.to_string())).collect())
+fn with_metadata_entries(field: Field, entries: &[(&str, &str)]) -> Field {
+    field.with_metadata(entries.iter().map(|(key, value)| (key.to_string(), value.to_string())).collect())
 }
 
-/// Marks a function's result field as JSON text, VARIANT or BITMAP in its metadata. `has` tests the function's flags.
-pub fn marked(result: Field, has: impl Fn(u32) -> bool) -> Field {
+/// Marks a function's result field as JSON text, VARIANT or BITMAP in its metadata. `has_flag` tests the function's
+/// flags.
+pub fn with_type_metadata(result: Field, has_flag: impl Fn(u32) -> bool) -> Field {
     let marks = [
         (marks::JSON_TEXT, (JSON_TEXT, "")),
         (marks::VARIANT, (FLINK_TYPE, "VARIANT")),
         (marks::BITMAP, (FLINK_TYPE, "BITMAP")),
     ];
-    let entries: Vec<_> = marks.into_iter().filter(|(mark, _)| has(*mark)).map(|(_, entries)| entries).collect();
-    mark(result, &entries)
+    let entries: Vec<_> = marks.into_iter().filter(|(mark, _)| has_flag(*mark)).map(|(_, entries)| entries).collect();
+    with_metadata_entries(result, &entries)
 }
 
 /// The result field of a built-in function call, if it depends on literal arguments or field metadata and not just on
 /// the argument types. Otherwise None.
-pub fn result(core: &BuiltinUdf, args: &ReturnFieldArgs) -> Result<Option<FieldRef>> {
-    let named = |ty: Arrow, nullable: bool| Field::new(core.builtin.name(), ty, nullable);
-    let refuse = |accepted: &str| -> Result<DataFusionError> {
-        let types = args.arg_fields.iter().map(|field| closed(field.data_type())).collect::<Result<Vec<_>>>()?;
-        Ok(core.refuse(accepted, &types))
-    };
-
-    let field = match core.builtin {
+pub fn argument_dependent_result_field(udf: &BuiltinUdf, args: &ReturnFieldArgs) -> Result<Option<FieldRef>> {
+    let name = udf.builtin.name();
+    let field = match udf.builtin {
         Builtin::ElementAt => match args.arg_fields.first() {
             Some(text) if *text.data_type() == Arrow::Utf8 => {
                 if !text.metadata().contains_key(JSON_TEXT) {
-                    return Err(refuse("(array, position), (map, key) or (variant, key or position)")?);
+                    return reject_arguments(udf, args, "(array, position), (map, key) or (variant, key or position)");
                 }
-                mark(named(Arrow::Utf8, true), &[(JSON_TEXT, ""), (FLINK_TYPE, "VARIANT")])
+                with_metadata_entries(Field::new(name, Arrow::Utf8, true), &[(JSON_TEXT, ""), (FLINK_TYPE, "VARIANT")])
             }
             _ => return Ok(None),
         },
-        Builtin::TypeOf => named(Arrow::Utf8, false),
+        Builtin::TypeOf => Field::new(name, Arrow::Utf8, false),
         Builtin::ObjectOf | Builtin::ObjectUpdate => {
-            let mut fields: Vec<Field> = match args.arg_fields.first().map(|field| field.data_type()) {
-                Some(Arrow::Struct(fields)) => fields.iter().map(|field| field.as_ref().clone()).collect(),
-                _ => Vec::new(),
-            };
-
-            for pair in 0..args.arg_fields.len().saturating_sub(1) / 2 {
-                let name = match args.scalar_arguments[2 * pair + 1] {
-                    Some(ScalarValue::Utf8(Some(name))) => name,
-                    _ => return Err(refuse("field names as string literals, such as 'x'")?),
-                };
-                let value = Field::new(name, args.arg_fields[2 * pair + 2].data_type().clone(), true);
-                let known = fields.iter_mut().find(|field| field.name() == name);
-
-                match (core.builtin, known) {
-                    (Builtin::ObjectOf, None) => fields.push(value),
-                    (Builtin::ObjectUpdate, Some(field)) => *field = value,
-                    (Builtin::ObjectOf, Some(_)) => {
-                        return Err(refuse(&format!("each field name once, not `{name}` twice"))?);
-                    }
-                    (_, _) => {
-                        let known: Vec<&str> = fields.iter().map(|field| field.name().as_str()).collect();
-                        return Err(refuse(&format!(
-                            "the field names of its row ({}), not `{name}`",
-                            known.join(", ")
-                        ))?);
-                    }
-                }
-            }
-            named(Arrow::Struct(fields.into()), true)
+            Field::new(name, Arrow::Struct(object_result_fields(udf, args)?.into()), true)
         }
         _ => return Ok(None),
     };
     Ok(Some(Arc::new(field)))
 }
 
+/// The fields that OBJECT_OF or OBJECT_UPDATE returns. Pairs of a name and a value follow the first argument.
+fn object_result_fields(udf: &BuiltinUdf, args: &ReturnFieldArgs) -> Result<Vec<Field>> {
+    let mut fields: Vec<Field> = match args.arg_fields.first().map(|field| field.data_type()) {
+        Some(Arrow::Struct(fields)) => fields.iter().map(|field| field.as_ref().clone()).collect(),
+        _ => Vec::new(),
+    };
+
+    for pair in 0..args.arg_fields.len().saturating_sub(1) / 2 {
+        let Some(ScalarValue::Utf8(Some(name))) = args.scalar_arguments[2 * pair + 1] else {
+            return reject_arguments(udf, args, "field names as string literals, such as 'x'");
+        };
+        let new_field = Field::new(name, args.arg_fields[2 * pair + 2].data_type().clone(), true);
+        let existing = fields.iter_mut().find(|field| field.name() == name);
+
+        match (udf.builtin, existing) {
+            (Builtin::ObjectOf, None) => fields.push(new_field),
+            (Builtin::ObjectUpdate, Some(field)) => *field = new_field,
+            (Builtin::ObjectOf, Some(_)) => {
+                return reject_arguments(udf, args, &format!("each field name once, not `{name}` twice"));
+            }
+            _ => {
+                let names: Vec<&str> = fields.iter().map(|field| field.name().as_str()).collect();
+                let accepted = format!("the field names of its row ({}), not `{name}`", names.join(", "));
+                return reject_arguments(udf, args, &accepted);
+            }
+        }
+    }
+    Ok(fields)
+}
+
+fn reject_arguments<T>(udf: &BuiltinUdf, args: &ReturnFieldArgs, accepted: &str) -> Result<T> {
+    let types = args.arg_fields.iter().map(|field| from_arrow_type(field.data_type())).collect::<Result<Vec<_>>>()?;
+    Err(udf.refuse(accepted, &types))
+}
+
 /// The result field of an aggregate. FIRST_VALUE and LAST_VALUE keep the Flink type of their argument.
-pub fn aggregated(function: AggregateFunction, result: Field, args: &[FieldRef]) -> Field {
+pub fn aggregate_result_field(function: AggregateFunction, result: Field, args: &[FieldRef]) -> Field {
     match (function, args) {
         (AggregateFunction::FirstValue | AggregateFunction::LastValue, [value])
             if value.metadata().contains_key(FLINK_TYPE) =>
         {
             result.with_metadata(value.metadata().clone())
         }
-        _ => marked(result, |marks| function.is(marks)),
+        _ => with_type_metadata(result, |marks| function.is(marks)),
     }
 }
 
-pub fn simplified(core: &BuiltinUdf, mut args: Vec<Expr>, context: &SimplifyContext) -> Result<ExprSimplifyResult> {
-    let is_json = |arg: &Expr| -> Result<bool> {
-        Ok(arg.to_field(context.schema().as_ref())?.1.metadata().contains_key(JSON_TEXT))
-    };
-    match (core.builtin, args.as_slice()) {
+pub fn simplify_builtin_call(
+    udf: &BuiltinUdf,
+    mut args: Vec<Expr>,
+    context: &SimplifyContext,
+) -> Result<ExprSimplifyResult> {
+    match (udf.builtin, args.as_slice()) {
         (Builtin::TypeOf, [value, ..]) => {
             let field = value.to_field(context.schema().as_ref())?.1;
             let not_null = if field.is_nullable() || *field.data_type() == Arrow::Null { "" } else { " NOT NULL" };
             let ty = match field.metadata().get(FLINK_TYPE) {
                 Some(ty) => ty.clone(),
-                None => written(&closed(field.data_type())?),
+                None => format_flink_type(&from_arrow_type(field.data_type())?),
             };
             let text = format!("{ty}{not_null}");
             Ok(ExprSimplifyResult::Simplified(lit(text)))
         }
         // The value is already JSON, so it is not quoted again.
-        (Builtin::JsonString, [value]) if is_json(value)? => Ok(ExprSimplifyResult::Simplified(args.remove(0))),
+        (Builtin::JsonString, [value]) if is_json_text(value, context)? => {
+            Ok(ExprSimplifyResult::Simplified(args.remove(0)))
+        }
         (Builtin::JsonObject | Builtin::JsonArray, [Expr::Literal(ScalarValue::Utf8(Some(mode)), _), values @ ..])
             if !mode.contains(' ') =>
         {
-            let step = if core.builtin == Builtin::JsonObject { 2 } else { 1 };
+            // Append one sign per value to the ON NULL mode: `+` if the value is already JSON.
+            let step = if udf.builtin == Builtin::JsonObject { 2 } else { 1 };
             let values = values.iter().skip(step - 1).step_by(step);
-            let signs = values.map(|value| Ok(if is_json(value)? { '+' } else { '-' })).collect::<Result<String>>()?;
+            let signs = values
+                .map(|value| Ok(if is_json_text(value, context)? { '+' } else { '-' }))
+                .collect::<Result<String>>()?;
             args[0] = lit(format!("{mode} {signs}"));
-            Ok(ExprSimplifyResult::Simplified(ScalarUDF::from(BuiltinUdf::new(core.builtin)).call(args)))
+            Ok(ExprSimplifyResult::Simplified(ScalarUDF::from(BuiltinUdf::new(udf.builtin)).call(args)))
         }
         _ => Ok(ExprSimplifyResult::Original(args)),
     }
 }
 
+fn is_json_text(value: &Expr, context: &SimplifyContext) -> Result<bool> {
+    let (_, field) = value.to_field(context.schema().as_ref())?;
+    Ok(field.metadata().contains_key(JSON_TEXT))
+}
+
 /// A type as Flink's TYPEOF writes it.
-fn written(ty: &DataType) -> String {
+fn format_flink_type(ty: &DataType) -> String {
     match ty {
         DataType::Row(fields) => {
             let fields: Vec<String> =
-                fields.iter().map(|field| format!("`{}` {}", field.name, written(&field.ty))).collect();
+                fields.iter().map(|field| format!("`{}` {}", field.name, format_flink_type(&field.ty))).collect();
             format!("ROW<{}>", fields.join(", "))
         }
-        DataType::Array(item) => format!("ARRAY<{}>", written(item)),
-        DataType::Map(key, value) => format!("MAP<{}, {}>", written(key), written(value)),
+        DataType::Array(item) => format!("ARRAY<{}>", format_flink_type(item)),
+        DataType::Map(key, value) => format!("MAP<{}, {}>", format_flink_type(key), format_flink_type(value)),
         other => other.to_string(),
     }
 }

@@ -42,6 +42,7 @@ impl AggregateUDFImpl for TimeSeriesUdaf {
 }
 
 /// The time-series aggregate that a call represents, and the call's arguments.
+#[deprecated(note = "RENAME time_series_call as_time_series_call")]
 pub fn time_series_call(call: &Expr) -> Option<(TimeSeriesCall, &AggregateFunctionParams)> {
     match call {
         Expr::Alias(alias) => time_series_call(&alias.expr),

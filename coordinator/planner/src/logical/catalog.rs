@@ -1,6 +1,7 @@
 //! The catalog of a file's DDL: tables, views, models and functions. Names are case-sensitive, as in Flink.
 //!
-//! Connectors and their options are not validated here: options remain strings until lowering parses them for a source or a sink.
+//! Connectors and their options are not validated here: options remain strings until lowering parses them for a source
+//! or a sink.
 
 use super::models::CatalogModel;
 use super::udf::UserFunctionMap;
@@ -43,6 +44,7 @@ pub struct CatalogTable {
     /// The position of the `CREATE TABLE` statement in the SQL file.
     pub span: SqlSpan,
     /// The position of each `WITH` option's key in the SQL file.
+    #[deprecated(note = "RENAME option_places option_spans")]
     pub option_places: BTreeMap<String, SqlSpan>,
 }
 
@@ -51,6 +53,7 @@ pub struct CatalogTable {
 pub struct CatalogColumn {
     pub field: Field,
     /// How values written to this column are truncated or padded to its declared length, as in `VARCHAR(10)`.
+    #[deprecated(note = "RENAME fit length_constraint")]
     pub fit: LengthConstraint,
     pub kind: ColumnKind,
 }
@@ -74,13 +77,15 @@ pub enum ColumnKind {
 pub struct WatermarkClause {
     /// The event time column, which may be any column of the table except a `PROCTIME()` one.
     pub column: String,
-    /// The watermark expression. It has the time column's type, and reads physical and metadata columns (by unqualified names).
+    /// The watermark expression. It has the time column's type, and reads physical and metadata columns (by unqualified
+    /// names).
     pub expr: Expr,
     /// The watermark delay in ms, if the watermark expression is `column` (0) or `column - INTERVAL …`.
     pub delay_ms: Option<i64>,
 }
 
 impl WatermarkClause {
+    #[deprecated(note = "RENAME reads reads_column")]
     pub fn reads(&self, column: &str) -> bool {
         self.column == column || self.expr.column_refs().iter().any(|read| read.name == column)
     }
@@ -99,26 +104,30 @@ impl CatalogTable {
     }
 
     /// The columns that the format reads or writes.
+    #[deprecated(note = "RENAME physical physical_schema")]
     pub fn physical(&self) -> Schema {
         let physical = self.columns.iter().filter(|column| matches!(column.kind, ColumnKind::Physical));
         Schema::new(physical.map(|column| column.field.clone()).collect())
     }
 
     /// Metadata columns with their keys, in declared order.
+    #[deprecated(note = "RENAME metadata metadata_columns")]
     pub fn metadata(&self) -> Vec<(Field, String)> {
-        let keyed = |column: &CatalogColumn| match &column.kind {
-            ColumnKind::Metadata { key, .. } => Some((column.field.clone(), key.clone())),
-            _ => None,
-        };
-        self.columns.iter().filter_map(keyed).collect()
+        self.columns
+            .iter()
+            .filter_map(|column| match &column.kind {
+                ColumnKind::Metadata { key, .. } => Some((column.field.clone(), key.clone())),
+                _ => None,
+            })
+            .collect()
     }
 
     /// The columns that an INSERT fills: physical ones and metadata that is not virtual.
     pub fn sink_schema(&self) -> Schema {
-        let written = |column: &&CatalogColumn| {
+        let written = self.columns.iter().filter(|column| {
             matches!(column.kind, ColumnKind::Physical | ColumnKind::Metadata { virtual_: false, .. })
-        };
-        Schema::new(self.columns.iter().filter(written).map(|column| column.field.clone()).collect())
+        });
+        Schema::new(written.map(|column| column.field.clone()).collect())
     }
 
     /// An error at the position of the option, or of the table if the option is missing.
@@ -127,16 +136,19 @@ impl CatalogTable {
     }
 
     /// The position of an option in the SQL, or of the table if it lacks the option.
+    #[deprecated(note = "RENAME place_of option_span")]
     pub fn place_of(&self, option: &str) -> SqlSpan {
         *self.option_places.get(option).unwrap_or(&self.span)
     }
 
     /// The option 'connector'; empty if it is missing.
+    #[deprecated(note = "RENAME connector connector_name")]
     pub fn connector(&self) -> &str {
         self.options.get("connector").map_or("", String::as_str)
     }
 
     /// Whether the job reads the table's changes by comparing snapshots, instead of looking rows up in it.
+    #[deprecated(note = "RENAME is_snapshot has_snapshot_scan_mode")]
     pub fn is_snapshot(&self) -> bool {
         self.options.get("scan.mode").is_some_and(|mode| mode == "snapshot")
     }
@@ -146,16 +158,21 @@ impl CatalogTable {
     }
 
     /// Whether a site drops the table's oldest rows when its buffer is full.
+    #[deprecated(note = "RENAME drops_oldest drops_oldest_rows_when_full")]
     pub fn drops_oldest(&self) -> bool {
         UplinkOptions::parse(&mut TableOptions::new(&self.name, self.options.clone()))
             .is_ok_and(|uplink| uplink.drops_oldest)
     }
 
     /// A warning if a clause of the `CREATE TABLE` statement has no effect.
+    #[deprecated(note = "RENAME notice ignored_clause_warning")]
     pub fn notice(&self) -> Option<String> {
-        let is_ignored =
-            |key: &&String| key.strip_prefix("properties.").is_some_and(|name| IGNORED_PROPERTIES.contains(&name));
-        let ignored: Vec<&str> = self.options.keys().filter(is_ignored).map(String::as_str).collect();
+        let ignored: Vec<&str> = self
+            .options
+            .keys()
+            .filter(|key| key.strip_prefix("properties.").is_some_and(|name| IGNORED_PROPERTIES.contains(&name)))
+            .map(String::as_str)
+            .collect();
         if !ignored.is_empty() {
             return Some(format!(
                 "line {}: table `{}`: ignoring '{}': offsets are committed at checkpoints, and partitions are \
@@ -166,20 +183,25 @@ impl CatalogTable {
             ));
         }
 
-        let column = self.partitioned_by.first().filter(|_| !self.is_parquet())?;
+        if self.is_parquet() {
+            return None;
+        }
+        let column = self.partitioned_by.first()?;
         Some(format!(
-            "line {}: table `{}`: PARTITIONED BY has no effect except for Parquet: `{column}` is written into the rows; to read it from paths like \
-             {column}=…, use METADATA FROM 'file.path' and REGEXP_EXTRACT",
+            "line {}: table `{}`: PARTITIONED BY has no effect except for Parquet: `{column}` is written into the \
+             rows; to read it from paths like {column}=…, use METADATA FROM 'file.path' and REGEXP_EXTRACT",
             self.span.line, self.name
         ))
     }
 
     /// Whether a column is the METADATA column that holds the name of the site reading the row. False in a table with
     /// the `bridge` connector, where that column names the sending site.
+    #[deprecated(note = "RENAME names_site is_local_site_name_column")]
     pub fn names_site(&self, column: &CatalogColumn) -> bool {
         self.connector() != "bridge" && matches!(&column.kind, ColumnKind::Metadata { key, .. } if key == SITE)
     }
 
+    #[deprecated(note = "RENAME column find_column")]
     pub fn column(&self, name: &str) -> Option<&CatalogColumn> {
         self.columns.iter().find(|column| column.field.name == name)
     }
@@ -218,6 +240,7 @@ impl TableSource for PlannerTable {
 }
 
 /// The table that `plan` reads as a stream, if it is a scan.
+#[deprecated(note = "RENAME scanned scanned_table")]
 pub fn scanned(plan: &LogicalPlan) -> Option<&CatalogTable> {
     let LogicalPlan::TableScan(scan) = plan else { return None };
     Some(&scan.source.downcast_ref::<PlannerTable>()?.table)

@@ -13,7 +13,8 @@ use std::sync::Arc;
 /// The direction of a changelog conversion: `TO_CHANGELOG` or `FROM_CHANGELOG`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum ChangelogDirection {
-    /// Changelog rows become insert-only rows, with the row kind as the first column. Row kinds without a mapping are dropped.
+    /// Changelog rows become insert-only rows, with the row kind as the first column. Row kinds without a mapping are
+    /// dropped.
     To,
     /// Insert-only rows become changelog rows, and the row kind column is removed.
     From,
@@ -27,6 +28,7 @@ pub struct ChangelogNode {
     pub column: String,
     /// Pairs of a row kind and the string that represents it in the `op` column. In FROM_CHANGELOG several strings may
     /// mean the same kind.
+    #[deprecated(note = "RENAME words op_mapping")]
     pub words: Vec<(RowKind, String)>,
     pub schema: DFSchemaRef,
     /// The position of the function call in the SQL file.
@@ -38,19 +40,19 @@ impl ChangelogNode {
         input: LogicalPlan,
         direction: ChangelogDirection,
         column: String,
-        words: Vec<(RowKind, String)>,
+        op_mapping: Vec<(RowKind, String)>,
         span: SqlSpan,
     ) -> Result<ChangelogNode> {
-        let rows = input.schema().iter().map(|(table, field)| (table.cloned(), field.clone()));
+        let input_fields = input.schema().iter().map(|(table, field)| (table.cloned(), field.clone()));
         let fields: Vec<_> = match direction {
             ChangelogDirection::To => {
-                let first = Field::new(&column, DataType::String, false).to_arrow();
-                std::iter::once((None, Arc::new(first))).chain(rows).collect()
+                let op_field = Field::new(&column, DataType::String, false).to_arrow();
+                std::iter::once((None, Arc::new(op_field))).chain(input_fields).collect()
             }
-            ChangelogDirection::From => rows.filter(|(_, field)| *field.name() != column).collect(),
+            ChangelogDirection::From => input_fields.filter(|(_, field)| *field.name() != column).collect(),
         };
         let schema = Arc::new(DFSchema::new_with_metadata(fields, HashMap::new())?);
-        Ok(ChangelogNode { input: Arc::new(input), direction, column, words, schema, span })
+        Ok(ChangelogNode { input: Arc::new(input), direction, column, words: op_mapping, schema, span })
     }
 }
 
@@ -76,8 +78,7 @@ impl UserDefinedLogicalNodeCore for ChangelogNode {
     }
 
     fn with_exprs_and_inputs(&self, _exprs: Vec<Expr>, inputs: Vec<LogicalPlan>) -> Result<ChangelogNode> {
-        let input = inputs.into_iter().next();
-        let input = input.ok_or_else(|| {
+        let input = inputs.into_iter().next().ok_or_else(|| {
             DataFusionError::Internal("the TO_CHANGELOG or FROM_CHANGELOG plan node has no input".into())
         })?;
         ChangelogNode::try_new(input, self.direction, self.column.clone(), self.words.clone(), self.span)

@@ -1,15 +1,16 @@
 //! `JOIN t FOR SYSTEM_TIME AS OF o.proc_time AS d ON …` between the syntax tree and the logical plan.
 //!
 //! DataFusion's planner ignores FOR SYSTEM_TIME. So the rewrite of the syntax tree adds the time to the join's
-//! condition, as a marked call ([`mark`]) whose column is resolved like any other. [`resolve`] removes the call from the
-//! planned join and checks its column. The right side of the join then scans a [`LookupSource`]: the optimizer treats it
-//! as any other join, and lowering recognises it by that source.
+//! condition, as a marked call ([`add_as_of_marker`]) whose column is resolved like any other.
+//! [`resolve_system_time_joins`] removes the call from the planned join and checks its column. The right side of the
+//! join then scans a [`LookupSource`]: the optimizer treats it as any other join, and lowering recognises it by that
+//! source.
 
 use super::as_of;
 use super::catalog::{CatalogTable, scanned};
 use super::time::{TimeAttributeKind, attribute};
 use crate::text::build;
-use crate::text::diagnose::from_datafusion;
+use crate::text::diagnose::convert_datafusion_error;
 use crate::text::error::{PlannerError, SqlSpan};
 use arrow_schema::{DataType as Arrow, SchemaRef};
 use datafusion_common::tree_node::Transformed;
@@ -17,8 +18,8 @@ use datafusion_common::{Column, DFSchema, DataFusionError, Result};
 use datafusion_expr::expr::ScalarFunction;
 use datafusion_expr::utils::{conjunction, split_conjunction_owned};
 use datafusion_expr::{
-    ColumnarValue, Expr, Join, LogicalPlan, ScalarFunctionArgs, ScalarUDF, ScalarUDFImpl, Signature, TableSource,
-    Volatility,
+    ColumnarValue, Expr, Join, LogicalPlan, Projection, ScalarFunctionArgs, ScalarUDF, ScalarUDFImpl, Signature,
+    TableSource, Volatility,
 };
 use datafusion_sql::sqlparser::ast::{self, BinaryOperator, Ident};
 use ef_connectors::connector::TableUse;
@@ -49,11 +50,10 @@ impl TableSource for LookupSource {
     }
 }
 
-/// Adds the time of FOR SYSTEM_TIME AS OF to a join condition as a marker call. `table` is the table's position in the SQL.
-pub fn mark(condition: ast::Expr, time: ast::Expr, span: SqlSpan, table: SqlSpan) -> ast::Expr {
-    let place = |span: SqlSpan| format!("{} {} {} {}", span.line, span.column, span.end_line, span.end_column);
-    let name = format!("{PREFIX}{} {}", place(span), place(table));
-    let call = build::call(Ident::with_quote('`', name), vec![time]);
+/// Adds the time of FOR SYSTEM_TIME AS OF to a join condition as a marker call.
+pub fn add_as_of_marker(condition: ast::Expr, time: ast::Expr, time_span: SqlSpan, table_span: SqlSpan) -> ast::Expr {
+    let name = format!("{PREFIX}{} {}", encode_span(time_span), encode_span(table_span));
+    let call = build::build_call(Ident::with_quote('`', name), vec![time]);
     ast::Expr::BinaryOp {
         left: Box::new(call),
         op: BinaryOperator::And,
@@ -61,67 +61,86 @@ pub fn mark(condition: ast::Expr, time: ast::Expr, span: SqlSpan, table: SqlSpan
     }
 }
 
-/// Looks up the FOR SYSTEM_TIME AS OF marker function by the name that [`mark`] generated.
-pub fn by_name(name: &str) -> Option<Arc<ScalarUDF>> {
-    let places: Vec<u64> = name.strip_prefix(PREFIX)?.split(' ').map(str::parse).collect::<Result<_, _>>().ok()?;
-    let span = |places: &[u64]| match *places {
-        [line, column, end_line, end_column] => Some(SqlSpan { line, column, end_line, end_column }),
-        _ => None,
-    };
-    let (span, table) = (span(places.get(..4)?)?, span(places.get(4..)?)?);
+/// Looks up the FOR SYSTEM_TIME AS OF marker function by the name that [`add_as_of_marker`] generated.
+pub fn find_as_of_marker_udf(name: &str) -> Option<Arc<ScalarUDF>> {
+    let numbers: Vec<u64> = name.strip_prefix(PREFIX)?.split(' ').map(str::parse).collect::<Result<_, _>>().ok()?;
+    let span = decode_span(numbers.get(..4)?)?;
+    let table = decode_span(numbers.get(4..)?)?;
     let signature = Signature::any(1, Volatility::Volatile);
     Some(Arc::new(ScalarUDF::from(AsOfMarker { span, table, name: name.into(), signature })))
 }
 
+fn encode_span(span: SqlSpan) -> String {
+    format!("{} {} {} {}", span.line, span.column, span.end_line, span.end_column)
+}
+
+fn decode_span(numbers: &[u64]) -> Option<SqlSpan> {
+    let [line, column, end_line, end_column] = *numbers else { return None };
+    Some(SqlSpan { line, column, end_line, end_column })
+}
+
 /// Validates the FOR SYSTEM_TIME AS OF time of each join in a freshly built plan, and removes the marker calls that
 /// carried these times in the join conditions.
-pub fn resolve(plan: LogicalPlan) -> Result<LogicalPlan, PlannerError> {
-    let resolved = plan.transform_up_with_subqueries(|plan| match plan {
-        LogicalPlan::Join(join) => {
-            let Some(filter) = &join.filter else { return Ok(Transformed::no(LogicalPlan::Join(join))) };
-            let (times, conditions): (Vec<Expr>, Vec<Expr>) =
-                split_conjunction_owned(filter.clone()).into_iter().partition(|conjunct| of(conjunct).is_some());
-            if times.is_empty() {
-                return Ok(Transformed::no(LogicalPlan::Join(join)));
-            }
-            if !is_looked_up(&join.right) {
-                let (time, key, span) = versioned(&join, &times[0])?;
-                return as_of::node(join, time, key, conditions, span).map(Transformed::yes);
-            }
-            times.iter().try_for_each(|time| check(&join, time))?;
-            Ok(Transformed::yes(LogicalPlan::Join(Join { filter: conjunction(conditions), ..join })))
-        }
+pub fn resolve_system_time_joins(plan: LogicalPlan) -> Result<LogicalPlan, PlannerError> {
+    let resolved = plan.transform_up_with_subqueries(|node| match node {
+        LogicalPlan::Join(join) => resolve_as_of_markers(join),
         other => Ok(Transformed::no(other)),
     });
-    resolved.map(|resolved| resolved.data).map_err(|error| from_datafusion(error, SqlSpan::UNKNOWN))
+    resolved.map(|resolved| resolved.data).map_err(|error| convert_datafusion_error(error, SqlSpan::UNKNOWN))
+}
+
+fn resolve_as_of_markers(join: Join) -> Result<Transformed<LogicalPlan>> {
+    let Some(filter) = &join.filter else { return Ok(Transformed::no(LogicalPlan::Join(join))) };
+    let (markers, conditions): (Vec<Expr>, Vec<Expr>) =
+        split_conjunction_owned(filter.clone()).into_iter().partition(|conjunct| as_marker_call(conjunct).is_some());
+    if markers.is_empty() {
+        return Ok(Transformed::no(LogicalPlan::Join(join)));
+    }
+
+    if !is_lookup_table_scan(&join.right) {
+        let VersionColumns { event_time, key, span } = choose_version_columns(&join, &markers[0])?;
+        return as_of::build_temporal_join(join, event_time, key, conditions, span).map(Transformed::yes);
+    }
+
+    for marker in &markers {
+        check_lookup_uses_processing_time(&join, marker)?;
+    }
+    Ok(Transformed::yes(LogicalPlan::Join(Join { filter: conjunction(conditions), ..join })))
 }
 
 /// If `expr` is a FOR SYSTEM_TIME AS OF marker call, returns its time argument and the marker with its SQL positions.
-fn of(expr: &Expr) -> Option<(&Expr, &AsOfMarker)> {
+fn as_marker_call(expr: &Expr) -> Option<(&Expr, &AsOfMarker)> {
     let Expr::ScalarFunction(ScalarFunction { func, args }) = expr else { return None };
     Some((args.first()?, func.inner().downcast_ref()?))
 }
 
 /// Whether the right side of a join is a lookup in an external server.
-fn is_looked_up(plan: &LogicalPlan) -> bool {
+fn is_lookup_table_scan(plan: &LogicalPlan) -> bool {
     match plan {
         LogicalPlan::TableScan(scan) => scan.source.downcast_ref::<LookupSource>().is_some(),
-        LogicalPlan::SubqueryAlias(alias) => is_looked_up(&alias.input),
+        LogicalPlan::SubqueryAlias(alias) => is_lookup_table_scan(&alias.input),
         _ => false,
     }
 }
 
-/// For a temporal join, returns the event time column that selects the row version to join. If there is none, the
-/// newest version is joined, and the table's primary key is returned instead.
-fn versioned(join: &Join, time: &Expr) -> std::result::Result<(Option<Column>, Vec<Column>, SqlSpan), PlannerError> {
-    let Some((Expr::Column(column), &AsOfMarker { span, table: table_at, .. })) = of(time) else {
+/// The columns by which a temporal join selects the version of a row.
+struct VersionColumns {
+    /// The left side's event time. If there is none, the newest row of each `key` is joined.
+    event_time: Option<Column>,
+    key: Vec<Column>,
+    span: SqlSpan,
+}
+
+/// Decides whether a temporal join reads versions by event time, or the newest row of each key.
+fn choose_version_columns(join: &Join, marker: &Expr) -> Result<VersionColumns, PlannerError> {
+    let Some((Expr::Column(column), &AsOfMarker { span, table: table_span, .. })) = as_marker_call(marker) else {
         return Err(PlannerError::new("FOR SYSTEM_TIME AS OF an expression is not supported", SqlSpan::UNKNOWN));
     };
 
     let index = join.left.schema().maybe_index_of_column(column);
-    let found = index.map(|index| attribute(&join.left, index));
-    if let Some(Ok(TimeAttributeKind::Event)) = found {
-        return Ok((Some(column.clone()), vec![], span));
+    let time_kind = index.map(|index| attribute(&join.left, index));
+    if let Some(Ok(TimeAttributeKind::Event)) = time_kind {
+        return Ok(VersionColumns { event_time: Some(column.clone()), key: vec![], span });
     }
 
     let table = match join.right.as_ref() {
@@ -129,62 +148,64 @@ fn versioned(join: &Join, time: &Expr) -> std::result::Result<(Option<Column>, V
         other => scanned(other),
     };
     let key = match table {
-        Some(table) => Some(primary_key(table, join.right.schema())).filter(|key| !key.is_empty() || is_file(table)),
-        None => {
-            let column = |index| Column::from(join.right.schema().qualified_field(index));
-            view_key(&join.right).map(|key| key.into_iter().map(column).collect())
-        }
+        Some(table) => Some(primary_key_columns(table, join.right.schema()))
+            .filter(|key| !key.is_empty() || is_bounded_file_table(table)),
+        None => unique_key_indices(&join.right).map(|indices| {
+            indices.into_iter().map(|index| Column::from(join.right.schema().qualified_field(index))).collect()
+        }),
     };
 
-    if let (Some(Ok(TimeAttributeKind::Processing)), Some(key)) = (found, key) {
-        return Ok((None, key, span));
+    if let (Some(Ok(TimeAttributeKind::Processing)), Some(key)) = (time_kind, key) {
+        return Ok(VersionColumns { event_time: None, key, span });
     }
 
-    let what = match table {
+    Err(cannot_be_looked_up_error(table, table_span))
+}
+
+/// `table` is None for a view.
+fn cannot_be_looked_up_error(table: Option<&CatalogTable>, span: SqlSpan) -> PlannerError {
+    let subject = match table {
         Some(table) => format!("table `{}` with 'connector' = '{}'", table.name, table.connector()),
         None => "a view".into(),
     };
-    let known: Vec<String> = ef_connectors::names(TableUse::LookedUp).map(|known| format!("'{known}'")).collect();
+    let connectors: Vec<String> =
+        ef_connectors::names(TableUse::LookedUp).map(|connectors| format!("'{connectors}'")).collect();
     let hint = format!(
-        "accepted: FOR SYSTEM_TIME AS OF o.proc_time, where the left table has `proc_time AS PROCTIME()`, \
-         with a table on {}, or with one that has a PRIMARY KEY (the newest row of each key is joined), or \
-         with bounded files, or a view that selects all keys of its GROUP BY; or as of the column of a WATERMARK of the left table, to join the version valid \
-         at that time",
-        known.join(" or ")
+        "accepted: FOR SYSTEM_TIME AS OF o.proc_time, where the left table has `proc_time AS PROCTIME()`, with a \
+         table on {}, or with one that has a PRIMARY KEY (the newest row of each key is joined), or with bounded \
+         files, or a view that selects all keys of its GROUP BY; or as of the column of a WATERMARK of the left \
+         table, to join the version valid at that time",
+        connectors.join(" or ")
     );
-    Err(PlannerError::new(format!("{what} cannot be looked up"), table_at).hint(hint))
+    PlannerError::new(format!("{subject} cannot be looked up"), span).hint(hint)
 }
 
 /// Whether the table is a bounded set of files. FOR SYSTEM_TIME AS OF accepts such a table without a primary key, and
 /// then joins all its rows.
-fn is_file(table: &CatalogTable) -> bool {
+fn is_bounded_file_table(table: &CatalogTable) -> bool {
     table.connector() == "filesystem" && !table.options.contains_key("source.monitor-interval")
 }
 
 /// The primary key columns of a table that is scanned directly.
-fn primary_key(table: &CatalogTable, schema: &DFSchema) -> Vec<Column> {
+fn primary_key_columns(table: &CatalogTable, schema: &DFSchema) -> Vec<Column> {
     let key = table.primary_key.iter().filter_map(|name| schema.index_of_column_by_name(None, name));
     key.map(|index| Column::from(schema.qualified_field(index))).collect()
 }
 
-/// The positions of the columns that identify a row of a view: the keys of its GROUP BY, or the PRIMARY KEY of the table that
-/// it selects from. None: the view has no key, or does not select all of it.
-fn view_key(plan: &LogicalPlan) -> Option<Vec<usize>> {
+/// The positions of the columns that identify a row of a view: the keys of its GROUP BY, or the PRIMARY KEY of the
+/// table that it selects from. None: the view has no key, or does not select all of it.
+fn unique_key_indices(plan: &LogicalPlan) -> Option<Vec<usize>> {
     match plan {
         LogicalPlan::Aggregate(group) if !group.group_expr.iter().any(|key| matches!(key, Expr::GroupingSet(_))) => {
             Some((0..group.group_expr.len()).collect())
         }
-        LogicalPlan::SubqueryAlias(alias) => view_key(&alias.input),
+        LogicalPlan::SubqueryAlias(alias) => unique_key_indices(&alias.input),
         // Only a changelog retracts the old row of a key whose new row fails the condition.
-        LogicalPlan::Filter(filter) if retracts(&filter.input) => view_key(&filter.input),
-        LogicalPlan::Projection(projection) => {
-            let is_column = |expr: &Expr, index: usize| {
-                let expr = if let Expr::Alias(alias) = expr { &alias.expr } else { expr };
-                matches!(expr, Expr::Column(column) if projection.input.schema().maybe_index_of_column(column) == Some(index))
-            };
-            let selected = |index| projection.expr.iter().position(|expr| is_column(expr, index));
-            view_key(&projection.input)?.into_iter().map(selected).collect()
-        }
+        LogicalPlan::Filter(filter) if emits_retractions(&filter.input) => unique_key_indices(&filter.input),
+        LogicalPlan::Projection(projection) => unique_key_indices(&projection.input)?
+            .into_iter()
+            .map(|index| find_output_index(projection, index))
+            .collect(),
         _ => {
             let key = &scanned(plan)?.primary_key;
             let columns = key.iter().map(|name| plan.schema().index_of_column_by_name(None, name));
@@ -193,38 +214,47 @@ fn view_key(plan: &LogicalPlan) -> Option<Vec<usize>> {
     }
 }
 
+/// The position at which a projection selects an input column unchanged.
+fn find_output_index(projection: &Projection, input_index: usize) -> Option<usize> {
+    projection.expr.iter().position(|expr| {
+        let expr = if let Expr::Alias(alias) = expr { &alias.expr } else { expr };
+        let Expr::Column(column) = expr else { return false };
+        projection.input.schema().maybe_index_of_column(column) == Some(input_index)
+    })
+}
+
 /// Whether an update of one of the plan's rows retracts the old row.
-fn retracts(plan: &LogicalPlan) -> bool {
+fn emits_retractions(plan: &LogicalPlan) -> bool {
     match plan {
         LogicalPlan::Aggregate(_) => true,
         LogicalPlan::SubqueryAlias(_) | LogicalPlan::Filter(_) | LogicalPlan::Projection(_) => {
-            retracts(plan.inputs()[0])
+            emits_retractions(plan.inputs()[0])
         }
         _ => scanned(plan).is_some_and(CatalogTable::is_snapshot),
     }
 }
 
 /// Checks Flink's rule that a lookup join uses the processing-time attribute of its left side.
-fn check(join: &Join, time: &Expr) -> Result<(), PlannerError> {
+fn check_lookup_uses_processing_time(join: &Join, marker: &Expr) -> Result<(), PlannerError> {
     const ACCEPTED: &str =
         "accepted: FOR SYSTEM_TIME AS OF o.proc_time, where the left table has `proc_time AS PROCTIME()`";
-    let Some((Expr::Column(column), &AsOfMarker { span, .. })) = of(time) else {
-        return Err(
-            PlannerError::new("FOR SYSTEM_TIME AS OF an expression is not supported", SqlSpan::UNKNOWN).hint(ACCEPTED)
-        );
+    let Some((Expr::Column(column), &AsOfMarker { span, .. })) = as_marker_call(marker) else {
+        let message = "FOR SYSTEM_TIME AS OF an expression is not supported";
+        return Err(PlannerError::new(message, SqlSpan::UNKNOWN).hint(ACCEPTED));
     };
 
-    let wrong = |what: String| Err(PlannerError::new(format!("FOR SYSTEM_TIME AS OF {what}"), span).hint(ACCEPTED));
+    let reject =
+        |problem: String| Err(PlannerError::new(format!("FOR SYSTEM_TIME AS OF {problem}"), span).hint(ACCEPTED));
     let Some(index) = join.left.schema().maybe_index_of_column(column) else {
-        return wrong(format!("`{}`, which is not a column of the left side of the join", column.flat_name()));
+        return reject(format!("`{}`, which is not a column of the left side of the join", column.flat_name()));
     };
 
     match attribute(&join.left, index) {
         Ok(TimeAttributeKind::Processing) => Ok(()),
         Ok(TimeAttributeKind::Event) => {
-            wrong(format!("`{}`, which is event time: a lookup join needs a processing-time attribute", column.name))
+            reject(format!("`{}`, which is event time: a lookup join needs a processing-time attribute", column.name))
         }
-        Err(reason) => wrong(format!("`{}`, which is not a time attribute: {reason}", column.name)),
+        Err(reason) => reject(format!("`{}`, which is not a time attribute: {reason}", column.name)),
     }
 }
 

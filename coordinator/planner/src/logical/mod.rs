@@ -1,4 +1,5 @@
-//! Additions to DataFusion's logical plan: the tables and functions that the job's SQL declares, and streaming operators.
+//! Additions to DataFusion's logical plan: the tables and functions that the job's SQL declares, and streaming
+//! operators.
 
 pub mod as_of;
 pub mod catalog;

@@ -37,8 +37,8 @@ pub struct ScoreTableFunction {
     pub outputs: Vec<Field>,
 }
 
-/// The `ML_LEARN` table function, which trains a model on a stream. Its arguments are the model's inputs, those of the label,
-/// time and reset columns that it has, then the PARTITION BY keys.
+/// The `ML_LEARN` table function, which trains a model on a stream. Its arguments are the model's inputs, those of the
+/// label, time and reset columns that it has, then the PARTITION BY keys.
 #[derive(Debug)]
 pub struct LearnTableFunction {
     pub learn: Learn,
@@ -75,7 +75,7 @@ impl TableOperator for ModelSpec {
         &self.outputs.fields
     }
 
-    fn make(&self, args: Vec<usize>, _: Option<u64>) -> OperatorKind {
+    fn make(&self, args: Vec<usize>, _ttl_ms: Option<u64>) -> OperatorKind {
         OperatorKind::Predict(Predict { model: self.clone(), args })
     }
 }
@@ -93,7 +93,7 @@ impl TableOperator for ScoreTableFunction {
         &self.outputs
     }
 
-    fn make(&self, mut args: Vec<usize>, _: Option<u64>) -> OperatorKind {
+    fn make(&self, mut args: Vec<usize>, _ttl_ms: Option<u64>) -> OperatorKind {
         let keys = args.split_off(self.score.model.inputs.len());
         let split_keys = if keys.is_empty() { args.clone() } else { keys };
         OperatorKind::Score(Score { args, split_keys, ..self.score.clone() })
@@ -115,11 +115,15 @@ impl TableOperator for LearnTableFunction {
 
     fn make(&self, mut args: Vec<usize>, ttl_ms: Option<u64>) -> OperatorKind {
         let mut keys = args.split_off(self.learn.model.inputs.len());
-        let [label, time, reset, site] =
-            [self.learn.label, self.learn.time, self.learn.reset, self.learn.site].map(|it| it.map(|_| keys.remove(0)));
+        // The optional columns that the call has precede the keys, in this order.
+        let label = self.learn.label.map(|_| keys.remove(0));
+        let time = self.learn.time.map(|_| keys.remove(0));
+        let reset = self.learn.reset.map(|_| keys.remove(0));
+        let site = self.learn.site.map(|_| keys.remove(0));
+
         // Without PARTITION BY keys the operator has a single state for all rows, which must not expire, so the state
         // TTL does not apply.
-        let ttl_ms = ttl_ms.filter(|_| !keys.is_empty());
+        let ttl_ms = if keys.is_empty() { None } else { ttl_ms };
         OperatorKind::Learn(Learn { args, label, time, reset, site, keys, ttl_ms, ..self.learn.clone() })
     }
 
@@ -145,7 +149,7 @@ impl TableOperator for DriftBinsTableFunction {
         &self.added
     }
 
-    fn make(&self, args: Vec<usize>, _: Option<u64>) -> OperatorKind {
+    fn make(&self, args: Vec<usize>, _ttl_ms: Option<u64>) -> OperatorKind {
         OperatorKind::Bins(Bins { args, ..self.bins.clone() })
     }
 }

@@ -6,7 +6,7 @@
 
 use crate::text::error::SqlSpan;
 use arrow_schema::Field as ArrowField;
-use datafusion_common::{Column, DFSchema, DFSchemaRef, DataFusionError, Result, TableReference};
+use datafusion_common::{Column, DFSchema, DFSchemaRef, DataFusionError, Result};
 use datafusion_expr::{Expr, InvariantLevel, LogicalPlan, UserDefinedLogicalNodeCore};
 use ef_proto::plan::{OperatorKind, WindowKind, bound_types};
 use ef_proto::schema::{DataType, Field};
@@ -61,19 +61,19 @@ impl WindowTvf {
         span: SqlSpan,
         zone: Option<String>,
     ) -> Result<WindowTvf> {
-        let at = input.schema().index_of_column(time.column())?;
-        let ltz = match DataType::from_arrow(input.schema().field(at).data_type()) {
+        let time_index = input.schema().index_of_column(time.column())?;
+        let is_ltz = match DataType::from_arrow(input.schema().field(time_index).data_type()) {
             Some(DataType::Timestamp(_)) => false,
             Some(DataType::TimestampLtz(_)) => true,
             _ => return Err(DataFusionError::Plan(format!("`{}` is not a timestamp", time.column().name))),
         };
-        let zone = zone.filter(|_| ltz);
+        let zone = if is_ltz { zone } else { None };
 
         // Window bounds always have millisecond precision, regardless of the time column's. With a session time zone
         // they are local times, as in Flink.
-        let types = bound_types(ltz, zone.is_some());
+        let types = bound_types(is_ltz, zone.is_some());
         let added = WINDOW_COLUMNS.iter().zip(types).map(|(name, ty)| ArrowField::new(*name, ty.to_arrow(), false));
-        let schema = append(input.schema(), added.collect())?;
+        let schema = append_columns(input.schema(), added.collect())?;
         Ok(WindowTvf { input: Arc::new(input), window, time, partition_by, schema, span, zone })
     }
 
@@ -115,15 +115,16 @@ impl UserDefinedLogicalNodeCore for WindowTvf {
     }
 
     fn prevent_predicate_push_down_columns(&self) -> HashSet<String> {
-        // Session windows depend on every row of their key, so only predicates on the partition keys may be pushed down.
-        let partition: HashSet<&str> = self.partition_by.iter().map(|c| c.name.as_str()).collect();
-        let session = matches!(self.window, WindowKind::Session { .. });
+        // Session windows depend on every row of their key, so only predicates on the partition keys may be pushed
+        // down.
+        let partition: HashSet<&str> = self.partition_by.iter().map(|column| column.name.as_str()).collect();
+        let is_session = matches!(self.window, WindowKind::Session { .. });
         let first_added = self.window_start_index();
         self.schema
             .fields()
             .iter()
             .enumerate()
-            .filter(|(i, field)| *i >= first_added || session && !partition.contains(field.name().as_str()))
+            .filter(|(index, field)| *index >= first_added || is_session && !partition.contains(field.name().as_str()))
             .map(|(_, field)| field.name().clone())
             .collect()
     }
@@ -137,7 +138,7 @@ impl UserDefinedLogicalNodeCore for WindowTvf {
     }
 
     fn with_exprs_and_inputs(&self, exprs: Vec<Expr>, inputs: Vec<LogicalPlan>) -> Result<WindowTvf> {
-        let mut columns = columns(exprs)?.into_iter();
+        let mut columns = expect_columns(exprs)?.into_iter();
         let (Some(time), Some(input)) = (columns.next(), inputs.into_iter().next()) else {
             return Err(DataFusionError::Internal(
                 "the window function's plan node lacks its input or its time column".into(),
@@ -153,7 +154,7 @@ impl UserDefinedLogicalNodeCore for WindowTvf {
     fn necessary_children_exprs(&self, output_columns: &[usize]) -> Option<Vec<Vec<usize>>> {
         let mut needed = self.partition_indices().ok()?;
         needed.push(self.time_index().ok()?);
-        Some(vec![below(output_columns, needed, self.window_start_index())])
+        Some(vec![required_input_columns(output_columns, needed, self.window_start_index())])
     }
 }
 
@@ -164,10 +165,11 @@ impl PartialOrd for WindowTvf {
 }
 
 /// A table function, such as `ML_PREDICT`, that runs as a single operator. Its input must be insert-only. It forwards
-/// all input columns, so rows keep their event time and windows unless [`TableOperator::time_arg`] names a new event
-/// time.
+/// all input columns, so rows keep their event time and windows unless [`TableOperator::event_time_argument`] names a
+/// new event time.
 pub trait TableOperator: fmt::Debug + Send + Sync {
     /// The function's name in SQL.
+    #[deprecated(note = "RENAME function function_name")]
     fn function(&self) -> &'static str;
 
     /// The type to which an argument is cast. None: no cast.
@@ -176,25 +178,31 @@ pub trait TableOperator: fmt::Debug + Send + Sync {
     }
 
     /// The argument that becomes the event time of the output. None: the input's time attributes are preserved.
+    #[deprecated(note = "RENAME time_arg event_time_argument")]
     fn time_arg(&self) -> Option<usize> {
         None
     }
 
     /// Whether the operator may set a forwarded input column to NULL. `arg` is that column's index among the function's
     /// arguments, or None if it is not an argument.
+    #[deprecated(note = "RENAME may_null may_set_column_to_null")]
     fn may_null(&self, _arg: Option<usize>) -> bool {
         false
     }
 
     /// The columns that the operator appends.
+    #[deprecated(note = "RENAME added added_columns")]
     fn added(&self) -> &[Field] {
         &[]
     }
 
     /// Builds the operator. `args` are the input positions of [`OperatorNode::args`], and `ttl_ms` is the state TTL.
+    #[deprecated(note = "RENAME make build_operator")]
     fn make(&self, args: Vec<usize>, ttl_ms: Option<u64>) -> OperatorKind;
 
-    /// For a federated learner, which emits only sums: the operator that appends the columns, with the published versions.
+    /// For a federated learner, which emits only sums: the operator that appends the columns, with the published
+    /// versions.
+    #[deprecated(note = "RENAME federated_scoring build_federated_scoring_operator")]
     fn federated_scoring(&self, _args: &[usize]) -> Option<ef_proto::plan::Score> {
         None
     }
@@ -237,6 +245,7 @@ impl OperatorNode {
     }
 
     /// Creates a node whose operator appends the columns `added`.
+    #[deprecated(note = "RENAME with_added with_added_columns")]
     fn with_added(
         input: LogicalPlan,
         operator: Arc<dyn TableOperator>,
@@ -244,13 +253,13 @@ impl OperatorNode {
         span: SqlSpan,
         added: Vec<ArrowField>,
     ) -> Result<OperatorNode> {
-        let nullable = |(qualifier, field): (Option<&TableReference>, &Arc<ArrowField>)| {
+        let input_fields = input.schema().iter().map(|(qualifier, field)| {
             let arg = args.iter().position(|arg| arg.name == *field.name());
             let is_nullable = field.is_nullable() || operator.may_null(arg);
             (qualifier.cloned(), Arc::new(field.as_ref().clone().with_nullable(is_nullable)))
-        };
-        let passed = DFSchema::new_with_metadata(input.schema().iter().map(nullable).collect(), HashMap::new())?;
-        let schema = append(&passed, added)?;
+        });
+        let forwarded = DFSchema::new_with_metadata(input_fields.collect(), HashMap::new())?;
+        let schema = append_columns(&forwarded, added)?;
         Ok(OperatorNode { input: Arc::new(input), operator, args, schema, span, shared: None })
     }
 
@@ -260,6 +269,7 @@ impl OperatorNode {
     }
 
     /// The operator with dummy argument positions, used to compare two calls.
+    #[deprecated(note = "RENAME kind operator_for_comparison")]
     pub fn kind(&self) -> OperatorKind {
         self.operator.make((0..self.args.len()).collect(), None)
     }
@@ -288,9 +298,9 @@ impl UserDefinedLogicalNodeCore for OperatorNode {
 
     fn prevent_predicate_push_down_columns(&self) -> HashSet<String> {
         // A stateful operator depends on all earlier rows, so no predicate may be pushed down past it.
-        let free =
+        let pushable_count =
             if self.kind().has_state() || self.shared.is_some() { 0 } else { self.input.schema().fields().len() };
-        self.schema.fields().iter().skip(free).map(|f| f.name().clone()).collect()
+        self.schema.fields().iter().skip(pushable_count).map(|f| f.name().clone()).collect()
     }
 
     fn fmt_for_explain(&self, f: &mut fmt::Formatter) -> fmt::Result {
@@ -306,9 +316,14 @@ impl UserDefinedLogicalNodeCore for OperatorNode {
             )));
         };
         // An added column keeps its suffix even if the optimizer has pruned the input column whose name it avoids.
-        let added = self.schema.fields().iter().skip(self.input.schema().fields().len());
-        let added = added.map(|field| field.as_ref().clone()).collect();
-        let node = OperatorNode::with_added(input, self.operator.clone(), columns(exprs)?, self.span, added)?;
+        let added = self
+            .schema
+            .fields()
+            .iter()
+            .skip(self.input.schema().fields().len())
+            .map(|field| field.as_ref().clone())
+            .collect();
+        let node = OperatorNode::with_added(input, self.operator.clone(), expect_columns(exprs)?, self.span, added)?;
         Ok(OperatorNode { shared: self.shared.clone(), ..node })
     }
 
@@ -317,7 +332,7 @@ impl UserDefinedLogicalNodeCore for OperatorNode {
         let mut needed = self.arg_indices().ok()?;
         let shared = self.shared.iter().flat_map(|shared| &shared.columns);
         needed.extend(shared.filter_map(|column| input.maybe_index_of_column(column)));
-        Some(vec![below(output_columns, needed, input.fields().len())])
+        Some(vec![required_input_columns(output_columns, needed, input.fields().len())])
     }
 }
 
@@ -344,7 +359,7 @@ impl PartialOrd for OperatorNode {
 }
 
 /// Appends unqualified columns to a schema. A name that is already taken gets the suffix 0 (Flink's rule).
-fn append(input: &DFSchema, added: Vec<ArrowField>) -> Result<DFSchemaRef> {
+fn append_columns(input: &DFSchema, added: Vec<ArrowField>) -> Result<DFSchemaRef> {
     let mut taken: HashSet<String> = input.fields().iter().map(|field| field.name().clone()).collect();
     let mut fields: Vec<_> = input.iter().map(|(qualifier, field)| (qualifier.cloned(), field.clone())).collect();
     for field in added {
@@ -358,18 +373,20 @@ fn append(input: &DFSchema, added: Vec<ArrowField>) -> Result<DFSchemaRef> {
 }
 
 /// The input columns that a node needs: those it reads itself and those it forwards.
-pub fn below(output_columns: &[usize], mut needed: Vec<usize>, input_width: usize) -> Vec<usize> {
-    needed.extend(output_columns.iter().filter(|i| **i < input_width));
+pub fn required_input_columns(output_columns: &[usize], mut needed: Vec<usize>, input_width: usize) -> Vec<usize> {
+    needed.extend(output_columns.iter().filter(|index| **index < input_width));
     needed.sort_unstable();
     needed.dedup();
     needed
 }
 
-pub fn columns(exprs: Vec<Expr>) -> Result<Vec<Column>> {
+pub fn expect_columns(exprs: Vec<Expr>) -> Result<Vec<Column>> {
     // Optimizer rules may wrap a column in an alias with its own name.
-    let column = |expr: Expr| match expr.unalias() {
-        Expr::Column(column) => Ok(column),
-        other => Err(DataFusionError::Internal(format!("expected a column in the plan node, found `{other}`"))),
-    };
-    exprs.into_iter().map(column).collect()
+    exprs
+        .into_iter()
+        .map(|expr| match expr.unalias() {
+            Expr::Column(column) => Ok(column),
+            other => Err(DataFusionError::Internal(format!("expected a column in the plan node, found `{other}`"))),
+        })
+        .collect()
 }

@@ -12,7 +12,7 @@
 
 use crate::text::build;
 use crate::text::error::{PlannerError, SqlSpan};
-use crate::text::types::closed;
+use crate::text::types::from_arrow_type;
 use arrow_schema::{DataType as Arrow, Field, FieldRef};
 use datafusion_common::tree_node::{Transformed, TreeNode};
 use datafusion_common::{DFSchema, DataFusionError, Result, ScalarValue};
@@ -56,6 +56,7 @@ pub enum OpaqueOperation {
 /// in the SQL.
 #[derive(Debug)]
 pub struct OpaqueUdf {
+    #[deprecated(note = "RENAME form operation")]
     pub form: OpaqueOperation,
     pub span: SqlSpan,
     /// The function name, which encodes the operation. It must match the name in the rewritten query exactly, or
@@ -80,117 +81,132 @@ impl Hash for OpaqueUdf {
 
 /// Builds the syntax tree call that hides an operation from DataFusion. DataFusion finds functions by name, so the name
 /// encodes the operation and its SQL position.
-pub fn call(form: &OpaqueOperation, args: Vec<ast::Expr>, span: SqlSpan) -> ast::Expr {
-    build::call(Ident::with_quote('`', name(form, span)), args)
+pub fn build_opaque_call(operation: &OpaqueOperation, args: Vec<ast::Expr>, span: SqlSpan) -> ast::Expr {
+    build::build_call(Ident::with_quote('`', encode_function_name(operation, span)), args)
 }
 
-fn name(form: &OpaqueOperation, span: SqlSpan) -> String {
-    let form = match form {
+fn encode_function_name(operation: &OpaqueOperation, span: SqlSpan) -> String {
+    let operation = match operation {
         OpaqueOperation::Cast { to, safe } => json!({ "to": to, "safe": safe }),
         OpaqueOperation::CastDigits { to, safe, digits } => json!({ "to": to, "safe": safe, "digits": digits }),
         OpaqueOperation::Like { escape, case_insensitive } => {
             json!({ "escape": escape, "insensitive": case_insensitive })
         }
         OpaqueOperation::StartsWith | OpaqueOperation::NullIf | OpaqueOperation::Overlaps => {
-            json!({ "call": form.word() })
+            json!({ "call": operation.sql_keyword() })
         }
     };
-    let place = [span.line, span.column, span.end_line, span.end_column];
-    format!("{PREFIX}{}", json!([form, place]))
+    let position = [span.line, span.column, span.end_line, span.end_column];
+    format!("{PREFIX}{}", json!([operation, position]))
 }
 
-/// Looks up the UDF that hides an operation from DataFusion, by the name that [`call`] generated.
-pub fn by_name(name: &str) -> Option<Arc<ScalarUDF>> {
-    let (form, span) = parse(name.strip_prefix(PREFIX)?)?.0;
+/// Looks up the UDF that hides an operation from DataFusion, by the name that [`build_opaque_call`] generated.
+pub fn find_opaque_udf(name: &str) -> Option<Arc<ScalarUDF>> {
+    let (operation, span, _) = decode_function_name(name.strip_prefix(PREFIX)?)?;
     let signature = Signature::user_defined(Volatility::Immutable);
-    Some(Arc::new(ScalarUDF::from(OpaqueUdf { form, span, name: name.into(), signature })))
+    Some(Arc::new(ScalarUDF::from(OpaqueUdf { form: operation, span, name: name.into(), signature })))
 }
 
 /// Replaces DataFusion's implicit casts to and from TIMESTAMP_LTZ by calls that it cannot evaluate, because it assumes
 /// that the session is in UTC.
-pub fn hide_times(plan: LogicalPlan) -> Result<LogicalPlan> {
+pub fn make_time_zone_casts_opaque(plan: LogicalPlan) -> Result<LogicalPlan> {
     let hidden = plan.transform_up_with_subqueries(|plan| {
         let schema = merge_schema(&plan.inputs());
         let names = NamePreserver::new(&plan);
-        plan.map_expressions(|found| {
-            let name = names.save(&found);
-            Ok(found.transform_up(|expr| hide_time(expr, &schema))?.update_data(|hidden| name.restore(hidden)))
+        plan.map_expressions(|root| {
+            let name = names.save(&root);
+            Ok(root
+                .transform_up(|expr| make_time_zone_cast_opaque(expr, &schema))?
+                .update_data(|hidden| name.restore(hidden)))
         })
     })?;
     Ok(hidden.data)
 }
 
-fn hide_time(expr: Expr, schema: &DFSchema) -> Result<Transformed<Expr>> {
-    let instant = |ty: &Arrow| matches!(ty, Arrow::Timestamp(_, Some(_)));
+fn make_time_zone_cast_opaque(expr: Expr, schema: &DFSchema) -> Result<Transformed<Expr>> {
     let (input, to, safe) = match &expr {
         Expr::Cast(cast) => (&cast.expr, cast.field.data_type(), false),
         Expr::TryCast(cast) => (&cast.expr, cast.field.data_type(), true),
         _ => return Ok(Transformed::no(expr)),
     };
     let from = input.get_type(schema)?;
-    let Some(to) = DataType::from_arrow(to).filter(|_| instant(&from) != instant(to) && from != Arrow::Null) else {
+    if is_timestamp_ltz(&from) == is_timestamp_ltz(to) || from == Arrow::Null {
+        return Ok(Transformed::no(expr));
+    }
+
+    let Some(to) = DataType::from_arrow(to) else {
         return Ok(Transformed::no(expr));
     };
-    cast(input.as_ref().clone(), to, safe).map(Transformed::yes)
+    build_opaque_cast(input.as_ref().clone(), to, safe).map(Transformed::yes)
+}
+
+fn is_timestamp_ltz(ty: &Arrow) -> bool {
+    matches!(ty, Arrow::Timestamp(_, Some(_)))
 }
 
 /// Builds a CAST, or a TRY_CAST if `safe`, that DataFusion cannot evaluate or remove.
-pub fn cast(input: Expr, to: DataType, safe: bool) -> Result<Expr> {
-    let name = name(&OpaqueOperation::Cast { to, safe }, SqlSpan::UNKNOWN);
-    let function = by_name(&name).ok_or_else(|| DataFusionError::Internal(format!("no function {name}")))?;
+pub fn build_opaque_cast(input: Expr, to: DataType, safe: bool) -> Result<Expr> {
+    let name = encode_function_name(&OpaqueOperation::Cast { to, safe }, SqlSpan::UNKNOWN);
+    let function = find_opaque_udf(&name).ok_or_else(|| DataFusionError::Internal(format!("no function {name}")))?;
     Ok(function.call(vec![input]))
 }
 
 /// Parses a SQL operation (such as a CAST) and its SQL position from the encoded function name at the start of `text`.
 /// Also returns the remaining text.
-fn parse(text: &str) -> Option<((OpaqueOperation, SqlSpan), &str)> {
+fn decode_function_name(text: &str) -> Option<(OpaqueOperation, SqlSpan, &str)> {
     let mut values = serde_json::Deserializer::from_str(text).into_iter::<(Value, [u64; 4])>();
-    let (form, [line, column, end_line, end_column]) = values.next()?.ok()?;
+    let (json, [line, column, end_line, end_column]) = values.next()?.ok()?;
     let rest = &text[values.byte_offset()..];
-    let form = match form.get("to") {
-        _ if let Some(word) = form.get("call") => {
-            let known = [OpaqueOperation::StartsWith, OpaqueOperation::NullIf, OpaqueOperation::Overlaps];
-            known.into_iter().find(|form| word.as_str() == Some(form.word()))?
-        }
-        Some(to) => {
-            let to = serde_json::from_value(to.clone()).ok()?;
-            let safe = form.get("safe")?.as_bool()?;
-            match form.get("digits") {
-                Some(digits) => OpaqueOperation::CastDigits { to, safe, digits: digits.as_u64()?.try_into().ok()? },
-                None => OpaqueOperation::Cast { to, safe },
-            }
-        }
-        None => OpaqueOperation::Like {
-            escape: form.get("escape")?.as_str().and_then(|text| text.chars().next()),
-            case_insensitive: form.get("insensitive")?.as_bool()?,
-        },
-    };
-    Some(((form, SqlSpan { line, column, end_line, end_column }), rest))
+    Some((decode_operation(&json)?, SqlSpan { line, column, end_line, end_column }, rest))
+}
+
+fn decode_operation(json: &Value) -> Option<OpaqueOperation> {
+    if let Some(keyword) = json.get("call") {
+        let candidates = [OpaqueOperation::StartsWith, OpaqueOperation::NullIf, OpaqueOperation::Overlaps];
+        return candidates.into_iter().find(|operation| keyword.as_str() == Some(operation.sql_keyword()));
+    }
+
+    if let Some(to) = json.get("to") {
+        let to = serde_json::from_value(to.clone()).ok()?;
+        let safe = json.get("safe")?.as_bool()?;
+        return Some(match json.get("digits") {
+            Some(digits) => OpaqueOperation::CastDigits { to, safe, digits: digits.as_u64()?.try_into().ok()? },
+            None => OpaqueOperation::Cast { to, safe },
+        });
+    }
+
+    Some(OpaqueOperation::Like {
+        escape: json.get("escape")?.as_str().and_then(|text| text.chars().next()),
+        case_insensitive: json.get("insensitive")?.as_bool()?,
+    })
 }
 
 /// Replaces the encoded `__opaque` function names in an error message by the SQL that they stand for.
-fn shown(text: &str) -> String {
+fn replace_encoded_names_with_sql(text: &str) -> String {
     let Some((before, call)) = text.split_once(PREFIX) else { return text.to_string() };
-    let read = parse(call).and_then(|((form, _), rest)| Some((form, rest.strip_prefix('(')?)));
-    let Some((form, rest)) = read else { return format!("{before}{}", shown(call)) };
+    let decoded =
+        decode_function_name(call).and_then(|(operation, _, rest)| Some((operation, rest.strip_prefix('(')?)));
+    let Some((operation, rest)) = decoded else { return format!("{before}{}", replace_encoded_names_with_sql(call)) };
+
     let mut depth = 1;
-    let close = rest.find(|c| {
+    let closing_parenthesis = rest.find(|c| {
         depth += i32::from(c == '(') - i32::from(c == ')');
         depth == 0
     });
-    let (args, after) = rest.split_at(close.unwrap_or(rest.len()));
-    let args = shown(args);
-    let after = shown(after.strip_prefix(')').unwrap_or(after));
-    match &form {
+
+    let (args, after) = rest.split_at(closing_parenthesis.unwrap_or(rest.len()));
+    let args = replace_encoded_names_with_sql(args);
+    let after = replace_encoded_names_with_sql(after.strip_prefix(')').unwrap_or(after));
+    match &operation {
         OpaqueOperation::Cast { to, .. } | OpaqueOperation::CastDigits { to, .. } => {
-            format!("{before}{}({args} AS {to}){after}", form.word())
+            format!("{before}{}({args} AS {to}){after}", operation.sql_keyword())
         }
-        _ => format!("{before}{}({args}){after}", form.word()),
+        _ => format!("{before}{}({args}){after}", operation.sql_keyword()),
     }
 }
 
 impl OpaqueOperation {
-    const fn word(&self) -> &'static str {
+    const fn sql_keyword(&self) -> &'static str {
         match self {
             OpaqueOperation::Cast { safe: false, .. } | OpaqueOperation::CastDigits { safe: false, .. } => "CAST",
             OpaqueOperation::Cast { safe: true, .. } | OpaqueOperation::CastDigits { safe: true, .. } => "TRY_CAST",
@@ -204,6 +220,7 @@ impl OpaqueOperation {
 }
 
 /// Downcasts a function in a logical plan to an [`OpaqueUdf`], if it is one.
+#[deprecated(note = "RENAME of as_opaque_udf")]
 pub fn of(function: &ScalarUDF) -> Option<&OpaqueUdf> {
     function.inner().downcast_ref()
 }
@@ -217,14 +234,14 @@ impl ScalarUDFImpl for OpaqueUdf {
         let arg = |i: usize| args.get(i).map(|arg| arg.schema_name().to_string()).unwrap_or_default();
         Ok(match &self.form {
             OpaqueOperation::Cast { to, .. } | OpaqueOperation::CastDigits { to, .. } => {
-                format!("{}({} AS {to})", self.form.word(), arg(0))
+                format!("{}({} AS {to})", self.form.sql_keyword(), arg(0))
             }
             OpaqueOperation::Like { escape, .. } => {
                 let escape = escape.map(|escape| format!(" ESCAPE '{escape}'")).unwrap_or_default();
-                format!("{} {} {}{escape}", arg(0), self.form.word(), arg(1))
+                format!("{} {} {}{escape}", arg(0), self.form.sql_keyword(), arg(1))
             }
             OpaqueOperation::StartsWith | OpaqueOperation::NullIf => {
-                format!("{}({}, {})", self.form.word(), arg(0), arg(1))
+                format!("{}({}, {})", self.form.sql_keyword(), arg(0), arg(1))
             }
             OpaqueOperation::Overlaps => format!("({}, {}) OVERLAPS ({}, {})", arg(0), arg(1), arg(2), arg(3)),
         })
@@ -237,7 +254,7 @@ impl ScalarUDFImpl for OpaqueUdf {
     /// Accepts any argument types. The cast or comparison is checked later, when operators are generated, so that the
     /// error has a SQL position.
     fn coerce_types(&self, args: &[Arrow]) -> Result<Vec<Arrow>> {
-        args.iter().map(closed).collect::<Result<Vec<_>>>()?;
+        args.iter().map(from_arrow_type).collect::<Result<Vec<_>>>()?;
         Ok(match (&self.form, args) {
             // In NULLIF, an untyped NULL takes the type of the other argument. If the second argument coerces to the
             // first's type, it is cast here, so that a constant is folded.
@@ -264,15 +281,15 @@ impl ScalarUDFImpl for OpaqueUdf {
     }
 
     fn return_field_from_args(&self, args: ReturnFieldArgs) -> Result<FieldRef> {
-        let may_lose = matches!(
+        let may_produce_null = matches!(
             self.form,
             OpaqueOperation::Cast { safe: true, .. }
                 | OpaqueOperation::CastDigits { safe: true, .. }
                 | OpaqueOperation::NullIf
         );
-        let nullable = may_lose || args.arg_fields.iter().any(|arg| arg.is_nullable());
+        let nullable = may_produce_null || args.arg_fields.iter().any(|arg| arg.is_nullable());
         let types: Vec<Arrow> = args.arg_fields.iter().map(|arg| arg.data_type().clone()).collect();
-        Ok(Arc::new(Field::new(self.form.word(), self.return_type(&types)?, nullable)))
+        Ok(Arc::new(Field::new(self.form.sql_keyword(), self.return_type(&types)?, nullable)))
     }
 
     /// Folds casts of NULL and of integers that fit the target type, because Flink and DataFusion agree on these.
@@ -310,14 +327,15 @@ impl ScalarUDFImpl for OpaqueUdf {
     fn invoke_with_args(&self, _args: ScalarFunctionArgs) -> Result<ColumnarValue> {
         Err(DataFusionError::NotImplemented(format!(
             "{} is evaluated by the worker, not by the planner",
-            self.form.word()
+            self.form.sql_keyword()
         )))
     }
 }
 
 /// Adds the SQL source line to an error, and replaces the planner's internal `__opaque` function names in its message
 /// by the SQL that they stand for.
+#[deprecated(note = "RENAME located prepare_error_for_display")]
 pub fn located(mut error: PlannerError, sql: &str) -> PlannerError {
-    error.message = shown(&error.message);
+    error.message = replace_encoded_names_with_sql(&error.message);
     error.locate(sql)
 }

@@ -36,6 +36,7 @@ pub struct LogicalPattern {
 /// A variable of a MATCH_RECOGNIZE pattern, with its quantifier and its planned DEFINE condition.
 #[derive(Debug, PartialEq, Eq, Hash)]
 pub struct LogicalPatternVariable {
+    /// The minimum and maximum number of rows that the variable matches.
     pub least: u32,
     pub most: Option<u32>,
     pub greedy: bool,
@@ -77,6 +78,7 @@ pub struct MatchNode {
 
 impl MatchNode {
     /// Whether a measure is the match's time attribute, which is the time of its last row.
+    #[deprecated(note = "RENAME is_time is_time_attribute_measure")]
     pub fn is_time(&self, measure: usize) -> bool {
         let Expr::Column(item) = &self.pattern.measures[measure] else { return false };
         let Ok(item) = self.pattern.items.index_of_column(item) else { return false };
@@ -99,9 +101,9 @@ impl UserDefinedLogicalNodeCore for MatchNode {
     }
 
     fn expressions(&self) -> Vec<Expr> {
-        let read = self.items.iter().filter_map(|item| item.column.as_ref());
+        let item_columns = self.items.iter().filter_map(|item| item.column.as_ref());
         let ties = self.ties.iter().map(|tie| &tie.column);
-        let columns = std::iter::once(self.time.column()).chain(&self.partition_by).chain(ties).chain(read);
+        let columns = std::iter::once(self.time.column()).chain(&self.partition_by).chain(ties).chain(item_columns);
         columns.cloned().map(Expr::Column).collect()
     }
 
@@ -115,7 +117,7 @@ impl UserDefinedLogicalNodeCore for MatchNode {
     }
 
     fn with_exprs_and_inputs(&self, exprs: Vec<Expr>, inputs: Vec<LogicalPlan>) -> Result<MatchNode> {
-        let mut columns = nodes::columns(exprs)?.into_iter();
+        let mut columns = nodes::expect_columns(exprs)?.into_iter();
         let (Some(time), Some(input)) = (columns.next(), inputs.into_iter().next()) else {
             return Err(DataFusionError::Internal(
                 "the MATCH_RECOGNIZE plan node lacks its input or its time column".into(),
@@ -129,19 +131,18 @@ impl UserDefinedLogicalNodeCore for MatchNode {
             TimeAttribute::Processing(_) => TimeAttribute::Processing(time),
         };
 
-        let read = node.items.iter_mut().filter_map(|item| item.column.as_mut());
+        let item_columns = node.items.iter_mut().filter_map(|item| item.column.as_mut());
         let ties = node.ties.iter_mut().map(|tie| &mut tie.column);
-        node.partition_by.iter_mut().chain(ties).chain(read).zip(columns).for_each(|(old, new)| *old = new);
+        node.partition_by.iter_mut().chain(ties).chain(item_columns).zip(columns).for_each(|(old, new)| *old = new);
         Ok(node)
     }
 
     fn necessary_children_exprs(&self, _output_columns: &[usize]) -> Option<Vec<Vec<usize>>> {
-        let columns = self.expressions();
-        let index = |expr: &Expr| match expr {
-            Expr::Column(column) => self.input.schema().index_of_column(column).ok(),
-            _ => None,
-        };
-        let needed: BTreeSet<usize> = columns.iter().map(index).collect::<Option<_>>()?;
+        let mut needed = BTreeSet::new();
+        for expr in self.expressions() {
+            let Expr::Column(column) = expr else { return None };
+            needed.insert(self.input.schema().index_of_column(&column).ok()?);
+        }
         Some(vec![needed.into_iter().collect()])
     }
 }

@@ -12,33 +12,34 @@ use datafusion_expr::{
 };
 use std::sync::{Arc, LazyLock};
 
-static ONLY: LazyLock<Arc<AggregateUDF>> = LazyLock::new(|| {
+static ONLY_ROW: LazyLock<Arc<AggregateUDF>> = LazyLock::new(|| {
     let signature = Signature::any(1, Volatility::Immutable);
     Arc::new(AggregateUDF::from(OnlyRowUdaf { signature }))
 });
 
 /// Ensures that each scalar subquery returns at most one row.
-pub fn resolve(plan: LogicalPlan) -> Result<LogicalPlan> {
-    let of_node = |node: LogicalPlan| {
+pub fn enforce_single_row_subqueries(plan: LogicalPlan) -> Result<LogicalPlan> {
+    let enforced = plan.transform_up_with_subqueries(|node| {
         let resolved = node.map_expressions(|expr| {
             expr.transform_up(|expr| match expr {
                 Expr::ScalarSubquery(subquery) if !has_one_row(&subquery.subquery) => {
-                    Ok(Transformed::yes(Expr::ScalarSubquery(only_row(subquery)?)))
+                    Ok(Transformed::yes(Expr::ScalarSubquery(wrap_in_only_row_aggregate(subquery)?)))
                 }
                 other => Ok(Transformed::no(other)),
             })
         })?;
         if resolved.transformed { resolved.map_data(LogicalPlan::recompute_schema) } else { Ok(resolved) }
-    };
-    Ok(plan.transform_up_with_subqueries(of_node)?.data)
+    })?;
+    Ok(enforced.data)
 }
 
 /// Whether the plan returns at most one row for any input.
+#[deprecated(note = "RENAME has_one_row has_at_most_one_row")]
 pub fn has_one_row(plan: &LogicalPlan) -> bool {
     plan.max_rows().is_some_and(|rows| rows <= 1)
 }
 
-fn only_row(subquery: Subquery) -> Result<Subquery> {
+fn wrap_in_only_row_aggregate(subquery: Subquery) -> Result<Subquery> {
     let (qualifier, field) = match subquery.subquery.schema().fields().len() {
         1 => subquery.subquery.schema().qualified_field(0),
         // Leave an invalid subquery unchanged: DataFusion reports the error.
@@ -46,24 +47,26 @@ fn only_row(subquery: Subquery) -> Result<Subquery> {
     };
     let name = field.name().clone();
     let value = Expr::Column(Column::from((qualifier, field)));
-    let call = ONLY.call(vec![value]);
+    let call = ONLY_ROW.call(vec![value]);
     let plan = LogicalPlanBuilder::from(subquery.subquery.clone()).aggregate(Vec::<Expr>::new(), vec![call])?;
     let value = Expr::Column(Column::from(plan.schema().qualified_field(0)));
     let plan = plan.project(vec![value.alias(name)])?.build()?;
     Ok(Subquery { subquery: Arc::new(plan), ..subquery })
 }
 
-/// If this is the internal aggregate that limits a scalar subquery to one row, returns the subquery's selected expression.
+/// If this is the internal aggregate that limits a scalar subquery to one row, returns the subquery's selected
+/// expression.
+#[deprecated(note = "RENAME value only_row_aggregate_argument")]
 pub fn value(aggregate: &Aggregate) -> Option<&Expr> {
-    fn argument(expr: &Expr) -> Option<&Expr> {
+    fn only_row_call_argument(expr: &Expr) -> Option<&Expr> {
         match expr {
-            Expr::Alias(alias) => argument(&alias.expr),
+            Expr::Alias(alias) => only_row_call_argument(&alias.expr),
             Expr::AggregateFunction(call) if call.func.inner().is::<OnlyRowUdaf>() => call.params.args.first(),
             _ => None,
         }
     }
     match aggregate.aggr_expr.as_slice() {
-        [call] => argument(call),
+        [call] => only_row_call_argument(call),
         _ => None,
     }
 }

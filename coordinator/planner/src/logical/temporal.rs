@@ -18,7 +18,8 @@ pub enum TemporalVersion {
     /// The version valid at the left row's event time. Holds the left side's event time column, and the right side's
     /// column with the start time of each version.
     ByTime(Column, Column),
-    /// The newest row for each value of these primary key columns. If there are none, all rows of the right table are joined.
+    /// The newest row for each value of these primary key columns. If there are none, all rows of the right table are
+    /// joined.
     Newest(Vec<Column>),
 }
 
@@ -45,6 +46,10 @@ pub struct TemporalNode {
     pub filter: Option<Expr>,
     pub schema: DFSchemaRef,
     pub span: SqlSpan,
+}
+
+fn missing_part_error() -> DataFusionError {
+    DataFusionError::Internal("a temporal join was rebuilt without one of its inputs or expressions".into())
 }
 
 impl PartialOrd for TemporalNode {
@@ -84,31 +89,29 @@ impl UserDefinedLogicalNodeCore for TemporalNode {
     }
 
     fn with_exprs_and_inputs(&self, exprs: Vec<Expr>, inputs: Vec<LogicalPlan>) -> Result<TemporalNode> {
-        let broken =
-            || DataFusionError::Internal("a temporal join was rebuilt without one of its inputs or expressions".into());
         let mut exprs = exprs.into_iter();
-        let columns: Vec<Expr> = exprs.by_ref().take(self.versions.columns().len()).collect();
-        let columns = nodes::columns(columns)?;
+        let columns = nodes::expect_columns(exprs.by_ref().take(self.versions.columns().len()).collect())?;
         let versions = match (&self.versions, columns.as_slice()) {
             (TemporalVersion::ByTime(..), [left, right]) => TemporalVersion::ByTime(left.clone(), right.clone()),
-            (TemporalVersion::ByTime(..), _) => return Err(broken()),
+            (TemporalVersion::ByTime(..), _) => return Err(missing_part_error()),
             (TemporalVersion::Newest(_), _) => TemporalVersion::Newest(columns),
         };
         let mut on = Vec::with_capacity(self.on.len());
         for _ in &self.on {
-            on.push(exprs.next().zip(exprs.next()).ok_or_else(broken)?);
+            on.push(exprs.next().zip(exprs.next()).ok_or_else(missing_part_error)?);
         }
+
         let mut inputs = inputs.into_iter();
-        let (left, right) = inputs.next().zip(inputs.next()).ok_or_else(broken)?;
-        let kind = if self.outer { JoinType::Left } else { JoinType::Inner };
+        let (left, right) = inputs.next().zip(inputs.next()).ok_or_else(missing_part_error)?;
+        let join_type = if self.outer { JoinType::Left } else { JoinType::Inner };
 
         // A key of the table does not determine its other columns here: they differ between versions.
-        let mut table = DFSchema::clone(right.schema());
-        if !table.functional_dependencies().is_empty() && since(PlannerEdition::Fourth) {
-            table = table.with_functional_dependencies(FunctionalDependencies::empty())?;
+        let mut right_schema = DFSchema::clone(right.schema());
+        if !right_schema.functional_dependencies().is_empty() && since(PlannerEdition::Fourth) {
+            right_schema = right_schema.with_functional_dependencies(FunctionalDependencies::empty())?;
         }
 
-        let schema = Arc::new(build_join_schema(left.schema(), &table, &kind)?);
+        let schema = Arc::new(build_join_schema(left.schema(), &right_schema, &join_type)?);
         let left = Arc::new(left);
         let right = Arc::new(right);
         let filter = exprs.next();
@@ -116,21 +119,22 @@ impl UserDefinedLogicalNodeCore for TemporalNode {
     }
 
     fn necessary_children_exprs(&self, output_columns: &[usize]) -> Option<Vec<Vec<usize>>> {
-        let width = self.left.schema().fields().len();
-        let mut needed = [BTreeSet::new(), BTreeSet::new()];
+        let left_width = self.left.schema().fields().len();
+        let mut left_columns = BTreeSet::new();
+        let mut right_columns = BTreeSet::new();
         for column in output_columns {
-            match column.checked_sub(width) {
-                Some(column) => needed[1].insert(column),
-                None => needed[0].insert(*column),
+            match column.checked_sub(left_width) {
+                Some(column) => right_columns.insert(column),
+                None => left_columns.insert(*column),
             };
         }
 
         for column in self.expressions().iter().flat_map(Expr::column_refs) {
             match self.left.schema().maybe_index_of_column(column) {
-                Some(index) => needed[0].insert(index),
-                None => needed[1].insert(self.right.schema().maybe_index_of_column(column)?),
+                Some(index) => left_columns.insert(index),
+                None => right_columns.insert(self.right.schema().maybe_index_of_column(column)?),
             };
         }
-        Some(needed.into_iter().map(|columns| columns.into_iter().collect()).collect())
+        Some(vec![left_columns.into_iter().collect(), right_columns.into_iter().collect()])
     }
 }

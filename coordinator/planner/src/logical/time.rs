@@ -11,7 +11,7 @@ use super::ttl::TtlNode;
 use super::unnest::UnnestNode;
 use crate::functions::LIBRARY;
 use crate::text::error::{PlannerError, SqlSpan};
-use datafusion_expr::{Expr, LogicalPlan, Sort};
+use datafusion_expr::{Expr, LogicalPlan, Sort, TableScan};
 use ef_proto::function::Builtin;
 use std::any::Any;
 
@@ -22,33 +22,25 @@ pub enum TimeAttributeKind {
     Processing,
 }
 
+impl From<&TimeAttribute> for TimeAttributeKind {
+    fn from(time: &TimeAttribute) -> TimeAttributeKind {
+        match time {
+            TimeAttribute::Event(_) => TimeAttributeKind::Event,
+            TimeAttribute::Processing(_) => TimeAttributeKind::Processing,
+        }
+    }
+}
+
+/// The position of `window_time` relative to `window_start`.
+const WINDOW_TIME_OFFSET: usize = 2;
+
 /// The time attribute of the column at `index` of `plan`, or the reason why it has none.
+#[deprecated(note = "RENAME attribute column_time_attribute")]
 pub fn attribute(plan: &LogicalPlan, index: usize) -> Result<TimeAttributeKind, String> {
     let name = plan.schema().field(index).name().clone();
     match plan {
-        LogicalPlan::TableScan(scan) => {
-            let Some(table) = scan.source.downcast_ref::<PlannerTable>().map(|source| &source.table) else {
-                return Err(format!("`{name}` is not a column of a table"));
-            };
-
-            let column = match &scan.projection {
-                Some(projection) => &table.columns[projection[index]],
-                None => &table.columns[index],
-            };
-            if matches!(column.kind, ColumnKind::Proctime) {
-                return Ok(TimeAttributeKind::Processing);
-            }
-
-            match &table.watermark {
-                Some(watermark) if watermark.column == column.field.name => Ok(TimeAttributeKind::Event),
-                Some(watermark) => Err(format!(
-                    "the watermark of table `{}` is on `{}`, not on `{name}`",
-                    table.name, watermark.column
-                )),
-                None => Err(format!("table `{}` has no watermark on `{name}`", table.name)),
-            }
-        }
-        LogicalPlan::Projection(projection) => expression(&projection.expr[index], &projection.input),
+        LogicalPlan::TableScan(scan) => scanned_column_time_attribute(scan, index, &name),
+        LogicalPlan::Projection(projection) => expr_time_attribute(&projection.expr[index], &projection.input),
         LogicalPlan::SubqueryAlias(alias) => attribute(&alias.input, index),
         LogicalPlan::Filter(filter) => attribute(&filter.input, index),
         LogicalPlan::Sort(sort) => attribute(&sort.input, index),
@@ -56,9 +48,9 @@ pub fn attribute(plan: &LogicalPlan, index: usize) -> Result<TimeAttributeKind, 
         LogicalPlan::Repartition(repartition) => attribute(&repartition.input, index),
         LogicalPlan::Subquery(subquery) => attribute(&subquery.subquery, index),
         LogicalPlan::Union(union) => {
-            let mut of_inputs = union.inputs.iter().map(|input| attribute(input, index));
-            let first = of_inputs.next().unwrap_or_else(|| Err("an empty UNION".into()))?;
-            for other in of_inputs {
+            let mut input_kinds = union.inputs.iter().map(|input| attribute(input, index));
+            let first = input_kinds.next().unwrap_or_else(|| Err("an empty UNION".into()))?;
+            for other in input_kinds {
                 if other? != first {
                     return Err(format!(
                         "`{name}` is event time in one part of the UNION and processing time in another"
@@ -68,18 +60,19 @@ pub fn attribute(plan: &LogicalPlan, index: usize) -> Result<TimeAttributeKind, 
             Ok(first)
         }
         LogicalPlan::Join(join) => {
-            let left = join.left.schema().fields().len();
-            if plan.schema().fields().len() < left {
+            let left_width = join.left.schema().fields().len();
+            if plan.schema().fields().len() < left_width {
+                // The join outputs only its right side, as a right semi join does.
                 attribute(&join.right, index)
-            } else if index < left {
+            } else if index < left_width {
                 attribute(&join.left, index)
             } else {
-                attribute(&join.right, index - left)
+                attribute(&join.right, index - left_width)
             }
         }
         LogicalPlan::Window(window) if index < window.input.schema().fields().len() => attribute(&window.input, index),
         LogicalPlan::Aggregate(aggregate) => match aggregate.group_expr.get(index) {
-            Some(group) if is_window_time(group, &aggregate.input) => expression(group, &aggregate.input),
+            Some(group) if is_window_time(group, &aggregate.input) => expr_time_attribute(group, &aggregate.input),
             Some(_) => Err(format!(
                 "`{name}` is not a time attribute after a GROUP BY; only the window_time of a window remains one"
             )),
@@ -87,48 +80,11 @@ pub fn attribute(plan: &LogicalPlan, index: usize) -> Result<TimeAttributeKind, 
         },
         LogicalPlan::Distinct(_) => Err(format!("`{name}` is not a time attribute after a DISTINCT")),
         LogicalPlan::Extension(extension) => {
-            if let Some(tvf) = extension.node.as_any().downcast_ref::<WindowTvf>() {
-                let start = tvf.window_start_index();
-                return match index.checked_sub(start) {
-                    Some(2) => Ok(match tvf.time {
-                        TimeAttribute::Event(_) => TimeAttributeKind::Event,
-                        TimeAttribute::Processing(_) => TimeAttributeKind::Processing,
-                    }),
-                    Some(_) => Err(format!("`{name}` is a window's bound; the window's time attribute is window_time")),
-                    None => Err(format!(
-                        "after a window function the time attribute is window_time, not `{name}`; use \
-                     window_time instead"
-                    )),
-                };
+            if let Some(result) = time_attribute_set_by_node(extension.node.as_any(), index, &name) {
+                return result;
             }
-
-            if let Some(node) = extension.node.as_any().downcast_ref::<MatchNode>() {
-                let measure = index.checked_sub(node.partition_by.len());
-                return match (measure.is_some_and(|measure| node.is_time(measure)), &node.time) {
-                    (true, TimeAttribute::Event(_)) => Ok(TimeAttributeKind::Event),
-                    (true, TimeAttribute::Processing(_)) => Ok(TimeAttributeKind::Processing),
-                    (false, _) => Err(format!(
-                        "after MATCH_RECOGNIZE the time attribute is MATCH_ROWTIME(), not `{name}`; use a \
-                         measure defined as MATCH_ROWTIME()"
-                    )),
-                };
-            }
-
-            if let Some(node) = extension.node.as_any().downcast_ref::<OperatorNode>()
-                && let Some(time) = node.operator.time_arg().map(|arg| &node.args[arg])
-            {
-                let other = || {
-                    format!(
-                        "in the result of {}, use the time attribute `{}`, not `{name}`",
-                        node.operator.function(),
-                        time.name
-                    )
-                };
-                return (name == time.name).then_some(TimeAttributeKind::Event).ok_or_else(other);
-            }
-
-            match passing(extension.node.as_any()) {
-                Some((input, passed)) if index < passed => attribute(input, index),
+            match forwarded_input_columns(extension.node.as_any()) {
+                Some((input, forwarded_count)) if index < forwarded_count => attribute(input, index),
                 _ => Err(format!("`{name}` is not a time attribute")),
             }
         }
@@ -136,37 +92,106 @@ pub fn attribute(plan: &LogicalPlan, index: usize) -> Result<TimeAttributeKind, 
     }
 }
 
-/// The time attribute that a sort orders by first, which is the only order a stream supports. Further sort keys may break ties.
+fn scanned_column_time_attribute(scan: &TableScan, index: usize, name: &str) -> Result<TimeAttributeKind, String> {
+    let Some(table) = scan.source.downcast_ref::<PlannerTable>().map(|source| &source.table) else {
+        return Err(format!("`{name}` is not a column of a table"));
+    };
+
+    let column = match &scan.projection {
+        Some(projection) => &table.columns[projection[index]],
+        None => &table.columns[index],
+    };
+    if matches!(column.kind, ColumnKind::Proctime) {
+        return Ok(TimeAttributeKind::Processing);
+    }
+
+    match &table.watermark {
+        Some(watermark) if watermark.column == column.field.name => Ok(TimeAttributeKind::Event),
+        Some(watermark) => {
+            Err(format!("the watermark of table `{}` is on `{}`, not on `{name}`", table.name, watermark.column))
+        }
+        None => Err(format!("table `{}` has no watermark on `{name}`", table.name)),
+    }
+}
+
+/// The time attribute of a column of a node that replaces its input's time attribute. None for other nodes.
+fn time_attribute_set_by_node(node: &dyn Any, index: usize, name: &str) -> Option<Result<TimeAttributeKind, String>> {
+    if let Some(window) = node.downcast_ref::<WindowTvf>() {
+        return Some(match index.checked_sub(window.window_start_index()) {
+            Some(WINDOW_TIME_OFFSET) => Ok(TimeAttributeKind::from(&window.time)),
+            Some(_) => Err(format!("`{name}` is a window's bound; the window's time attribute is window_time")),
+            None => Err(format!(
+                "after a window function the time attribute is window_time, not `{name}`; use window_time instead"
+            )),
+        });
+    }
+
+    if let Some(node) = node.downcast_ref::<MatchNode>() {
+        let measure = index.checked_sub(node.partition_by.len());
+        if measure.is_some_and(|measure| node.is_time(measure)) {
+            return Some(Ok(TimeAttributeKind::from(&node.time)));
+        }
+        return Some(Err(format!(
+            "after MATCH_RECOGNIZE the time attribute is MATCH_ROWTIME(), not `{name}`; use a measure defined as \
+             MATCH_ROWTIME()"
+        )));
+    }
+
+    let node = node.downcast_ref::<OperatorNode>()?;
+    let time_column = &node.args[node.operator.time_arg()?].name;
+    if name == time_column {
+        return Some(Ok(TimeAttributeKind::Event));
+    }
+    let function = node.operator.function();
+    Some(Err(format!("in the result of {function}, use the time attribute `{time_column}`, not `{name}`")))
+}
+
+/// The time attribute that a sort orders by first, which is the only order a stream supports. Further sort keys may
+/// break ties.
+#[deprecated(note = "RENAME order sort_time_attribute")]
 pub fn order(sort: &Sort) -> Option<(usize, TimeAttributeKind)> {
-    let (by, others) = sort.expr.split_first()?;
-    let Expr::Column(column) = &by.expr else { return None };
-    let index = sort.input.schema().maybe_index_of_column(column).filter(|_| by.asc)?;
+    let (first_key, other_keys) = sort.expr.split_first()?;
+    let Expr::Column(column) = &first_key.expr else { return None };
+    if !first_key.asc {
+        return None;
+    }
+
+    let index = sort.input.schema().maybe_index_of_column(column)?;
     let time = attribute(&sort.input, index).ok()?;
-    (others.is_empty() || time == TimeAttributeKind::Event).then_some((index, time))
+    (other_keys.is_empty() || time == TimeAttributeKind::Event).then_some((index, time))
 }
 
 /// The error for an ORDER BY that does not start with a time attribute.
+#[deprecated(note = "RENAME no_order unsupported_order_by_error")]
 pub fn no_order(span: SqlSpan) -> PlannerError {
-    let hint = "accepted: ORDER BY the column of a WATERMARK, ascending, optionally followed by other columns; ORDER BY \
-     … LIMIT n; otherwise a stream emits rows as they arrive: sort the output afterwards";
+    let hint = "accepted: ORDER BY the column of a WATERMARK, ascending, optionally followed by other columns; ORDER \
+                BY … LIMIT n; otherwise a stream emits rows as they arrive: sort the output afterwards";
     PlannerError::new("ORDER BY without LIMIT is not supported", span).hint(hint)
 }
 
 /// For a node that forwards input columns, returns its input and the number of forwarded columns.
-fn passing(node: &dyn Any) -> Option<(&LogicalPlan, usize)> {
-    let called = node.downcast_ref::<OperatorNode>().map(|node| (&*node.input, node.input.schema().fields().len()));
-    let joined = node.downcast_ref::<TemporalNode>().map(|node| (&*node.left, node.left.schema().fields().len()));
-    let kept = node.downcast_ref::<TtlNode>().map(|node| (&*node.input, node.input.schema().fields().len()));
-    called.or(joined).or(kept).or_else(|| node.downcast_ref::<UnnestNode>().map(|node| (&*node.input, node.passed())))
+fn forwarded_input_columns(node: &dyn Any) -> Option<(&LogicalPlan, usize)> {
+    if let Some(unnest) = node.downcast_ref::<UnnestNode>() {
+        return Some((&unnest.input, unnest.passed()));
+    }
+
+    let input = if let Some(operator) = node.downcast_ref::<OperatorNode>() {
+        &operator.input
+    } else if let Some(join) = node.downcast_ref::<TemporalNode>() {
+        &join.left
+    } else {
+        &node.downcast_ref::<TtlNode>()?.input
+    };
+    Some((input, input.schema().fields().len()))
 }
 
-fn expression(expr: &Expr, input: &LogicalPlan) -> Result<TimeAttributeKind, String> {
+fn expr_time_attribute(expr: &Expr, input: &LogicalPlan) -> Result<TimeAttributeKind, String> {
     match expr {
         Expr::Column(column) => match input.schema().index_of_column(column) {
             Ok(index) => attribute(input, index),
             Err(_) => Err(format!("`{}` is not a time attribute", column.name)),
         },
-        Expr::Alias(alias) => expression(&alias.expr, input),
+        Expr::Alias(alias) => expr_time_attribute(&alias.expr, input),
         Expr::ScalarFunction(call) if call.func == LIBRARY.scalars[Builtin::CurrentTimestamp.name()] => {
             Ok(TimeAttributeKind::Processing)
         }
@@ -182,16 +207,16 @@ fn is_window_time(expr: &Expr, input: &LogicalPlan) -> bool {
         _ => return false,
     };
     let Ok(index) = input.schema().index_of_column(column) else { return false };
-    window_time_at(input, index)
+    is_window_time_column(input, index)
 }
 
-fn window_time_at(plan: &LogicalPlan, index: usize) -> bool {
+fn is_window_time_column(plan: &LogicalPlan, index: usize) -> bool {
     match plan {
         LogicalPlan::Extension(extension) => match extension.node.as_any().downcast_ref::<WindowTvf>() {
-            Some(tvf) if index == tvf.window_start_index() + 2 => true,
-            Some(tvf) if index < tvf.window_start_index() => window_time_at(&tvf.input, index),
-            _ => match passing(extension.node.as_any()) {
-                Some((input, passed)) if index < passed => window_time_at(input, index),
+            Some(tvf) if index == tvf.window_start_index() + WINDOW_TIME_OFFSET => true,
+            Some(tvf) if index < tvf.window_start_index() => is_window_time_column(&tvf.input, index),
+            _ => match forwarded_input_columns(extension.node.as_any()) {
+                Some((input, forwarded_count)) if index < forwarded_count => is_window_time_column(input, index),
                 _ => false,
             },
         },
@@ -199,12 +224,16 @@ fn window_time_at(plan: &LogicalPlan, index: usize) -> bool {
         LogicalPlan::Aggregate(aggregate) => {
             aggregate.group_expr.get(index).is_some_and(|group| is_window_time(group, &aggregate.input))
         }
-        LogicalPlan::SubqueryAlias(alias) => window_time_at(&alias.input, index),
-        LogicalPlan::Filter(filter) => window_time_at(&filter.input, index),
-        LogicalPlan::Union(union) => union.inputs.iter().all(|input| window_time_at(input, index)),
+        LogicalPlan::SubqueryAlias(alias) => is_window_time_column(&alias.input, index),
+        LogicalPlan::Filter(filter) => is_window_time_column(&filter.input, index),
+        LogicalPlan::Union(union) => union.inputs.iter().all(|input| is_window_time_column(input, index)),
         LogicalPlan::Join(join) => {
-            let left = join.left.schema().fields().len();
-            if index < left { window_time_at(&join.left, index) } else { window_time_at(&join.right, index - left) }
+            let left_width = join.left.schema().fields().len();
+            if index < left_width {
+                is_window_time_column(&join.left, index)
+            } else {
+                is_window_time_column(&join.right, index - left_width)
+            }
         }
         _ => false,
     }

@@ -6,7 +6,7 @@ use std::fmt;
 use std::sync::Arc;
 
 /// Wraps an input in a node that carries its state TTL.
-pub fn node(input: LogicalPlan, ms: i64) -> LogicalPlan {
+pub fn with_state_ttl(input: LogicalPlan, ms: i64) -> LogicalPlan {
     LogicalPlan::Extension(Extension { node: Arc::new(TtlNode { input: Arc::new(input), ms }) })
 }
 
@@ -39,9 +39,10 @@ impl UserDefinedLogicalNodeCore for TtlNode {
     }
 
     fn with_exprs_and_inputs(&self, _exprs: Vec<Expr>, inputs: Vec<LogicalPlan>) -> Result<TtlNode> {
-        let input = inputs.into_iter().next();
-        let input =
-            input.ok_or_else(|| DataFusionError::Internal("the plan node of a STATE_TTL hint has no input".into()))?;
+        let input = inputs
+            .into_iter()
+            .next()
+            .ok_or_else(|| DataFusionError::Internal("the plan node of a STATE_TTL hint has no input".into()))?;
         Ok(TtlNode { input: Arc::new(input), ms: self.ms })
     }
 

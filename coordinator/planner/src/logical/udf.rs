@@ -6,7 +6,7 @@ use crate::functions::names;
 use crate::statement::dialect::FlinkDialect;
 use crate::text::error::{PlannerError, SqlSpan};
 use crate::text::name::SpannedName;
-use crate::text::types::{closed, parse_type};
+use crate::text::types::{from_arrow_type, parse_type};
 use arrow_schema::DataType as Arrow;
 use datafusion_common::{DataFusionError, Result};
 use datafusion_expr::function::AccumulatorArgs;
@@ -19,6 +19,7 @@ use datafusion_sql::sqlparser::tokenizer::Token;
 use ef_proto::function::module::{self, UdfKind, digest, reference};
 use ef_proto::schema::{DataType, Field};
 use std::collections::BTreeMap;
+use std::fmt::Display;
 use std::sync::Arc;
 
 /// User-defined functions by lower-case name, since function names are case-insensitive.
@@ -45,106 +46,108 @@ pub struct CatalogFunction {
 }
 
 /// Loads a function declared with `AS 'file.wasm'`, or `AS 'file.wasm#function'` if its name in the module differs.
-pub fn create(
-    files: &dyn ModelInspector,
+pub fn load_user_function(
+    inspector: &dyn ModelInspector,
     name: &SpannedName,
     source: &SpannedName,
 ) -> Result<CatalogFunction, PlannerError> {
-    let upper = name.text.to_uppercase();
-    let taken = names::known_names().contains(&upper) && !names::yields(&upper);
-    if taken {
-        let error = PlannerError::new(format!("function `{}` already exists", name.text), name.span);
-        return Err(error.hint("accepted: a name that no built-in function has"));
-    }
+    check_name_is_not_builtin(name)?;
 
-    let wrong = |message: String| PlannerError::new(message, source.span);
-    let (path, wanted) = match source.text.rsplit_once('#') {
-        Some((path, wanted)) => (path, Some(wanted)),
+    let (path, exported_name) = match source.text.rsplit_once('#') {
+        Some((path, exported_name)) => (path, Some(exported_name)),
         None => (source.text.as_str(), None),
     };
-    let bytes = files.module(path).map_err(|error| wrong(format!("function `{}`: '{path}': {error}", name.text)))?;
-    let declared =
-        module::read(&bytes).map_err(|error| wrong(format!("function `{}`: '{path}': {error}", name.text)))?;
-    let by_name = |wanted: &str| declared.iter().find(|function| function.name.eq_ignore_ascii_case(wanted));
+    let module_error =
+        |error: &dyn Display| PlannerError::new(format!("function `{}`: '{path}': {error}", name.text), source.span);
+    let bytes = inspector.module(path).map_err(|error| module_error(&error))?;
+    let declarations = module::read(&bytes).map_err(|error| module_error(&error))?;
 
-    let found = match (by_name(wanted.unwrap_or(&name.text)), declared.as_slice()) {
-        (Some(found), _) => found,
+    let wanted = exported_name.unwrap_or(&name.text);
+    let declaration = match declarations.iter().find(|function| function.name.eq_ignore_ascii_case(wanted)) {
+        Some(declaration) => declaration,
         // If the module has only one function, its name need not match.
-        (None, [only]) if wanted.is_none() => only,
-        _ => {
-            let names: Vec<&str> = declared.iter().map(|function| function.name.as_str()).collect();
-            let message = format!("'{path}' has no function `{}`", wanted.unwrap_or(&name.text));
-            return Err(
-                wrong(message).hint(format!("accepted: '{path}#name' where name is one of {}", names.join(", ")))
-            );
+        None if declarations.len() == 1 && exported_name.is_none() => &declarations[0],
+        None => {
+            let names: Vec<&str> = declarations.iter().map(|function| function.name.as_str()).collect();
+            let error = PlannerError::new(format!("'{path}' has no function `{wanted}`"), source.span);
+            return Err(error.hint(format!("accepted: '{path}#name' where name is one of {}", names.join(", "))));
         }
     };
 
-    let odd = |what: &str, text: &str, error: String| {
-        wrong(format!("'{path}' declares `{}` with the {what} `{text}`: {error}", found.name))
+    let signature_error = |part: &str, text: &str, error: String| {
+        let message = format!("'{path}' declares `{}` with the {part} `{text}`: {error}", declaration.name);
+        PlannerError::new(message, source.span)
     };
-    let arguments = types(&found.arguments, false).map_err(|error| odd("arguments", &found.arguments, error))?;
-    let results = types(&found.result, found.form == UdfKind::Table);
-    let mut results = results.map_err(|error| odd("result", &found.result, error))?;
-
-    let result = match found.form {
-        UdfKind::Table => DataType::Array(Box::new(DataType::Row(results))),
-        _ if results.len() == 1 => results.remove(0).ty,
-        _ => {
-            return Err(odd(
-                "result",
-                &found.result,
-                "one type is expected as the result of a scalar or aggregate function".into(),
-            ));
-        }
-    };
+    let arguments = parse_supported_type_list(&declaration.arguments, false)
+        .map_err(|error| signature_error("arguments", &declaration.arguments, error))?;
+    let result = parse_result_type(&declaration.result, declaration.form)
+        .map_err(|error| signature_error("result", &declaration.result, error))?;
 
     Ok(CatalogFunction {
         name: name.text.clone(),
-        form: found.form,
+        form: declaration.form,
         arguments: arguments.into_iter().map(|field| field.ty).collect(),
         result,
-        retracts: found.retracts,
-        reference: reference(&found.name, &digest(&bytes)),
+        retracts: declaration.retracts,
+        reference: reference(&declaration.name, &digest(&bytes)),
         module: Arc::new(bytes),
     })
 }
 
-/// Parses a type list: `DOUBLE, STRING`, or `(word STRING, length INT)` if `named`.
-fn types(text: &str, named: bool) -> Result<Vec<Field>, String> {
-    let read = || -> Result<Vec<Field>, ParserError> {
-        let dialect = FlinkDialect::default();
-        let mut parser = Parser::new(&dialect).try_with_sql(text)?;
-        let mut fields = Vec::new();
-        if named {
-            parser.expect_token(&Token::LParen)?;
+fn check_name_is_not_builtin(name: &SpannedName) -> Result<(), PlannerError> {
+    let uppercase = name.text.to_uppercase();
+    if names::known_names().contains(&uppercase) && !names::can_be_shadowed_by_udf(&uppercase) {
+        let error = PlannerError::new(format!("function `{}` already exists", name.text), name.span);
+        return Err(error.hint("accepted: a name that no built-in function has"));
+    }
+    Ok(())
+}
+
+fn parse_result_type(text: &str, kind: UdfKind) -> Result<DataType, String> {
+    let mut fields = parse_supported_type_list(text, kind == UdfKind::Table)?;
+    match kind {
+        UdfKind::Table => Ok(DataType::Array(Box::new(DataType::Row(fields)))),
+        _ if fields.len() == 1 => Ok(fields.remove(0).ty),
+        _ => Err("one type is expected as the result of a scalar or aggregate function".into()),
+    }
+}
+
+/// Parses a type list: `DOUBLE, STRING`, or `(word STRING, length INT)` if `has_names`.
+fn parse_type_list(text: &str, has_names: bool) -> Result<Vec<Field>, ParserError> {
+    let dialect = FlinkDialect::default();
+    let mut parser = Parser::new(&dialect).try_with_sql(text)?;
+    let mut fields = Vec::new();
+    if has_names {
+        parser.expect_token(&Token::LParen)?;
+    }
+
+    while !matches!(parser.peek_token().token, Token::EOF | Token::RParen) {
+        let name = if has_names { parser.parse_identifier()?.value } else { format!("f{}", fields.len()) };
+        let (ty, _) = parse_type(&mut parser)?;
+        fields.push(Field::new(name, ty, true));
+        if !parser.consume_token(&Token::Comma) {
+            break;
         }
+    }
 
-        while !matches!(parser.peek_token().token, Token::EOF | Token::RParen) {
-            let name = if named { parser.parse_identifier()?.value } else { format!("f{}", fields.len()) };
-            let (ty, _) = parse_type(&mut parser)?;
-            fields.push(Field::new(name, ty, true));
-            if !parser.consume_token(&Token::Comma) {
-                break;
-            }
-        }
+    if has_names {
+        parser.expect_token(&Token::RParen)?;
+    }
 
-        if named {
-            parser.expect_token(&Token::RParen)?;
-        }
+    parser.expect_token(&Token::EOF)?;
+    Ok(fields)
+}
 
-        parser.expect_token(&Token::EOF)?;
-        Ok(fields)
-    };
-
-    let fields = read().map_err(|error| error.to_string())?;
+/// Parses a type list, and rejects the types that cannot be passed to a module.
+fn parse_supported_type_list(text: &str, has_names: bool) -> Result<Vec<Field>, String> {
+    let fields = parse_type_list(text, has_names).map_err(|error| error.to_string())?;
     match fields.iter().find(|field| field.ty.is_nested() || matches!(field.ty, DataType::Interval | DataType::Null)) {
         Some(field) => Err(format!(
             "the type {} cannot be passed to or from functions; accepted: scalar types, not nested types or \
              intervals",
             field.ty
         )),
-        None if named && fields.is_empty() => {
+        None if has_names && fields.is_empty() => {
             Err("a table function must have at least one column, but this one declares none".into())
         }
         None => Ok(fields),
@@ -152,37 +155,40 @@ fn types(text: &str, named: bool) -> Result<Vec<Field>, String> {
 }
 
 /// The internal, prefixed name by which a rewritten query calls a user-defined function.
-pub fn called(name: &str) -> String {
+pub fn to_internal_name(name: &str) -> String {
     format!("{PREFIX}{}", name.to_lowercase())
 }
 
 /// Looks up a user-defined function by the internal, prefixed name that a rewritten query uses.
-fn named<'a>(name: &str, functions: &'a UserFunctionMap) -> Option<&'a Arc<CatalogFunction>> {
+fn find_by_internal_name<'a>(name: &str, functions: &'a UserFunctionMap) -> Option<&'a Arc<CatalogFunction>> {
     functions.get(name.strip_prefix(PREFIX)?)
 }
 
-pub fn scalar(name: &str, functions: &UserFunctionMap) -> Option<Arc<ScalarUDF>> {
-    let function = named(name, functions).filter(|function| function.form != UdfKind::Aggregate)?;
+pub fn find_scalar_udf(name: &str, functions: &UserFunctionMap) -> Option<Arc<ScalarUDF>> {
+    let function = find_by_internal_name(name, functions).filter(|function| function.form != UdfKind::Aggregate)?;
     Some(Arc::new(ScalarUDF::from(UserFunctionAdapter::new(name, function))))
 }
 
-pub fn aggregate(name: &str, functions: &UserFunctionMap) -> Option<Arc<AggregateUDF>> {
-    let function = named(name, functions).filter(|function| function.form == UdfKind::Aggregate)?;
+pub fn find_aggregate_udf(name: &str, functions: &UserFunctionMap) -> Option<Arc<AggregateUDF>> {
+    let function = find_by_internal_name(name, functions).filter(|function| function.form == UdfKind::Aggregate)?;
     Some(Arc::new(AggregateUDF::from(UserFunctionAdapter::new(name, function))))
 }
 
 /// The user-defined function behind a call in a logical plan, if any.
+#[deprecated(note = "RENAME of_scalar as_user_scalar_function")]
 pub fn of_scalar(function: &ScalarUDF) -> Option<&CatalogFunction> {
-    function.inner().downcast_ref::<UserFunctionAdapter>().map(|own| own.function.as_ref())
+    function.inner().downcast_ref::<UserFunctionAdapter>().map(|adapter| adapter.function.as_ref())
 }
 
+#[deprecated(note = "RENAME of_aggregate as_user_aggregate_function")]
 pub fn of_aggregate(function: &AggregateUDF) -> Option<&CatalogFunction> {
-    function.inner().downcast_ref::<UserFunctionAdapter>().map(|own| own.function.as_ref())
+    function.inner().downcast_ref::<UserFunctionAdapter>().map(|adapter| adapter.function.as_ref())
 }
 
 #[derive(Debug, PartialEq, Eq, Hash)]
 struct UserFunctionAdapter {
-    /// The function name as it appears in the rewritten query. It must match exactly, or DataFusion would add a column alias.
+    /// The function name as it appears in the rewritten query. It must match exactly, or DataFusion would add a column
+    /// alias.
     name: String,
     function: Arc<CatalogFunction>,
     signature: Signature,
@@ -198,16 +204,16 @@ impl UserFunctionAdapter {
     }
 
     /// The declared argument types, if the given types can be implicitly cast to them.
-    fn coerced(&self, given: &[Arrow]) -> Result<Vec<Arrow>> {
-        let given = given.iter().map(closed).collect::<Result<Vec<_>>>()?;
+    fn coerce_argument_types(&self, given: &[Arrow]) -> Result<Vec<Arrow>> {
+        let given = given.iter().map(from_arrow_type).collect::<Result<Vec<_>>>()?;
         let wanted = &self.function.arguments;
         if given.len() == wanted.len() && given.iter().zip(wanted).all(|(from, to)| from.casts_implicitly(to)) {
             return Ok(wanted.iter().map(DataType::to_arrow).collect());
         }
-        let list = |types: &[DataType]| types.iter().map(DataType::to_string).collect::<Vec<_>>().join(", ");
+
         let name = &self.function.name;
-        let wanted = list(wanted);
-        let given = list(&given);
+        let wanted = format_type_list(wanted);
+        let given = format_type_list(&given);
         Err(DataFusionError::Plan(format!("{name} takes ({wanted}), found ({given})")))
     }
 }
@@ -222,7 +228,7 @@ impl ScalarUDFImpl for UserFunctionAdapter {
     }
 
     fn coerce_types(&self, args: &[Arrow]) -> Result<Vec<Arrow>> {
-        self.coerced(args)
+        self.coerce_argument_types(args)
     }
 
     fn return_type(&self, _args: &[Arrow]) -> Result<Arrow> {
@@ -247,7 +253,7 @@ impl AggregateUDFImpl for UserFunctionAdapter {
     }
 
     fn coerce_types(&self, args: &[Arrow]) -> Result<Vec<Arrow>> {
-        self.coerced(args)
+        self.coerce_argument_types(args)
     }
 
     fn return_type(&self, _args: &[Arrow]) -> Result<Arrow> {
@@ -263,9 +269,9 @@ impl AggregateUDFImpl for UserFunctionAdapter {
 }
 
 /// The error for a scalar, aggregate or table function used where that kind is not allowed.
-pub fn misplaced(function: &CatalogFunction, at: SqlSpan) -> PlannerError {
+pub fn misplaced_function_error(function: &CatalogFunction, span: SqlSpan) -> PlannerError {
     let name = &function.name;
-    let (what, accepted) = match function.form {
+    let (problem, accepted) = match function.form {
         UdfKind::Table => (
             "is a table function: it gives rows, not a value",
             format!("accepted: FROM t, LATERAL TABLE({name}(…)) AS u (column, …)"),
@@ -278,5 +284,9 @@ pub fn misplaced(function: &CatalogFunction, at: SqlSpan) -> PlannerError {
             format!("accepted: SELECT {name}(…) FROM t GROUP BY k"),
         ),
     };
-    PlannerError::new(format!("`{name}` {what}"), at).hint(accepted)
+    PlannerError::new(format!("`{name}` {problem}"), span).hint(accepted)
+}
+
+fn format_type_list(types: &[DataType]) -> String {
+    types.iter().map(DataType::to_string).collect::<Vec<_>>().join(", ")
 }

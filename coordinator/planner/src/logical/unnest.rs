@@ -1,13 +1,13 @@
 //! `CROSS JOIN UNNEST(array) AS u (x)` between the syntax tree and the logical plan.
 //!
 //! DataFusion plans the right side of a join on its own. So UNNEST first becomes the scan of a table that holds its
-//! expression. Then [`resolve`] replaces the join over that scan by one node, which pairs each row of the left side with
-//! each item of its array.
+//! expression. Then [`resolve_unnest_joins`] replaces the join over that scan by one node, which pairs each row of the
+//! left side with each item of its array.
 
-use super::nodes::below;
-use crate::text::diagnose::from_datafusion;
+use super::nodes::required_input_columns;
+use crate::text::diagnose::convert_datafusion_error;
 use crate::text::error::{PlannerError, SqlSpan};
-use crate::text::types::closed;
+use crate::text::types::from_arrow_type;
 use arrow_schema::{Field as ArrowField, FieldRef, SchemaRef};
 use datafusion_common::tree_node::{Transformed, TreeNode, TreeNodeRecursion};
 use datafusion_common::{Column, DFSchema, DFSchemaRef, DataFusionError, Result, TableReference};
@@ -26,14 +26,16 @@ use std::sync::Arc;
 /// The name of the UNNEST node's internal input column, which holds the array or the repeat count.
 pub const ARRAY: &str = "__ef_unnested";
 
-const ACCEPTED: &str = "accepted: FROM t CROSS JOIN UNNEST(t.items) AS u (item), or LEFT JOIN UNNEST(…) AS u (item) ON TRUE, \
-     or an aggregate in SELECT or WHERE, such as (SELECT MAX(u.item) FROM UNNEST(t.items) AS u (item))";
+const ACCEPTED: &str = "accepted: FROM t CROSS JOIN UNNEST(t.items) AS u (item), or LEFT JOIN UNNEST(…) AS u (item) \
+                        ON TRUE, or an aggregate in SELECT or WHERE, such as (SELECT MAX(u.item) FROM UNNEST(t.items) \
+                        AS u (item))";
 
 /// The placeholder table that represents an UNNEST until the join is resolved.
 #[derive(Debug)]
 pub struct UnnestSource {
     /// The array or map to unnest, as an expression over the tables to the left.
     pub array: Expr,
+    #[deprecated(note = "RENAME numbered with_ordinality")]
     pub numbered: bool,
     schema: SchemaRef,
     pub span: SqlSpan,
@@ -46,20 +48,21 @@ impl TableSource for UnnestSource {
 }
 
 /// Builds the scan of a placeholder table that stands for an UNNEST until its join is planned.
-pub fn scan(array: Expr, numbered: bool, span: SqlSpan) -> Result<LogicalPlan> {
-    let ty = closed(&array.get_type(&DFSchema::empty())?)?;
+pub fn build_unnest_placeholder_scan(array: Expr, with_ordinality: bool, span: SqlSpan) -> Result<LogicalPlan> {
+    let ty = from_arrow_type(&array.get_type(&DFSchema::empty())?)?;
     let Some(mut fields) = Unnest::items(&ty).filter(|fields| !fields.is_empty()) else {
         return Err(PlannerError::new(format!("UNNEST takes an array or a map, found {ty}"), span).into());
     };
-    if numbered {
+    if with_ordinality {
         fields.push(Field::new("ORDINALITY", DataType::Int32, false));
     }
     let schema = Schema::new(fields).to_arrow();
-    LogicalPlanBuilder::scan("UNNEST", Arc::new(UnnestSource { array, numbered, schema, span }), None)?.build()
+    LogicalPlanBuilder::scan("UNNEST", Arc::new(UnnestSource { array, numbered: with_ordinality, schema, span }), None)?
+        .build()
 }
 
 /// Projects `columns` and repeats each row `times` times.
-pub fn repeated(plan: LogicalPlan, mut columns: Vec<Expr>, times: Expr, span: SqlSpan) -> Result<LogicalPlan> {
+pub fn repeat_rows(plan: LogicalPlan, mut columns: Vec<Expr>, times: Expr, span: SqlSpan) -> Result<LogicalPlan> {
     columns.push(times.alias(ARRAY));
     let input = LogicalPlanBuilder::from(plan).project(columns)?.build()?;
     let node = UnnestNode::try_new(input, Column::new_unqualified(ARRAY), vec![], false, false, None, span)?;
@@ -67,72 +70,77 @@ pub fn repeated(plan: LogicalPlan, mut columns: Vec<Expr>, times: Expr, span: Sq
 }
 
 /// Replaces each join with an UNNEST by an `UnnestNode`.
-pub fn resolve(plan: LogicalPlan) -> Result<LogicalPlan, PlannerError> {
+pub fn resolve_unnest_joins(plan: LogicalPlan) -> Result<LogicalPlan, PlannerError> {
     let resolved = plan.transform_up_with_subqueries(|plan| match plan {
-        LogicalPlan::Join(join) if items_of(&join.right).is_some() => node(join).map(Transformed::yes),
+        LogicalPlan::Join(join) if find_unnest_source(&join.right).is_some() => {
+            join_to_unnest_node(join).map(Transformed::yes)
+        }
         other => Ok(Transformed::no(other)),
     });
-    let plan = resolved.map_err(|error| from_datafusion(error, SqlSpan::UNKNOWN))?.data;
-    let mut left = None;
+    let plan = resolved.map_err(|error| convert_datafusion_error(error, SqlSpan::UNKNOWN))?.data;
+    let mut unjoined_span = None;
 
-    let found = plan.apply_with_subqueries(|plan| {
+    let search = plan.apply_with_subqueries(|plan| {
         if let LogicalPlan::TableScan(scan) = plan
-            && let Some(items) = scan.source.downcast_ref::<UnnestSource>()
+            && let Some(source) = scan.source.downcast_ref::<UnnestSource>()
         {
-            left = Some(items.span);
+            unjoined_span = Some(source.span);
         }
         Ok(TreeNodeRecursion::Continue)
     });
 
-    found.map_err(|error| from_datafusion(error, SqlSpan::UNKNOWN))?;
-    match left {
+    search.map_err(|error| convert_datafusion_error(error, SqlSpan::UNKNOWN))?;
+    match unjoined_span {
         Some(span) => Err(PlannerError::new("UNNEST that joins no table is not supported", span).hint(ACCEPTED)),
         None => Ok(plan),
     }
 }
 
 /// The UNNEST that a join input scans, looking through aliases and projections.
-pub fn items_of(plan: &LogicalPlan) -> Option<&UnnestSource> {
+pub fn find_unnest_source(plan: &LogicalPlan) -> Option<&UnnestSource> {
     match plan {
-        LogicalPlan::SubqueryAlias(alias) => items_of(&alias.input),
-        LogicalPlan::Projection(projection) => items_of(&projection.input),
+        LogicalPlan::SubqueryAlias(alias) => find_unnest_source(&alias.input),
+        LogicalPlan::Projection(projection) => find_unnest_source(&projection.input),
         LogicalPlan::TableScan(scan) => scan.source.downcast_ref(),
         _ => None,
     }
 }
 
 /// Turns references to the enclosing query into ordinary columns.
-pub fn read_outer_row(expr: Expr) -> Result<Expr> {
-    let read = expr.transform(|expr| match expr {
+pub fn outer_references_to_columns(expr: Expr) -> Result<Expr> {
+    let replaced = expr.transform(|expr| match expr {
         Expr::OuterReferenceColumn(_, column) => Ok(Transformed::yes(Expr::Column(column))),
         other => Ok(Transformed::no(other)),
     })?;
-    Ok(read.data)
+    Ok(replaced.data)
 }
 
-fn node(join: Join) -> Result<LogicalPlan> {
+fn join_to_unnest_node(join: Join) -> Result<LogicalPlan> {
     let Join { left, right, filter, join_type, schema, .. } = join;
-    let items = items_of(&right).expect("found before");
+    let source = find_unnest_source(&right).expect("found before");
     let filter = filter.filter(|filter| *filter != lit(true));
     let outer = match (join_type, &filter) {
         (JoinType::Inner, _) => false,
         (JoinType::Left, None) => true,
         (JoinType::Left, Some(_)) => {
-            let error = PlannerError::new("LEFT JOIN UNNEST with a condition is not supported", items.span);
+            let error = PlannerError::new("LEFT JOIN UNNEST with a condition is not supported", source.span);
             return Err(error.hint("accepted: ON TRUE, and a WHERE for the condition").into());
         }
-        _ => return Err(PlannerError::new("this join with UNNEST is not supported", items.span).hint(ACCEPTED).into()),
+        _ => {
+            return Err(PlannerError::new("this join with UNNEST is not supported", source.span).hint(ACCEPTED).into());
+        }
     };
 
-    let array = read_outer_row(items.array.clone())?;
-    let numbered = items.numbered;
-    let span = items.span;
-    let width = left.schema().fields().len();
-    let added = schema.iter().skip(width).map(|(table, field)| (table.cloned(), field.clone())).collect();
+    let array = outer_references_to_columns(source.array.clone())?;
+    let with_ordinality = source.numbered;
+    let span = source.span;
+    let left_width = left.schema().fields().len();
+    let added = schema.iter().skip(left_width).map(|(table, field)| (table.cloned(), field.clone())).collect();
+
     let columns = left.schema().columns().into_iter().map(Expr::Column);
     let exprs: Vec<Expr> = columns.chain([array.alias(ARRAY)]).collect();
     let input = LogicalPlanBuilder::from(Arc::unwrap_or_clone(left)).project(exprs)?.build()?;
-    let node = UnnestNode::try_new(input, Column::new_unqualified(ARRAY), added, outer, numbered, None, span)?;
+    let node = UnnestNode::try_new(input, Column::new_unqualified(ARRAY), added, outer, with_ordinality, None, span)?;
     let plan = LogicalPlan::Extension(Extension { node: Arc::new(node) });
     match filter {
         Some(filter) => LogicalPlanBuilder::from(plan).filter(filter)?.build(),
@@ -151,6 +159,7 @@ pub struct UnnestNode {
     /// LEFT JOIN: a row without items is emitted once, with NULLs.
     pub outer: bool,
     /// WITH ORDINALITY: the last column is the item's position, starting at 1.
+    #[deprecated(note = "RENAME numbered with_ordinality")]
     pub numbered: bool,
     /// If set, each row is emitted once, with aggregates of its items.
     pub aggregation: Option<Arc<ItemAggregation>>,
@@ -164,6 +173,7 @@ pub struct ItemAggregation {
     /// How many input columns before the array hold values that the subquery reads from its row.
     pub outer_columns: usize,
     /// Those columns, and then the item's.
+    #[deprecated(note = "RENAME scope schema")]
     pub scope: DFSchemaRef,
     pub filter: Option<Expr>,
     pub calls: Vec<Expr>,
@@ -175,26 +185,36 @@ impl UnnestNode {
         array: Column,
         mut added: Vec<(Option<TableReference>, FieldRef)>,
         outer: bool,
-        numbered: bool,
+        with_ordinality: bool,
         aggregation: Option<Arc<ItemAggregation>>,
         span: SqlSpan,
     ) -> Result<UnnestNode> {
-        let at = input.schema().index_of_column(&array)?;
-        if at + 1 != input.schema().fields().len() {
+        let array_index = input.schema().index_of_column(&array)?;
+        if array_index + 1 != input.schema().fields().len() {
             return Err(DataFusionError::Internal("the array of an UNNEST is not the last column".into()));
         }
         if aggregation.is_none() {
-            update_item_types(&mut added, input.schema().field(at))?;
+            update_item_types(&mut added, input.schema().field(array_index))?;
         }
 
-        let passed = at - aggregation.as_ref().map_or(0, |aggregation| aggregation.outer_columns);
-        let fields = input.schema().iter().take(passed).map(|(table, field)| (table.cloned(), field.clone()));
+        let forwarded_count = array_index - aggregation.as_ref().map_or(0, |aggregation| aggregation.outer_columns);
+        let fields = input.schema().iter().take(forwarded_count).map(|(table, field)| (table.cloned(), field.clone()));
         let fields: Vec<(Option<TableReference>, Arc<ArrowField>)> = fields.chain(added.iter().cloned()).collect();
         let schema = Arc::new(DFSchema::new_with_metadata(fields, HashMap::new())?);
-        Ok(UnnestNode { input: Arc::new(input), array, added, outer, numbered, aggregation, schema, span })
+        Ok(UnnestNode {
+            input: Arc::new(input),
+            array,
+            added,
+            outer,
+            numbered: with_ordinality,
+            aggregation,
+            schema,
+            span,
+        })
     }
 
     /// The number of input columns that are passed on.
+    #[deprecated(note = "RENAME passed forwarded_column_count")]
     pub fn passed(&self) -> usize {
         self.schema.fields().len() - self.added.len()
     }
@@ -202,7 +222,9 @@ impl UnnestNode {
 
 /// Follows a change of the array's type. Columns of a UNION get their common type only after binding.
 pub fn update_item_types(items: &mut [(Option<TableReference>, FieldRef)], array: &ArrowField) -> Result<()> {
-    for ((_, field), item) in items.iter_mut().zip(Unnest::items(&closed(array.data_type())?).unwrap_or_default()) {
+    for ((_, field), item) in
+        items.iter_mut().zip(Unnest::items(&from_arrow_type(array.data_type())?).unwrap_or_default())
+    {
         Arc::make_mut(field).set_data_type(item.ty.to_arrow());
     }
     Ok(())
@@ -249,7 +271,11 @@ impl UserDefinedLogicalNodeCore for UnnestNode {
     }
 
     fn necessary_children_exprs(&self, output_columns: &[usize]) -> Option<Vec<Vec<usize>>> {
-        Some(vec![below(output_columns, (self.passed()..self.input.schema().fields().len()).collect(), self.passed())])
+        Some(vec![required_input_columns(
+            output_columns,
+            (self.passed()..self.input.schema().fields().len()).collect(),
+            self.passed(),
+        )])
     }
 }
 

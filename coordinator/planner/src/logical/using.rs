@@ -1,5 +1,5 @@
-//! `USING` and `NATURAL` in a RIGHT or FULL JOIN: an unqualified common column has the value of the side that has a row,
-//! but DataFusion reads the left column.
+//! `USING` and `NATURAL` in a RIGHT or FULL JOIN: an unqualified common column has the value of the side that has a
+//! row, but DataFusion reads the left column.
 //!
 //! A qualified common column still means the column of that table. The rewrite of the syntax tree marks qualified names
 //! by a call that only this module knows.
@@ -19,81 +19,82 @@ use datafusion_expr::{
 use datafusion_sql::sqlparser::ast::{self, Ident};
 use std::sync::{Arc, LazyLock};
 
-const NAME: &str = "column of a table";
+const MARKER_NAME: &str = "column of a table";
 
-static OF_TABLE: LazyLock<Arc<ScalarUDF>> = LazyLock::new(|| {
+static MARKER: LazyLock<Arc<ScalarUDF>> = LazyLock::new(|| {
     let signature = Signature::any(1, Volatility::Immutable);
     Arc::new(ScalarUDF::from(QualifiedColumnMarker { signature }))
 });
 
 /// Wraps a table-qualified column name in a marker call, so that it is not taken for the merged column of a USING or
 /// NATURAL join.
-pub fn mark(column: ast::Expr) -> ast::Expr {
-    build::call(Ident::with_quote('`', NAME), vec![column])
+pub fn mark_qualified_column(column: ast::Expr) -> ast::Expr {
+    build::build_call(Ident::with_quote('`', MARKER_NAME), vec![column])
 }
 
-/// Looks up by name the marker function in which [`mark`] wraps qualified column names.
-pub fn by_name(name: &str) -> Option<Arc<ScalarUDF>> {
-    (name == NAME).then(|| OF_TABLE.clone())
+/// Looks up by name the marker function in which [`mark_qualified_column`] wraps qualified column names.
+pub fn find_qualified_column_marker_udf(name: &str) -> Option<Arc<ScalarUDF>> {
+    (name == MARKER_NAME).then(|| MARKER.clone())
 }
 
 /// Computes the merged columns of RIGHT and FULL joins with USING or NATURAL, and removes the marker calls around
 /// qualified names.
-pub fn resolve(plan: LogicalPlan) -> Result<LogicalPlan> {
-    let is_merging = |node: &LogicalPlan| match node {
-        LogicalPlan::Join(join) => {
-            join.join_constraint == JoinConstraint::Using && matches!(join.join_type, JoinType::Right | JoinType::Full)
-        }
-        _ => false,
-    };
-
-    let mut found = false;
+pub fn resolve_using_join_columns(plan: LogicalPlan) -> Result<LogicalPlan> {
+    let mut needs_rewrite = false;
     plan.apply_with_subqueries(|node| {
-        // Also process nodes that only contain the marker calls around table-qualified column names: a NATURAL JOIN
-        // without a common column merges no columns, but its markers must still be removed.
-        found |= is_merging(node) || node.expressions().iter().any(is_marked);
+        // A NATURAL JOIN without a common column merges no columns, but its markers must still be removed.
+        needs_rewrite |= is_right_or_full_using_join(node) || node.expressions().iter().any(contains_marker);
         Ok(TreeNodeRecursion::Continue)
     })?;
-
-    if !found {
+    if !needs_rewrite {
         return Ok(plan);
     }
 
-    let resolved = plan.transform_up_with_subqueries(|node| {
-        let (node, selected) = sorted(node)?;
-        let schema = merge_schema(&node.inputs());
-        let inside = |subquery: LogicalPlan| subquery.transform_up_with_subqueries(|node| unmark(node, Some(&schema)));
-        let node = unmark(node.map_subqueries(inside)?.data, Some(&schema))?.data;
+    let resolved =
+        plan.transform_up_with_subqueries(|node| resolve_using_columns_in_node(node).map(Transformed::yes))?;
 
-        match &node {
-            LogicalPlan::Join(join) if is_merging(&node) && since(PlannerEdition::Second) => {
-                merged(join, &node).map(Transformed::yes)
-            }
-            _ => match selected {
-                Some(columns) => LogicalPlanBuilder::from(node).project(columns)?.build().map(Transformed::yes),
-                None => Ok(Transformed::yes(node)),
-            },
-        }
+    // The remaining markers are in LATERAL subqueries, which read columns of the preceding tables.
+    Ok(resolved.data.transform_up_with_subqueries(|node| replace_markers_with_columns(node, None))?.data)
+}
+
+fn is_right_or_full_using_join(node: &LogicalPlan) -> bool {
+    let LogicalPlan::Join(join) = node else { return false };
+    join.join_constraint == JoinConstraint::Using && matches!(join.join_type, JoinType::Right | JoinType::Full)
+}
+
+fn resolve_using_columns_in_node(node: LogicalPlan) -> Result<LogicalPlan> {
+    let (node, original_columns) = project_sort_columns(node)?;
+    let schema = merge_schema(&node.inputs());
+    let with_resolved_subqueries = node.map_subqueries(|subquery| {
+        subquery.transform_up_with_subqueries(|inner| replace_markers_with_columns(inner, Some(&schema)))
     })?;
+    let node = replace_markers_with_columns(with_resolved_subqueries.data, Some(&schema))?.data;
 
-    // Remove the remaining marker calls around table-qualified column names. They are in LATERAL subqueries, which read
-    // columns of the preceding tables.
-    Ok(resolved.data.transform_up_with_subqueries(|node| unmark(node, None))?.data)
+    if let LogicalPlan::Join(join) = &node
+        && is_right_or_full_using_join(&node)
+        && since(PlannerEdition::Second)
+    {
+        return project_merged_using_columns(join, &node);
+    }
+    match original_columns {
+        Some(columns) => LogicalPlanBuilder::from(node).project(columns)?.build(),
+        None => Ok(node),
+    }
 }
 
 /// If ORDER BY names a USING column with its table, as in `b.k`, adds that table's value to the projection below the
 /// sort. Also returns the original output columns, without the added one.
-fn sorted(node: LogicalPlan) -> Result<(LogicalPlan, Option<Vec<Expr>>)> {
+fn project_sort_columns(node: LogicalPlan) -> Result<(LogicalPlan, Option<Vec<Expr>>)> {
     let LogicalPlan::Sort(sort) = &node else { return Ok((node, None)) };
     let LogicalPlan::Projection(projection) = sort.input.as_ref() else { return Ok((node, None)) };
     let mut exprs = projection.expr.clone();
-    for by in &sort.expr {
-        by.expr.apply(|expr| {
-            if let Some(Expr::Column(column)) = marked(expr)
-                && projection.input.schema().has_column(&own(column))
-                && !exprs.contains(&Expr::Column(own(column)))
+    for sort_key in &sort.expr {
+        sort_key.expr.apply(|expr| {
+            if let Some(Expr::Column(column)) = marker_argument(expr)
+                && projection.input.schema().has_column(&unmerged_column(column))
+                && !exprs.contains(&Expr::Column(unmerged_column(column)))
             {
-                exprs.push(Expr::Column(own(column)));
+                exprs.push(Expr::Column(unmerged_column(column)));
             }
             Ok(TreeNodeRecursion::Continue)
         })?;
@@ -103,33 +104,32 @@ fn sorted(node: LogicalPlan) -> Result<(LogicalPlan, Option<Vec<Expr>>)> {
         return Ok((node, None));
     }
 
-    let selected = projection.schema.columns().into_iter().map(Expr::Column).collect();
+    let original_columns = projection.schema.columns().into_iter().map(Expr::Column).collect();
     let input = LogicalPlanBuilder::from(projection.input.as_ref().clone()).project(exprs)?.build()?;
-    Ok((LogicalPlan::Sort(Sort { input: Arc::new(input), ..sort.clone() }), Some(selected)))
+    Ok((LogicalPlan::Sort(Sort { input: Arc::new(input), ..sort.clone() }), Some(original_columns)))
 }
 
-fn is_marked(expr: &Expr) -> bool {
-    expr.exists(|expr| Ok(marked(expr).is_some())).unwrap_or(false)
+fn contains_marker(expr: &Expr) -> bool {
+    expr.exists(|expr| Ok(marker_argument(expr).is_some())).unwrap_or(false)
 }
 
-fn marked(expr: &Expr) -> Option<&Expr> {
+fn marker_argument(expr: &Expr) -> Option<&Expr> {
     match expr {
-        Expr::ScalarFunction(ScalarFunction { func, args }) if func.name() == NAME => args.first(),
+        Expr::ScalarFunction(ScalarFunction { func, args }) if func.name() == MARKER_NAME => args.first(),
         _ => None,
     }
 }
 
 /// Replaces the marker calls around qualified names by columns. `schema` is that of the node's input or of the
 /// enclosing query; None removes all marker calls.
-fn unmark(node: LogicalPlan, schema: Option<&DFSchema>) -> Result<Transformed<LogicalPlan>> {
-    let own_of = |column: &Column| Some(own(column)).filter(|own| schema.is_some_and(|schema| schema.has_column(own)));
+fn replace_markers_with_columns(node: LogicalPlan, schema: Option<&DFSchema>) -> Result<Transformed<LogicalPlan>> {
     let names = NamePreserver::new(&node);
     let node = node.map_expressions(|expr| {
         let name = names.save(&expr);
         let resolved = expr.transform_up(|expr| {
-            let column = match marked(&expr) {
+            let column = match marker_argument(&expr) {
                 None => return Ok(Transformed::no(expr)),
-                Some(Expr::Column(column)) => Expr::Column(own_of(column).unwrap_or_else(|| column.clone())),
+                Some(Expr::Column(column)) => Expr::Column(prefer_unmerged_column(column, schema)),
                 // A correlated column reference may belong to a query further out than the one that `schema` describes.
                 Some(Expr::OuterReferenceColumn(_, column))
                     if schema.is_some_and(|schema| !schema.has_column(column)) =>
@@ -137,9 +137,10 @@ fn unmark(node: LogicalPlan, schema: Option<&DFSchema>) -> Result<Transformed<Lo
                     return Ok(Transformed::no(expr));
                 }
                 Some(Expr::OuterReferenceColumn(field, column)) => {
-                    Expr::OuterReferenceColumn(field.clone(), own_of(column).unwrap_or_else(|| column.clone()))
+                    Expr::OuterReferenceColumn(field.clone(), prefer_unmerged_column(column, schema))
                 }
-                // The dotted name turned out to be a field of a ROW column, not a table-qualified column, so leave it unchanged.
+                // The dotted name turned out to be a field of a ROW column, not a table-qualified column, so leave it
+                // unchanged.
                 Some(other) => other.clone(),
             };
             Ok(Transformed::yes(column))
@@ -150,27 +151,32 @@ fn unmark(node: LogicalPlan, schema: Option<&DFSchema>) -> Result<Transformed<Lo
 }
 
 /// The name of a table's own copy of a USING column, as opposed to the column merged from both sides of the join.
-fn own(column: &Column) -> Column {
+fn unmerged_column(column: &Column) -> Column {
     Column::new_unqualified(format!("{} alone", column.flat_name()))
 }
 
-fn merged(join: &Join, node: &LogicalPlan) -> Result<LogicalPlan> {
+fn prefer_unmerged_column(column: &Column, schema: Option<&DFSchema>) -> Column {
+    let unmerged = unmerged_column(column);
+    if schema.is_some_and(|schema| schema.has_column(&unmerged)) { unmerged } else { column.clone() }
+}
+
+fn project_merged_using_columns(join: &Join, node: &LogicalPlan) -> Result<LogicalPlan> {
     let mut exprs = Vec::new();
-    let mut alone = Vec::new();
+    let mut unmerged_copies = Vec::new();
     for column in node.schema().columns() {
-        let pair = join.on.iter().find(|(left, _)| matches!(left, Expr::Column(left) if *left == column));
-        let Some((left, right)) = pair else {
+        let key_pair = join.on.iter().find(|(left, _)| matches!(left, Expr::Column(left) if *left == column));
+        let Some((left, right)) = key_pair else {
             exprs.push(Expr::Column(column));
             continue;
         };
-        let own = own(&column);
-        if !node.schema().has_column(&own) {
-            alone.push(left.clone().alias(own.name));
+        let unmerged = unmerged_column(&column);
+        if !node.schema().has_column(&unmerged) {
+            unmerged_copies.push(left.clone().alias(unmerged.name));
         }
         let value = when(left.clone().is_not_null(), left.clone()).otherwise(right.clone())?;
         exprs.push(value.alias_qualified(column.relation, column.name));
     }
-    LogicalPlanBuilder::from(node.clone()).project(exprs.into_iter().chain(alone))?.build()
+    LogicalPlanBuilder::from(node.clone()).project(exprs.into_iter().chain(unmerged_copies))?.build()
 }
 
 #[derive(Debug, PartialEq, Eq, Hash)]
@@ -180,7 +186,7 @@ struct QualifiedColumnMarker {
 
 impl ScalarUDFImpl for QualifiedColumnMarker {
     fn name(&self) -> &str {
-        NAME
+        MARKER_NAME
     }
 
     fn signature(&self) -> &Signature {

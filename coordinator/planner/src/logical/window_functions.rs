@@ -7,7 +7,7 @@ use datafusion_expr::{PartitionEvaluator, Signature, TypeSignature, Volatility, 
 use std::sync::Arc;
 
 /// Looks up a non-aggregate window function, such as ROW_NUMBER or LAG, by name.
-pub fn by_name(name: &str) -> Option<Arc<WindowUDF>> {
+pub fn find_window_function(name: &str) -> Option<Arc<WindowUDF>> {
     let (name, signature) = match name {
         "row_number" => ("row_number", Signature::nullary(Volatility::Immutable)),
         "lag" => {
@@ -42,7 +42,7 @@ impl WindowUDFImpl for WindowFunctionStub {
 
     fn field(&self, args: WindowUDFFieldArgs<'_>) -> Result<FieldRef> {
         // LAG has the type of its value, and is NULL for the first row.
-        let value = args.input_fields().first().map(|field| field.data_type().clone());
-        Ok(Arc::new(Field::new(args.name(), value.clone().unwrap_or(DataType::Int64), value.is_some())))
+        let value_type = args.input_fields().first().map(|field| field.data_type().clone());
+        Ok(Arc::new(Field::new(args.name(), value_type.clone().unwrap_or(DataType::Int64), value_type.is_some())))
     }
 }

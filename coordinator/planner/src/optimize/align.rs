@@ -11,13 +11,13 @@ use datafusion_expr::utils::merge_schema;
 use datafusion_expr::{Expr, ExprSchemable, LogicalPlan, Operator, cast};
 
 /// Casts CASE branches and the arguments of COALESCE, GREATEST and LEAST to Flink's common type, throughout a plan.
-pub fn plan(plan: LogicalPlan) -> Result<LogicalPlan> {
+pub fn align_operand_types_in_plan(plan: LogicalPlan) -> Result<LogicalPlan> {
     let aligned = plan.transform_up_with_subqueries(|plan| {
         let schema = merge_schema(&plan.inputs());
         let names = NamePreserver::new(&plan);
-        let plan = plan.map_expressions(|found| {
-            let name = names.save(&found);
-            Ok(align(found, &schema)?.update_data(|aligned| name.restore(aligned)))
+        let plan = plan.map_expressions(|expr| {
+            let name = names.save(&expr);
+            Ok(cast_operands_to_common_type(expr, &schema)?.update_data(|aligned| name.restore(aligned)))
         })?;
         if plan.transformed { plan.map_data(|plan| plan.recompute_schema()) } else { Ok(plan) }
     })?;
@@ -25,39 +25,42 @@ pub fn plan(plan: LogicalPlan) -> Result<LogicalPlan> {
 }
 
 /// Casts mixed operands in one expression (dates with timestamps, decimals with doubles) to Flink's common type.
-pub fn expr(expr: Expr, schema: &DFSchema) -> Result<Expr> {
-    Ok(align(expr, schema)?.data)
+pub fn align_operand_types_in_expr(expr: Expr, schema: &DFSchema) -> Result<Expr> {
+    Ok(cast_operands_to_common_type(expr, schema)?.data)
 }
 
-fn align(expr: Expr, schema: &DFSchema) -> Result<Transformed<Expr>> {
+fn cast_operands_to_common_type(expr: Expr, schema: &DFSchema) -> Result<Transformed<Expr>> {
     expr.transform_up(|mut expr| {
-        let mut changed = as_doubles(compared(&mut expr), schema);
-        let mut places: Vec<&mut Expr> = match &mut expr {
+        let mut has_changed = cast_mixed_decimals_to_double(comparison_operands(&mut expr), schema);
+        let mut operands: Vec<&mut Expr> = match &mut expr {
             Expr::Case(case) => {
                 let then = case.when_then_expr.iter_mut().map(|(_, then)| then.as_mut());
                 then.chain(case.else_expr.iter_mut().map(|other| other.as_mut())).collect()
             }
-            Expr::ScalarFunction(call) if takes_one_type(call.func.name()) => call.args.iter_mut().collect(),
-            _ => return Ok(Transformed::new_transformed(expr, changed)),
+            Expr::ScalarFunction(call) if requires_common_argument_type(call.func.name()) => {
+                call.args.iter_mut().collect()
+            }
+            _ => return Ok(Transformed::new_transformed(expr, has_changed)),
         };
 
-        changed |= as_doubles(places.iter_mut().map(|place| &mut **place).collect(), schema);
-        let types: Vec<Option<Arrow>> = places.iter().map(|place| place.get_type(schema).ok()).collect();
+        has_changed |=
+            cast_mixed_decimals_to_double(operands.iter_mut().map(|operand| &mut **operand).collect(), schema);
+        let types: Vec<Option<Arrow>> = operands.iter().map(|operand| operand.get_type(schema).ok()).collect();
         let finest = types.iter().flatten().filter_map(timestamp_unit).max();
-        let Some(unit) = finest else { return Ok(Transformed::new_transformed(expr, changed)) };
-        for (place, ty) in places.iter_mut().zip(&types) {
+        let Some(unit) = finest else { return Ok(Transformed::new_transformed(expr, has_changed)) };
+        for (operand, ty) in operands.iter_mut().zip(&types) {
             if *ty == Some(Arrow::Date32) {
-                **place = cast(std::mem::take(*place), Arrow::Timestamp(unit, None));
-                changed = true;
+                **operand = cast(std::mem::take(*operand), Arrow::Timestamp(unit, None));
+                has_changed = true;
             }
         }
-        Ok(Transformed::new_transformed(expr, changed))
+        Ok(Transformed::new_transformed(expr, has_changed))
     })
 }
 
 /// The operands of a BETWEEN, IN, CASE or IS DISTINCT FROM. For these comparisons, DataFusion's type coercion differs
 /// from Flink's.
-fn compared(expr: &mut Expr) -> Vec<&mut Expr> {
+fn comparison_operands(expr: &mut Expr) -> Vec<&mut Expr> {
     match expr {
         Expr::Between(between) => vec![&mut between.expr, &mut between.low, &mut between.high],
         Expr::InList(list) => std::iter::once(list.expr.as_mut()).chain(&mut list.list).collect(),
@@ -68,33 +71,34 @@ fn compared(expr: &mut Expr) -> Vec<&mut Expr> {
             }
             None => vec![],
         },
-        Expr::BinaryExpr(both)
-            if matches!(both.op, Operator::IsDistinctFrom | Operator::IsNotDistinctFrom)
+        Expr::BinaryExpr(comparison)
+            if matches!(comparison.op, Operator::IsDistinctFrom | Operator::IsNotDistinctFrom)
                 && since(PlannerEdition::Second) =>
         {
-            vec![&mut both.left, &mut both.right]
+            vec![&mut comparison.left, &mut comparison.right]
         }
         _ => vec![],
     }
 }
 
 /// If the operands mix decimals and floating-point numbers, casts the decimals and FLOATs to DOUBLE.
-fn as_doubles(places: Vec<&mut Expr>, schema: &DFSchema) -> bool {
-    let types: Vec<Option<Arrow>> = places.iter().map(|place| place.get_type(schema).ok()).collect();
-    let has = |wanted: fn(&Arrow) -> bool| types.iter().flatten().any(wanted);
-    let is_decimal = |ty: &Arrow| matches!(ty, Arrow::Decimal128(..));
-    if !(has(is_decimal) && has(Arrow::is_floating)) {
+fn cast_mixed_decimals_to_double(operands: Vec<&mut Expr>, schema: &DFSchema) -> bool {
+    let types: Vec<Option<Arrow>> = operands.iter().map(|operand| operand.get_type(schema).ok()).collect();
+    let has_decimal = types.iter().flatten().any(|ty| matches!(ty, Arrow::Decimal128(..)));
+    let has_float = types.iter().flatten().any(Arrow::is_floating);
+    if !(has_decimal && has_float) {
         return false;
     }
-    for (place, ty) in places.into_iter().zip(&types) {
-        if ty.as_ref().is_some_and(|ty| is_decimal(ty) || *ty == Arrow::Float32) {
-            *place = cast(std::mem::take(place), Arrow::Float64);
+
+    for (operand, ty) in operands.into_iter().zip(&types) {
+        if matches!(ty, Some(Arrow::Decimal128(..) | Arrow::Float32)) {
+            *operand = cast(std::mem::take(operand), Arrow::Float64);
         }
     }
     true
 }
 
-fn takes_one_type(function: &str) -> bool {
+fn requires_common_argument_type(function: &str) -> bool {
     match function {
         "coalesce" | "ef_greatest" | "ef_least" => true,
         "ef_make_array" | "ef_between_symmetric" => since(PlannerEdition::Second),

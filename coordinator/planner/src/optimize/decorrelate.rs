@@ -4,8 +4,8 @@
 //!
 //! A subquery is evaluated once for each distinct combination of the outer columns that it reads, called its domain.
 //! The domain is joined with the subquery's input table, every later operator forwards the domain's columns, and the
-//! outer query is joined with the result on these columns. [`subquery_predicates`] has already rewritten all other subqueries to
-//! scalar ones. A `LATERAL` table is handled the same way, but all of its rows are joined.
+//! outer query is joined with the result on these columns. [`subquery_predicates`] has already rewritten all other
+//! subqueries to scalar ones. A `LATERAL` table is handled the same way, but all of its rows are joined.
 
 use super::subquery_predicates;
 use crate::contract::edition::{PlannerEdition, since};
@@ -17,102 +17,126 @@ use datafusion_common::{Column, DFSchema, JoinType, NullEquality, Result, not_im
 use datafusion_expr::expr_rewriter::NamePreserver;
 use datafusion_expr::utils::merge_schema;
 use datafusion_expr::{
-    Distinct, Expr, ExprSchemable, Join, LogicalPlan, LogicalPlanBuilder, Operator, binary_expr, lit, when,
+    Aggregate, Distinct, Expr, ExprSchemable, Join, LogicalPlan, LogicalPlanBuilder, Operator, Subquery, binary_expr,
+    ident, lit, when,
 };
 
-/// Replaces subqueries by joins. With `all`, this includes conditions that DataFusion could turn into semi joins and anti joins.
-pub fn plan(plan: LogicalPlan, all: bool) -> Result<LogicalPlan> {
-    let mut count = 0;
+/// Replaces subqueries by joins. With `includes_semi_joins`, also those that DataFusion could turn into semi joins and
+/// anti joins.
+pub fn decorrelate_subqueries(plan: LogicalPlan, includes_semi_joins: bool) -> Result<LogicalPlan> {
+    // Makes the names of the generated columns unique.
+    let mut subquery_number = 0;
     let replaced = plan.transform_up_with_subqueries(|node| {
         let input = match &node {
             LogicalPlan::Filter(filter) => filter.input.clone(),
             LogicalPlan::Projection(projection) => projection.input.clone(),
             LogicalPlan::Aggregate(aggregate) => aggregate.input.clone(),
             LogicalPlan::Join(join) => {
-                count += 1;
+                subquery_number += 1;
                 // Only LATERAL reads the left side. Other outer references belong to the enclosing query, even if a
                 // table there has the same name.
-                let domain =
-                    if is_lateral(&join.right) { CorrelationDomain::of(&join.right, &join.left, count)? } else { None };
-                let Some(domain) = domain else { return Ok(Transformed::no(node)) };
-                return domain.join_rows(join).and_then(fitting).map(Transformed::yes);
+                if is_lateral(&join.right)
+                    && let Some(domain) =
+                        CorrelationDomain::from_outer_references(&join.right, &join.left, subquery_number)?
+                {
+                    return domain
+                        .decorrelate_lateral_join(join)
+                        .and_then(require_within_size_limits)
+                        .map(Transformed::yes);
+                }
+                return Ok(Transformed::no(node));
             }
             _ => return Ok(Transformed::no(node)),
         };
-
         if !node.expressions().iter().any(subquery_predicates::has_subquery) {
             return Ok(Transformed::no(node));
         }
 
-        let mut joined = input.as_ref().clone();
-        // DataFusion does not decorrelate subqueries inside an aggregate, so compute them as columns of the aggregate's input.
-        let is_aggregate = matches!(node, LogicalPlan::Aggregate(_));
-        let mut below = Vec::new();
-        let names = NamePreserver::new(&node);
-
-        let mut replace = |expr: Expr| -> Result<Expr> {
-            let name = names.save(&expr);
-            let replaced = expr.transform_up(|expr| match expr {
-                Expr::ScalarSubquery(subquery) => {
-                    count += 1;
-                    let Some(domain) = CorrelationDomain::of(&subquery.subquery, &input, count)? else {
-                        // The subquery reads no column of this query, but may read those of an enclosing one. If so,
-                        // turn it into a join; its outer references are resolved when the enclosing query is
-                        // decorrelated.
-                        if !subquery.subquery.all_out_ref_exprs().is_empty() {
-                            let name = format!("__value_{count}");
-                            let right = valued(subquery.subquery.as_ref().clone(), &name, vec![])?;
-                            let outer = LogicalPlanBuilder::from(joined.clone());
-                            joined = outer.join_on(right, JoinType::Left, [lit(true)])?.build()?;
-                            return Ok(Transformed::yes(Expr::Column(Column::new_unqualified(name))));
-                        }
-
-                        if !is_aggregate {
-                            return Ok(Transformed::no(Expr::ScalarSubquery(subquery)));
-                        }
-
-                        let name = format!("__value_{count}");
-                        below.push(Expr::ScalarSubquery(subquery).alias(&name));
-                        return Ok(Transformed::yes(Expr::Column(Column::new_unqualified(name))));
-                    };
-
-                    let (plan, value) = domain.join(joined.clone(), &subquery.subquery, count)?;
-                    joined = plan;
-                    Ok(Transformed::yes(value))
-                }
-                other => Ok(Transformed::no(other)),
-            })?;
-            Ok(name.restore(replaced.data))
+        let decorrelator = NodeDecorrelator {
+            node: &node,
+            input: &input,
+            joined_input: input.as_ref().clone(),
+            precomputed_values: Vec::new(),
+            subquery_number: &mut subquery_number,
         };
-
-        let replaced = match &node {
-            LogicalPlan::Filter(filter) => {
-                let condition =
-                    replace(subquery_predicates::condition(filter.predicate.clone(), input.schema(), all)?)?;
-                let columns = input.schema().columns().into_iter().map(Expr::Column);
-                LogicalPlanBuilder::from(joined).filter(condition)?.project(columns)?.build()?
-            }
-            _ => {
-                let exprs = node.expressions().into_iter().map(|expr| {
-                    let name = names.save(&expr);
-                    replace(name.restore(subquery_predicates::value(expr, input.schema())?))
-                });
-                let mut exprs = exprs.collect::<Result<Vec<Expr>>>()?;
-
-                match &node {
-                    LogicalPlan::Aggregate(aggregate) => {
-                        let values = exprs.split_off(aggregate.group_expr.len());
-                        let columns = joined.schema().columns().into_iter().map(Expr::Column);
-                        let columns: Vec<Expr> = columns.chain(below).collect();
-                        LogicalPlanBuilder::from(joined).project(columns)?.aggregate(exprs, values)?.build()?
-                    }
-                    _ => LogicalPlanBuilder::from(joined).project(exprs)?.build()?,
-                }
-            }
-        };
-        fitting(replaced).map(Transformed::yes)
+        decorrelator
+            .rebuild_node_with_joins(includes_semi_joins)
+            .and_then(require_within_size_limits)
+            .map(Transformed::yes)
     })?;
     Ok(replaced.data)
+}
+
+/// Replaces the subqueries in the expressions of one filter, projection or aggregate.
+struct NodeDecorrelator<'a> {
+    node: &'a LogicalPlan,
+    input: &'a LogicalPlan,
+    /// The input, joined with the subqueries that have been replaced so far.
+    joined_input: LogicalPlan,
+    /// DataFusion does not decorrelate subqueries inside an aggregate, so they become columns of its input.
+    precomputed_values: Vec<Expr>,
+    subquery_number: &'a mut usize,
+}
+
+impl NodeDecorrelator<'_> {
+    fn rebuild_node_with_joins(mut self, includes_semi_joins: bool) -> Result<LogicalPlan> {
+        let schema = self.input.schema();
+        if let LogicalPlan::Filter(filter) = self.node {
+            let predicate = subquery_predicates::rewrite_subqueries_in_condition(
+                filter.predicate.clone(),
+                schema,
+                includes_semi_joins,
+            )?;
+            let condition = self.replace_scalar_subqueries(predicate)?;
+            let columns = schema.columns().into_iter().map(Expr::Column);
+            return LogicalPlanBuilder::from(self.joined_input).filter(condition)?.project(columns)?.build();
+        }
+
+        let names = NamePreserver::new(self.node);
+        let mut exprs = Vec::new();
+        for expr in self.node.expressions() {
+            let name = names.save(&expr);
+            let with_scalar_subqueries = name.restore(subquery_predicates::rewrite_to_scalar_subqueries(expr, schema)?);
+            exprs.push(self.replace_scalar_subqueries(with_scalar_subqueries)?);
+        }
+
+        let LogicalPlan::Aggregate(aggregate) = self.node else {
+            return LogicalPlanBuilder::from(self.joined_input).project(exprs)?.build();
+        };
+        let calls = exprs.split_off(aggregate.group_expr.len());
+        let columns = self.joined_input.schema().columns().into_iter().map(Expr::Column).chain(self.precomputed_values);
+        LogicalPlanBuilder::from(self.joined_input).project(columns)?.aggregate(exprs, calls)?.build()
+    }
+
+    fn replace_scalar_subqueries(&mut self, expr: Expr) -> Result<Expr> {
+        let name = NamePreserver::new(self.node).save(&expr);
+        let replaced = expr.transform_up(|expr| match expr {
+            Expr::ScalarSubquery(subquery) => self.replace_subquery_with_column(subquery),
+            other => Ok(Transformed::no(other)),
+        })?;
+        Ok(name.restore(replaced.data))
+    }
+
+    fn replace_subquery_with_column(&mut self, subquery: Subquery) -> Result<Transformed<Expr>> {
+        *self.subquery_number += 1;
+        let number = *self.subquery_number;
+        let name = format!("__value_{number}");
+
+        if let Some(domain) = CorrelationDomain::from_outer_references(&subquery.subquery, self.input, number)? {
+            self.joined_input = domain.join_scalar_subquery(self.joined_input.clone(), &subquery.subquery, &name)?;
+        } else if !subquery.subquery.all_out_ref_exprs().is_empty() {
+            // The subquery reads only columns of an enclosing query. These references are resolved when that query is
+            // decorrelated.
+            let right = project_first_column_as(subquery.subquery.as_ref().clone(), &name, vec![])?;
+            let left = LogicalPlanBuilder::from(self.joined_input.clone());
+            self.joined_input = left.join_on(right, JoinType::Left, [lit(true)])?.build()?;
+        } else if matches!(self.node, LogicalPlan::Aggregate(_)) {
+            self.precomputed_values.push(Expr::ScalarSubquery(subquery).alias(&name));
+        } else {
+            return Ok(Transformed::no(Expr::ScalarSubquery(subquery)));
+        }
+        Ok(Transformed::yes(ident(name)))
+    }
 }
 
 fn is_lateral(plan: &LogicalPlan) -> bool {
@@ -124,66 +148,73 @@ fn is_lateral(plan: &LogicalPlan) -> bool {
 }
 
 /// Checks the plan's size limit, because decorrelating each subquery adds another copy of the outer query.
-fn fitting(plan: LogicalPlan) -> Result<LogicalPlan> {
-    size::plan(&plan, SqlSpan::UNKNOWN)?;
+fn require_within_size_limits(plan: LogicalPlan) -> Result<LogicalPlan> {
+    size::check_plan_size(&plan, SqlSpan::UNKNOWN)?;
     Ok(plan)
 }
 
 pub fn has_subquery(plan: &LogicalPlan) -> Result<bool> {
-    plan.exists(|node| Ok(node.expressions().iter().any(subquery_predicates::is_left_over)))
+    plan.exists(|node| Ok(node.expressions().iter().any(subquery_predicates::has_subquery_or_outer_reference)))
 }
 
 /// Whether the plan has an EXISTS or IN over a correlated aggregate without keys. DataFusion's rules would lose that
 /// aggregate's row for empty input.
-pub fn loses_rows(plan: &LogicalPlan) -> Result<bool> {
-    has(plan, subquery_predicates::has_total)
+pub fn has_predicate_over_correlated_aggregate(plan: &LogicalPlan) -> Result<bool> {
+    any_expression_matches(plan, subquery_predicates::is_predicate_over_correlated_aggregate)
 }
 
-fn has(plan: &LogicalPlan, is_wanted: fn(&Expr) -> bool) -> Result<bool> {
-    let mut has = false;
+fn any_expression_matches(plan: &LogicalPlan, predicate: fn(&Expr) -> bool) -> Result<bool> {
+    let mut is_found = false;
     plan.apply_with_subqueries(|node| {
-        has |= node.expressions().iter().any(|expr| expr.exists(|expr| Ok(is_wanted(expr))).unwrap_or(false));
-        Ok(if has { TreeNodeRecursion::Stop } else { TreeNodeRecursion::Continue })
+        is_found |= node.expressions().iter().any(|expr| expr.exists(|expr| Ok(predicate(expr))).unwrap_or(false));
+        Ok(if is_found { TreeNodeRecursion::Stop } else { TreeNodeRecursion::Continue })
     })?;
-    Ok(has)
+    Ok(is_found)
 }
 
 /// Whether every column that a plan node uses is provided by its inputs. DataFusion's decorrelation breaks this if a
 /// nested subquery reads a column of the outermost query.
-fn has_its_columns(node: &LogicalPlan) -> bool {
+fn reads_only_input_columns(node: &LogicalPlan) -> bool {
     let schema = merge_schema(&node.inputs());
     schema.fields().is_empty()
         || node.expressions().iter().flat_map(Expr::column_refs).all(|column| schema.has_column(column))
 }
 
 /// Whether DataFusion's rules have correctly removed all subqueries of the plan.
-pub fn is_done(before: &LogicalPlan, after: &LogicalPlan) -> Result<bool> {
-    let reads_outside = has(before, subquery_predicates::excludes)?;
-    let mut is_done = true;
+pub fn is_fully_decorrelated(before: &LogicalPlan, after: &LogicalPlan) -> Result<bool> {
+    let has_correlated_not_in = any_expression_matches(before, subquery_predicates::is_correlated_not_in)?;
+    let mut is_decorrelated = true;
     after.apply_with_subqueries(|node| {
-        is_done &= match node {
+        is_decorrelated &= match node {
             LogicalPlan::Join(join) => {
-                let is_marked = matches!(join.join_type, JoinType::LeftMark | JoinType::RightMark);
-                let lacks_rows =
-                    join.null_aware && reads_outside && !has_windows(join) && since(PlannerEdition::Second);
-                !is_marked && !lacks_rows
+                let is_mark_join = matches!(join.join_type, JoinType::LeftMark | JoinType::RightMark);
+                let lacks_rows = join.null_aware
+                    && has_correlated_not_in
+                    && !joins_windowed_inputs(join)
+                    && since(PlannerEdition::Second);
+                !is_mark_join && !lacks_rows
             }
             _ => true,
         };
-        is_done &= !node.expressions().iter().any(subquery_predicates::is_left_over) && has_its_columns(node);
+        is_decorrelated &= !node.expressions().iter().any(subquery_predicates::has_subquery_or_outer_reference)
+            && reads_only_input_columns(node);
         Ok(TreeNodeRecursion::Continue)
     })?;
-    Ok(is_done)
+    Ok(is_decorrelated)
 }
 
-/// Whether this is a NOT IN between windowed inputs. Lowering removes the window bounds from its keys and joins window by window.
-fn has_windows(join: &Join) -> bool {
-    let is_window = |node: &LogicalPlan| match node {
-        LogicalPlan::Extension(extension) => extension.node.as_any().is::<WindowTvf>(),
-        _ => false,
-    };
-    let has = |side: &LogicalPlan| side.exists(|node| Ok(is_window(node))).unwrap_or(false);
-    join.on.len() > 2 && has(&join.left) && has(&join.right)
+/// Whether this is a NOT IN between windowed inputs. Lowering removes the window bounds from its keys and joins window
+/// by window.
+fn joins_windowed_inputs(join: &Join) -> bool {
+    join.on.len() > 2 && contains_window_tvf(&join.left) && contains_window_tvf(&join.right)
+}
+
+fn contains_window_tvf(plan: &LogicalPlan) -> bool {
+    plan.exists(|node| match node {
+        LogicalPlan::Extension(extension) => Ok(extension.node.as_any().is::<WindowTvf>()),
+        _ => Ok(false),
+    })
+    .unwrap_or(false)
 }
 
 /// The distinct values of the outer query's columns that a correlated subquery reads. The subquery is evaluated once
@@ -196,7 +227,11 @@ struct CorrelationDomain {
 
 impl CorrelationDomain {
     /// The distinct values of the `outer` columns that the subquery reads, or None if it reads none.
-    fn of(subquery: &LogicalPlan, outer: &LogicalPlan, number: usize) -> Result<Option<CorrelationDomain>> {
+    fn from_outer_references(
+        subquery: &LogicalPlan,
+        outer: &LogicalPlan,
+        number: usize,
+    ) -> Result<Option<CorrelationDomain>> {
         let mut columns: Vec<(Column, String)> = Vec::new();
         for expr in subquery.all_out_ref_exprs() {
             if let Expr::OuterReferenceColumn(_, column) = expr
@@ -217,127 +252,141 @@ impl CorrelationDomain {
         Ok(Some(CorrelationDomain { columns, plan }))
     }
 
-    /// Joins the outer rows with the subquery. Returns the plan and the expression for the subquery's value.
-    fn join(&self, outer: LogicalPlan, subquery: &LogicalPlan, number: usize) -> Result<(LogicalPlan, Expr)> {
-        let plan = self.lift(subquery, true)?;
-        let name = format!("__value_{number}");
-        let keys = self.keys(plan.schema())?.into_iter().zip(&self.columns);
-        let keys = keys.map(|(key, (_, name))| key.alias(name)).collect();
-        let right = valued(plan, &name, keys)?;
-        let pair = |(column, name): &(Column, String)| same(column.clone(), Column::new_unqualified(name));
-        let joined = LogicalPlanBuilder::from(outer).join_on(right, JoinType::Left, self.columns.iter().map(pair))?;
-        Ok((joined.build()?, Expr::Column(Column::new_unqualified(name))))
+    /// Joins the outer rows with the subquery, whose value becomes the column `value_name`.
+    fn join_scalar_subquery(
+        &self,
+        outer: LogicalPlan,
+        subquery: &LogicalPlan,
+        value_name: &str,
+    ) -> Result<LogicalPlan> {
+        let plan = self.decorrelate_plan(subquery, true)?;
+        let keys = self.alias_domain_columns(plan.schema(), "")?;
+        let right = project_first_column_as(plan, value_name, keys)?;
+
+        let conditions =
+            self.columns.iter().map(|(column, name)| null_safe_equal(Expr::Column(column.clone()), ident(name)));
+        LogicalPlanBuilder::from(outer).join_on(right, JoinType::Left, conditions)?.build()
     }
 
     /// Decorrelates a LATERAL join, whose right side reads columns of the left side.
-    fn join_rows(&self, join: &Join) -> Result<LogicalPlan> {
+    fn decorrelate_lateral_join(&self, join: &Join) -> Result<LogicalPlan> {
         if !matches!(join.join_type, JoinType::Inner | JoinType::Left) {
             return not_impl_err!("a {} JOIN with LATERAL is not supported", join.join_type);
         }
-        let right = self.lift(&join.right, false)?;
-        let keys = self.keys(right.schema())?.into_iter().zip(&self.columns);
-        let keys =
-            keys.map(|(key, (column, _))| binary_expr(Expr::Column(column.clone()), Operator::IsNotDistinctFrom, key));
-        let equal = join.on.iter().map(|(l, r)| l.clone().eq(r.clone()));
-        let conditions: Vec<Expr> = keys.chain(equal).chain(join.filter.clone()).collect();
-        let left = LogicalPlanBuilder::from(join.left.as_ref().clone());
-        let joined = left.join_on(right, join.join_type, conditions)?;
-        joined.project(join.schema.columns().into_iter().map(Expr::Column))?.build()
+
+        let right = self.decorrelate_plan(&join.right, false)?;
+        let mut conditions = Vec::new();
+        for (key, (outer_column, _)) in self.find_domain_columns(right.schema())?.into_iter().zip(&self.columns) {
+            conditions.push(null_safe_equal(Expr::Column(outer_column.clone()), key));
+        }
+        conditions.extend(join.on.iter().map(|(left, right)| left.clone().eq(right.clone())));
+        conditions.extend(join.filter.clone());
+
+        LogicalPlanBuilder::from(join.left.as_ref().clone())
+            .join_on(right, join.join_type, conditions)?
+            .project(join.schema.columns().into_iter().map(Expr::Column))?
+            .build()
     }
 
     /// Finds in `schema` the columns that carry the outer query's values into a decorrelated subquery.
-    fn keys(&self, schema: &DFSchema) -> Result<Vec<Expr>> {
-        let key = |(_, name): &(Column, String)| {
+    fn find_domain_columns(&self, schema: &DFSchema) -> Result<Vec<Expr>> {
+        let mut keys = Vec::new();
+        for (_, name) in &self.columns {
             let (qualifier, field) = schema.qualified_field_with_unqualified_name(name)?;
-            Ok(Expr::Column(Column::new(qualifier.cloned(), field.name())))
-        };
-        self.columns.iter().map(key).collect()
+            keys.push(Expr::Column(Column::new(qualifier.cloned(), field.name())));
+        }
+        Ok(keys)
     }
 
-    fn reads(&self, plan: &LogicalPlan) -> bool {
-        let is_own = |expr: &Expr| match expr {
+    /// The domain's columns in `schema`, each aliased with its unqualified name and `suffix`.
+    fn alias_domain_columns(&self, schema: &DFSchema, suffix: &str) -> Result<Vec<Expr>> {
+        let keys = self.find_domain_columns(schema)?;
+        Ok(keys.into_iter().zip(&self.columns).map(|(key, (_, name))| key.alias(format!("{name}{suffix}"))).collect())
+    }
+
+    fn is_referenced_by(&self, plan: &LogicalPlan) -> bool {
+        plan.all_out_ref_exprs().iter().any(|expr| match expr {
             Expr::OuterReferenceColumn(_, column) => self.columns.iter().any(|(known, _)| known == column),
             _ => false,
-        };
-        plan.all_out_ref_exprs().iter().any(is_own)
+        })
     }
 
-    /// Replaces the outer references in a subquery's expression by the joined columns that carry the outer query's values.
-    fn resolve(&self, expr: Expr, schema: &DFSchema) -> Result<Expr> {
-        let keys = self.keys(schema)?;
+    /// Replaces the outer references in a subquery's expression by the joined columns that carry the outer query's
+    /// values.
+    fn resolve_outer_references(&self, expr: Expr, schema: &DFSchema) -> Result<Expr> {
+        let keys = self.find_domain_columns(schema)?;
         let resolved = expr.transform_up(|expr| match &expr {
             Expr::OuterReferenceColumn(_, column) => {
-                let at = self.columns.iter().position(|(known, _)| known == column);
-                Ok(at.map_or(Transformed::no(expr), |at| Transformed::yes(keys[at].clone())))
+                let index = self.columns.iter().position(|(known, _)| known == column);
+                Ok(index.map_or(Transformed::no(expr), |index| Transformed::yes(keys[index].clone())))
             }
             _ => Ok(Transformed::no(expr)),
         })?;
         Ok(resolved.data)
     }
 
+    /// Resolves the outer references in expressions of `node`, without changing the names of its output columns.
+    fn resolve_keeping_names(&self, exprs: &[Expr], node: &LogicalPlan, schema: &DFSchema) -> Result<Vec<Expr>> {
+        let names = NamePreserver::new(node);
+        exprs
+            .iter()
+            .map(|expr| Ok(names.save(expr).restore(self.resolve_outer_references(expr.clone(), schema)?)))
+            .collect()
+    }
+
     /// Decorrelates a subquery plan: rewrites it to produce its rows for each distinct combination of the outer values
-    /// that it reads, with those values appended as columns. `is_value` means that a missing row is equivalent to a row
-    /// of NULLs.
-    fn lift(&self, plan: &LogicalPlan, is_value: bool) -> Result<LogicalPlan> {
-        if !self.reads(plan) {
+    /// that it reads, with those values appended as columns. `may_omit_null_row` means that a missing row is equivalent
+    /// to a row of NULLs.
+    fn decorrelate_plan(&self, plan: &LogicalPlan, may_omit_null_row: bool) -> Result<LogicalPlan> {
+        if !self.is_referenced_by(plan) {
             return LogicalPlanBuilder::from(plan.clone()).cross_join(self.plan.clone())?.build();
         }
 
-        let names = NamePreserver::new(plan);
         match plan {
-            LogicalPlan::Filter(filter) if !self.reads(&filter.input) => {
-                let condition = self.resolve(filter.predicate.clone(), self.plan.schema())?;
+            LogicalPlan::Filter(filter) if !self.is_referenced_by(&filter.input) => {
+                let condition = self.resolve_outer_references(filter.predicate.clone(), self.plan.schema())?;
                 let input = LogicalPlanBuilder::from(filter.input.as_ref().clone());
                 input.join_on(self.plan.clone(), JoinType::Inner, [condition])?.build()
             }
             LogicalPlan::Filter(filter) => {
-                let input = self.lift(&filter.input, is_value)?;
-                let condition = self.resolve(filter.predicate.clone(), input.schema())?;
+                let input = self.decorrelate_plan(&filter.input, may_omit_null_row)?;
+                let condition = self.resolve_outer_references(filter.predicate.clone(), input.schema())?;
                 LogicalPlanBuilder::from(input).filter(condition)?.build()
             }
             LogicalPlan::Projection(projection) => {
-                let is_plain = |expr: &Expr| matches!(expr.clone().unalias(), Expr::Column(_));
-                let input = self.lift(&projection.input, is_value && projection.expr.iter().all(is_plain))?;
-                let mut exprs = Vec::with_capacity(projection.expr.len() + self.columns.len());
-                for expr in &projection.expr {
-                    let name = names.save(expr);
-                    exprs.push(name.restore(self.resolve(expr.clone(), input.schema())?));
-                }
-                exprs.extend(self.keys(input.schema())?);
+                let keeps_nulls = may_omit_null_row && projection.expr.iter().all(is_plain_column);
+                let input = self.decorrelate_plan(&projection.input, keeps_nulls)?;
+                let mut exprs = self.resolve_keeping_names(&projection.expr, plan, input.schema())?;
+                exprs.extend(self.find_domain_columns(input.schema())?);
                 LogicalPlanBuilder::from(input).project(exprs)?.build()
             }
             LogicalPlan::SubqueryAlias(alias) => {
-                let input = self.lift(&alias.input, is_value)?;
+                let input = self.decorrelate_plan(&alias.input, may_omit_null_row)?;
                 LogicalPlanBuilder::from(input).alias(alias.alias.clone())?.build()
             }
-            LogicalPlan::Subquery(subquery) => self.lift(&subquery.subquery, is_value),
+            LogicalPlan::Subquery(subquery) => self.decorrelate_plan(&subquery.subquery, may_omit_null_row),
             LogicalPlan::Distinct(Distinct::All(input)) => {
-                LogicalPlanBuilder::from(self.lift(input, false)?).distinct()?.build()
+                LogicalPlanBuilder::from(self.decorrelate_plan(input, false)?).distinct()?.build()
             }
             LogicalPlan::Union(union) => {
-                let mut inputs = union.inputs.iter().map(|input| self.lift(input, false));
+                let mut inputs = union.inputs.iter().map(|input| self.decorrelate_plan(input, false));
                 let Some(first) = inputs.next() else {
                     return not_impl_err!("a UNION in a correlated subquery has no inputs");
                 };
                 inputs.try_fold(first?, |all, input| LogicalPlanBuilder::from(all).union(input?)?.build())
             }
-            LogicalPlan::Join(join) => self.lift_join(join, plan),
+            LogicalPlan::Join(join) => self.decorrelate_join(join, plan),
             LogicalPlan::Aggregate(aggregate) => {
-                let input = self.lift(&aggregate.input, false)?;
-                let mut groups = self.keys(input.schema())?;
-                let mut values = Vec::with_capacity(aggregate.aggr_expr.len());
-                for (exprs, into) in [(&aggregate.group_expr, &mut groups), (&aggregate.aggr_expr, &mut values)] {
-                    for expr in exprs {
-                        let name = names.save(expr);
-                        into.push(name.restore(self.resolve(expr.clone(), input.schema())?));
-                    }
-                }
+                let input = self.decorrelate_plan(&aggregate.input, false)?;
+                let mut groups = self.find_domain_columns(input.schema())?;
+                groups.extend(self.resolve_keeping_names(&aggregate.group_expr, plan, input.schema())?);
+                let calls = self.resolve_keeping_names(&aggregate.aggr_expr, plan, input.schema())?;
 
-                let grouped = LogicalPlanBuilder::from(input).aggregate(groups, values)?.build()?;
+                let grouped = LogicalPlanBuilder::from(input).aggregate(groups, calls)?.build()?;
                 if aggregate.group_expr.is_empty() {
-                    return self.lift_total(grouped, aggregate, is_value);
+                    return self.decorrelate_global_aggregate(grouped, aggregate, may_omit_null_row);
                 }
-                self.ordered(grouped, plan)
+                self.move_domain_columns_last(grouped, plan)
             }
             other => {
                 not_impl_err!(
@@ -351,72 +400,66 @@ impl CorrelationDomain {
 
     /// Decorrelates an aggregate without keys, which must have a row for each combination of outer values even if there
     /// is nothing to aggregate.
-    fn lift_total(
+    fn decorrelate_global_aggregate(
         &self,
         grouped: LogicalPlan,
-        aggregate: &datafusion_expr::Aggregate,
-        is_value: bool,
+        aggregate: &Aggregate,
+        may_omit_null_row: bool,
     ) -> Result<LogicalPlan> {
-        let empty = aggregate.aggr_expr.iter().map(|expr| match expr.clone().unalias() {
-            Expr::AggregateFunction(call) => {
-                let ty = expr.get_type(aggregate.input.schema().as_ref())?;
-                call.func.default_value(&ty)
-            }
-            _ => not_impl_err!("this form of aggregate in a correlated subquery is not supported"),
-        });
-
-        let empty = empty.collect::<Result<Vec<_>>>()?;
-        let columns = aggregate.schema.columns();
-        if is_value && empty.iter().all(|value| value.is_null()) {
-            let exprs = columns.into_iter().map(Expr::Column).chain(self.keys(grouped.schema())?);
-            return LogicalPlanBuilder::from(grouped).project(exprs.collect::<Vec<_>>())?.build();
+        let mut empty_results = Vec::new();
+        for expr in &aggregate.aggr_expr {
+            let Expr::AggregateFunction(call) = expr.clone().unalias() else {
+                return not_impl_err!("this form of aggregate in a correlated subquery is not supported");
+            };
+            empty_results.push(call.func.default_value(&expr.get_type(aggregate.input.schema().as_ref())?)?);
         }
 
-        let found = |name: &str| format!("{name}_found");
-        let keys = self.keys(grouped.schema())?.into_iter().zip(&self.columns);
-        let keys = keys.map(|(key, (_, name))| key.alias(found(name)));
-        let exprs: Vec<Expr> = columns.iter().cloned().map(Expr::Column).chain(keys).collect();
-        let grouped = LogicalPlanBuilder::from(grouped).project(exprs)?.build()?;
-        let pair =
-            |(_, name): &(Column, String)| same(Column::new_unqualified(name), Column::new_unqualified(found(name)));
-        let domain = LogicalPlanBuilder::from(self.plan.clone());
-        let joined = domain.join_on(grouped, JoinType::Left, self.columns.iter().map(pair))?;
-        let joined = joined.build()?;
+        let mut results: Vec<Expr> = aggregate.schema.columns().into_iter().map(Expr::Column).collect();
+        if may_omit_null_row && empty_results.iter().all(|value| value.is_null()) {
+            results.extend(self.find_domain_columns(grouped.schema())?);
+            return LogicalPlanBuilder::from(grouped).project(results)?.build();
+        }
 
-        let values = columns.into_iter().zip(empty).map(|(column, empty)| {
+        results.extend(self.alias_domain_columns(grouped.schema(), "_found")?);
+        let right = LogicalPlanBuilder::from(grouped).project(results)?.build()?;
+        let conditions =
+            self.columns.iter().map(|(_, name)| null_safe_equal(ident(name), ident(format!("{name}_found"))));
+        let joined = LogicalPlanBuilder::from(self.plan.clone()).join_on(right, JoinType::Left, conditions)?.build()?;
+
+        let mut outputs = Vec::new();
+        for (column, empty_result) in aggregate.schema.columns().into_iter().zip(empty_results) {
             let value = Expr::Column(column.clone());
-            if empty.is_null() {
-                Ok(value)
+            if empty_result.is_null() {
+                outputs.push(value);
             } else {
                 // An aggregate like COUNT is never NULL itself, so a NULL from the decorrelating outer join means that
                 // its input was empty.
-                let value = when(value.clone().is_null(), lit(empty)).otherwise(value)?;
-                Ok(value.alias_qualified(column.relation, column.name))
+                let defaulted = when(value.clone().is_null(), lit(empty_result)).otherwise(value)?;
+                outputs.push(defaulted.alias_qualified(column.relation, column.name));
             }
-        });
-
-        let mut exprs = values.collect::<Result<Vec<Expr>>>()?;
-        exprs.extend(self.keys(joined.schema())?);
-        LogicalPlanBuilder::from(joined).project(exprs)?.build()
+        }
+        outputs.extend(self.find_domain_columns(joined.schema())?);
+        LogicalPlanBuilder::from(joined).project(outputs)?.build()
     }
 
-    fn lift_join(&self, join: &Join, plan: &LogicalPlan) -> Result<LogicalPlan> {
+    fn decorrelate_join(&self, join: &Join, plan: &LogicalPlan) -> Result<LogicalPlan> {
         let keeps_left = !matches!(join.join_type, JoinType::Right | JoinType::Full);
         let keeps_right = matches!(join.join_type, JoinType::Inner | JoinType::Right);
-        let (left, right) = match (self.reads(&join.left), self.reads(&join.right)) {
-            (_, false) if keeps_left => (self.lift(&join.left, false)?, join.right.as_ref().clone()),
-            (false, true) if keeps_right => (join.left.as_ref().clone(), self.lift(&join.right, false)?),
-            _ => return self.lift_both(join, plan),
+        let (left, right) = match (self.is_referenced_by(&join.left), self.is_referenced_by(&join.right)) {
+            (_, false) if keeps_left => (self.decorrelate_plan(&join.left, false)?, join.right.as_ref().clone()),
+            (false, true) if keeps_right => (join.left.as_ref().clone(), self.decorrelate_plan(&join.right, false)?),
+            _ => return self.decorrelate_both_join_inputs(join, plan),
         };
-        let lifted = if self.reads(&join.right) { &right } else { &left };
-        let conditions = self.conditions(join, lifted.schema())?;
+
+        let decorrelated = if self.is_referenced_by(&join.right) { &right } else { &left };
+        let conditions = self.resolve_join_conditions(join, decorrelated.schema())?;
         let conditions = if conditions.is_empty() { vec![lit(true)] } else { conditions };
         let joined = LogicalPlanBuilder::from(left).join_on(right, join.join_type, conditions)?.build()?;
-        self.ordered(joined, plan)
+        self.move_domain_columns_last(joined, plan)
     }
 
     /// Decorrelates both sides of a join inside a subquery, and adds the outer query's values to the join keys.
-    fn lift_both(&self, join: &Join, plan: &LogicalPlan) -> Result<LogicalPlan> {
+    fn decorrelate_both_join_inputs(&self, join: &Join, plan: &LogicalPlan) -> Result<LogicalPlan> {
         if matches!(join.join_type, JoinType::Right | JoinType::Full) {
             return not_impl_err!(
                 "a subquery that refers to the outer query on both sides of a {} JOIN is not supported",
@@ -424,43 +467,49 @@ impl CorrelationDomain {
             );
         }
 
-        let is_always = |condition: &Expr| *condition == lit(true);
-        let is_value = join.join_type == JoinType::Left && join.on.is_empty() && join.filter.iter().all(is_always);
-        let left = self.lift(&join.left, false)?;
-        let right = self.lift(&join.right, is_value)?;
-        let other = |name: &str| format!("{name}_right");
-        let keys = self.keys(right.schema())?.into_iter().zip(&self.columns);
-        let keys = keys.map(|(key, (_, name))| key.alias(other(name)));
+        let is_unconditional = join.on.is_empty() && join.filter.iter().all(|condition| *condition == lit(true));
+        let may_omit_null_row = join.join_type == JoinType::Left && is_unconditional;
+        let left = self.decorrelate_plan(&join.left, false)?;
+        let right = self.decorrelate_plan(&join.right, may_omit_null_row)?;
+
+        let keys = self.alias_domain_columns(right.schema(), "_right")?;
         let exprs: Vec<Expr> = join.right.schema().columns().into_iter().map(Expr::Column).chain(keys).collect();
         let right = LogicalPlanBuilder::from(right).project(exprs)?.build()?;
-        let pairs = self.keys(left.schema())?.into_iter().zip(&self.columns).map(|(key, (_, name))| {
-            binary_expr(key, Operator::IsNotDistinctFrom, Expr::Column(Column::new_unqualified(other(name))))
-        });
-        let conditions: Vec<Expr> = pairs.chain(self.conditions(join, left.schema())?).collect();
+
+        let key_conditions = self
+            .find_domain_columns(left.schema())?
+            .into_iter()
+            .zip(&self.columns)
+            .map(|(key, (_, name))| null_safe_equal(key, ident(format!("{name}_right"))));
+        let conditions: Vec<Expr> = key_conditions.chain(self.resolve_join_conditions(join, left.schema())?).collect();
         let joined = LogicalPlanBuilder::from(left).join_on(right, join.join_type, conditions)?.build()?;
-        self.ordered(joined, plan)
+        self.move_domain_columns_last(joined, plan)
     }
 
     /// The conditions of a join inside a subquery, with outer references replaced by the columns of `domain` that carry
     /// the outer query's values.
-    fn conditions(&self, join: &Join, domain: &DFSchema) -> Result<Vec<Expr>> {
-        let equal = join.on.iter().map(|(l, r)| match join.null_equality {
-            NullEquality::NullEqualsNothing => l.clone().eq(r.clone()),
-            NullEquality::NullEqualsNull => binary_expr(l.clone(), Operator::IsNotDistinctFrom, r.clone()),
+    fn resolve_join_conditions(&self, join: &Join, domain: &DFSchema) -> Result<Vec<Expr>> {
+        let equalities = join.on.iter().map(|(left, right)| match join.null_equality {
+            NullEquality::NullEqualsNothing => left.clone().eq(right.clone()),
+            NullEquality::NullEqualsNull => binary_expr(left.clone(), Operator::IsNotDistinctFrom, right.clone()),
         });
-        equal.chain(join.filter.clone()).map(|condition| self.resolve(condition, domain)).collect()
+        equalities
+            .chain(join.filter.clone())
+            .map(|condition| self.resolve_outer_references(condition, domain))
+            .collect()
     }
 
-    /// Reorders a decorrelated subquery's columns: its original columns, then those that carry the outer query's values.
-    fn ordered(&self, lifted: LogicalPlan, plan: &LogicalPlan) -> Result<LogicalPlan> {
+    /// Reorders a decorrelated subquery's columns: its original columns, then those that carry the outer query's
+    /// values.
+    fn move_domain_columns_last(&self, decorrelated: LogicalPlan, plan: &LogicalPlan) -> Result<LogicalPlan> {
         let columns = plan.schema().columns().into_iter().map(Expr::Column);
-        let exprs: Vec<Expr> = columns.chain(self.keys(lifted.schema())?).collect();
-        LogicalPlanBuilder::from(lifted).project(exprs)?.build()
+        let exprs: Vec<Expr> = columns.chain(self.find_domain_columns(decorrelated.schema())?).collect();
+        LogicalPlanBuilder::from(decorrelated).project(exprs)?.build()
     }
 }
 
 /// Projects the subquery's first column as `name`, followed by `others`.
-fn valued(plan: LogicalPlan, name: &str, mut others: Vec<Expr>) -> Result<LogicalPlan> {
+fn project_first_column_as(plan: LogicalPlan, name: &str, mut others: Vec<Expr>) -> Result<LogicalPlan> {
     let Some(value) = plan.schema().columns().into_iter().next() else {
         return not_impl_err!("a subquery without a column is not supported");
     };
@@ -468,6 +517,10 @@ fn valued(plan: LogicalPlan, name: &str, mut others: Vec<Expr>) -> Result<Logica
     LogicalPlanBuilder::from(plan).project(others)?.build()
 }
 
-fn same(left: Column, right: Column) -> Expr {
-    binary_expr(Expr::Column(left), Operator::IsNotDistinctFrom, Expr::Column(right))
+fn null_safe_equal(left: Expr, right: Expr) -> Expr {
+    binary_expr(left, Operator::IsNotDistinctFrom, right)
+}
+
+fn is_plain_column(expr: &Expr) -> bool {
+    matches!(expr.clone().unalias(), Expr::Column(_))
 }

@@ -10,28 +10,42 @@ use ef_proto::function::Builtin;
 use std::cell::LazyCell;
 use std::collections::HashSet;
 
-/// Replaces 0 by NULL in each divisor that is computed from the columns named in `counts`, whose names are unique.
-pub fn null_if_zero(plan: LogicalPlan, counts: &HashSet<String>) -> Result<LogicalPlan> {
-    guard_plan(plan, counts, &[]).map(|guarded| guarded.data)
+/// Replaces 0 by NULL in each divisor that is computed from the columns named in `count_columns`, whose names are
+/// unique.
+pub fn replace_zero_count_divisors_with_null(
+    plan: LogicalPlan,
+    count_columns: &HashSet<String>,
+) -> Result<LogicalPlan> {
+    guard_divisions_in_plan(plan, count_columns, &[]).map(|guarded| guarded.data)
 }
 
 /// A node's input, and for each of its columns whether it is computed from a count.
-type TracedInput = (DFSchemaRef, Vec<bool>);
+#[derive(Clone)]
+struct TracedInput {
+    schema: DFSchemaRef,
+    is_from_count: Vec<bool>,
+}
 
 /// `outer`: the inputs of the queries around `plan`, if that is a subquery.
-fn guard_plan(plan: LogicalPlan, counts: &HashSet<String>, outer: &[TracedInput]) -> Result<Transformed<LogicalPlan>> {
+fn guard_divisions_in_plan(
+    plan: LogicalPlan,
+    count_columns: &HashSet<String>,
+    outer: &[TracedInput],
+) -> Result<Transformed<LogicalPlan>> {
     plan.transform_up(|node| {
         let schema = merge_schema(&node.inputs());
         let names = NamePreserver::new(&node);
-        let before = node.clone();
-        let inputs = LazyCell::new(|| trace_inputs(&before, counts, outer));
-        let node = node.map_subqueries(|subquery| guard_plan(subquery, counts, &[&inputs[..], outer].concat()))?;
+        let original = node.clone();
+        let inputs = LazyCell::new(|| trace_counts_in_inputs(&original, count_columns, outer));
+        let node = node.map_subqueries(|subquery| {
+            guard_divisions_in_plan(subquery, count_columns, &[&inputs[..], outer].concat())
+        })?;
 
         let guarded = node.transform_data(|node| {
             node.map_expressions(|expr| {
                 let name = names.save(&expr);
-                let is_count = |divisor: &Expr| reads_count(divisor, counts, &inputs, outer);
-                let guarded = expr.transform_up(|expr| guard(expr, &schema, is_count))?;
+                let is_count = |divisor: &Expr| is_expr_derived_from_count(divisor, count_columns, &inputs, outer);
+                let guarded = expr.transform_up(|expr| guard_division_by_zero(expr, &schema, is_count))?;
                 Ok(if guarded.transformed { guarded.update_data(|expr| name.restore(expr)) } else { guarded })
             })
         })?;
@@ -39,9 +53,15 @@ fn guard_plan(plan: LogicalPlan, counts: &HashSet<String>, outer: &[TracedInput]
     })
 }
 
-fn guard(mut expr: Expr, schema: &DFSchema, is_count: impl Fn(&Expr) -> bool) -> Result<Transformed<Expr>> {
+fn guard_division_by_zero(
+    mut expr: Expr,
+    schema: &DFSchema,
+    is_count: impl Fn(&Expr) -> bool,
+) -> Result<Transformed<Expr>> {
     let divisor = match &mut expr {
-        Expr::BinaryExpr(both) if matches!(both.op, Operator::Divide | Operator::Modulo) => Some(both.right.as_mut()),
+        Expr::BinaryExpr(division) if matches!(division.op, Operator::Divide | Operator::Modulo) => {
+            Some(division.right.as_mut())
+        }
         Expr::ScalarFunction(call)
             if matches!(Builtin::by_name(call.func.name()), Some(Builtin::Divide | Builtin::Modulo)) =>
         {
@@ -56,40 +76,66 @@ fn guard(mut expr: Expr, schema: &DFSchema, is_count: impl Fn(&Expr) -> bool) ->
     Ok(Transformed::yes(expr))
 }
 
-fn trace_inputs(node: &LogicalPlan, counts: &HashSet<String>, outer: &[TracedInput]) -> Vec<TracedInput> {
-    node.inputs().into_iter().map(|input| (input.schema().clone(), trace(input, counts, outer))).collect()
+fn trace_counts_in_inputs(
+    node: &LogicalPlan,
+    count_columns: &HashSet<String>,
+    outer: &[TracedInput],
+) -> Vec<TracedInput> {
+    node.inputs()
+        .into_iter()
+        .map(|input| TracedInput {
+            schema: input.schema().clone(),
+            is_from_count: flag_columns_derived_from_counts(input, count_columns, outer),
+        })
+        .collect()
 }
 
-/// For each column of a plan, whether it is computed from a count. A name alone does not show this: two tables may share it.
-fn trace(plan: &LogicalPlan, counts: &HashSet<String>, outer: &[TracedInput]) -> Vec<bool> {
-    let inputs = trace_inputs(plan, counts, outer);
+/// For each column of a plan, whether it is computed from a count. A name alone does not show this: two tables may
+/// share it.
+fn flag_columns_derived_from_counts(
+    plan: &LogicalPlan,
+    count_columns: &HashSet<String>,
+    outer: &[TracedInput],
+) -> Vec<bool> {
+    let inputs = trace_counts_in_inputs(plan, count_columns, outer);
     let exprs = plan.expressions();
-    let reads = |expr: &Expr| reads_count(expr, counts, &inputs, outer);
-    let is_count = |(at, column): (usize, Column)| {
-        counts.contains(&column.name)
+    let is_from_count = |expr: &Expr| is_expr_derived_from_count(expr, count_columns, &inputs, outer);
+    let flags = plan.schema().columns().into_iter().enumerate().map(|(index, column)| {
+        count_columns.contains(&column.name)
             || match plan {
-                LogicalPlan::Projection(_) | LogicalPlan::Aggregate(_) => exprs.get(at).is_some_and(reads),
-                LogicalPlan::Union(_) | LogicalPlan::SubqueryAlias(_) => inputs.iter().any(|(_, traced)| traced[at]),
-                _ => find(&inputs, &column)
-                    .unwrap_or_else(|| exprs.iter().any(|expr| expr.qualified_name().1 == column.name && reads(expr))),
+                LogicalPlan::Projection(_) | LogicalPlan::Aggregate(_) => exprs.get(index).is_some_and(is_from_count),
+                LogicalPlan::Union(_) | LogicalPlan::SubqueryAlias(_) => {
+                    inputs.iter().any(|input| input.is_from_count[index])
+                }
+                _ => is_column_derived_from_count(&inputs, &column).unwrap_or_else(|| {
+                    exprs.iter().any(|expr| expr.qualified_name().1 == column.name && is_from_count(expr))
+                }),
             }
-    };
-    plan.schema().columns().into_iter().enumerate().map(is_count).collect()
+    });
+    flags.collect()
 }
 
 /// Whether the column is computed from a count. None: no input has the column.
-fn find(inputs: &[TracedInput], column: &Column) -> Option<bool> {
-    inputs.iter().find_map(|(schema, traced)| Some(traced[schema.maybe_index_of_column(column)?]))
+fn is_column_derived_from_count(inputs: &[TracedInput], column: &Column) -> Option<bool> {
+    inputs.iter().find_map(|input| Some(input.is_from_count[input.schema.maybe_index_of_column(column)?]))
 }
 
-fn reads_count(expr: &Expr, counts: &HashSet<String>, inputs: &[TracedInput], outer: &[TracedInput]) -> bool {
-    let is_count = |expr: &Expr| {
+fn is_expr_derived_from_count(
+    expr: &Expr,
+    count_columns: &HashSet<String>,
+    inputs: &[TracedInput],
+    outer: &[TracedInput],
+) -> bool {
+    expr.exists(|expr| {
         Ok(match expr {
-            Expr::Column(column) => find(inputs, column) == Some(true),
-            Expr::OuterReferenceColumn(_, column) => find(outer, column) == Some(true),
-            Expr::ScalarSubquery(of) => trace(&of.subquery, counts, &[inputs, outer].concat()).contains(&true),
+            Expr::Column(column) => is_column_derived_from_count(inputs, column) == Some(true),
+            Expr::OuterReferenceColumn(_, column) => is_column_derived_from_count(outer, column) == Some(true),
+            Expr::ScalarSubquery(subquery) => {
+                flag_columns_derived_from_counts(&subquery.subquery, count_columns, &[inputs, outer].concat())
+                    .contains(&true)
+            }
             _ => false,
         })
-    };
-    expr.exists(is_count).unwrap_or(false)
+    })
+    .unwrap_or(false)
 }

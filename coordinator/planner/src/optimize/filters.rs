@@ -28,7 +28,7 @@ impl OptimizerRule for PushDownSmallFilter {
     }
 
     fn rewrite(&self, plan: LogicalPlan, config: &dyn OptimizerConfig) -> Result<Transformed<LogicalPlan>> {
-        if repeated_parts(&plan) > REPEATED_PARTS_MAX && since(PlannerEdition::Third) {
+        if count_nodes_repeated_by_pushdown(&plan) > REPEATED_PARTS_MAX && since(PlannerEdition::Third) {
             return Ok(Transformed::no(plan));
         }
         self.0.rewrite(plan, config)
@@ -36,7 +36,7 @@ impl OptimizerRule for PushDownSmallFilter {
 }
 
 /// The number of nodes that the filters at the top of `plan` would repeat below the next operator.
-fn repeated_parts(mut plan: &LogicalPlan) -> usize {
+fn count_nodes_repeated_by_pushdown(mut plan: &LogicalPlan) -> usize {
     let mut conditions = Vec::new();
     while let LogicalPlan::Filter(filter) = plan {
         conditions.push(&filter.predicate);
@@ -50,19 +50,21 @@ fn repeated_parts(mut plan: &LogicalPlan) -> usize {
     };
     let mut uses = vec![0usize; plan.schema().fields().len()];
     for (column, count) in conditions.iter().flat_map(|condition| condition.column_refs_counts()) {
-        plan.schema().maybe_index_of_column(column).into_iter().for_each(|at| uses[at] += count);
+        if let Some(index) = plan.schema().maybe_index_of_column(column) {
+            uses[index] += count;
+        }
     }
 
     let repeated = outputs.iter().zip(uses).filter(|(_, uses)| *uses > 1);
-    repeated.map(|(output, uses)| (uses - 1) * growth(output)).sum()
+    repeated.map(|(output, uses)| (uses - 1) * count_nodes_added_by_inlining(output)).sum()
 }
 
 /// The number of nodes by which an expression is larger than a column.
-fn growth(expr: &Expr) -> usize {
-    let mut parts = 0;
-    let _ = expr.apply(|part| {
-        parts += usize::from(!matches!(part, Expr::Alias(_)));
+fn count_nodes_added_by_inlining(expr: &Expr) -> usize {
+    let mut node_count = 0;
+    let _ = expr.apply(|node| {
+        node_count += usize::from(!matches!(node, Expr::Alias(_)));
         Ok(TreeNodeRecursion::Continue)
     });
-    parts - 1
+    node_count - 1
 }

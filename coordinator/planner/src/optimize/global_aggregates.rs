@@ -4,7 +4,8 @@
 //! nothing before its first input. So the outer query is left joined with the bare aggregate, a missing COUNT is
 //! replaced by 0, and the subquery's SELECT list and HAVING are evaluated after the join.
 
-use super::{divisors, subquery_predicates};
+use super::divisors;
+use super::subquery_predicates::{self, negate_if};
 use crate::contract::edition::{PlannerEdition, since};
 use crate::logical::opaque::{self, OpaqueOperation};
 use crate::logical::{size, subquery};
@@ -14,18 +15,20 @@ use datafusion_expr::expr::{Exists, InSubquery, SetComparison, SetQuantifier};
 use datafusion_expr::expr_rewriter::NamePreserver;
 use datafusion_expr::utils::merge_schema;
 use datafusion_expr::{
-    Aggregate, Distinct, Expr, ExprSchemable, LogicalPlan, LogicalPlanBuilder, Operator, binary_expr, lit, not, when,
+    Aggregate, Distinct, Expr, ExprSchemable, LogicalPlan, LogicalPlanBuilder, Operator, Subquery, binary_expr, lit,
+    when,
 };
 use datafusion_optimizer::{OptimizerConfig, OptimizerRule};
 use ef_proto::function::Builtin;
 use std::collections::HashSet;
 
 /// Replaces each subquery over a global aggregate whose result for empty input differs from that of a missing row.
-pub fn join(plan: LogicalPlan) -> Result<LogicalPlan> {
-    Ok(join_as(plan, "__global")?.data)
+pub fn join_global_aggregate_subqueries(plan: LogicalPlan) -> Result<LogicalPlan> {
+    Ok(join_aggregates_with_prefix(plan, "__global")?.data)
 }
 
-/// An optimizer rule that does the same for subqueries that simplification has made uncorrelated, as in `u.k = t.k AND 1 = 0`.
+/// An optimizer rule that does the same for subqueries that simplification has made uncorrelated, as in `u.k = t.k AND
+/// 1 = 0`.
 #[derive(Debug)]
 pub struct JoinSimplified;
 
@@ -35,44 +38,54 @@ impl OptimizerRule for JoinSimplified {
     }
 
     fn rewrite(&self, plan: LogicalPlan, _: &dyn OptimizerConfig) -> Result<Transformed<LogicalPlan>> {
-        join_as(plan, "__simplified")
+        join_aggregates_with_prefix(plan, "__simplified")
     }
 }
 
-/// Does the work of [`join`]. The names of the joined columns start with `prefix`.
-fn join_as(plan: LogicalPlan, prefix: &str) -> Result<Transformed<LogicalPlan>> {
-    let mut counts = HashSet::new();
-    let mut number = 0;
+/// Does the work of [`join_global_aggregate_subqueries`]. The names of the joined columns start with `prefix`.
+fn join_aggregates_with_prefix(plan: LogicalPlan, prefix: &str) -> Result<Transformed<LogicalPlan>> {
+    let mut count_columns = HashSet::new();
+    let mut aggregate_count = 0;
     let joined = plan.transform_down_with_subqueries(|node| {
         use LogicalPlan::{Aggregate, Filter, Join, Projection};
-        let has_subquery = || node.expressions().iter().any(subquery_predicates::has_subquery);
-        if !matches!(node, Aggregate(_) | Filter(_) | Join(_) | Projection(_)) || !has_subquery() {
+
+        if !matches!(node, Aggregate(_) | Filter(_) | Join(_) | Projection(_))
+            || !node.expressions().iter().any(subquery_predicates::has_subquery)
+        {
             return Ok(Transformed::no(node));
         }
 
         let schema = merge_schema(&node.inputs());
         let names = NamePreserver::new(&node);
         let columns = node.schema().columns();
-        let mut outer = OuterQuery { schema, prefix, first: number, aggregates: Vec::new(), counts: &mut counts };
+        let mut outer =
+            OuterQuery { schema, prefix, first: aggregate_count, aggregates: Vec::new(), counts: &mut count_columns };
         let replaced = node.map_expressions(|expr| {
             let name = names.save(&expr);
-            let replaced = outer.replace(expr)?;
+            let replaced = outer.replace_subqueries(expr)?;
             Ok(if replaced.transformed { replaced.update_data(|expr| name.restore(expr)) } else { replaced })
         })?;
         if !replaced.transformed {
             return Ok(replaced);
         }
 
-        number += outer.aggregates.len();
+        aggregate_count += outer.aggregates.len();
         // The aggregates are joined with the node's first input.
-        let node =
-            replaced.data.map_children(|input| outer.join(input).map(Transformed::yes))?.data.recompute_schema()?;
+        let node = replaced
+            .data
+            .map_children(|input| outer.join_pending_aggregates(input).map(Transformed::yes))?
+            .data
+            .recompute_schema()?;
         if !matches!(node, Filter(_) | Join(_)) {
             return Ok(Transformed::yes(node));
         }
         LogicalPlanBuilder::from(node).project(columns.into_iter().map(Expr::Column))?.build().map(Transformed::yes)
     })?;
-    if counts.is_empty() { Ok(joined) } else { joined.map_data(|plan| divisors::null_if_zero(plan, &counts)) }
+    if count_columns.is_empty() {
+        Ok(joined)
+    } else {
+        joined.map_data(|plan| divisors::replace_zero_count_divisors_with_null(plan, &count_columns))
+    }
 }
 
 /// A subquery that computes at most one row from a global aggregate.
@@ -84,6 +97,7 @@ struct GlobalSubquery {
 }
 
 impl GlobalSubquery {
+    #[deprecated(note = "RENAME of from_plan")]
     fn of(subquery: &LogicalPlan) -> Result<Option<GlobalSubquery>> {
         let mut chain = Vec::new();
         let mut node = subquery;
@@ -93,7 +107,11 @@ impl GlobalSubquery {
         }
 
         let aggregate = match node {
-            LogicalPlan::Aggregate(of) if of.group_expr.is_empty() && node.all_out_ref_exprs().is_empty() => of.clone(),
+            LogicalPlan::Aggregate(candidate)
+                if candidate.group_expr.is_empty() && node.all_out_ref_exprs().is_empty() =>
+            {
+                candidate.clone()
+            }
             _ => return Ok(None),
         };
         let Some(first) = subquery.schema().columns().into_iter().next() else { return Ok(None) };
@@ -106,14 +124,16 @@ impl GlobalSubquery {
                 LogicalPlan::Aggregate(only_row) => subquery::value(only_row).into_iter().cloned().collect(),
                 _ => node.inputs()[0].schema().columns().into_iter().map(Expr::Column).collect::<Vec<_>>(),
             };
-            value = substitute(value, node.schema(), &exprs)?;
-            condition = condition.map(|condition| substitute(condition, node.schema(), &exprs)).transpose()?;
+            value = substitute_columns(value, node.schema(), &exprs)?;
+            condition = condition.map(|condition| substitute_columns(condition, node.schema(), &exprs)).transpose()?;
             if let LogicalPlan::Filter(filter) = node {
                 condition = condition.into_iter().chain([filter.predicate.clone().is_true()]).reduce(Expr::and);
             }
 
             // Each `a + a AS a` doubles the expressions.
-            if let Err(error) = condition.iter().chain([&value]).try_for_each(|it| size::expression(it, &lit(1))) {
+            if let Err(error) =
+                condition.iter().chain([&value]).try_for_each(|expr| size::check_expression_size(expr, &lit(1)))
+            {
                 return if since(PlannerEdition::Third) { Err(error.into()) } else { Ok(None) };
             }
         }
@@ -121,56 +141,63 @@ impl GlobalSubquery {
     }
 
     /// The values of the aggregate's columns for empty input.
-    fn defaults(&self) -> Result<Vec<ScalarValue>> {
-        let default = |expr: &Expr| {
-            let ty = expr.get_type(self.aggregate.input.schema().as_ref())?;
-            match expr.clone().unalias() {
-                Expr::AggregateFunction(call) => call.func.default_value(&ty),
-                _ => ScalarValue::try_from(ty),
-            }
-        };
-        self.aggregate.aggr_expr.iter().map(default).collect()
+    fn results_for_empty_input(&self) -> Result<Vec<ScalarValue>> {
+        self.aggregate
+            .aggr_expr
+            .iter()
+            .map(|expr| {
+                let ty = expr.get_type(self.aggregate.input.schema().as_ref())?;
+                match expr.clone().unalias() {
+                    Expr::AggregateFunction(call) => call.func.default_value(&ty),
+                    _ => ScalarValue::try_from(ty),
+                }
+            })
+            .collect()
     }
 
     /// Whether the subquery's value for empty input is certainly NULL, as for `AVG(v) * 2`.
     fn is_null_if_empty(&self) -> Result<bool> {
-        let columns = self.aggregate.schema.columns().into_iter().zip(self.defaults()?);
-        let nulls = columns.filter(|(_, default)| default.is_null()).map(|(column, _)| column).collect();
-        Ok(is_null(&self.value, &nulls))
+        let columns = self.aggregate.schema.columns().into_iter().zip(self.results_for_empty_input()?);
+        let null_columns = columns.filter(|(_, default)| default.is_null()).map(|(column, _)| column).collect();
+        Ok(is_null_given_null_columns(&self.value, &null_columns))
     }
 }
 
 /// Whether a plan node that gets one row emits that row, or for a filter at most that row.
 fn keeps_single_row(node: &LogicalPlan) -> bool {
-    let reads_node = |expr: &Expr| {
-        let is_correlated = |expr: &Expr| match expr {
-            Expr::ScalarSubquery(subquery)
-            | Expr::Exists(Exists { subquery, .. })
-            | Expr::InSubquery(InSubquery { subquery, .. })
-            | Expr::SetComparison(SetComparison { subquery, .. }) => Ok(!subquery.outer_ref_columns.is_empty()),
-            _ => Ok(false),
-        };
-        expr.exists(is_correlated).unwrap_or(true)
-    };
-
     match node {
         // A nested subquery that reads this node's input cannot move to the outer query.
-        LogicalPlan::Projection(_) | LogicalPlan::Filter(_) => !node.expressions().iter().any(reads_node),
+        LogicalPlan::Projection(_) | LogicalPlan::Filter(_) => !node.expressions().iter().any(has_correlated_subquery),
         LogicalPlan::SubqueryAlias(_) | LogicalPlan::Sort(_) | LogicalPlan::Distinct(Distinct::All(_)) => true,
-        LogicalPlan::Aggregate(of) => of.group_expr.is_empty() && subquery::value(of).is_some(),
+        LogicalPlan::Aggregate(aggregate) => aggregate.group_expr.is_empty() && subquery::value(aggregate).is_some(),
         LogicalPlan::Limit(limit) => {
-            limit.skip.as_deref().is_none_or(|skip| integer(skip) == Some(0))
-                && limit.fetch.as_deref().is_none_or(|fetch| integer(fetch) > Some(0))
+            limit.skip.as_deref().is_none_or(|skip| as_integer_literal(skip) == Some(0))
+                && limit.fetch.as_deref().is_none_or(|fetch| as_integer_literal(fetch) > Some(0))
         }
         _ => false,
     }
 }
 
-/// The value of an integer literal, before the optimizer has folded the casts around it.
-fn integer(expr: &Expr) -> Option<i64> {
+fn has_correlated_subquery(expr: &Expr) -> bool {
+    expr.exists(|expr| Ok(as_subquery(expr).is_some_and(|subquery| !subquery.outer_ref_columns.is_empty())))
+        .unwrap_or(true)
+}
+
+fn as_subquery(expr: &Expr) -> Option<&Subquery> {
     match expr {
-        Expr::Alias(alias) => integer(&alias.expr),
-        Expr::Cast(cast) => integer(&cast.expr),
+        Expr::ScalarSubquery(subquery)
+        | Expr::Exists(Exists { subquery, .. })
+        | Expr::InSubquery(InSubquery { subquery, .. })
+        | Expr::SetComparison(SetComparison { subquery, .. }) => Some(subquery),
+        _ => None,
+    }
+}
+
+/// The value of an integer literal, before the optimizer has folded the casts around it.
+fn as_integer_literal(expr: &Expr) -> Option<i64> {
+    match expr {
+        Expr::Alias(alias) => as_integer_literal(&alias.expr),
+        Expr::Cast(cast) => as_integer_literal(&cast.expr),
         Expr::Literal(ScalarValue::Int32(value), _) => value.map(i64::from),
         Expr::Literal(ScalarValue::Int64(value), _) => *value,
         _ => None,
@@ -178,30 +205,31 @@ fn integer(expr: &Expr) -> Option<i64> {
 }
 
 /// Whether an expression is certainly NULL if these columns are.
-fn is_null(expr: &Expr, nulls: &HashSet<Column>) -> bool {
+fn is_null_given_null_columns(expr: &Expr, null_columns: &HashSet<Column>) -> bool {
     use Operator::{Divide, Minus, Modulo, Multiply, Plus};
     match expr {
-        Expr::Column(column) => nulls.contains(column),
-        Expr::Cast(cast) => is_null(&cast.expr, nulls),
-        Expr::Negative(inner) => is_null(inner, nulls),
-        Expr::BinaryExpr(both) if matches!(both.op, Plus | Minus | Multiply | Divide | Modulo) => {
-            is_null(&both.left, nulls) || is_null(&both.right, nulls)
+        Expr::Column(column) => null_columns.contains(column),
+        Expr::Cast(cast) => is_null_given_null_columns(&cast.expr, null_columns),
+        Expr::Negative(inner) => is_null_given_null_columns(inner, null_columns),
+        Expr::BinaryExpr(binary) if matches!(binary.op, Plus | Minus | Multiply | Divide | Modulo) => {
+            is_null_given_null_columns(&binary.left, null_columns)
+                || is_null_given_null_columns(&binary.right, null_columns)
         }
         Expr::ScalarFunction(call) => {
-            let form = opaque::of(&call.func).map(|opaque| &opaque.form);
-            let is_cast = matches!(form, Some(OpaqueOperation::Cast { .. } | OpaqueOperation::CastDigits { .. }));
+            let operation = opaque::of(&call.func).map(|opaque| &opaque.form);
+            let is_cast = matches!(operation, Some(OpaqueOperation::Cast { .. } | OpaqueOperation::CastDigits { .. }));
             let is_arithmetic = matches!(
                 Builtin::by_name(call.func.name()),
                 Some(Builtin::Plus | Builtin::Minus | Builtin::Times | Builtin::Divide | Builtin::Modulo)
             );
-            (is_cast || is_arithmetic) && call.args.iter().any(|arg| is_null(arg, nulls))
+            (is_cast || is_arithmetic) && call.args.iter().any(|arg| is_null_given_null_columns(arg, null_columns))
         }
         _ => false,
     }
 }
 
 /// Replaces each column of `schema` in an expression by the expression at its position.
-fn substitute(expr: Expr, schema: &DFSchema, exprs: &[Expr]) -> Result<Expr> {
+fn substitute_columns(expr: Expr, schema: &DFSchema, exprs: &[Expr]) -> Result<Expr> {
     let replaced = expr.transform_up(|expr| match &expr {
         Expr::Column(column) => Ok(Transformed::yes(exprs[schema.index_of_column(column)?].clone())),
         _ => Ok(Transformed::no(expr)),
@@ -215,43 +243,44 @@ struct OuterQuery<'a> {
     schema: DFSchema,
     prefix: &'a str,
     /// The number of aggregates that other nodes have joined, which makes the column names unique.
+    #[deprecated(note = "RENAME first first_aggregate_number")]
     first: usize,
     aggregates: Vec<Aggregate>,
     /// Collects the names of the joined columns that are 0 until the aggregate has emitted a row.
+    #[deprecated(note = "RENAME counts count_columns")]
     counts: &'a mut HashSet<String>,
 }
 
 impl OuterQuery<'_> {
     /// Replaces the subqueries of an expression by expressions over the joined aggregates.
-    fn replace(&mut self, expr: Expr) -> Result<Transformed<Expr>> {
+    fn replace_subqueries(&mut self, expr: Expr) -> Result<Transformed<Expr>> {
         expr.transform_up(|expr| {
-            let (Expr::ScalarSubquery(subquery)
-            | Expr::Exists(Exists { subquery, .. })
-            | Expr::InSubquery(InSubquery { subquery, .. })
-            | Expr::SetComparison(SetComparison { subquery, .. })) = &expr
-            else {
+            let Some(subquery) = as_subquery(&expr) else {
                 return Ok(Transformed::no(expr));
             };
 
             let Some(global) = GlobalSubquery::of(&subquery.subquery)? else { return Ok(Transformed::no(expr)) };
-            let is_right = matches!(expr, Expr::ScalarSubquery(_)) && global.is_null_if_empty()?;
-            if is_right || !since(PlannerEdition::Third) {
+            let equals_missing_row = matches!(expr, Expr::ScalarSubquery(_)) && global.is_null_if_empty()?;
+            if equals_missing_row || !since(PlannerEdition::Third) {
                 return Ok(Transformed::no(expr));
             }
 
             let columns = self.columns(&global)?;
             let GlobalSubquery { aggregate, value, condition } = global;
-            let value = self.moved(value, &aggregate, &columns)?;
-            let has_row = condition.map(|condition| self.moved(condition, &aggregate, &columns)).transpose()?;
-            let any = |test: Expr| if let Some(has_row) = &has_row { has_row.clone().and(test) } else { test };
-            let negate = |negated: bool, test: Expr| if negated { not(test) } else { test };
+            let value = self.move_expr_to_outer_query(value, &aggregate, &columns)?;
+            let has_row = condition
+                .map(|condition| self.move_expr_to_outer_query(condition, &aggregate, &columns))
+                .transpose()?;
+            let for_any_row = |test: Expr| if let Some(has_row) = &has_row { has_row.clone().and(test) } else { test };
 
             Ok(Transformed::yes(match expr {
-                Expr::Exists(Exists { negated, .. }) => negate(negated, any(lit(true))),
-                Expr::InSubquery(InSubquery { expr, negated, .. }) => negate(negated, any((*expr).eq(value))),
+                Expr::Exists(Exists { negated, .. }) => negate_if(negated, for_any_row(lit(true))),
+                Expr::InSubquery(InSubquery { expr, negated, .. }) => {
+                    negate_if(negated, for_any_row((*expr).eq(value)))
+                }
                 Expr::SetComparison(SetComparison { expr, op, quantifier, .. }) => {
                     let is_all = quantifier == SetQuantifier::All;
-                    negate(is_all, any(negate(is_all, binary_expr(*expr, op, value))))
+                    negate_if(is_all, for_any_row(negate_if(is_all, binary_expr(*expr, op, value))))
                 }
                 _ => match &has_row {
                     Some(has_row) => when(has_row.clone(), value).end()?,
@@ -262,42 +291,49 @@ impl OuterQuery<'_> {
     }
 
     /// The expressions for the columns of a subquery's aggregate after the join.
+    #[deprecated(note = "RENAME columns register_aggregate_columns")]
     fn columns(&mut self, global: &GlobalSubquery) -> Result<Vec<Expr>> {
-        let known = self.aggregates.iter().position(|known| *known == global.aggregate);
-        let at = known.unwrap_or(self.aggregates.len());
-        self.aggregates.extend(known.is_none().then(|| global.aggregate.clone()));
-        let column = |(column, default): (usize, ScalarValue)| {
-            let name = self.name(at, column);
+        let existing = self.aggregates.iter().position(|known| *known == global.aggregate);
+        let aggregate_index = existing.unwrap_or(self.aggregates.len());
+        if existing.is_none() {
+            self.aggregates.push(global.aggregate.clone());
+        }
+
+        let mut columns = Vec::new();
+        for (column_index, default) in global.results_for_empty_input()?.into_iter().enumerate() {
+            let name = self.joined_column_name(aggregate_index, column_index);
             let value = Expr::Column(Column::new_unqualified(&name));
             if default.is_null() {
-                return Ok(value);
+                columns.push(value);
+            } else {
+                self.counts.insert(name);
+                columns.push(when(value.clone().is_null(), lit(default)).otherwise(value)?);
             }
-            self.counts.insert(name);
-            when(value.clone().is_null(), lit(default)).otherwise(value)
-        };
-        global.defaults()?.into_iter().enumerate().map(column).collect()
+        }
+        Ok(columns)
     }
 
-    fn name(&self, aggregate: usize, column: usize) -> String {
+    fn joined_column_name(&self, aggregate: usize, column: usize) -> String {
         format!("{}_{}_{column}", self.prefix, self.first + aggregate)
     }
 
     /// Rewrites an expression of a subquery for the outer query. `columns` stand for those of the subquery's aggregate.
-    fn moved(&mut self, expr: Expr, aggregate: &Aggregate, columns: &[Expr]) -> Result<Expr> {
-        let moved = substitute(expr, &aggregate.schema, columns)?.transform_up(|expr| match expr {
+    fn move_expr_to_outer_query(&mut self, expr: Expr, aggregate: &Aggregate, columns: &[Expr]) -> Result<Expr> {
+        let moved = substitute_columns(expr, &aggregate.schema, columns)?.transform_up(|expr| match expr {
             Expr::OuterReferenceColumn(_, column) if self.schema.has_column(&column) => {
                 Ok(Transformed::yes(Expr::Column(column)))
             }
             other => Ok(Transformed::no(other)),
         })?;
-        Ok(self.replace(moved.data)?.data)
+        Ok(self.replace_subqueries(moved.data)?.data)
     }
 
     /// Joins an input with the aggregates that have not been joined yet.
-    fn join(&mut self, mut input: LogicalPlan) -> Result<LogicalPlan> {
-        for (at, aggregate) in std::mem::take(&mut self.aggregates).into_iter().enumerate() {
+    fn join_pending_aggregates(&mut self, mut input: LogicalPlan) -> Result<LogicalPlan> {
+        for (index, aggregate) in std::mem::take(&mut self.aggregates).into_iter().enumerate() {
             let columns = aggregate.schema.columns().into_iter().enumerate();
-            let named = columns.map(|(position, column)| Expr::Column(column).alias(self.name(at, position)));
+            let named =
+                columns.map(|(position, column)| Expr::Column(column).alias(self.joined_column_name(index, position)));
             let right = LogicalPlanBuilder::from(LogicalPlan::Aggregate(aggregate)).project(named)?.build()?;
             input = LogicalPlanBuilder::from(input).join_on(right, JoinType::Left, [lit(true)])?.build()?;
         }

@@ -44,7 +44,7 @@ impl OptimizerRule for ExtractEqual {
 }
 
 /// Extracts `IS NOT DISTINCT FROM` keys for joins that have no other keys.
-pub fn finish(plan: LogicalPlan, config: &dyn OptimizerConfig) -> Result<LogicalPlan> {
+pub fn extract_null_safe_join_keys(plan: LogicalPlan, config: &dyn OptimizerConfig) -> Result<LogicalPlan> {
     let finished = plan.transform_up_with_subqueries(|node| match &node {
         LogicalPlan::Join(join) if join.on.is_empty() => ExtractEquijoinPredicate::new().rewrite(node, config),
         _ => Ok(Transformed::no(node)),

@@ -1,8 +1,8 @@
 //! DataFusion's analyzer, and the rules of its optimizer that suit unbounded streams.
 //!
 //! Omitted on purpose: limits and sorts (refused before), SingleDistinctToGroupBy (it makes two changelogs instead of
-//! one aggregate), FilterNullJoinKeys (joins skip NULL keys), lateral joins (refused before), rules that replace a table
-//! without matching rows by an empty relation (such a job must run and write nothing), and rules that pull leaf
+//! one aggregate), FilterNullJoinKeys (joins skip NULL keys), lateral joins (refused before), rules that replace a
+//! table without matching rows by an empty relation (such a job must run and write nothing), and rules that pull leaf
 //! expressions below filters (sources decode whole columns anyway).
 
 pub mod align;
@@ -35,41 +35,44 @@ use std::sync::{Arc, LazyLock};
 
 /// Checks types and inserts the casts that they need.
 pub fn analyze(plan: LogicalPlan) -> Result<LogicalPlan> {
-    Analyzer::new().execute_and_check(align::plan(plan)?, &OPTIONS, |_, _| {})
+    Analyzer::new().execute_and_check(align::align_operand_types_in_plan(plan)?, &OPTIONS, |_, _| {})
 }
 
 /// Optimises the plan for lowering. If DataFusion's rules leave a subquery, [`decorrelate`] replaces it by joins first.
-/// `local` means that the session's time zone is not UTC, so DataFusion must not evaluate casts between local times and
-/// instants.
-pub fn optimize(plan: LogicalPlan, local: bool) -> Result<LogicalPlan> {
+/// If the session's time zone is not UTC, DataFusion must not evaluate casts between local times and instants.
+pub fn optimize(plan: LogicalPlan, has_session_time_zone: bool) -> Result<LogicalPlan> {
     // Only a plan with subqueries may have to be optimised a second time, so clone only such a plan: shared ownership
     // would make the rules copy every node.
     if !decorrelate::has_subquery(&plan)? {
-        return by_rules(plan, local);
+        return apply_optimizer_rules(plan, has_session_time_zone);
     }
 
-    let plan = global_aggregates::join(plan)?;
-    let optimized = by_rules(plan.clone(), local);
-    if matches!(&optimized, Ok(done) if decorrelate::is_done(&plan, done)?) && !decorrelate::loses_rows(&plan)? {
+    let plan = global_aggregates::join_global_aggregate_subqueries(plan)?;
+    let optimized = apply_optimizer_rules(plan.clone(), has_session_time_zone);
+    if matches!(&optimized, Ok(result) if decorrelate::is_fully_decorrelated(&plan, result)?)
+        && !decorrelate::has_predicate_over_correlated_aggregate(&plan)?
+    {
         return optimized;
     }
 
-    for all in [false, true] {
-        let without = match decorrelate::plan(plan.clone(), all) {
+    for includes_semi_joins in [false, true] {
+        let decorrelated = match decorrelate::decorrelate_subqueries(plan.clone(), includes_semi_joins) {
             Err(too_large @ DataFusionError::External(_)) => return Err(too_large),
-            without => without.and_then(analyze).and_then(|plan| by_rules(plan, local)),
+            decorrelated => {
+                decorrelated.and_then(analyze).and_then(|plan| apply_optimizer_rules(plan, has_session_time_zone))
+            }
         };
-        if let Ok(done) = without
-            && decorrelate::is_done(&plan, &done)?
+        if let Ok(result) = decorrelated
+            && decorrelate::is_fully_decorrelated(&plan, &result)?
         {
-            return Ok(done);
+            return Ok(result);
         }
     }
     optimized
 }
 
-fn by_rules(plan: LogicalPlan, local: bool) -> Result<LogicalPlan> {
-    let plan = if local { opaque::hide_times(plan)? } else { plan };
+fn apply_optimizer_rules(plan: LogicalPlan, has_session_time_zone: bool) -> Result<LogicalPlan> {
+    let plan = if has_session_time_zone { opaque::make_time_zone_casts_opaque(plan)? } else { plan };
     let has_subquery = decorrelate::has_subquery(&plan)?;
     let mut rules: Vec<Arc<dyn OptimizerRule + Send + Sync>> = vec![
         Arc::new(OptimizeUnions::new()),
@@ -92,8 +95,10 @@ fn by_rules(plan: LogicalPlan, local: bool) -> Result<LogicalPlan> {
     let config = OptimizerContext::new_with_config_options(OPTIONS.clone()).without_query_execution_start_time();
     let optimizer = Optimizer::with_rules(rules);
 
-    let optimized = time_series::keep_aggregates(plan, &|plan| optimizer.optimize(plan, &config, |_, _| {}))?;
-    join_keys::finish(optimized, &config)
+    let optimized = time_series::optimize_keeping_time_series_aggregates(plan, &|plan| {
+        optimizer.optimize(plan, &config, |_, _| {})
+    })?;
+    join_keys::extract_null_safe_join_keys(optimized, &config)
 }
 
 /// The planner's options: Flink's names keep their case, decimal literals are exact, strings are plain Utf8.
@@ -111,9 +116,9 @@ pub static OPTIONS: LazyLock<Arc<ConfigOptions>> = LazyLock::new(|| {
 });
 
 /// Coerces the types of an expression and folds its constants.
-pub fn typed(expr: Expr, schema: &DFSchemaRef) -> datafusion_common::Result<Expr> {
-    size::expression(&expr, &expr)?;
-    let expr = align::expr(expr, schema)?;
+pub fn coerce_and_simplify(expr: Expr, schema: &DFSchemaRef) -> datafusion_common::Result<Expr> {
+    size::check_expression_size(&expr, &expr)?;
+    let expr = align::align_operand_types_in_expr(expr, schema)?;
     let info = SimplifyContext::builder().with_schema(schema.clone()).with_config_options(OPTIONS.clone()).build();
     let simplifier = ExprSimplifier::new(info);
     simplifier.coerce(expr, schema).and_then(|expr| simplifier.simplify(expr))

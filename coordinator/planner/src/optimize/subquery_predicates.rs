@@ -11,117 +11,132 @@ use datafusion_expr::{
 use std::sync::Arc;
 
 pub fn has_subquery(expr: &Expr) -> bool {
-    let is_subquery = |expr: &Expr| {
-        let found =
-            matches!(expr, Expr::Exists(_) | Expr::InSubquery(_) | Expr::SetComparison(_) | Expr::ScalarSubquery(_));
-        Ok(found)
-    };
-    expr.exists(is_subquery).unwrap_or(false)
+    expr.exists(|expr| {
+        Ok(matches!(expr, Expr::Exists(_) | Expr::InSubquery(_) | Expr::SetComparison(_) | Expr::ScalarSubquery(_)))
+    })
+    .unwrap_or(false)
 }
 
 /// Whether an expression has a part that no operator can evaluate: a subquery, or a column of an outer query.
-pub fn is_left_over(expr: &Expr) -> bool {
+pub fn has_subquery_or_outer_reference(expr: &Expr) -> bool {
     has_subquery(expr) || expr.contains_outer()
 }
 
 /// Whether the expression is a `NOT IN` with a correlated subquery.
-pub fn excludes(expr: &Expr) -> bool {
-    let reads_outside = |found: &InSubquery| !found.subquery.subquery.all_out_ref_exprs().is_empty();
+pub fn is_correlated_not_in(expr: &Expr) -> bool {
     match expr {
-        Expr::InSubquery(found) => found.negated && reads_outside(found),
+        Expr::InSubquery(predicate) => predicate.negated && is_correlated(&predicate.subquery.subquery),
         Expr::Not(inner) => match inner.as_ref() {
-            Expr::InSubquery(found) => !found.negated && reads_outside(found),
+            Expr::InSubquery(predicate) => !predicate.negated && is_correlated(&predicate.subquery.subquery),
             _ => false,
         },
         _ => false,
     }
 }
 
-/// Whether the expression is `EXISTS` or `IN` over a correlated aggregate without keys. Such an aggregate has a row
-/// even for empty input, which DataFusion's semi joins miss.
-pub fn has_total(expr: &Expr) -> bool {
-    let is_total = |node: &LogicalPlan| match node {
-        LogicalPlan::Aggregate(aggregate) => {
-            Ok(aggregate.group_expr.is_empty() && !aggregate.input.all_out_ref_exprs().is_empty())
-        }
-        _ => Ok(false),
-    };
-    let subquery = match expr {
-        Expr::Exists(found) => &found.subquery,
-        Expr::InSubquery(found) => &found.subquery,
-        _ => return false,
-    };
-    subquery.subquery.exists(is_total).unwrap_or(false) && since(PlannerEdition::Second)
+fn is_correlated(plan: &LogicalPlan) -> bool {
+    !plan.all_out_ref_exprs().is_empty()
 }
 
-/// Rewrites a WHERE condition, in which NULL acts like FALSE. Unless `all`, subqueries that are top-level conjuncts
-/// become `EXISTS`, which DataFusion turns into semi joins and anti joins.
-pub fn condition(expr: Expr, outer: &DFSchema, all: bool) -> Result<Expr> {
-    fn inside(expr: Expr, outer: &DFSchema, whole: bool) -> Result<Expr> {
-        match expr {
-            Expr::BinaryExpr(BinaryExpr { left, op: op @ (Operator::And | Operator::Or), right }) => {
-                let whole = whole && op == Operator::And;
-                Ok(binary_expr(inside(*left, outer, whole)?, op, inside(*right, outer, whole)?))
-            }
-            Expr::Not(inner) if whole => match *inner {
-                Expr::InSubquery(found) => {
-                    let negated = !found.negated;
-                    inside(Expr::InSubquery(InSubquery { negated, ..found }), outer, true)
-                }
-                Expr::Exists(found) => {
-                    let negated = !found.negated;
-                    inside(Expr::Exists(Exists { negated, ..found }), outer, true)
-                }
-                other => value(not(other), outer),
-            },
-            // DataFusion handles an EXISTS or IN subquery itself if it is a top-level conjunct.
-            own @ (Expr::Exists(_) | Expr::InSubquery(_)) if whole && !has_total(&own) && !excludes(&own) => Ok(own),
-            Expr::InSubquery(InSubquery { expr, subquery, negated }) if whole || !negated => {
-                let items = items(&subquery.subquery)?;
-                let pair = compared(&expr, Operator::Eq, outer)?;
-                let rows = filtered(&items, if negated { pair.is_not_false() } else { pair })?;
-                let found = exists(&rows.subquery)?;
-                Ok(if negated { not(found) } else { found })
-            }
-            Expr::SetComparison(SetComparison { expr, subquery, op, quantifier }) if whole => {
-                let items = items(&subquery.subquery)?;
-                let pair = compared(&expr, op, outer)?;
-                let is_all = quantifier == SetQuantifier::All;
-                let rows = filtered(&items, if is_all { pair.is_not_true() } else { pair })?;
-                // Leave an uncorrelated EXISTS to DataFusion. It would lose the outer references of a correlated one
-                // inside an aliased subquery.
-                if subquery.subquery.all_out_ref_exprs().is_empty() {
-                    return Ok(Expr::Exists(Exists::new(rows, is_all)));
-                }
-                let found = exists(&rows.subquery)?;
-                Ok(if is_all { not(found) } else { found })
-            }
-            other => value(other, outer),
-        }
+/// Whether the expression is `EXISTS` or `IN` over a correlated aggregate without keys. Such an aggregate has a row
+/// even for empty input, which DataFusion's semi joins miss.
+pub fn is_predicate_over_correlated_aggregate(expr: &Expr) -> bool {
+    let (Expr::Exists(Exists { subquery, .. }) | Expr::InSubquery(InSubquery { subquery, .. })) = expr else {
+        return false;
+    };
+    let has_aggregate = subquery.subquery.exists(|node| match node {
+        LogicalPlan::Aggregate(aggregate) => Ok(aggregate.group_expr.is_empty() && is_correlated(&aggregate.input)),
+        _ => Ok(false),
+    });
+    has_aggregate.unwrap_or(false) && since(PlannerEdition::Second)
+}
+
+/// Rewrites a WHERE condition, in which NULL acts like FALSE. Unless `is_scalar_only`, subqueries that are top-level
+/// conjuncts become `EXISTS`, which DataFusion turns into semi joins and anti joins.
+pub fn rewrite_subqueries_in_condition(expr: Expr, outer: &DFSchema, is_scalar_only: bool) -> Result<Expr> {
+    if is_scalar_only {
+        rewrite_to_scalar_subqueries(expr, outer)
+    } else {
+        rewrite_subqueries_in_operand(expr, outer, true)
     }
-    if all { value(expr, outer) } else { inside(expr, outer, true) }
+}
+
+/// Rewrites an operand of the ANDs and ORs in a condition. `is_conjunct` means that only ANDs enclose it.
+fn rewrite_subqueries_in_operand(expr: Expr, outer: &DFSchema, is_conjunct: bool) -> Result<Expr> {
+    match expr {
+        Expr::BinaryExpr(BinaryExpr { left, op: op @ (Operator::And | Operator::Or), right }) => {
+            let is_conjunct = is_conjunct && op == Operator::And;
+            Ok(binary_expr(
+                rewrite_subqueries_in_operand(*left, outer, is_conjunct)?,
+                op,
+                rewrite_subqueries_in_operand(*right, outer, is_conjunct)?,
+            ))
+        }
+        Expr::Not(inner) if is_conjunct => match *inner {
+            Expr::InSubquery(predicate) => {
+                let negated = !predicate.negated;
+                rewrite_subqueries_in_operand(Expr::InSubquery(InSubquery { negated, ..predicate }), outer, true)
+            }
+            Expr::Exists(predicate) => {
+                let negated = !predicate.negated;
+                rewrite_subqueries_in_operand(Expr::Exists(Exists { negated, ..predicate }), outer, true)
+            }
+            other => rewrite_to_scalar_subqueries(not(other), outer),
+        },
+        // DataFusion handles an EXISTS or IN subquery itself if it is a top-level conjunct.
+        supported @ (Expr::Exists(_) | Expr::InSubquery(_))
+            if is_conjunct
+                && !is_predicate_over_correlated_aggregate(&supported)
+                && !is_correlated_not_in(&supported) =>
+        {
+            Ok(supported)
+        }
+        Expr::InSubquery(InSubquery { expr, subquery, negated }) if is_conjunct || !negated => {
+            let items = alias_subquery_as_items(&subquery.subquery)?;
+            let comparison = compare_with_subquery_item(&expr, Operator::Eq, outer)?;
+            let rows = filter_subquery(&items, if negated { comparison.is_not_false() } else { comparison })?;
+            let predicate = build_has_rows_test(&rows.subquery)?;
+            Ok(negate_if(negated, predicate))
+        }
+        Expr::SetComparison(SetComparison { expr, subquery, op, quantifier }) if is_conjunct => {
+            let items = alias_subquery_as_items(&subquery.subquery)?;
+            let comparison = compare_with_subquery_item(&expr, op, outer)?;
+            let is_all = quantifier == SetQuantifier::All;
+            let rows = filter_subquery(&items, if is_all { comparison.is_not_true() } else { comparison })?;
+            // Leave an uncorrelated EXISTS to DataFusion. It would lose the outer references of a correlated one
+            // inside an aliased subquery.
+            if subquery.subquery.all_out_ref_exprs().is_empty() {
+                return Ok(Expr::Exists(Exists::new(rows, is_all)));
+            }
+            let predicate = build_has_rows_test(&rows.subquery)?;
+            Ok(negate_if(is_all, predicate))
+        }
+        other => rewrite_to_scalar_subqueries(other, outer),
+    }
 }
 
 /// Rewrites all subqueries of an expression to scalar ones.
-pub fn value(expr: Expr, outer: &DFSchema) -> Result<Expr> {
+pub fn rewrite_to_scalar_subqueries(expr: Expr, outer: &DFSchema) -> Result<Expr> {
     let replaced = expr.transform_up(|expr| {
-        let (found, negated) = match expr {
-            Expr::Exists(Exists { subquery, negated }) => (exists(&subquery.subquery)?, negated),
+        let (predicate, negated) = match expr {
+            Expr::Exists(Exists { subquery, negated }) => (build_has_rows_test(&subquery.subquery)?, negated),
             Expr::InSubquery(InSubquery { expr, subquery, negated }) => {
-                (any(&expr, &subquery.subquery, Operator::Eq, outer)?, negated)
+                (build_any_comparison(&expr, &subquery.subquery, Operator::Eq, outer)?, negated)
             }
             Expr::SetComparison(SetComparison { expr, subquery, op, quantifier }) => match quantifier {
-                SetQuantifier::Any => (any(&expr, &subquery.subquery, op, outer)?, false),
-                SetQuantifier::All => (any(&expr, &subquery.subquery, opposite(op)?, outer)?, true),
+                SetQuantifier::Any => (build_any_comparison(&expr, &subquery.subquery, op, outer)?, false),
+                SetQuantifier::All => {
+                    (build_any_comparison(&expr, &subquery.subquery, negate_comparison(op)?, outer)?, true)
+                }
             },
             other => return Ok(Transformed::no(other)),
         };
-        Ok(Transformed::yes(if negated { not(found) } else { found }))
+        Ok(Transformed::yes(negate_if(negated, predicate)))
     })?;
     Ok(replaced.data)
 }
 
-fn opposite(op: Operator) -> Result<Operator> {
+fn negate_comparison(op: Operator) -> Result<Operator> {
     Ok(match op {
         Operator::Eq => Operator::NotEq,
         Operator::NotEq => Operator::Eq,
@@ -133,8 +148,12 @@ fn opposite(op: Operator) -> Result<Operator> {
     })
 }
 
+pub fn negate_if(is_negated: bool, expr: Expr) -> Expr {
+    if is_negated { not(expr) } else { expr }
+}
+
 /// A never-NULL expression for whether the subquery has a row.
-fn exists(subquery: &LogicalPlan) -> Result<Expr> {
+fn build_has_rows_test(subquery: &LogicalPlan) -> Result<Expr> {
     let one = LIBRARY.aggregates["max"].call(vec![lit(1)]).alias("__row");
     let plan = LogicalPlanBuilder::from(subquery.clone()).aggregate(Vec::<Expr>::new(), vec![one])?.build()?;
     Ok(Expr::ScalarSubquery(as_subquery(plan)).is_not_null())
@@ -142,25 +161,28 @@ fn exists(subquery: &LogicalPlan) -> Result<Expr> {
 
 /// Rewrites `expr op ANY (subquery)`. Additional EXISTS subqueries decide whether the result is NULL: they test for a
 /// NULL on either side.
-fn any(expr: &Expr, subquery: &LogicalPlan, op: Operator, outer: &DFSchema) -> Result<Expr> {
-    let items = items(subquery)?;
-    let found = exists(&filtered(&items, compared(expr, op, outer)?)?.subquery)?;
-    let mut unknown = Vec::new();
+fn build_any_comparison(expr: &Expr, subquery: &LogicalPlan, op: Operator, outer: &DFSchema) -> Result<Expr> {
+    let items = alias_subquery_as_items(subquery)?;
+    let has_match =
+        build_has_rows_test(&filter_subquery(&items, compare_with_subquery_item(expr, op, outer)?)?.subquery)?;
+    let mut null_conditions = Vec::new();
     if expr.nullable(outer)? {
-        unknown.push(expr.clone().is_null().and(exists(&items)?));
+        null_conditions.push(expr.clone().is_null().and(build_has_rows_test(&items)?));
     }
-    if item().nullable(items.schema().as_ref())? {
-        unknown.push(exists(&filtered(&items, item().is_null())?.subquery)?);
+    if item_column().nullable(items.schema().as_ref())? {
+        null_conditions.push(build_has_rows_test(&filter_subquery(&items, item_column().is_null())?.subquery)?);
     }
 
-    match unknown.into_iter().reduce(Expr::or) {
-        None => Ok(found),
-        Some(unknown) => when(found, lit(true)).when(unknown, lit(ScalarValue::Boolean(None))).otherwise(lit(false)),
+    match null_conditions.into_iter().reduce(Expr::or) {
+        None => Ok(has_match),
+        Some(null_conditions) => {
+            when(has_match, lit(true)).when(null_conditions, lit(ScalarValue::Boolean(None))).otherwise(lit(false))
+        }
     }
 }
 
 /// Renames the subquery's column, so that it cannot clash with a column of the outer query.
-fn items(subquery: &LogicalPlan) -> Result<LogicalPlan> {
+fn alias_subquery_as_items(subquery: &LogicalPlan) -> Result<LogicalPlan> {
     let Some(column) = subquery.schema().columns().into_iter().next() else {
         return not_impl_err!("a subquery without a column is not supported");
     };
@@ -171,23 +193,23 @@ fn items(subquery: &LogicalPlan) -> Result<LogicalPlan> {
 const ITEMS: &str = "__items";
 const ITEM: &str = "__item";
 
-fn item() -> Expr {
+fn item_column() -> Expr {
     Expr::Column(Column::new(Some(ITEMS), ITEM))
 }
 
 /// The comparison of `expr` with an item of the subquery, in which `expr`'s columns are outer references.
-fn compared(expr: &Expr, op: Operator, outer: &DFSchema) -> Result<Expr> {
-    let outside = expr.clone().transform_up(|expr| match expr {
+fn compare_with_subquery_item(expr: &Expr, op: Operator, outer: &DFSchema) -> Result<Expr> {
+    let outer_value = expr.clone().transform_up(|expr| match expr {
         Expr::Column(column) => {
             let field = outer.field_from_column(&column)?.clone();
             Ok(Transformed::yes(Expr::OuterReferenceColumn(field, column)))
         }
         other => Ok(Transformed::no(other)),
     })?;
-    Ok(binary_expr(outside.data, op, item()))
+    Ok(binary_expr(outer_value.data, op, item_column()))
 }
 
-fn filtered(subquery: &LogicalPlan, condition: Expr) -> Result<Subquery> {
+fn filter_subquery(subquery: &LogicalPlan, condition: Expr) -> Result<Subquery> {
     let plan = LogicalPlanBuilder::from(subquery.clone()).filter(condition)?.build()?;
     Ok(as_subquery(plan))
 }

@@ -1,5 +1,5 @@
-//! Keeps the time-series aggregates that no outer query reads. They can give a window without rows a result, so removing
-//! one as an unused column would remove rows.
+//! Keeps the time-series aggregates that no outer query reads. They can give a window without rows a result, so
+//! removing one as an unused column would remove rows.
 
 use crate::contract::edition::{PlannerEdition, since};
 use crate::functions::time_series::time_series_call;
@@ -10,22 +10,22 @@ use std::fmt;
 use std::sync::Arc;
 
 /// Optimizes a plan with `optimize`, without losing any such aggregate.
-pub fn keep_aggregates(
+pub fn optimize_keeping_time_series_aggregates(
     plan: LogicalPlan,
     optimize: &dyn Fn(LogicalPlan) -> Result<LogicalPlan>,
 ) -> Result<LogicalPlan> {
-    let calls = count_all_calls(&plan)?;
+    let calls = count_gap_filling_calls_in_plan(&plan)?;
     if calls == 0 {
         return optimize(plan);
     }
 
     let optimized = optimize(plan.clone())?;
-    if count_all_calls(&optimized)? >= calls || !since(PlannerEdition::Fourth) {
+    if count_gap_filling_calls_in_plan(&optimized)? >= calls || !since(PlannerEdition::Fourth) {
         return Ok(optimized);
     }
 
     let pinned = plan.transform_up_with_subqueries(|node| {
-        if count_calls(&node) == 0 {
+        if count_gap_filling_calls(&node) == 0 {
             return Ok(Transformed::no(node));
         }
         Ok(Transformed::yes(LogicalPlan::Extension(Extension { node: Arc::new(AllColumns(Arc::new(node))) })))
@@ -39,17 +39,17 @@ pub fn keep_aggregates(
     Ok(unpinned.data)
 }
 
-fn count_all_calls(plan: &LogicalPlan) -> Result<usize> {
+fn count_gap_filling_calls_in_plan(plan: &LogicalPlan) -> Result<usize> {
     let mut calls = 0;
     plan.apply_with_subqueries(|node| {
-        calls += count_calls(node);
+        calls += count_gap_filling_calls(node);
         Ok(TreeNodeRecursion::Continue)
     })?;
     Ok(calls)
 }
 
 /// The number of a node's aggregates that can give a window without rows a result.
-fn count_calls(node: &LogicalPlan) -> usize {
+fn count_gap_filling_calls(node: &LogicalPlan) -> usize {
     let LogicalPlan::Aggregate(aggregate) = node else { return 0 };
     let calls = aggregate.aggr_expr.iter().filter_map(time_series_call);
     calls.filter(|(call, _)| call.measure.holds() || call.measure.is_counter()).count()

@@ -1,21 +1,22 @@
-//! Rejects syntax that parses but is not supported, naming the construct and its position, before anything is rewritten.
+//! Rejects syntax that parses but is not supported, naming the construct and its position, before anything is
+//! rewritten.
 
-use super::named_windows::unknown;
+use super::named_windows::unknown_window_error;
 use crate::functions::LIBRARY;
 use crate::functions::names::is_aggregate;
 use crate::logical::time::no_order;
 use crate::statement::table_functions::TABLE_FUNCTIONS;
-use crate::text::build::number;
+use crate::text::build::number_literal;
 use crate::text::error::PlannerError;
-use crate::text::token::{span, unsupported};
+use crate::text::token::{to_sql_span, unsupported};
 use datafusion_sql::sqlparser::ast::{
-    Distinct, Expr, Fetch, Function, FunctionArguments, GroupByExpr, JoinOperator, LimitClause, OrderBy, OrderByExpr,
-    OrderByKind, Query, Select, SetExpr, SetOperator, SetQuantifier, Spanned, WindowSpec, WindowType,
+    Distinct, Expr, Fetch, Function, FunctionArguments, GroupByExpr, JoinOperator, LimitClause, OrderBy, OrderByKind,
+    Query, Select, SetExpr, SetOperator, SetQuantifier, Spanned, WindowSpec, WindowType,
 };
 
-/// Checks a query. `is_whole` is true for a top-level query, false for a subquery.
-pub fn query(query: &Query, is_whole: bool) -> Result<(), PlannerError> {
-    let at = query.body.span();
+/// Checks a query. `is_top_level` is true for a top-level query, false for a subquery.
+pub fn check_query_supported(query: &Query, is_top_level: bool) -> Result<(), PlannerError> {
+    let span = query.body.span();
     if let Some(with) = &query.with
         && with.recursive
     {
@@ -23,14 +24,11 @@ pub fn query(query: &Query, is_whole: bool) -> Result<(), PlannerError> {
     }
 
     // Do not reject ORDER BY a column yet: only after planning is it known whether the column is a time attribute.
-    let is_column = |by: &OrderByExpr| matches!(by.expr, Expr::Identifier(_) | Expr::CompoundIdentifier(_));
-    let is_by_column = |order: &&OrderBy| match &order.kind {
-        OrderByKind::Expressions(by) => by.first().is_some_and(|by| is_column(by) && by.options.asc != Some(false)),
-        OrderByKind::All(_) => false,
-    };
-    let may_be_time = |order: &&OrderBy| is_whole && is_by_column(order);
-    if let Some(order) = query.order_by.as_ref().filter(|order| query.limit_clause.is_none() && !may_be_time(order)) {
-        return Err(no_order(span(order.span())));
+    if let Some(order) = &query.order_by
+        && query.limit_clause.is_none()
+        && !(is_top_level && starts_with_ascending_column(order))
+    {
+        return Err(no_order(to_sql_span(order.span())));
     }
 
     if let Some(limit) = &query.limit_clause
@@ -40,7 +38,7 @@ pub fn query(query: &Query, is_whole: bool) -> Result<(), PlannerError> {
     }
 
     if query.fetch.is_some() {
-        return Err(unsupported("this FETCH", at, "accepted: FETCH FIRST n ROWS ONLY, without a LIMIT"));
+        return Err(unsupported("this FETCH", span, "accepted: FETCH FIRST n ROWS ONLY, without a LIMIT"));
     }
 
     if !query.locks.is_empty()
@@ -48,15 +46,21 @@ pub fn query(query: &Query, is_whole: bool) -> Result<(), PlannerError> {
         || query.settings.is_some()
         || !query.pipe_operators.is_empty()
     {
-        return Err(unsupported("a trailing clause of this query (such as FOR UPDATE or SETTINGS)", at, ""));
+        return Err(unsupported("a trailing clause of this query (such as FOR UPDATE or SETTINGS)", span, ""));
     }
-    set(&query.body)
+    check_query_body_supported(&query.body)
+}
+
+fn starts_with_ascending_column(order: &OrderBy) -> bool {
+    let OrderByKind::Expressions(keys) = &order.kind else { return false };
+    let Some(first) = keys.first() else { return false };
+    matches!(first.expr, Expr::Identifier(_) | Expr::CompoundIdentifier(_)) && first.options.asc != Some(false)
 }
 
 /// Replaces `FETCH FIRST n ROWS ONLY` by `LIMIT n`.
-pub fn fetch(query: &mut Query) {
+pub fn replace_fetch_with_limit(query: &mut Query) {
     let Some(Fetch { with_ties: false, percent: false, quantity }) = &query.fetch else { return };
-    let rows = quantity.clone().unwrap_or_else(|| number(1));
+    let rows = quantity.clone().unwrap_or_else(|| number_literal(1));
     match &mut query.limit_clause {
         Some(LimitClause::LimitOffset { limit: limit @ None, .. }) => *limit = Some(rows),
         Some(_) => return,
@@ -65,32 +69,29 @@ pub fn fetch(query: &mut Query) {
     query.fetch = None;
 }
 
-fn set(body: &SetExpr) -> Result<(), PlannerError> {
+fn check_query_body_supported(body: &SetExpr) -> Result<(), PlannerError> {
     match body {
         SetExpr::SetOperation { op, set_quantifier, left, right } => {
             use SetQuantifier::{AllByName, ByName, DistinctByName};
             if *op == SetOperator::Union && matches!(set_quantifier, ByName | AllByName | DistinctByName) {
-                return Err(unsupported(
-                    "UNION BY NAME",
-                    right.span(),
-                    "accepted: UNION ALL, UNION, INTERSECT, EXCEPT",
-                ));
+                let hint = "accepted: UNION ALL, UNION, INTERSECT, EXCEPT";
+                return Err(unsupported("UNION BY NAME", right.span(), hint));
             }
-            set(left)?;
-            set(right)
+            check_query_body_supported(left)?;
+            check_query_body_supported(right)
         }
         SetExpr::Select(_) | SetExpr::Query(_) | SetExpr::Values(_) => Ok(()),
         other => Err(unsupported("this form of query", other.span(), "accepted: SELECT, VALUES, UNION ALL")),
     }
 }
 
-pub fn select(select: &mut Select) -> Result<(), PlannerError> {
-    let at = select.select_token.0.span;
+pub fn check_select_supported(select: &mut Select) -> Result<(), PlannerError> {
+    let span = select.select_token.0.span;
     if let Some(Distinct::On(_)) = &select.distinct {
-        return Err(unsupported("DISTINCT ON", at, "accepted: SELECT DISTINCT"));
+        return Err(unsupported("DISTINCT ON", span, "accepted: SELECT DISTINCT"));
     }
     if let GroupByExpr::All(_) = &select.group_by {
-        return Err(unsupported("GROUP BY ALL", at, "accepted: GROUP BY column, …"));
+        return Err(unsupported("GROUP BY ALL", span, "accepted: GROUP BY column, …"));
     }
 
     if let GroupByExpr::Expressions(_, modifiers) = &select.group_by
@@ -103,7 +104,7 @@ pub fn select(select: &mut Select) -> Result<(), PlannerError> {
         return Err(unsupported("QUALIFY", qualify.span(), OVER_HINT));
     }
 
-    let odd = [
+    let foreign_clauses = [
         ("TOP", select.top.is_some()),
         ("SELECT INTO", select.into.is_some()),
         ("LATERAL VIEW", !select.lateral_views.is_empty()),
@@ -114,23 +115,24 @@ pub fn select(select: &mut Select) -> Result<(), PlannerError> {
         ("SORT BY", !select.sort_by.is_empty()),
     ];
 
-    if let Some((what, _)) = odd.iter().find(|(_, found)| *found) {
-        return Err(unsupported(what, at, ""));
+    if let Some((construct, _)) = foreign_clauses.iter().find(|(_, is_present)| *is_present) {
+        return Err(unsupported(construct, span, ""));
     }
     if select.from.len() > FROM_MAX {
-        return Err(unsupported(format!("a FROM with more than {FROM_MAX} tables"), at, ""));
+        return Err(unsupported(format!("a FROM with more than {FROM_MAX} tables"), span, ""));
     }
 
     for table in &select.from {
         for join in &table.joins {
-            let what = match &join.join_operator {
+            let construct = match &join.join_operator {
                 JoinOperator::AsOf { .. } => "ASOF JOIN",
                 JoinOperator::CrossApply | JoinOperator::OuterApply => "APPLY",
                 JoinOperator::ArrayJoin | JoinOperator::LeftArrayJoin | JoinOperator::InnerArrayJoin => "ARRAY JOIN",
                 JoinOperator::StraightJoin(_) => "STRAIGHT_JOIN",
                 _ => continue,
             };
-            return Err(unsupported(what, join.relation.span(), "accepted: JOIN, LEFT JOIN, RIGHT JOIN, FULL JOIN"));
+            let hint = "accepted: JOIN, LEFT JOIN, RIGHT JOIN, FULL JOIN";
+            return Err(unsupported(construct, join.relation.span(), hint));
         }
     }
     Ok(())
@@ -143,62 +145,58 @@ const WINDOWED: [&str; 4] = ["ROW_NUMBER", "RANK", "DENSE_RANK", "LAG"];
 const OVER_HINT: &str =
     "accepted: aggregates, LAG, ROW_NUMBER, RANK and DENSE_RANK with OVER (PARTITION BY k ORDER BY ts)";
 
-/// Checks a call before its arguments are rewritten. `is_own` is whether the file declares a function of this name.
-pub fn function(function: &Function, scalar_only: bool, is_own: bool) -> Result<(), PlannerError> {
-    let at = function.span();
+/// Checks a call before its arguments are rewritten. `is_user_defined` is whether the file declares a function of this
+/// name.
+pub fn check_call_supported(function: &Function, scalar_only: bool, is_user_defined: bool) -> Result<(), PlannerError> {
+    let span = function.span();
     let name = function.name.to_string().to_uppercase();
     match &function.over {
-        Some(WindowType::WindowSpec(WindowSpec { window_name: None, .. }))
-            if WINDOWED.contains(&name.as_str())
-                || matches!(name.as_str(), "LISTAGG" | "PERCENTILE")
-                || (name.starts_with("BITMAP_") || name.starts_with("ML_")) && is_aggregate(&name)
-                || LIBRARY.aggregates.contains_key(&name.to_lowercase()) => {}
+        Some(WindowType::WindowSpec(WindowSpec { window_name: None, .. })) if supports_over_clause(&name) => {}
         Some(WindowType::WindowSpec(WindowSpec { window_name: Some(name), .. }) | WindowType::NamedWindow(name)) => {
-            return Err(unknown(name));
+            return Err(unknown_window_error(name));
         }
         Some(WindowType::WindowSpec(_)) => {
-            return Err(unsupported(format!("the OVER window of {name}"), at, OVER_HINT));
+            return Err(unsupported(format!("the OVER window of {name}"), span, OVER_HINT));
         }
         None if WINDOWED.contains(&name.as_str()) => {
-            return Err(unsupported(
-                format!("{name} without OVER"),
-                at,
-                "accepted: … OVER (PARTITION BY k ORDER BY ts)",
-            ));
+            let hint = "accepted: … OVER (PARTITION BY k ORDER BY ts)";
+            return Err(unsupported(format!("{name} without OVER"), span, hint));
         }
         None => {}
     }
 
-    if TABLE_FUNCTIONS.contains(&name.as_str()) && !is_own {
-        return Err(unsupported(
-            format!("{name} outside FROM"),
-            at,
-            "accepted: FROM TABLE(TUMBLE(TABLE t, DESCRIPTOR(ts), …))",
-        ));
+    if TABLE_FUNCTIONS.contains(&name.as_str()) && !is_user_defined {
+        let hint = "accepted: FROM TABLE(TUMBLE(TABLE t, DESCRIPTOR(ts), …))";
+        return Err(unsupported(format!("{name} outside FROM"), span, hint));
     }
 
     if let "TUMBLE_START" | "TUMBLE_END" | "HOP_START" | "HOP_END" | "SESSION_START" | "SESSION_END"
     | "TUMBLE_ROWTIME" = name.as_str()
     {
-        return Err(unsupported(
-            name,
-            at,
-            "accepted: the columns window_start, window_end and window_time of TABLE(TUMBLE(…))",
-        ));
+        let hint = "accepted: the columns window_start, window_end and window_time of TABLE(TUMBLE(…))";
+        return Err(unsupported(name, span, hint));
     }
 
     if !function.within_group.is_empty() {
-        return Err(unsupported("WITHIN GROUP", at, ""));
+        return Err(unsupported("WITHIN GROUP", span, ""));
     }
 
     if let FunctionArguments::List(list) = &function.args
         && !list.clauses.is_empty()
     {
-        return Err(unsupported(format!("a clause inside {name}(…)"), at, ""));
+        return Err(unsupported(format!("a clause inside {name}(…)"), span, ""));
     }
 
     if scalar_only && is_aggregate(&name) {
-        return Err(PlannerError::new(format!("the aggregate {name} in a column definition is not allowed"), span(at)));
+        let message = format!("the aggregate {name} in a column definition is not allowed");
+        return Err(PlannerError::new(message, to_sql_span(span)));
     }
     Ok(())
+}
+
+fn supports_over_clause(name: &str) -> bool {
+    WINDOWED.contains(&name)
+        || matches!(name, "LISTAGG" | "PERCENTILE")
+        || (name.starts_with("BITMAP_") || name.starts_with("ML_")) && is_aggregate(name)
+        || LIBRARY.aggregates.contains_key(&name.to_lowercase())
 }

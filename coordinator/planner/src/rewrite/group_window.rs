@@ -1,8 +1,8 @@
-//! Replaces the older `GROUP BY TUMBLE(ts, INTERVAL …)`, with `TUMBLE_START(…)` in the SELECT, by the window function in
-//! FROM.
+//! Replaces the older `GROUP BY TUMBLE(ts, INTERVAL …)`, with `TUMBLE_START(…)` in the SELECT, by the window function
+//! in FROM.
 
 use crate::statement::tokens::TABLE_ARGUMENT;
-use crate::text::build::{arguments, call};
+use crate::text::build::{build_call, unnamed_arguments};
 use crate::text::error::PlannerError;
 use crate::text::token::unsupported;
 use datafusion_sql::sqlparser::ast::{
@@ -12,53 +12,61 @@ use std::ops::ControlFlow;
 
 const WINDOWS: [&str; 3] = ["TUMBLE", "HOP", "SESSION"];
 
-pub fn replace(select: &mut Select) -> Result<(), PlannerError> {
-    let GroupByExpr::Expressions(exprs, _) = &mut select.group_by else { return Ok(()) };
-    let Some(at) = exprs.iter().position(|expr| window(expr).is_some()) else { return Ok(()) };
-    let grouped = exprs.remove(at);
-    let Some((name, args)) = window(&grouped) else { return Ok(()) };
-    let Some((time, lengths)) = args.split_first() else {
+pub fn move_group_window_to_from(select: &mut Select) -> Result<(), PlannerError> {
+    let GroupByExpr::Expressions(group_keys, _) = &mut select.group_by else { return Ok(()) };
+    let Some(window_index) = group_keys.iter().position(|expr| as_window_call(expr).is_some()) else { return Ok(()) };
+    let window_call = group_keys.remove(window_index);
+    let Some((name, args)) = as_window_call(&window_call) else { return Ok(()) };
+    let Some((time, intervals)) = args.split_first() else {
         let usage = format!("accepted: GROUP BY {name}(ts, INTERVAL '10' SECOND)");
-        return Err(unsupported(format!("{name} without arguments"), grouped.span(), &usage));
+        return Err(unsupported(format!("{name} without arguments"), window_call.span(), &usage));
     };
 
     let [from] = select.from.as_mut_slice() else {
-        return Err(unsupported(format!("GROUP BY {name}(…) over several tables"), grouped.span(), "accepted: a view"));
+        return Err(unsupported(
+            format!("GROUP BY {name}(…) over several tables"),
+            window_call.span(),
+            "accepted: a view",
+        ));
     };
 
-    let Some((table, alias)) = input(&from.relation).filter(|_| from.joins.is_empty()) else {
+    let single_table = if from.joins.is_empty() { to_window_table_argument(&from.relation) } else { None };
+    let Some((table, alias)) = single_table else {
         let hint = format!("accepted: a view, or FROM TABLE({name}(TABLE t, DESCRIPTOR(ts), …))");
-        return Err(unsupported(format!("GROUP BY {name}(…) over this kind of FROM clause"), grouped.span(), &hint));
+        return Err(unsupported(
+            format!("GROUP BY {name}(…) over this kind of FROM clause"),
+            window_call.span(),
+            &hint,
+        ));
     };
 
-    let argument = |args: Vec<Expr>| call(Ident::new(TABLE_ARGUMENT), args);
-    let mut input = vec![table];
+    let mut table_and_keys = vec![table];
     if name == "SESSION" {
         // Partition the sessions by the other GROUP BY keys.
-        input.extend(exprs.iter().map(last_name));
+        table_and_keys.extend(group_keys.iter().map(strip_table_qualifier));
     }
 
-    let descriptor = call(Ident::new("DESCRIPTOR"), vec![last_name(time)]);
-    let args = [vec![argument(input), descriptor], lengths.to_vec()].concat();
-    let expr = call(Ident::with_span(grouped.span(), name), args);
+    let descriptor = build_call(Ident::new("DESCRIPTOR"), vec![strip_table_qualifier(time)]);
+    let args = [vec![build_call(Ident::new(TABLE_ARGUMENT), table_and_keys), descriptor], intervals.to_vec()].concat();
+    let expr = build_call(Ident::with_span(window_call.span(), name), args);
     from.relation = TableFactor::TableFunction { expr, alias };
-    exprs.extend(["window_start", "window_end", "window_time"].map(|name| Expr::Identifier(Ident::new(name))));
+    group_keys.extend(["window_start", "window_end", "window_time"].map(|name| Expr::Identifier(Ident::new(name))));
 
-    let _ = visit_expressions_mut(&mut select.projection, |expr| bound(name, expr));
-    let _ = visit_expressions_mut(&mut select.having, |expr| bound(name, expr));
+    let _ = visit_expressions_mut(&mut select.projection, |expr| replace_window_bound_call(name, expr));
+    let _ = visit_expressions_mut(&mut select.having, |expr| replace_window_bound_call(name, expr));
     Ok(())
 }
 
 /// Converts a table or subquery to the argument of a window function, with the alias that can qualify its columns.
-fn input(relation: &TableFactor) -> Option<(Expr, Option<TableAlias>)> {
+fn to_window_table_argument(relation: &TableFactor) -> Option<(Expr, Option<TableAlias>)> {
     match relation {
         TableFactor::Table { name, args: None, alias, .. } => {
             let parts: Vec<Ident> = name.0.iter().filter_map(ObjectNamePart::as_ident).cloned().collect();
-            let named = parts.last()?.clone();
+            let table_name = parts.last()?.clone();
             let table =
-                if parts.len() == 1 { Expr::Identifier(named.clone()) } else { Expr::CompoundIdentifier(parts) };
-            let plain = TableAlias { explicit: true, name: named, columns: vec![], at: None };
-            Some((table, Some(alias.clone().unwrap_or(plain))))
+                if parts.len() == 1 { Expr::Identifier(table_name.clone()) } else { Expr::CompoundIdentifier(parts) };
+            let default_alias = TableAlias { explicit: true, name: table_name, columns: vec![], at: None };
+            Some((table, Some(alias.clone().unwrap_or(default_alias))))
         }
         // An alias with column names would have to name the window columns, too.
         TableFactor::Derived { lateral: false, subquery, alias, sample: None }
@@ -71,14 +79,14 @@ fn input(relation: &TableFactor) -> Option<(Expr, Option<TableAlias>)> {
 }
 
 /// The name and the arguments of a TUMBLE, HOP or SESSION call.
-fn window(expr: &Expr) -> Option<(&'static str, Vec<Expr>)> {
+fn as_window_call(expr: &Expr) -> Option<(&'static str, Vec<Expr>)> {
     let Expr::Function(function) = expr else { return None };
     let name = WINDOWS.into_iter().find(|known| function.name.to_string().eq_ignore_ascii_case(known))?;
-    Some((name, arguments(function)?))
+    Some((name, unnamed_arguments(function)?))
 }
 
 /// A column's name without its table qualifier.
-fn last_name(expr: &Expr) -> Expr {
+fn strip_table_qualifier(expr: &Expr) -> Expr {
     match expr {
         Expr::CompoundIdentifier(parts) => {
             parts.last().map_or_else(|| expr.clone(), |name| Expr::Identifier(name.clone()))
@@ -88,7 +96,7 @@ fn last_name(expr: &Expr) -> Expr {
 }
 
 /// Replaces `TUMBLE_START(…)` and similar calls by the window function's columns.
-fn bound(window: &str, expr: &mut Expr) -> ControlFlow<()> {
+fn replace_window_bound_call(window: &str, expr: &mut Expr) -> ControlFlow<()> {
     let Expr::Function(function) = expr else { return ControlFlow::Continue(()) };
     let name = function.name.to_string().to_uppercase();
     let column = match name.strip_prefix(window) {

@@ -1,103 +1,119 @@
-//! GROUPING SETS, ROLLUP and CUBE: a SELECT for each set of columns, joined by UNION ALL. Columns that a set lacks are NULL
-//! there.
+//! GROUPING SETS, ROLLUP and CUBE: a SELECT for each set of columns, joined by UNION ALL. Columns that a set lacks are
+//! NULL there.
 
 use super::normalizer::ExprNormalizer;
 use super::scope::{FromTables, RelationScope};
 use crate::contract::edition::{PlannerEdition, since};
 use crate::functions::names::is_aggregate;
-use crate::text::build::{self, cast, unnamed};
+use crate::text::build::{self, as_unnamed_argument, cast_to};
 use crate::text::error::PlannerError;
 use crate::text::limits::GROUPING_SETS_MAX as SETS_MAX;
 use crate::text::token::unsupported;
 use datafusion_sql::sqlparser::ast::{
-    Distinct, Expr, Function, FunctionArg, FunctionArguments, GroupByExpr, Ident, Query, Select, SelectItem, SetExpr,
-    SetOperator, SetQuantifier, Spanned, Value, VisitMut, VisitorMut, visit_expressions,
+    Distinct, Expr, Function, FunctionArguments, GroupByExpr, Ident, Query, Select, SelectItem, SetExpr, SetOperator,
+    SetQuantifier, Spanned, Value, VisitMut, VisitorMut, visit_expressions,
 };
 use std::collections::HashSet;
 use std::ops::ControlFlow;
 
 type GroupingSetExprs = Vec<Expr>;
 
-pub fn expand(body: &mut SetExpr, scope: &mut RelationScope<'_>) -> Result<(), PlannerError> {
+pub fn expand_grouping_sets(body: &mut SetExpr, scope: &mut RelationScope<'_>) -> Result<(), PlannerError> {
     let select = match body {
         SetExpr::SetOperation { left, right, .. } => {
-            expand(left, scope)?;
-            return expand(right, scope);
+            expand_grouping_sets(left, scope)?;
+            return expand_grouping_sets(right, scope);
         }
         SetExpr::Select(select) => select,
         _ => return Ok(()),
     };
 
-    let GroupByExpr::Expressions(exprs, _) = &select.group_by else { return Ok(()) };
-    // `GROUP BY ()` is the set without columns.
-    let is_empty = |expr: &Expr| matches!(expr, Expr::Tuple(parts) if parts.is_empty());
-    let has_sets = |expr: &Expr| matches!(expr, Expr::GroupingSets(_) | Expr::Rollup(_) | Expr::Cube(_));
-    if !exprs.iter().any(|expr| has_sets(expr) || is_empty(expr)) {
+    let GroupByExpr::Expressions(items, _) = &select.group_by else { return Ok(()) };
+    if !items.iter().any(is_grouping_set_syntax) {
         return Ok(());
     }
+    let Some(sets) = combine_grouping_sets(items) else {
+        let construct = format!("a GROUP BY with more than {SETS_MAX} sets of columns");
+        let accepted = "accepted: at most 64 grouping sets, as many as a CUBE of six columns has";
+        return Err(unsupported(construct, select.group_by.span(), accepted));
+    };
 
+    let normalizer = ExprNormalizer::new(select);
+    let keys_of_all_sets: HashSet<Expr> = sets.iter().flatten().map(|expr| normalizer.of(expr)).collect();
+    let selects =
+        sets.iter().map(|set| build_select_for_set(select, set, &sets, &keys_of_all_sets, &normalizer, scope));
+    if let Some(union) = selects.reduce(union_all) {
+        *body = union;
+    }
+    Ok(())
+}
+
+fn is_grouping_set_syntax(item: &Expr) -> bool {
+    match item {
+        Expr::GroupingSets(_) | Expr::Rollup(_) | Expr::Cube(_) => true,
+        // `GROUP BY ()` is the set without columns.
+        Expr::Tuple(parts) => parts.is_empty(),
+        _ => false,
+    }
+}
+
+/// The cross product of the sets of all GROUP BY items. None if there are too many.
+fn combine_grouping_sets(items: &[Expr]) -> Option<Vec<GroupingSetExprs>> {
     let mut sets: Vec<GroupingSetExprs> = vec![vec![]];
-    for expr in exprs {
-        let more = match expr {
-            Expr::GroupingSets(sets) => sets.clone(),
-            Expr::Rollup(parts) if parts.len() < SETS_MAX => {
-                (0..=parts.len()).rev().map(|end| parts[..end].concat()).collect()
-            }
-            Expr::Cube(parts) if parts.len() <= SETS_MAX.ilog2() as usize => {
-                let chosen = |which: usize| parts.iter().enumerate().filter(move |(at, _)| which >> at & 1 == 1);
-                (0..1usize << parts.len())
-                    .rev()
-                    .map(|which| chosen(which).flat_map(|(_, part)| part.clone()).collect())
-                    .collect()
-            }
-            Expr::Cube(_) | Expr::Rollup(_) => vec![vec![]; SETS_MAX + 1],
-            empty if is_empty(empty) => vec![vec![]],
-            plain => vec![vec![plain.clone()]],
-        };
-
-        if sets.len() * more.len() > SETS_MAX {
-            let message = format!("a GROUP BY with more than {SETS_MAX} sets of columns");
-            return Err(unsupported(
-                message,
-                select.group_by.span(),
-                "accepted: at most 64 grouping sets, as many as a CUBE of six columns has",
-            ));
+    for item in items {
+        let item_sets = list_grouping_sets(item);
+        if sets.len() * item_sets.len() > SETS_MAX {
+            return None;
         }
 
-        sets = match more.as_slice() {
-            [more] => sets.into_iter().map(|set| extended(set, more)).collect(),
-            _ => {
-                sets.iter().flat_map(|set| more.iter().map(move |more| [set.clone(), more.clone()].concat())).collect()
-            }
-        };
+        if let [keys] = item_sets.as_slice() {
+            sets.iter_mut().for_each(|set| set.extend_from_slice(keys));
+        } else {
+            sets = sets
+                .iter()
+                .flat_map(|set| item_sets.iter().map(move |keys| [set.clone(), keys.clone()].concat()))
+                .collect();
+        }
     }
+    Some(sets)
+}
 
-    let spelling = ExprNormalizer::new(select);
-    let all: HashSet<Expr> = sets.iter().flatten().map(|expr| spelling.of(expr)).collect();
-    let mut selects = sets.iter().map(|set| of_set(select, set, &sets, &all, &spelling, scope));
-    let Some(first) = selects.next() else { return Ok(()) };
-    let union = |left: SetExpr, right: SetExpr| SetExpr::SetOperation {
+/// The sets that one GROUP BY item stands for.
+fn list_grouping_sets(item: &Expr) -> Vec<GroupingSetExprs> {
+    match item {
+        Expr::GroupingSets(sets) => sets.clone(),
+        Expr::Rollup(parts) if parts.len() < SETS_MAX => {
+            (0..=parts.len()).rev().map(|end| parts[..end].concat()).collect()
+        }
+        Expr::Cube(parts) if parts.len() <= SETS_MAX.ilog2() as usize => {
+            (0..1usize << parts.len()).rev().map(|mask| select_by_bit_mask(parts, mask)).collect()
+        }
+        // Too many to enumerate: return just enough to exceed the limit.
+        Expr::Cube(_) | Expr::Rollup(_) => vec![vec![]; SETS_MAX + 1],
+        Expr::Tuple(parts) if parts.is_empty() => vec![vec![]],
+        key => vec![vec![key.clone()]],
+    }
+}
+
+fn select_by_bit_mask(parts: &[Vec<Expr>], mask: usize) -> GroupingSetExprs {
+    parts.iter().enumerate().filter(|(bit, _)| mask >> bit & 1 == 1).flat_map(|(_, part)| part.clone()).collect()
+}
+
+fn union_all(left: SetExpr, right: SetExpr) -> SetExpr {
+    SetExpr::SetOperation {
         op: SetOperator::Union,
         set_quantifier: SetQuantifier::All,
         left: Box::new(left),
         right: Box::new(right),
-    };
-
-    *body = selects.fold(first, union);
-    Ok(())
+    }
 }
 
-fn extended(mut set: GroupingSetExprs, more: &[Expr]) -> GroupingSetExprs {
-    set.extend_from_slice(more);
-    set
-}
-
-fn of_set(
+fn build_select_for_set(
     select: &Select,
     set: &GroupingSetExprs,
     sets: &[GroupingSetExprs],
-    all: &HashSet<Expr>,
-    spelling: &ExprNormalizer,
+    keys_of_all_sets: &HashSet<Expr>,
+    normalizer: &ExprNormalizer,
     scope: &mut RelationScope<'_>,
 ) -> SetExpr {
     let mut select = select.clone();
@@ -117,14 +133,14 @@ fn of_set(
         }
     }
 
-    let grouped = set.iter().map(|expr| spelling.of(expr)).collect();
-    let own: HashSet<&Expr> = set.iter().collect();
-    let written = sets.iter().flatten().filter(|expr| !own.contains(expr)).collect();
-    let mut nulls = UngroupedToNull {
-        spelling,
-        all,
-        grouped,
-        written,
+    let keys_of_this_set = set.iter().map(|expr| normalizer.of(expr)).collect();
+    let keys_as_written: HashSet<&Expr> = set.iter().collect();
+    let other_keys_as_written = sets.iter().flatten().filter(|expr| !keys_as_written.contains(expr)).collect();
+    let mut visitor = UngroupedToNull {
+        normalizer,
+        all: keys_of_all_sets,
+        grouped: keys_of_this_set,
+        written: other_keys_as_written,
         scope,
         tables: vec![],
         subqueries: 0,
@@ -133,10 +149,10 @@ fn of_set(
         inner_aggregates: false,
     };
 
-    let _ = select.projection.visit(&mut nulls);
-    let _ = select.having.visit(&mut nulls);
+    let _ = select.projection.visit(&mut visitor);
+    let _ = select.having.visit(&mut visitor);
     // Earlier planner editions mistook an aggregate in a subquery for one of this SELECT.
-    if set.is_empty() && !nulls.aggregates && (!nulls.inner_aggregates || since(PlannerEdition::Third)) {
+    if set.is_empty() && !visitor.aggregates && (!visitor.inner_aggregates || since(PlannerEdition::Third)) {
         // The empty grouping set must give one row. Without an aggregate the SELECT would emit one per input row, so
         // make it DISTINCT.
         select.distinct = Some(Distinct::Distinct);
@@ -147,20 +163,27 @@ fn of_set(
 /// A syntax tree visitor that builds the SELECT for one grouping set: it replaces the expressions that only other sets
 /// group by with NULL, except inside aggregates and this set's own expressions.
 struct UngroupedToNull<'a, 'c> {
-    spelling: &'a ExprNormalizer,
+    normalizer: &'a ExprNormalizer,
     /// The normalized expressions of all grouping sets. The next field has those of this grouping set.
+    #[deprecated(note = "RENAME all keys_of_all_sets")]
     all: &'a HashSet<Expr>,
+    #[deprecated(note = "RENAME grouped keys_of_this_set")]
     grouped: HashSet<Expr>,
     /// The other grouping sets' expressions as written, which earlier planner editions replace in any subquery.
+    #[deprecated(note = "RENAME written other_keys_as_written")]
     written: HashSet<&'a Expr>,
     scope: &'a mut RelationScope<'c>,
     /// The tables of the subqueries' SELECTs around the visited expression.
     tables: Vec<FromTables>,
+    #[deprecated(note = "RENAME subqueries subquery_depth")]
     subqueries: usize,
     /// The visitor's depth inside an aggregate call or another expression whose columns must not be replaced by NULL.
+    #[deprecated(note = "RENAME within protected_depth")]
     within: usize,
     /// Whether the SELECT has an aggregate of its own, and whether one of its subqueries has one.
+    #[deprecated(note = "RENAME aggregates has_aggregate")]
     aggregates: bool,
+    #[deprecated(note = "RENAME inner_aggregates has_subquery_aggregate")]
     inner_aggregates: bool,
 }
 
@@ -190,22 +213,24 @@ impl VisitorMut for UngroupedToNull<'_, '_> {
     }
 
     fn pre_visit_expr(&mut self, expr: &mut Expr) -> ControlFlow<()> {
-        match keeps_arguments(expr) {
-            // A subquery's aggregate may read the outer query's grouping columns, and its GROUPING refers to its own sets.
-            Some(is_aggregate) if self.subqueries > 0 && self.within == 0 => {
+        match classify_call(expr) {
+            // A subquery's aggregate may read the outer query's grouping columns, and its GROUPING refers to its own
+            // sets.
+            Some(call) if self.subqueries > 0 && self.within == 0 => {
+                let is_aggregate = matches!(call, ProtectedCall::Aggregate);
                 self.inner_aggregates |= is_aggregate;
-                if (is_aggregate || !self.reads_only_outside(expr)) && since(PlannerEdition::Third) {
+                if (is_aggregate || !self.reads_only_outer_columns(expr)) && since(PlannerEdition::Third) {
                     return ControlFlow::Continue(());
                 }
                 if !is_aggregate {
-                    *expr = number(self.grouping(expr));
+                    *expr = bigint_literal(self.evaluate_grouping_call(expr));
                 }
             }
-            Some(true) => self.aggregates = true,
-            Some(false) => *expr = number(self.grouping(expr)),
+            Some(ProtectedCall::Aggregate) => self.aggregates = true,
+            Some(ProtectedCall::Grouping) => *expr = bigint_literal(self.evaluate_grouping_call(expr)),
             None if self.within > 0 => {}
-            None if self.is_missing(expr) => *expr = Expr::Value(Value::Null.with_empty_span()),
-            None if self.grouped.contains(&self.spelling.of(expr)) => {}
+            None if self.is_grouped_only_by_other_sets(expr) => *expr = Expr::Value(Value::Null.with_empty_span()),
+            None if self.grouped.contains(&self.normalizer.of(expr)) => {}
             None => return ControlFlow::Continue(()),
         }
 
@@ -220,21 +245,21 @@ impl VisitorMut for UngroupedToNull<'_, '_> {
 }
 
 impl UngroupedToNull<'_, '_> {
-    fn is_missing(&self, expr: &Expr) -> bool {
-        let normalized = self.spelling.of(expr);
+    fn is_grouped_only_by_other_sets(&self, expr: &Expr) -> bool {
+        let normalized = self.normalizer.of(expr);
         let is_missing = self.all.contains(&normalized) && !self.grouped.contains(&normalized);
         if self.subqueries == 0 {
             return is_missing;
         }
-        let was = self.written.contains(expr);
-        let is = is_missing && self.reads_only_outside(expr);
-        if was == is || since(PlannerEdition::Third) { is } else { was }
+        let legacy_result = self.written.contains(expr);
+        let result = is_missing && self.reads_only_outer_columns(expr);
+        if legacy_result == result || since(PlannerEdition::Third) { result } else { legacy_result }
     }
 
     /// Whether an expression inside a subquery has columns, and none of them belongs to a table of a subquery.
-    fn reads_only_outside(&self, expr: &Expr) -> bool {
+    fn reads_only_outer_columns(&self, expr: &Expr) -> bool {
         let mut has_columns = false;
-        let inner = visit_expressions(expr, |part| {
+        let search = visit_expressions(expr, |part| {
             let parts = match part {
                 Expr::Identifier(name) => std::slice::from_ref(name),
                 Expr::CompoundIdentifier(parts) => parts,
@@ -247,28 +272,38 @@ impl UngroupedToNull<'_, '_> {
                 ControlFlow::Continue(())
             }
         });
-        has_columns && inner.is_continue()
+        has_columns && search.is_continue()
     }
 
     /// The value of GROUPING or GROUPING_ID: one bit per argument, 1 if this set does not group by it.
-    fn grouping(&self, call: &Expr) -> u64 {
+    fn evaluate_grouping_call(&self, call: &Expr) -> u64 {
         let Expr::Function(Function { args: FunctionArguments::List(list), .. }) = call else { return 0 };
-        let is_missing = |arg: &FunctionArg| unnamed(arg).is_some_and(|expr| self.is_missing(expr));
-        list.args.iter().fold(0, |bits, arg| bits << 1 | u64::from(is_missing(arg)))
+        let mut bits = 0;
+        for arg in &list.args {
+            let is_missing = as_unnamed_argument(arg).is_some_and(|expr| self.is_grouped_only_by_other_sets(expr));
+            bits = bits << 1 | u64::from(is_missing);
+        }
+        bits
     }
 }
 
-fn number(value: u64) -> Expr {
-    cast(build::number(value as i64), &ef_proto::schema::DataType::Int64)
+fn bigint_literal(value: u64) -> Expr {
+    cast_to(build::number_literal(value as i64), &ef_proto::schema::DataType::Int64)
 }
 
-/// Classifies calls whose arguments must stay unchanged: `Some(true)` for aggregates, `Some(false)` for GROUPING and GROUPING_ID.
-fn keeps_arguments(expr: &Expr) -> Option<bool> {
+/// A call whose arguments must not be replaced by NULL.
+enum ProtectedCall {
+    Aggregate,
+    /// GROUPING or GROUPING_ID.
+    Grouping,
+}
+
+fn classify_call(expr: &Expr) -> Option<ProtectedCall> {
     let Expr::Function(function) = expr else { return None };
     let name = function.name.to_string().to_lowercase();
     match name.as_str() {
-        "grouping" | "grouping_id" => Some(false),
+        "grouping" | "grouping_id" => Some(ProtectedCall::Grouping),
         "listagg" if !since(PlannerEdition::Second) => None,
-        _ => is_aggregate(&name).then_some(true),
+        _ => is_aggregate(&name).then_some(ProtectedCall::Aggregate),
     }
 }

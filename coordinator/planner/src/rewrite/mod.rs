@@ -30,69 +30,70 @@ use crate::logical::opaque::{self, OpaqueOperation};
 use crate::logical::udf;
 use crate::statement::table_functions::TABLE_FUNCTIONS;
 use crate::statement::ttl::STATE_TTL;
-use crate::text::build::{call, unnamed};
+use crate::text::build::{as_unnamed_argument, build_call, negate_if};
 use crate::text::error::PlannerError;
-use crate::text::token::{span, unsupported};
+use crate::text::token::{to_sql_span, unsupported};
 use crate::text::{interval, limits, name, types};
 use datafusion_sql::sqlparser::ast::{
     AccessExpr, CastKind, Expr, Function, FunctionArg, FunctionArgExpr, FunctionArguments, Ident, ObjectNamePart,
-    OrderBy, OrderByKind, Query, Select, SelectItem, Spanned, Subscript, TableAlias, TableFactor, UnaryOperator, Value,
-    VisitorMut, visit_expressions_mut,
+    OrderBy, OrderByKind, Query, Select, SelectItem, Spanned, Subscript, TableAlias, TableFactor, Value, VisitorMut,
+    visit_expressions_mut,
 };
+use datafusion_sql::sqlparser::tokenizer::Span as TokenSpan;
 use ef_proto::function::module;
 use ef_proto::secret::names_site;
 use name_spans::NameSpans;
-use rewriter::{QueryRewriter, visit};
+use rewriter::{QueryRewriter, try_visit};
 use scope::RelationScope;
 use std::collections::{HashMap, HashSet};
 use std::ops::ControlFlow;
 pub use table_call::{ArgumentValue, TableCall, TableCallArgument};
 
 /// Rewrites a query. Returns its table function calls and the positions of its names.
-pub fn query(query: &mut Query, catalog: &SqlCatalog) -> Result<(Vec<TableCall>, NameSpans), PlannerError> {
+pub fn rewrite_query(query: &mut Query, catalog: &SqlCatalog) -> Result<(Vec<TableCall>, NameSpans), PlannerError> {
     let mut rewriter = QueryRewriter {
         own: catalog.functions.clone(),
         ttls: catalog.ttls.clone(),
         scope: RelationScope::new(catalog),
         ..QueryRewriter::default()
     };
-    visit(query, &mut rewriter)?;
+    try_visit(query, &mut rewriter)?;
     Ok((rewriter.calls, rewriter.places))
 }
 
 /// If `error` reports `PI` as an unknown column, replaces `PI` in the query by the call `PI()`.
-pub fn constant(query: &mut Query, error: &PlannerError) -> bool {
-    let mut found = false;
+pub fn replace_unresolved_pi_with_call(query: &mut Query, error: &PlannerError) -> bool {
+    let mut is_replaced = false;
     let _: ControlFlow<()> = visit_expressions_mut(query, |expr| {
         if let Expr::Identifier(name) = expr
             && name.quote_style.is_none()
             && name.value.eq_ignore_ascii_case("PI")
             && (name.span.start.line, name.span.start.column) == (error.line, error.column)
         {
-            *expr = call(name.clone(), vec![]);
-            found = true;
+            *expr = build_call(name.clone(), vec![]);
+            is_replaced = true;
         }
         ControlFlow::Continue(())
     });
-    found
+    is_replaced
 }
 
 /// Rewrites an expression of a DDL statement: no subqueries, no aggregates.
-pub fn expression(expr: &mut Expr, catalog: &SqlCatalog) -> Result<(), PlannerError> {
+pub fn rewrite_ddl_expression(expr: &mut Expr, catalog: &SqlCatalog) -> Result<(), PlannerError> {
     let mut rewriter = QueryRewriter { own: catalog.functions.clone(), scalar_only: true, ..QueryRewriter::default() };
-    visit(expr, &mut rewriter)
+    try_visit(expr, &mut rewriter)
 }
 
 type Flow = ControlFlow<Box<PlannerError>>;
 
-fn fail(error: PlannerError) -> Flow {
+fn break_with_error(error: PlannerError) -> Flow {
     ControlFlow::Break(Box::new(error))
 }
 
-fn flow(result: Result<(), PlannerError>) -> Flow {
+fn break_on_error(result: Result<(), PlannerError>) -> Flow {
     match result {
         Ok(()) => ControlFlow::Continue(()),
-        Err(error) => fail(error),
+        Err(error) => break_with_error(error),
     }
 }
 
@@ -101,54 +102,41 @@ impl VisitorMut for QueryRewriter<'_> {
 
     fn pre_visit_query(&mut self, query: &mut Query) -> Flow {
         if let Some(OrderBy { kind: OrderByKind::Expressions(order), .. }) = &mut query.order_by {
-            order.iter_mut().for_each(call::nulls_are_least);
+            order.iter_mut().for_each(call::sort_nulls_lowest_by_default);
         }
-        check::fetch(query);
-        let is_whole = !std::mem::replace(&mut self.is_inside, true);
-        if let Some(order) = query.order_by.as_ref().filter(|_| is_whole) {
-            self.places.order = span(order.span());
+        check::replace_fetch_with_limit(query);
+        let is_top_level = !std::mem::replace(&mut self.is_inside, true);
+        if is_top_level && let Some(order) = &query.order_by {
+            self.places.order = to_sql_span(order.span());
         }
         self.scope.enter(query);
-        let checked = check::query(query, is_whole).and_then(|()| grouping::expand(&mut query.body, &mut self.scope));
-        flow(checked.and_then(|()| sets::replace(&mut query.body, self)))
+
+        break_on_error(
+            check::check_query_supported(query, is_top_level)
+                .and_then(|()| grouping::expand_grouping_sets(&mut query.body, &mut self.scope))
+                .and_then(|()| sets::rewrite_except_and_intersect_all(&mut query.body, self)),
+        )
     }
 
     fn post_visit_query(&mut self, query: &mut Query) -> Flow {
         self.scope.leave(query);
-        using::mark_order(query);
+        using::mark_qualified_order_by_columns(query);
         if let Some(OrderBy { kind: OrderByKind::Expressions(order), .. }) = &mut query.order_by {
-            order.iter_mut().for_each(call::position);
+            order.iter_mut().for_each(call::strip_cast_from_ordinal);
         }
         ControlFlow::Continue(())
     }
 
     fn pre_visit_select(&mut self, select: &mut Select) -> Flow {
-        let checked =
-            named_windows::replace(select).and_then(|()| check::select(select)).and_then(|()| version::check(select));
-        let checked = checked.and_then(|()| row_subqueries::replace(select));
-        if let Err(error) = checked.and_then(|()| group_window::replace(select)) {
-            return fail(error);
-        }
-
-        // Detect a string literal after a selected expression, as in `SELECT a 'b'`. sqlparser reads it as an alias and
-        // loses its position.
-        let text = select.projection.iter().find_map(|item| match item {
-            SelectItem::ExprWithAlias { expr, alias } if alias.quote_style == Some('\'') => Some((expr, alias)),
-            _ => None,
-        });
-        if let Some((expr, alias)) = text {
-            let error = PlannerError::new(format!("unexpected `{alias}` after this expression"), span(expr.span()));
-            return fail(error.hint(format!("accepted: AS `{0}` for a name, || '{0}' to join strings", alias.value)));
-        }
-
-        self.names.push(output_names(&select.projection));
-        flow(self.keep_for(select))
+        break_on_error(check_and_desugar_select(select))?;
+        self.names.push(output_column_names(&select.projection));
+        break_on_error(self.apply_state_ttl_hints(select))
     }
 
     fn post_visit_select(&mut self, select: &mut Select) -> Flow {
-        version::mark(select);
-        using::mark(select);
-        using::name(select);
+        version::add_as_of_markers(select);
+        using::mark_qualified_columns(select);
+        using::qualify_shared_using_columns(select);
         let names = self.names.pop().unwrap_or_default();
 
         for (item, name) in select.projection.iter_mut().zip(names) {
@@ -163,27 +151,33 @@ impl VisitorMut for QueryRewriter<'_> {
     }
 
     fn pre_visit_table_factor(&mut self, factor: &mut TableFactor) -> Flow {
-        flow(self.table_factor(factor))
+        break_on_error(self.rewrite_table_factor(factor))
     }
 
     fn pre_visit_expr(&mut self, expr: &mut Expr) -> Flow {
         self.aggregate_depth += usize::from(is_aggregate_call(expr));
         if self.aggregate_depth > AGGREGATE_DEPTH_MAX {
-            let what = format!("aggregate functions are nested more than {AGGREGATE_DEPTH_MAX} levels deep");
-            return fail(
-                PlannerError::new(what, span(expr.span())).hint("accepted: a view for each level of nested aggregates"),
+            let message = format!("aggregate functions are nested more than {AGGREGATE_DEPTH_MAX} levels deep");
+            return break_with_error(
+                PlannerError::new(message, to_sql_span(expr.span()))
+                    .hint("accepted: a view for each level of nested aggregates"),
             );
         }
-        flow(self.before(expr))
+        break_on_error(self.validate_and_normalize_expr(expr))
     }
 
     fn post_visit_expr(&mut self, expr: &mut Expr) -> Flow {
         self.aggregate_depth -= usize::from(is_aggregate_call(expr));
         // Only calls and NOT IN can be rewritten to expressions that repeat their arguments.
-        let may_grow = matches!(expr, Expr::Function(_)) || call::repeats_value(expr);
-        let before = may_grow.then(|| limits::parts(expr));
-        let rewritten = call::after(expr, &self.own).and_then(|()| opaque(expr));
-        flow(rewritten.and_then(|()| before.map_or(Ok(()), |before| self.count_growth(before, expr))))
+        let may_grow = matches!(expr, Expr::Function(_)) || call::is_or_of_two_not_ins(expr);
+        let nodes_before = may_grow.then(|| limits::count_nodes(expr));
+
+        break_on_error(call::translate_flink_expr(expr, &self.own))?;
+        break_on_error(make_cast_or_like_opaque(expr))?;
+        if let Some(nodes_before) = nodes_before {
+            break_on_error(self.count_growth(nodes_before, expr))?;
+        }
+        ControlFlow::Continue(())
     }
 }
 
@@ -194,16 +188,44 @@ fn is_aggregate_call(expr: &Expr) -> bool {
     matches!(expr, Expr::Function(call) if call.over.is_some() || is_aggregate(&call.name.to_string().to_lowercase()))
 }
 
+fn check_and_desugar_select(select: &mut Select) -> Result<(), PlannerError> {
+    named_windows::inline_named_windows(select)?;
+    check::check_select_supported(select)?;
+    version::check_system_time_clauses(select)?;
+    row_subqueries::rewrite_row_in_subqueries(select)?;
+    group_window::move_group_window_to_from(select)?;
+    reject_string_aliases(select)
+}
+
+/// Rejects a string literal after a selected expression, as in `SELECT a 'b'`. sqlparser reads it as an alias and
+/// loses its position.
+fn reject_string_aliases(select: &Select) -> Result<(), PlannerError> {
+    for item in &select.projection {
+        if let SelectItem::ExprWithAlias { expr, alias } = item
+            && alias.quote_style == Some('\'')
+        {
+            let error =
+                PlannerError::new(format!("unexpected `{alias}` after this expression"), to_sql_span(expr.span()));
+            return Err(error.hint(format!("accepted: AS `{0}` for a name, || '{0}' to join strings", alias.value)));
+        }
+    }
+    Ok(())
+}
+
 /// Hides explicit casts and LIKE from DataFusion. Casts that only give a literal its type stay visible.
-fn opaque(expr: &mut Expr) -> Result<(), PlannerError> {
-    let at = span(expr.span());
-    let (form, args, at) = match expr {
+fn make_cast_or_like_opaque(expr: &mut Expr) -> Result<(), PlannerError> {
+    let span = to_sql_span(expr.span());
+    let (operation, args, span) = match expr {
         Expr::Cast { kind, expr: input, data_type, .. } => {
-            let place = types::place(data_type);
-            let literal = matches!(input.as_ref(), Expr::Value(_)) && place.is_none();
-            let Some(to) = types::from_sql(data_type).filter(|_| !literal) else { return Ok(()) };
+            let cast_span = types::explicit_cast_span(data_type);
+            let is_typed_literal = matches!(input.as_ref(), Expr::Value(_)) && cast_span.is_none();
+            if is_typed_literal {
+                return Ok(());
+            }
+
+            let Some(to) = types::from_sql_type(data_type) else { return Ok(()) };
             let safe = *kind == CastKind::TryCast;
-            (OpaqueOperation::Cast { to, safe }, vec![input.as_ref().clone()], place.unwrap_or(at))
+            (OpaqueOperation::Cast { to, safe }, vec![input.as_ref().clone()], cast_span.unwrap_or(span))
         }
         Expr::Like { any: false, expr: input, pattern, escape_char, .. }
         | Expr::ILike { any: false, expr: input, pattern, escape_char, .. } => {
@@ -211,125 +233,131 @@ fn opaque(expr: &mut Expr) -> Result<(), PlannerError> {
                 None => None,
                 Some(Value::SingleQuotedString(text)) if text.chars().count() == 1 => text.chars().next(),
                 Some(other) => {
-                    return Err(PlannerError::new(format!("ESCAPE {other} is not a valid escape character"), at)
+                    return Err(PlannerError::new(format!("ESCAPE {other} is not a valid escape character"), span)
                         .hint("accepted: ESCAPE '!', one character"));
                 }
             };
             let args = vec![input.as_ref().clone(), pattern.as_ref().clone()];
             let case_insensitive = matches!(expr, Expr::ILike { .. });
-            (OpaqueOperation::Like { escape, case_insensitive }, args, at)
+            (OpaqueOperation::Like { escape, case_insensitive }, args, span)
         }
         Expr::Like { .. } | Expr::ILike { .. } => {
-            return Err(PlannerError::new("LIKE ANY is not supported", at).hint("accepted: LIKE, OR"));
+            return Err(PlannerError::new("LIKE ANY is not supported", span).hint("accepted: LIKE, OR"));
         }
         _ => return Ok(()),
     };
 
     let negated = matches!(expr, Expr::Like { negated: true, .. } | Expr::ILike { negated: true, .. });
-    let call = opaque::call(&form, args, at);
-    *expr = if negated { Expr::UnaryOp { op: UnaryOperator::Not, expr: Box::new(call) } } else { call };
+    *expr = negate_if(negated, opaque::build_opaque_call(&operation, args, span));
     Ok(())
 }
 
 /// Builds an UNNEST of the given expressions.
-fn items(array_exprs: Vec<Expr>, alias: Option<TableAlias>, with_ordinality: bool) -> TableFactor {
+fn build_unnest(array_exprs: Vec<Expr>, alias: Option<TableAlias>, with_ordinality: bool) -> TableFactor {
     TableFactor::UNNEST { alias, array_exprs, with_offset: false, with_offset_alias: None, with_ordinality }
 }
 
 /// Flink's names for the columns of a SELECT: the last part of a compound name, EXPR$n for an expression, and a number
 /// after a duplicate name.
-fn output_names(items: &[SelectItem]) -> Vec<Option<String>> {
-    let wildcard = items.iter().any(|item| matches!(item, SelectItem::Wildcard(_) | SelectItem::QualifiedWildcard(..)));
+fn output_column_names(items: &[SelectItem]) -> Vec<Option<String>> {
+    let has_wildcard =
+        items.iter().any(|item| matches!(item, SelectItem::Wildcard(_) | SelectItem::QualifiedWildcard(..)));
     let mut taken: HashSet<String> = HashSet::new();
     // For each name, the next number to try after it.
     let mut suffixes: HashMap<String, usize> = HashMap::new();
 
-    let names = items.iter().enumerate().map(|(i, item)| {
-        let (name, plain) = match item {
+    let names = items.iter().enumerate().map(|(index, item)| {
+        let (name, is_already_named) = match item {
             SelectItem::UnnamedExpr(Expr::Identifier(ident)) => (ident.value.clone(), true),
             SelectItem::UnnamedExpr(Expr::CompoundIdentifier(parts)) => (parts.last()?.value.clone(), false),
             SelectItem::UnnamedExpr(Expr::CompoundFieldAccess { access_chain, .. }) => match access_chain.last() {
                 Some(AccessExpr::Dot(Expr::Identifier(ident))) => (ident.value.clone(), false),
-                _ => (format!("EXPR${i}"), false),
+                _ => (format!("EXPR${index}"), false),
             },
-            SelectItem::UnnamedExpr(_) => (format!("EXPR${i}"), false),
+            SelectItem::UnnamedExpr(_) => (format!("EXPR${index}"), false),
             SelectItem::ExprWithAlias { alias, .. } => (alias.value.clone(), true),
             _ => return None,
         };
 
         let mut unique = name.clone();
-        let n = suffixes.entry(name.clone()).or_default();
-        while !wildcard && !taken.insert(unique.clone()) {
-            unique = format!("{name}{n}");
-            *n += 1;
+        let suffix = suffixes.entry(name.clone()).or_default();
+        while !has_wildcard && !taken.insert(unique.clone()) {
+            unique = format!("{name}{suffix}");
+            *suffix += 1;
         }
-        if plain && unique == name { None } else { Some(unique) }
+        if is_already_named && unique == name { None } else { Some(unique) }
     });
     names.collect()
 }
 
 impl QueryRewriter<'_> {
-    fn table_factor(&mut self, factor: &mut TableFactor) -> Result<(), PlannerError> {
-        let at = factor.span();
-        let (rows, alias) = match factor {
-            TableFactor::TableFunction { expr, alias } => (self.rows_of(expr)?, alias),
+    /// Replaces a call of a user-defined table function by an UNNEST of its rows. Returns whether `factor` was one.
+    fn unnest_user_table_function(&self, factor: &mut TableFactor) -> Result<bool, PlannerError> {
+        let (user_call, alias) = match factor {
+            TableFactor::TableFunction { expr, alias } => (self.as_user_table_function_call(expr)?, alias),
             TableFactor::Function { name, args, alias, .. } => match args.as_slice() {
                 [FunctionArg::Unnamed(FunctionArgExpr::Expr(expr))]
                     if name.to_string().eq_ignore_ascii_case("TABLE") =>
                 {
-                    (self.rows_of(expr)?, alias)
+                    (self.as_user_table_function_call(expr)?, alias)
                 }
-                _ => (None, alias),
+                _ => return Ok(false),
             },
-            _ => (None, &mut None),
+            _ => return Ok(false),
         };
 
-        if let Some(rows) = rows {
-            *factor = items(vec![rows], alias.take(), false);
+        let Some(user_call) = user_call else { return Ok(false) };
+        *factor = build_unnest(vec![user_call], alias.take(), false);
+        Ok(true)
+    }
+
+    fn rewrite_table_factor(&mut self, factor: &mut TableFactor) -> Result<(), PlannerError> {
+        let span = factor.span();
+        if self.unnest_user_table_function(factor)? {
             return Ok(());
         }
 
         match factor {
             TableFactor::Table { name, args: None, sample, with_hints, alias, .. } => {
                 if sample.is_some() || !with_hints.is_empty() {
-                    return Err(unsupported("TABLESAMPLE or a table hint", at, ""));
+                    return Err(unsupported("TABLESAMPLE or a table hint", span, ""));
                 }
 
                 if let Some(ident) = name.0.last().and_then(ObjectNamePart::as_ident) {
-                    self.places.tables.entry(ident.value.clone()).or_insert(span(ident.span));
+                    self.places.tables.entry(ident.value.clone()).or_insert(to_sql_span(ident.span));
                     // An OPTIONS hint replaces a table by a renamed copy. Alias the copy with the original name, so
                     // that `t.column` still resolves.
-                    if let Some(written) = name::written_name(&ident.value)
+                    if let Some(original_name) = name::written_name(&ident.value)
                         && alias.is_none()
                     {
-                        let name = Ident::with_quote('`', written);
+                        let name = Ident::with_quote('`', original_name);
                         *alias = Some(TableAlias { explicit: false, name, columns: vec![], at: None });
                     }
                 }
 
                 // Reject a user-written table name that looks like the internal placeholder of a table function call.
                 if TableCall::by_reference(name).is_some() && alias.is_none() && self.calls.is_empty() {
-                    return Err(PlannerError::new(format!("table `{name}` does not exist"), span(at)));
+                    return Err(PlannerError::new(format!("table `{name}` does not exist"), to_sql_span(span)));
                 }
                 Ok(())
             }
             TableFactor::Table { name, args: Some(args), alias, with_ordinality, .. }
                 if name.to_string().eq_ignore_ascii_case("UNNEST") =>
             {
-                let arrays = args.args.iter().filter_map(unnamed).cloned().collect();
-                *factor = items(arrays, alias.take(), *with_ordinality);
+                let arrays = args.args.iter().filter_map(as_unnamed_argument).cloned().collect();
+                *factor = build_unnest(arrays, alias.take(), *with_ordinality);
                 Ok(())
             }
             TableFactor::Table { name, args: Some(args), alias, .. } => {
                 if !TABLE_FUNCTIONS.iter().any(|known| name.to_string().eq_ignore_ascii_case(known)) {
                     let accepted =
                         format!("accepted: FROM TABLE(f(…)) where f is one of {}", TABLE_FUNCTIONS.join(", "));
-                    return Err(PlannerError::new(format!("`{name}(…)` in FROM"), span(at)).hint(accepted));
+                    return Err(PlannerError::new(format!("`{name}(…)` in FROM"), to_sql_span(span)).hint(accepted));
                 }
 
                 // `FROM HOP(…)` means `FROM TABLE(HOP(…))`.
                 let function = name.0.last().and_then(ObjectNamePart::as_ident).cloned();
-                let mut expr = call(function.unwrap_or_else(|| Ident::new(name.to_string())), vec![]);
+                let mut expr = build_call(function.unwrap_or_else(|| Ident::new(name.to_string())), vec![]);
                 if let Expr::Function(Function { args: FunctionArguments::List(list), .. }) = &mut expr {
                     list.args = std::mem::take(&mut args.args);
                 }
@@ -349,33 +377,35 @@ impl QueryRewriter<'_> {
             TableFactor::Function { name, args, .. } => {
                 // `LATERAL TABLE(f(x))` is parsed as a call of TABLE, and `LATERAL f(x)` as a call of f.
                 let list: Vec<String> = args.iter().map(ToString::to_string).collect();
-                let what = if name.to_string().eq_ignore_ascii_case("TABLE") {
+                let construct = if name.to_string().eq_ignore_ascii_case("TABLE") {
                     format!("LATERAL TABLE({})", list.join(", "))
                 } else {
                     format!("LATERAL {name}({})", list.join(", "))
                 };
-                Err(unsupported(what, at, "table functions in joins are not supported yet"))
+                Err(unsupported(construct, span, "table functions in joins are not supported yet"))
             }
             TableFactor::UNNEST { .. } => Ok(()),
             TableFactor::MatchRecognize { alias, .. } => {
                 let alias = alias.take();
-                let (mut input, recognize) = recognize::recognize(factor.clone(), self)?;
-                visit(&mut input, self)?;
+                let (mut input, recognize) = recognize::parse_match_recognize(factor.clone(), self)?;
+                try_visit(&mut input, self)?;
                 let recognize = Some(Box::new(recognize));
-                let call = TableCall { recognize, ..TableCall::new("MATCH_RECOGNIZE", input, span(at)) };
+                let call = TableCall { recognize, ..TableCall::new("MATCH_RECOGNIZE", input, to_sql_span(span)) };
                 *factor = self.replace(call, alias);
                 Ok(())
             }
-            TableFactor::Pivot { .. } | TableFactor::Unpivot { .. } => Err(unsupported("PIVOT", at, "")),
-            _ => Err(unsupported("this kind of table", at, "accepted: a table, a view, (SELECT …), TABLE(TUMBLE(…))")),
+            TableFactor::Pivot { .. } | TableFactor::Unpivot { .. } => Err(unsupported("PIVOT", span, "")),
+            _ => {
+                Err(unsupported("this kind of table", span, "accepted: a table, a view, (SELECT …), TABLE(TUMBLE(…))"))
+            }
         }
     }
 
     /// Applies the STATE_TTL hints of a SELECT to the inputs that they name.
-    fn keep_for(&mut self, select: &mut Select) -> Result<(), PlannerError> {
-        let place = select.select_token.0.span.start;
-        for ttl in self.ttls.remove(&(place.line, place.column)).unwrap_or_default() {
-            let (factor, alias) = ttl::input(select, &ttl)?;
+    fn apply_state_ttl_hints(&mut self, select: &mut Select) -> Result<(), PlannerError> {
+        let position = select.select_token.0.span.start;
+        for ttl in self.ttls.remove(&(position.line, position.column)).unwrap_or_default() {
+            let (factor, alias) = ttl::find_hinted_input(select, &ttl)?;
             if let TableFactor::Table { version: Some(_), .. } = factor {
                 let error = PlannerError::new(
                     format!("the hint STATE_TTL: `{}` is looked up, so it has no state to expire", ttl.input),
@@ -389,7 +419,7 @@ impl QueryRewriter<'_> {
                 *alias = None;
             }
 
-            visit(&mut input, self)?;
+            try_visit(&mut input, self)?;
             let args =
                 vec![TableCallArgument { parameter: "TTL", value: ArgumentValue::Number(ttl.ms), span: ttl.span }];
             let call = TableCall { args, ..TableCall::new(STATE_TTL, input, ttl.span) };
@@ -398,90 +428,105 @@ impl QueryRewriter<'_> {
         Ok(())
     }
 
-    /// If `expr` calls a user-defined table function, returns the call under its internal name, which is valid only in FROM.
-    fn rows_of(&self, expr: &Expr) -> Result<Option<Expr>, PlannerError> {
+    /// If `expr` calls a user-defined table function, returns the call under its internal name, which is valid only in
+    /// FROM.
+    fn as_user_table_function_call(&self, expr: &Expr) -> Result<Option<Expr>, PlannerError> {
         let Expr::Function(function) = expr else { return Ok(None) };
-        let Some(found) = self.own.get(&function.name.to_string().to_lowercase()) else { return Ok(None) };
-        if found.form != module::UdfKind::Table {
-            return Err(udf::misplaced(found, span(function.span())));
+        let Some(user_function) = self.own.get(&function.name.to_string().to_lowercase()) else { return Ok(None) };
+        if user_function.form != module::UdfKind::Table {
+            return Err(udf::misplaced_function_error(user_function, to_sql_span(function.span())));
         }
-        let name = Ident::with_quote('`', udf::called(&found.name)).into();
+        let name = Ident::with_quote('`', udf::to_internal_name(&user_function.name)).into();
         Ok(Some(Expr::Function(Function { name, ..function.clone() })))
     }
 
-    fn before(&mut self, expr: &mut Expr) -> Result<(), PlannerError> {
-        let at = expr.span();
-        if let Some(same) = row_subqueries::as_in(expr) {
-            *expr = same;
+    /// Rejects unsupported expressions, records the positions of names, and makes intervals canonical.
+    fn validate_and_normalize_expr(&mut self, expr: &mut Expr) -> Result<(), PlannerError> {
+        let span = expr.span();
+        if let Some(in_subquery) = row_subqueries::any_or_all_to_in_subquery(expr) {
+            *expr = in_subquery;
         }
 
         match expr {
             Expr::Interval(_) => {
-                *expr = interval::canonical(expr).map_err(|message| PlannerError::new(message, span(at)))?;
+                *expr = interval::canonicalize_interval(expr)
+                    .map_err(|message| PlannerError::new(message, to_sql_span(span)))?;
                 Ok(())
             }
             Expr::Subquery(_) | Expr::Exists { .. } | Expr::InSubquery { .. } if self.scalar_only => {
-                Err(unsupported("a subquery in this place", at, ""))
+                Err(unsupported("a subquery in this place", span, ""))
             }
             Expr::InSubquery { expr: row, .. } if matches!(row.as_ref(), Expr::Tuple(_)) => Err(unsupported(
                 "several values IN (SELECT …) in this place",
-                at,
+                span,
                 "accepted: IN (SELECT …) in a WHERE clause, also combined with AND and OR",
             )),
             Expr::Value(literal) if matches!(&literal.value, Value::SingleQuotedString(text) if names_site(text)) => {
                 let error = PlannerError::new(
                     "`${site:…}` has no value in an expression, which may run outside the site",
-                    span(at),
+                    to_sql_span(span),
                 );
                 Err(error.hint(
                     "accepted: the site placeholder in table options; a column `site STRING METADATA` has \
                      the name of the site",
                 ))
             }
-            Expr::RLike { .. } => Err(unsupported("RLIKE", at, "accepted: LIKE, REGEXP(string, pattern)")),
-            Expr::AtTimeZone { .. } => Err(unsupported("AT TIME ZONE", at, "")),
-            Expr::Collate { .. } => Err(unsupported("COLLATE", at, "")),
-            Expr::Lambda(_) => Err(unsupported("a lambda", at, "")),
-            Expr::JsonAccess { .. } => Err(unsupported("`:`", at, "accepted: JSON_VALUE(string, path)")),
+            Expr::RLike { .. } => Err(unsupported("RLIKE", span, "accepted: LIKE, REGEXP(string, pattern)")),
+            Expr::AtTimeZone { .. } => Err(unsupported("AT TIME ZONE", span, "")),
+            Expr::Collate { .. } => Err(unsupported("COLLATE", span, "")),
+            Expr::Lambda(_) => Err(unsupported("a lambda", span, "")),
+            Expr::JsonAccess { .. } => Err(unsupported("`:`", span, "accepted: JSON_VALUE(string, path)")),
             Expr::AnyOp { right, .. } | Expr::AllOp { right, .. }
                 if self.scalar_only || !matches!(right.as_ref(), Expr::Subquery(_)) =>
             {
                 let accepted = "accepted: v = ANY (SELECT …), ARRAY_CONTAINS(items, v)";
-                Err(unsupported("this comparison with ANY, SOME or ALL", at, accepted))
+                Err(unsupported("this comparison with ANY, SOME or ALL", span, accepted))
             }
-            Expr::Convert { .. } => Err(unsupported("CONVERT", at, "accepted: CAST(x AS type), TRY_CAST(x AS type)")),
+            Expr::Convert { .. } => Err(unsupported("CONVERT", span, "accepted: CAST(x AS type), TRY_CAST(x AS type)")),
             Expr::Function(function) => {
-                let place = self.places.functions.entry(function.name.to_string().to_uppercase());
-                place.and_modify(|place| *place = None).or_insert(Some(span(at)));
-                let is_own = self.own.contains_key(&function.name.to_string().to_lowercase());
-                check::function(function, self.scalar_only, is_own)
+                self.places
+                    .functions
+                    .entry(function.name.to_string().to_uppercase())
+                    .and_modify(|call_span| *call_span = None)
+                    .or_insert(Some(to_sql_span(span)));
+                let is_user_defined = self.own.contains_key(&function.name.to_string().to_lowercase());
+                check::check_call_supported(function, self.scalar_only, is_user_defined)
             }
             Expr::CompoundIdentifier(parts) => {
                 for part in parts.iter().skip(1) {
-                    self.places.fields.entry(part.value.clone()).or_insert(span(part.span));
+                    self.places.fields.entry(part.value.clone()).or_insert(to_sql_span(part.span));
                 }
                 Ok(())
             }
             // In `a[1].field`, DataFusion expects the field's name as a string literal.
             Expr::CompoundFieldAccess { root, access_chain } => {
-                let mut plain = matches!(root.as_ref(), Expr::Identifier(_));
-                for access in access_chain {
-                    match access {
-                        AccessExpr::Subscript(Subscript::Slice { .. }) => {
-                            return Err(unsupported("a slice of an array", at, "accepted: array[position]"));
-                        }
-                        AccessExpr::Subscript(_) => plain = false,
-                        AccessExpr::Dot(Expr::Identifier(ident)) if !plain => {
-                            self.places.fields.entry(ident.value.clone()).or_insert(span(ident.span));
-                            let name = Value::SingleQuotedString(ident.value.clone());
-                            *access = AccessExpr::Dot(Expr::Value(name.with_empty_span()));
-                        }
-                        AccessExpr::Dot(_) => {}
-                    }
-                }
-                Ok(())
+                self.quote_accessed_field_names(root, access_chain, span)
             }
             _ => Ok(()),
         }
+    }
+
+    fn quote_accessed_field_names(
+        &mut self,
+        root: &Expr,
+        access_chain: &mut [AccessExpr],
+        span: TokenSpan,
+    ) -> Result<(), PlannerError> {
+        let mut is_dotted_name = matches!(root, Expr::Identifier(_));
+        for access in access_chain {
+            match access {
+                AccessExpr::Subscript(Subscript::Slice { .. }) => {
+                    return Err(unsupported("a slice of an array", span, "accepted: array[position]"));
+                }
+                AccessExpr::Subscript(_) => is_dotted_name = false,
+                AccessExpr::Dot(Expr::Identifier(ident)) if !is_dotted_name => {
+                    self.places.fields.entry(ident.value.clone()).or_insert(to_sql_span(ident.span));
+                    let name = Value::SingleQuotedString(ident.value.clone());
+                    *access = AccessExpr::Dot(Expr::Value(name.with_empty_span()));
+                }
+                AccessExpr::Dot(_) => {}
+            }
+        }
+        Ok(())
     }
 }

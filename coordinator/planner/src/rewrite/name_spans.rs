@@ -1,6 +1,6 @@
 //! SQL positions of the names in a query. DataFusion's errors contain the names, but not their positions.
 
-use crate::text::diagnose::from_datafusion;
+use crate::text::diagnose::convert_datafusion_error;
 use crate::text::error::{PlannerError, SqlSpan};
 use datafusion_common::DataFusionError;
 use std::collections::HashMap;
@@ -18,19 +18,25 @@ pub struct NameSpans {
 }
 
 impl NameSpans {
+    #[deprecated(note = "RENAME table table_span")]
     pub fn table(&self, name: &str) -> SqlSpan {
         self.tables.get(name).copied().unwrap_or(SqlSpan::UNKNOWN)
     }
 
     /// Converts a DataFusion error and gives it a SQL position: that of the field or function that its message names,
     /// if unambiguous, or else that of the statement.
-    pub fn error(&self, error: DataFusionError, statement: SqlSpan) -> PlannerError {
-        let error = from_datafusion(error, SqlSpan::UNKNOWN);
+    #[deprecated(note = "RENAME error convert_and_locate_error")]
+    pub fn error(&self, error: DataFusionError, statement_span: SqlSpan) -> PlannerError {
+        let error = convert_datafusion_error(error, SqlSpan::UNKNOWN);
         let message = error.message.to_uppercase();
         let mut words = message.split(|c: char| !c.is_alphanumeric() && c != '_');
-        let call = words.find_map(|word| self.functions.get(word)).copied().flatten();
-        let field = error.message.split_once("no field `").and_then(|(_, rest)| rest.split_once('`'));
-        let field = field.and_then(|(name, _)| self.fields.get(name)).copied();
-        error.or_at(field.or(call).unwrap_or(statement))
+        let call_span = words.find_map(|word| self.functions.get(word)).copied().flatten();
+        let field_span = error
+            .message
+            .split_once("no field `")
+            .and_then(|(_, rest)| rest.split_once('`'))
+            .and_then(|(name, _)| self.fields.get(name))
+            .copied();
+        error.or_at(field_span.or(call_span).unwrap_or(statement_span))
     }
 }

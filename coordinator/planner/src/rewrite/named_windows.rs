@@ -1,7 +1,7 @@
 //! `WINDOW w AS (…)`: replaces each `OVER w` by the definition.
 
 use crate::text::error::PlannerError;
-use crate::text::token::span;
+use crate::text::token::to_sql_span;
 use datafusion_sql::sqlparser::ast::{
     Expr, Ident, NamedWindowDefinition, NamedWindowExpr, Select, VisitMut, VisitorMut, WindowSpec, WindowType,
     visit_expressions,
@@ -9,55 +9,59 @@ use datafusion_sql::sqlparser::ast::{
 use std::collections::HashMap;
 use std::ops::ControlFlow;
 
-pub fn replace(select: &mut Select) -> Result<(), PlannerError> {
+pub fn inline_named_windows(select: &mut Select) -> Result<(), PlannerError> {
     let mut windows = NamedWindows::default();
     for NamedWindowDefinition(name, window) in std::mem::take(&mut select.named_window) {
         // Such a window could refer to itself, and replacing it would never end.
-        let has_over = |expr: &Expr| match expr {
-            Expr::Function(function) if function.over.is_some() => ControlFlow::Break(()),
-            _ => ControlFlow::Continue(()),
-        };
-        if visit_expressions(&window, has_over).is_break() {
-            let what = format!("OVER inside the definition of window `{}` is not supported", name.value);
-            return Err(
-                PlannerError::new(what, span(name.span)).hint("accepted: a subquery that computes the inner value")
-            );
+        if contains_over_call(&window) {
+            let message = format!("OVER inside the definition of window `{}` is not supported", name.value);
+            return Err(PlannerError::new(message, to_sql_span(name.span))
+                .hint("accepted: a subquery that computes the inner value"));
         }
 
         let window = match window {
             NamedWindowExpr::WindowSpec(mut window) => {
-                windows.complete(&mut window);
+                windows.inherit_base_window_clauses(&mut window);
                 window
             }
             NamedWindowExpr::NamedWindow(other) => {
-                windows.0.get(&other.value).cloned().ok_or_else(|| unknown(&other))?
+                windows.by_name.get(&other.value).cloned().ok_or_else(|| unknown_window_error(&other))?
             }
         };
 
-        let twice = || PlannerError::new(format!("window `{}` is defined twice", name.value), span(name.span));
-        if windows.0.insert(name.value.clone(), window).is_some() {
-            return Err(twice());
+        if windows.by_name.insert(name.value.clone(), window).is_some() {
+            return Err(PlannerError::new(format!("window `{}` is defined twice", name.value), to_sql_span(name.span)));
         }
     }
 
-    if !windows.0.is_empty() {
+    if !windows.by_name.is_empty() {
         let _ = VisitMut::visit(&mut select.projection, &mut windows);
     }
     Ok(())
 }
 
-pub fn unknown(name: &Ident) -> PlannerError {
-    PlannerError::new(format!("window `{}` does not exist", name.value), span(name.span))
+fn contains_over_call(window: &NamedWindowExpr) -> bool {
+    visit_expressions(window, |expr| match expr {
+        Expr::Function(function) if function.over.is_some() => ControlFlow::Break(()),
+        _ => ControlFlow::Continue(()),
+    })
+    .is_break()
+}
+
+pub fn unknown_window_error(name: &Ident) -> PlannerError {
+    PlannerError::new(format!("window `{}` does not exist", name.value), to_sql_span(name.span))
         .hint("accepted: the name of a window after WINDOW, in the same SELECT")
 }
 
 #[derive(Default)]
-struct NamedWindows(HashMap<String, WindowSpec>);
+struct NamedWindows {
+    by_name: HashMap<String, WindowSpec>,
+}
 
 impl NamedWindows {
     /// Completes a window such as `w ROWS 2 PRECEDING` with the missing clauses from `w`.
-    fn complete(&self, window: &mut WindowSpec) {
-        let Some(base) = window.window_name.as_ref().and_then(|name| self.0.get(&name.value)) else { return };
+    fn inherit_base_window_clauses(&self, window: &mut WindowSpec) {
+        let Some(base) = window.window_name.as_ref().and_then(|name| self.by_name.get(&name.value)) else { return };
         window.window_name = None;
         if window.partition_by.is_empty() {
             window.partition_by = base.partition_by.clone();
@@ -77,11 +81,11 @@ impl VisitorMut for NamedWindows {
         let Expr::Function(function) = expr else { return ControlFlow::Continue(()) };
         match &mut function.over {
             Some(WindowType::NamedWindow(name)) => {
-                if let Some(window) = self.0.get(&name.value) {
+                if let Some(window) = self.by_name.get(&name.value) {
                     function.over = Some(WindowType::WindowSpec(window.clone()));
                 }
             }
-            Some(WindowType::WindowSpec(window)) => self.complete(window),
+            Some(WindowType::WindowSpec(window)) => self.inherit_base_window_clauses(window),
             None => {}
         }
         ControlFlow::Continue(())

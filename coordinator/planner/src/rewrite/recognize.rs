@@ -2,33 +2,34 @@
 //! `LAST(a.v, 1) + 1` becomes the item "second to last value of `v` among the rows of `a`", plus an expression over a
 //! column that represents the item.
 
-use super::call::nulls_are_least;
+use super::call::sort_nulls_lowest_by_default;
 use super::pattern::{ITEM, MatchRecognizeClause, ParsedPatternItem, ParsedPatternVariable, ParsedTieBreak};
-use super::rewriter::{QueryRewriter, visit};
+use super::rewriter::{QueryRewriter, try_visit};
 use crate::functions::LIBRARY;
 use crate::logical::pattern::PatternNavigation;
 use crate::statement::tokens::{INPUT, WITHIN};
-use crate::text::build::{arguments, call};
+use crate::text::build::{build_call, unnamed_arguments};
 use crate::text::error::{PlannerError, near};
 use crate::text::interval;
-use crate::text::token::{span, unsupported};
+use crate::text::token::{to_sql_span, unsupported};
 use datafusion_sql::sqlparser::ast::{
     AfterMatchSkip, Expr, FunctionArg, FunctionArgExpr, FunctionArguments, Ident, MatchRecognizePattern,
     MatchRecognizeSymbol, ObjectNamePart, OrderByExpr, RepetitionQuantifier, RowsPerMatch, Spanned, TableFactor, Value,
     VisitorMut, visit_expressions_mut,
 };
+use datafusion_sql::sqlparser::tokenizer::Span as TokenSpan;
 use ef_proto::plan::MatchSkipStrategy;
 use std::ops::ControlFlow;
 
-const PATTERNS: &str = "accepted: pattern variables one after the other, each with ?, *, +, {n}, {n,}, {n,m}, optionally followed \
- by ? (reluctant)";
+const PATTERNS: &str = "accepted: pattern variables one after the other, each with ?, *, +, {n}, {n,}, {n,m}, \
+                        optionally followed by ? (reluctant)";
 
 /// Splits a MATCH_RECOGNIZE into its input table and its parsed clauses.
-pub fn recognize(
+pub fn parse_match_recognize(
     factor: TableFactor,
     rewriter: &mut QueryRewriter,
 ) -> Result<(TableFactor, MatchRecognizeClause), PlannerError> {
-    let at = factor.span();
+    let span = factor.span();
     let TableFactor::MatchRecognize {
         table,
         partition_by,
@@ -41,85 +42,32 @@ pub fn recognize(
         alias: _,
     } = factor
     else {
-        return Err(PlannerError::new("MATCH_RECOGNIZE was expected", span(at)));
+        return Err(PlannerError::new("MATCH_RECOGNIZE was expected", to_sql_span(span)));
     };
 
     if let Some(RowsPerMatch::AllRows(_)) = rows_per_match {
-        return Err(unsupported("ALL ROWS PER MATCH", at, "accepted: ONE ROW PER MATCH"));
+        return Err(unsupported("ALL ROWS PER MATCH", span, "accepted: ONE ROW PER MATCH"));
     }
 
-    let column = |expr: &Expr| match expr {
-        Expr::Identifier(ident) => Ok(ident.clone()),
-        Expr::CompoundIdentifier(parts) if parts.len() == 2 => Ok(parts[1].clone()),
-        other => {
-            let error = PlannerError::new(format!("`{other}` in MATCH_RECOGNIZE is not a column"), span(other.span()));
-            Err(error.hint("accepted: PARTITION BY column, … ORDER BY ts; compute expressions in a subquery"))
-        }
-    };
-
-    let partition_by = partition_by.iter().map(column).collect::<Result<_, _>>()?;
-    let Some((by, ties)) = order_by.split_first().filter(|(by, _)| by.options.asc != Some(false)) else {
-        let error = PlannerError::new("MATCH_RECOGNIZE needs ORDER BY with a time attribute, ascending", span(at));
+    let partition_by = partition_by.iter().map(expect_column_name).collect::<Result<_, _>>()?;
+    let Some((time_key, ties)) = order_by.split_first().filter(|(time_key, _)| time_key.options.asc != Some(false))
+    else {
+        let error =
+            PlannerError::new("MATCH_RECOGNIZE needs ORDER BY with a time attribute, ascending", to_sql_span(span));
         return Err(error.hint("accepted: ORDER BY ts, the column of a WATERMARK; other columns may follow"));
     };
 
-    let order_by = column(&by.expr)?;
-    let tie = |by: &OrderByExpr| {
-        let mut by = by.clone();
-        nulls_are_least(&mut by);
-        let descending = by.options.asc == Some(false);
-        Ok::<_, PlannerError>(ParsedTieBreak {
-            column: column(&by.expr)?,
-            descending,
-            nulls_first: by.options.nulls_first != Some(false),
-        })
-    };
+    let order_by = expect_column_name(&time_key.expr)?;
+    let ties = ties.iter().map(parse_tie_break).collect::<Result<_, _>>()?;
 
-    let ties = ties.iter().map(tie).collect::<Result<_, _>>()?;
     let mut variables = Vec::new();
-    sequence(&pattern, at, &mut variables)?;
-    if let Some(ParsedPatternVariable { name, greedy: true, .. }) = variables.last() {
-        let error =
-            PlannerError::new(format!("the pattern ends with `{name}`, which has a greedy quantifier"), span(at));
-        return Err(error.hint(format!(
-            "accepted: `{name}` with ? after its quantifier (reluctant), or another variable after it"
-        )));
-    }
-
-    if variables.iter().all(|variable| variable.least == 0) {
-        let error = PlannerError::new(
-            "every variable of the pattern may be left out, so the pattern could match zero rows",
-            span(at),
-        );
-        return Err(error.hint("accepted: at least one variable that must match a row, as in PATTERN (a b?)"));
-    }
-
-    let position = |name: &Ident, variables: &[ParsedPatternVariable]| {
-        let at = variables.iter().position(|variable| variable.name == name.value);
-        at.ok_or_else(|| {
-            let known = variables.iter().map(|variable| variable.name.as_str());
-            PlannerError::new(format!("`{}` is not a variable of the pattern", name.value), span(name.span))
-                .hint(near(&name.value, known))
-        })
-    };
-
-    let (skip, skip_variable) = match &after_match_skip {
-        Some(AfterMatchSkip::PastLastRow) => (MatchSkipStrategy::PastLast, None),
-        None | Some(AfterMatchSkip::ToNextRow) => (MatchSkipStrategy::ToNext, None),
-        Some(AfterMatchSkip::ToFirst(name)) => (MatchSkipStrategy::ToFirst, Some(position(name, &variables)?)),
-        Some(AfterMatchSkip::ToLast(name)) => (MatchSkipStrategy::ToLast, Some(position(name, &variables)?)),
-    };
-
-    if skip_variable == Some(0) && (skip == MatchSkipStrategy::ToFirst || variables[0].most == Some(1)) {
-        let error = PlannerError::new(
-            "AFTER MATCH SKIP TO the first row of the match would find the same match endlessly",
-            span(at),
-        );
-        return Err(error.hint("accepted: AFTER MATCH SKIP PAST LAST ROW, SKIP TO NEXT ROW, or a later variable"));
-    }
+    collect_pattern_variables(&pattern, span, &mut variables)?;
+    check_quantifiers(&variables, span)?;
+    let (skip, skip_variable) = resolve_skip_strategy(after_match_skip.as_ref(), &variables, span)?;
 
     let names: Vec<String> = variables.iter().map(|variable| variable.name.clone()).collect();
-    let mut reader = PatternItemCollector { variables: &names, order_by: &order_by, items: Vec::new(), is_unit: false };
+    let mut collector =
+        PatternItemCollector { variables: &names, order_by: &order_by, items: Vec::new(), is_unit: false };
     let mut within_ms = None;
     let mut table = *table;
 
@@ -131,114 +79,211 @@ pub fn recognize(
         }
 
         if definition.symbol.value == WITHIN {
-            let ms = interval::millis(&condition).ok().and_then(|ms| u64::try_from(ms).ok()).filter(|ms| *ms > 0);
-            let wrong = || PlannerError::new(format!("WITHIN {condition}"), span(condition.span()));
-            within_ms = Some(ms.ok_or_else(|| wrong().hint("accepted: WITHIN INTERVAL '10' SECOND"))?);
+            within_ms = Some(parse_within_ms(&condition)?);
             continue;
         }
 
-        let variable = position(&definition.symbol, &variables)?;
-        visit(&mut condition, &mut reader)?;
-        visit(&mut condition, rewriter)?;
+        let variable = find_variable_index(&definition.symbol, &variables)?;
+        try_visit(&mut condition, &mut collector)?;
+        try_visit(&mut condition, rewriter)?;
         if variables[variable].condition.replace(condition).is_some() {
-            let what = format!("variable `{}` is defined twice", definition.symbol.value);
-            return Err(PlannerError::new(what, span(definition.symbol.span)));
+            let message = format!("variable `{}` is defined twice", definition.symbol.value);
+            return Err(PlannerError::new(message, to_sql_span(definition.symbol.span)));
         }
     }
 
-    let mut made = Vec::new();
+    let mut parsed_measures = Vec::new();
     for mut measure in measures {
-        visit(&mut measure.expr, &mut reader)?;
-        visit(&mut measure.expr, rewriter)?;
-        made.push((measure.expr, measure.alias));
+        try_visit(&mut measure.expr, &mut collector)?;
+        try_visit(&mut measure.expr, rewriter)?;
+        parsed_measures.push((measure.expr, measure.alias));
     }
 
-    let mut items = reader.items;
-    items.iter_mut().try_for_each(|item| visit(&mut item.expr, rewriter))?;
-    let recognize = MatchRecognizeClause {
+    let mut items = collector.items;
+    items.iter_mut().try_for_each(|item| try_visit(&mut item.expr, rewriter))?;
+    let clause = MatchRecognizeClause {
         partition_by,
         order_by,
         ties,
         variables,
         items,
-        measures: made,
+        measures: parsed_measures,
         skip,
         skip_variable,
         within_ms,
     };
-    Ok((table, recognize))
+    Ok((table, clause))
 }
 
-type TokenSpan = datafusion_sql::sqlparser::tokenizer::Span;
-
-fn sequence(
-    pattern: &MatchRecognizePattern,
-    at: TokenSpan,
-    into: &mut Vec<ParsedPatternVariable>,
-) -> Result<(), PlannerError> {
-    use MatchRecognizePattern::{Alternation, Concat, Exclude, Group, Permute, Repetition, Symbol};
-    let mut variable = |symbol: &MatchRecognizeSymbol, least: u32, most: Option<u32>, greedy: bool| {
-        let MatchRecognizeSymbol::Named(name) = symbol else {
-            return Err(unsupported(format!("`{symbol}` in a pattern"), at, PATTERNS));
-        };
-
-        if into.iter().any(|known| known.name == name.value) {
+fn expect_column_name(expr: &Expr) -> Result<Ident, PlannerError> {
+    match expr {
+        Expr::Identifier(ident) => Ok(ident.clone()),
+        Expr::CompoundIdentifier(parts) if parts.len() == 2 => Ok(parts[1].clone()),
+        other => {
             let error =
-                PlannerError::new(format!("variable `{}` occurs twice in a pattern", name.value), span(name.span));
-            return Err(error.hint("accepted: a second variable with another name, with the same condition in DEFINE"));
+                PlannerError::new(format!("`{other}` in MATCH_RECOGNIZE is not a column"), to_sql_span(other.span()));
+            Err(error.hint("accepted: PARTITION BY column, … ORDER BY ts; compute expressions in a subquery"))
         }
+    }
+}
 
-        if into.len() == usize::from(u8::MAX) {
-            return Err(PlannerError::new("a pattern with more than 255 variables is not supported", span(name.span)));
+fn parse_tie_break(sort_key: &OrderByExpr) -> Result<ParsedTieBreak, PlannerError> {
+    let mut sort_key = sort_key.clone();
+    sort_nulls_lowest_by_default(&mut sort_key);
+    Ok(ParsedTieBreak {
+        column: expect_column_name(&sort_key.expr)?,
+        descending: sort_key.options.asc == Some(false),
+        nulls_first: sort_key.options.nulls_first != Some(false),
+    })
+}
+
+fn parse_within_ms(length: &Expr) -> Result<u64, PlannerError> {
+    match interval::parse_interval_millis(length) {
+        Ok(ms) if ms > 0 => Ok(ms as u64),
+        _ => Err(PlannerError::new(format!("WITHIN {length}"), to_sql_span(length.span()))
+            .hint("accepted: WITHIN INTERVAL '10' SECOND")),
+    }
+}
+
+/// Rejects a pattern that ends greedily, or that could match zero rows.
+fn check_quantifiers(variables: &[ParsedPatternVariable], span: TokenSpan) -> Result<(), PlannerError> {
+    if let Some(ParsedPatternVariable { name, greedy: true, .. }) = variables.last() {
+        let message = format!("the pattern ends with `{name}`, which has a greedy quantifier");
+        let hint = format!("accepted: `{name}` with ? after its quantifier (reluctant), or another variable after it");
+        return Err(PlannerError::new(message, to_sql_span(span)).hint(hint));
+    }
+
+    if variables.iter().all(|variable| variable.least == 0) {
+        let message = "every variable of the pattern may be left out, so the pattern could match zero rows";
+        let hint = "accepted: at least one variable that must match a row, as in PATTERN (a b?)";
+        return Err(PlannerError::new(message, to_sql_span(span)).hint(hint));
+    }
+    Ok(())
+}
+
+/// The strategy of AFTER MATCH SKIP, and the index of the variable that it names.
+fn resolve_skip_strategy(
+    clause: Option<&AfterMatchSkip>,
+    variables: &[ParsedPatternVariable],
+    span: TokenSpan,
+) -> Result<(MatchSkipStrategy, Option<usize>), PlannerError> {
+    let (strategy, variable) = match clause {
+        Some(AfterMatchSkip::PastLastRow) => (MatchSkipStrategy::PastLast, None),
+        None | Some(AfterMatchSkip::ToNextRow) => (MatchSkipStrategy::ToNext, None),
+        Some(AfterMatchSkip::ToFirst(name)) => {
+            (MatchSkipStrategy::ToFirst, Some(find_variable_index(name, variables)?))
         }
-
-        // As in Flink, the pattern quantifiers `{n}` and `?` are not greedy.
-        let greedy = greedy && most != Some(least) && (least, most) != (0, Some(1));
-        into.push(ParsedPatternVariable { name: name.value.clone(), least, most, greedy, condition: None });
-        Ok(())
+        Some(AfterMatchSkip::ToLast(name)) => (MatchSkipStrategy::ToLast, Some(find_variable_index(name, variables)?)),
     };
 
-    match pattern {
-        Symbol(symbol) => variable(symbol, 1, Some(1), false),
-        Concat(parts) => parts.iter().try_for_each(|part| sequence(part, at, into)),
-        Group(part) => sequence(part, at, into),
-        Repetition(part, quantifier) => {
-            let bounds = |quantifier: &RepetitionQuantifier| match quantifier {
-                RepetitionQuantifier::ZeroOrMore => (0, None),
-                RepetitionQuantifier::OneOrMore => (1, None),
-                RepetitionQuantifier::AtMostOne => (0, Some(1)),
-                RepetitionQuantifier::Exactly(n) => (*n, Some(*n)),
-                RepetitionQuantifier::AtLeast(n) => (*n, None),
-                RepetitionQuantifier::AtMost(n) => (0, Some(*n)),
-                RepetitionQuantifier::Range(least, most) => (*least, Some(*most)),
-            };
+    if variable == Some(0) && (strategy == MatchSkipStrategy::ToFirst || variables[0].most == Some(1)) {
+        let message = "AFTER MATCH SKIP TO the first row of the match would find the same match endlessly";
+        let hint = "accepted: AFTER MATCH SKIP PAST LAST ROW, SKIP TO NEXT ROW, or a later variable";
+        return Err(PlannerError::new(message, to_sql_span(span)).hint(hint));
+    }
+    Ok((strategy, variable))
+}
 
-            let (symbol, (least, most), greedy) = match (part.as_ref(), quantifier) {
-                (Symbol(symbol), quantifier) => (symbol, bounds(quantifier), true),
+fn find_variable_index(name: &Ident, variables: &[ParsedPatternVariable]) -> Result<usize, PlannerError> {
+    variables.iter().position(|variable| variable.name == name.value).ok_or_else(|| {
+        let known = variables.iter().map(|variable| variable.name.as_str());
+        PlannerError::new(format!("`{}` is not a variable of the pattern", name.value), to_sql_span(name.span))
+            .hint(near(&name.value, known))
+    })
+}
+
+fn collect_pattern_variables(
+    pattern: &MatchRecognizePattern,
+    span: TokenSpan,
+    variables: &mut Vec<ParsedPatternVariable>,
+) -> Result<(), PlannerError> {
+    use MatchRecognizePattern::{Alternation, Concat, Exclude, Group, Permute, Repetition, Symbol};
+    match pattern {
+        Symbol(symbol) => add_variable(symbol, 1, Some(1), false, span, variables),
+        Concat(parts) => parts.iter().try_for_each(|part| collect_pattern_variables(part, span, variables)),
+        Group(part) => collect_pattern_variables(part, span, variables),
+        Repetition(part, quantifier) => {
+            let (symbol, (min_rows, max_rows), greedy) = match (part.as_ref(), quantifier) {
+                (Symbol(symbol), quantifier) => (symbol, repetition_bounds(quantifier), true),
                 // A reluctant quantifier such as `a+?` matches as few rows as possible.
                 (Repetition(inner, quantifier), RepetitionQuantifier::AtMostOne)
                     if let Symbol(symbol) = inner.as_ref() =>
                 {
                     if *quantifier == RepetitionQuantifier::AtMostOne {
-                        return Err(unsupported(format!("`{symbol}??`"), at, PATTERNS));
+                        return Err(unsupported(format!("`{symbol}??`"), span, PATTERNS));
                     }
-                    (symbol, bounds(quantifier), false)
+                    (symbol, repetition_bounds(quantifier), false)
                 }
-                _ => return Err(unsupported("a quantifier after a group", at, PATTERNS)),
+                _ => return Err(unsupported("a quantifier after a group", span, PATTERNS)),
             };
 
-            if most.is_some_and(|most| most == 0 || most < least) {
-                return Err(PlannerError::new(
-                    format!("`{symbol}{quantifier}` matches no row: its maximum is 0 or below its minimum"),
-                    span(at),
-                )
-                .hint(PATTERNS));
+            if max_rows.is_some_and(|max_rows| max_rows == 0 || max_rows < min_rows) {
+                let message = format!("`{symbol}{quantifier}` matches no row: its maximum is 0 or below its minimum");
+                return Err(PlannerError::new(message, to_sql_span(span)).hint(PATTERNS));
             }
-            variable(symbol, least, most, greedy)
+            add_variable(symbol, min_rows, max_rows, greedy, span, variables)
         }
-        Exclude(_) => Err(unsupported("{- … -} in a pattern", at, PATTERNS)),
-        Permute(_) => Err(unsupported("PERMUTE in a pattern", at, PATTERNS)),
-        Alternation(_) => Err(unsupported("| in a pattern", at, "accepted: one variable whose condition has an OR")),
+        Exclude(_) => Err(unsupported("{- … -} in a pattern", span, PATTERNS)),
+        Permute(_) => Err(unsupported("PERMUTE in a pattern", span, PATTERNS)),
+        Alternation(_) => Err(unsupported("| in a pattern", span, "accepted: one variable whose condition has an OR")),
+    }
+}
+
+fn add_variable(
+    symbol: &MatchRecognizeSymbol,
+    min_rows: u32,
+    max_rows: Option<u32>,
+    greedy: bool,
+    span: TokenSpan,
+    variables: &mut Vec<ParsedPatternVariable>,
+) -> Result<(), PlannerError> {
+    let MatchRecognizeSymbol::Named(name) = symbol else {
+        return Err(unsupported(format!("`{symbol}` in a pattern"), span, PATTERNS));
+    };
+
+    if variables.iter().any(|known| known.name == name.value) {
+        let error =
+            PlannerError::new(format!("variable `{}` occurs twice in a pattern", name.value), to_sql_span(name.span));
+        return Err(error.hint("accepted: a second variable with another name, with the same condition in DEFINE"));
+    }
+    if variables.len() == usize::from(u8::MAX) {
+        let message = "a pattern with more than 255 variables is not supported";
+        return Err(PlannerError::new(message, to_sql_span(name.span)));
+    }
+
+    // As in Flink, the pattern quantifiers `{n}` and `?` are not greedy.
+    let greedy = greedy && max_rows != Some(min_rows) && (min_rows, max_rows) != (0, Some(1));
+    variables.push(ParsedPatternVariable {
+        name: name.value.clone(),
+        least: min_rows,
+        most: max_rows,
+        greedy,
+        condition: None,
+    });
+    Ok(())
+}
+
+/// The minimum and maximum number of rows that a quantifier matches.
+fn repetition_bounds(quantifier: &RepetitionQuantifier) -> (u32, Option<u32>) {
+    match quantifier {
+        RepetitionQuantifier::ZeroOrMore => (0, None),
+        RepetitionQuantifier::OneOrMore => (1, None),
+        RepetitionQuantifier::AtMostOne => (0, Some(1)),
+        RepetitionQuantifier::Exactly(count) => (*count, Some(*count)),
+        RepetitionQuantifier::AtLeast(min) => (*min, None),
+        RepetitionQuantifier::AtMost(max) => (0, Some(*max)),
+        RepetitionQuantifier::Range(min, max) => (*min, Some(*max)),
+    }
+}
+
+/// Parses the arguments of FIRST or LAST.
+fn parse_value_and_offset(args: &[Expr]) -> Option<(Expr, u64)> {
+    match args {
+        [value] => Some((value.clone(), 0)),
+        [value, Expr::Value(offset)] if let Value::Number(offset, _) = &offset.value => {
+            Some((value.clone(), offset.parse().ok()?))
+        }
+        _ => None,
     }
 }
 
@@ -248,32 +293,36 @@ struct PatternItemCollector<'a> {
     order_by: &'a Ident,
     items: Vec<ParsedPatternItem>,
     /// Whether the next identifier is the time unit of TIMESTAMPDIFF or TIMESTAMPADD rather than a column.
+    #[deprecated(note = "RENAME is_unit expects_time_unit")]
     is_unit: bool,
 }
 
 impl PatternItemCollector<'_> {
     /// Registers a value read from the matched rows, and returns the placeholder column that represents it.
-    fn item(&mut self, variable: Option<usize>, read: PatternNavigation, expr: Expr) -> Expr {
-        let at = expr.span();
-        let is_it = |item: &ParsedPatternItem| (item.variable, item.read, &item.expr) == (variable, read, &expr);
-        let number = self.items.iter().position(is_it).unwrap_or_else(|| {
-            self.items.push(ParsedPatternItem { variable, read, expr });
+    fn register_item(&mut self, variable: Option<usize>, navigation: PatternNavigation, expr: Expr) -> Expr {
+        let span = expr.span();
+        let existing = self
+            .items
+            .iter()
+            .position(|item| item.variable == variable && item.read == navigation && item.expr == expr);
+        let number = existing.unwrap_or_else(|| {
+            self.items.push(ParsedPatternItem { variable, read: navigation, expr });
             self.items.len() - 1
         });
-        Expr::Identifier(Ident::with_span(at, format!("{ITEM}{number}")))
+        Expr::Identifier(Ident::with_span(span, format!("{ITEM}{number}")))
     }
 
     /// Strips the pattern variable from the column names in an expression and returns it. Only one variable is allowed.
-    fn variable_of(&self, expr: &mut Expr) -> Result<Option<usize>, PlannerError> {
-        let at = expr.span();
+    fn strip_pattern_variable(&self, expr: &mut Expr) -> Result<Option<usize>, PlannerError> {
+        let span = expr.span();
         // Rewrite `a.v` to `v` and record each column's variable; `None` for an unqualified column.
-        let mut found = Vec::new();
+        let mut variables = Vec::new();
         let _: ControlFlow<()> = visit_expressions_mut(expr, |expr| {
             match expr {
-                Expr::Identifier(_) => found.push(None),
+                Expr::Identifier(_) => variables.push(None),
                 Expr::CompoundIdentifier(parts) => {
                     let variable = self.variables.iter().position(|name| *name == parts[0].value);
-                    found.push(variable);
+                    variables.push(variable);
                     if variable.is_some() {
                         parts.remove(0);
                         if let [column] = parts.as_slice() {
@@ -286,84 +335,71 @@ impl PatternItemCollector<'_> {
             ControlFlow::Continue(())
         });
 
-        found.dedup();
-        match found.as_slice() {
+        variables.dedup();
+        match variables.as_slice() {
             [] => Ok(None),
             [one] => Ok(*one),
             _ => {
-                let what = "a function over rows of several variables of a pattern";
-                Err(unsupported(what, at, "accepted: columns of one variable, as in SUM(a.v * a.n)"))
+                let construct = "a function over rows of several variables of a pattern";
+                Err(unsupported(construct, span, "accepted: columns of one variable, as in SUM(a.v * a.n)"))
             }
         }
     }
 
-    fn replaced(&mut self, expr: &Expr) -> Result<Option<Expr>, PlannerError> {
-        let at = expr.span();
+    fn replace_with_item_placeholder(&mut self, expr: &Expr) -> Result<Option<Expr>, PlannerError> {
+        let span = expr.span();
         let function = match expr {
             Expr::Identifier(ident) if ident.value.starts_with(ITEM) => return Ok(None),
             Expr::Identifier(_) if std::mem::take(&mut self.is_unit) => return Ok(None),
             Expr::Identifier(_) | Expr::CompoundIdentifier(_) => {
                 let mut column = expr.clone();
-                let variable = self.variable_of(&mut column)?;
-                return Ok(Some(self.item(variable, PatternNavigation::Last(0), column)));
+                let variable = self.strip_pattern_variable(&mut column)?;
+                return Ok(Some(self.register_item(variable, PatternNavigation::Last(0), column)));
             }
             Expr::Function(function) => function,
             _ => return Ok(None),
         };
 
         let name = function.name.to_string().to_uppercase();
-        let args = arguments(function);
+        let args = unnamed_arguments(function);
         self.is_unit = matches!(name.as_str(), "TIMESTAMPDIFF" | "TIMESTAMPADD");
         Ok(match name.as_str() {
             "FIRST" | "LAST" => {
-                let usage = || {
-                    let error = PlannerError::new(format!("wrong arguments of {name}"), span(at));
-                    error.hint(format!("accepted: {name}(a.column [, 1])"))
+                let Some((mut value, offset)) = args.as_deref().and_then(parse_value_and_offset) else {
+                    let error = PlannerError::new(format!("wrong arguments of {name}"), to_sql_span(span));
+                    return Err(error.hint(format!("accepted: {name}(a.column [, 1])")));
                 };
 
-                let offset = match args.as_deref() {
-                    Some([_]) => 0,
-                    Some([_, Expr::Value(offset)]) => match &offset.value {
-                        Value::Number(offset, _) => offset.parse().map_err(|_| usage())?,
-                        _ => return Err(usage()),
-                    },
-                    _ => return Err(usage()),
-                };
-
-                let mut value = args.and_then(|args| args.into_iter().next()).ok_or_else(usage)?;
-                let variable = self.variable_of(&mut value)?;
-                let read =
+                let variable = self.strip_pattern_variable(&mut value)?;
+                let navigation =
                     if name == "FIRST" { PatternNavigation::First(offset) } else { PatternNavigation::Last(offset) };
-                Some(self.item(variable, read, value))
+                Some(self.register_item(variable, navigation, value))
             }
             "MATCH_ROWTIME" => {
-                Some(self.item(None, PatternNavigation::Last(0), Expr::Identifier(self.order_by.clone())))
+                Some(self.register_item(None, PatternNavigation::Last(0), Expr::Identifier(self.order_by.clone())))
             }
-            "MATCH_PROCTIME" => Some(call(Ident::with_span(at, "PROCTIME"), vec![])),
+            "MATCH_PROCTIME" => Some(build_call(Ident::with_span(span, "PROCTIME"), vec![])),
             "PREV" | "NEXT" | "CLASSIFIER" | "MATCH_NUMBER" => {
-                return Err(unsupported(
-                    name,
-                    at,
-                    "accepted: LAST(a.column, 1) for the previous row, FIRST, aggregates",
-                ));
+                let hint = "accepted: LAST(a.column, 1) for the previous row, FIRST, aggregates";
+                return Err(unsupported(name, span, hint));
             }
             _ if LIBRARY.aggregates.contains_key(&name.to_lowercase()) => {
                 let mut function = function.clone();
                 // `COUNT(a.*)` counts the rows of the variable `a`.
-                let mut all_of = None;
+                let mut wildcard_variable = None;
                 if let FunctionArguments::List(list) = &mut function.args
                     && let [FunctionArg::Unnamed(star @ FunctionArgExpr::QualifiedWildcard(_))] =
                         list.args.as_mut_slice()
-                    && let FunctionArgExpr::QualifiedWildcard(of) = &star
-                    && let Some(ident) = of.0.first().and_then(ObjectNamePart::as_ident)
+                    && let FunctionArgExpr::QualifiedWildcard(qualifier) = &star
+                    && let Some(ident) = qualifier.0.first().and_then(ObjectNamePart::as_ident)
                 {
-                    all_of = self.variables.iter().position(|name| *name == ident.value);
+                    wildcard_variable = self.variables.iter().position(|name| *name == ident.value);
                     *star = FunctionArgExpr::Wildcard;
                 }
 
                 let mut aggregate = Expr::Function(function);
-                let variable = self.variable_of(&mut aggregate)?.or(all_of);
-                Some(self.item(variable, PatternNavigation::Aggregate, aggregate))
+                let variable = self.strip_pattern_variable(&mut aggregate)?.or(wildcard_variable);
+                Some(self.register_item(variable, PatternNavigation::Aggregate, aggregate))
             }
             _ => None,
         })
@@ -374,9 +410,11 @@ impl VisitorMut for PatternItemCollector<'_> {
     type Break = Box<PlannerError>;
 
     fn pre_visit_expr(&mut self, expr: &mut Expr) -> ControlFlow<Self::Break> {
-        match self.replaced(expr) {
+        match self.replace_with_item_placeholder(expr) {
             Ok(replacement) => {
-                replacement.into_iter().for_each(|replacement| *expr = replacement);
+                if let Some(replacement) = replacement {
+                    *expr = replacement;
+                }
                 ControlFlow::Continue(())
             }
             Err(error) => ControlFlow::Break(Box::new(error)),

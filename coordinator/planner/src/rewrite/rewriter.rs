@@ -2,25 +2,30 @@
 
 use super::name_spans::NameSpans;
 use super::scope::RelationScope;
-use super::table_call::{TableCall, named};
+use super::table_call::{TableCall, table_factor_from_name};
 use crate::logical::udf::UserFunctionMap;
 use crate::statement::ttl::StateTtlHints;
 use crate::text::error::PlannerError;
 use crate::text::limits;
-use crate::text::token::span;
+use crate::text::token::to_sql_span;
 use datafusion_sql::sqlparser::ast::{Expr, Spanned, TableAlias, TableFactor, VisitMut, VisitorMut};
 
 /// The visitor that rewrites one query's syntax tree from Flink's dialect to what DataFusion accepts.
 #[derive(Default)]
 pub struct QueryRewriter<'a> {
     pub calls: Vec<TableCall>,
+    #[deprecated(note = "RENAME places name_spans")]
     pub places: NameSpans,
+    /// Whether subqueries and aggregates are rejected, as in a column definition.
     pub scalar_only: bool,
+    #[deprecated(note = "RENAME own user_functions")]
     pub own: UserFunctionMap,
     pub ttls: StateTtlHints,
     /// Whether the visitor has entered the top-level query, so that further queries are subqueries.
+    #[deprecated(note = "RENAME is_inside is_inside_query")]
     pub is_inside: bool,
     /// Output column names of the enclosing SELECTs, one list per SELECT. None: the column keeps its name.
+    #[deprecated(note = "RENAME names output_names")]
     pub names: Vec<Vec<Option<String>>>,
     pub scope: RelationScope<'a>,
     /// The number of expression nodes that rewriting has added by repeating arguments.
@@ -30,27 +35,29 @@ pub struct QueryRewriter<'a> {
 }
 
 impl QueryRewriter<'_> {
-    /// Counts the growth of an expression that had `before` nodes. Nested calls such as RANK double it at each level.
-    pub fn count_growth(&mut self, before: usize, rewritten: &Expr) -> Result<(), PlannerError> {
+    /// Counts the growth of an expression that had `nodes_before`. Nested calls such as RANK double it at each level.
+    #[deprecated(note = "RENAME count_growth check_expression_growth")]
+    pub fn count_growth(&mut self, nodes_before: usize, rewritten: &Expr) -> Result<(), PlannerError> {
         // A few nodes are the rewritten call itself, not a repetition.
-        self.repeated_parts += limits::parts(rewritten).saturating_sub(before + 16);
+        self.repeated_parts += limits::count_nodes(rewritten).saturating_sub(nodes_before + 16);
         if self.repeated_parts > 2 * limits::PARTS_MAX {
-            Err(limits::too_large(span(rewritten.span())))
+            Err(limits::too_large_error(to_sql_span(rewritten.span())))
         } else {
             Ok(())
         }
     }
 
     /// Records a table function call and returns the placeholder table that refers to it.
+    #[deprecated(note = "RENAME replace register_table_call")]
     pub fn replace(&mut self, call: TableCall, alias: Option<TableAlias>) -> TableFactor {
         let name = TableCall::reference(self.calls.len());
         self.calls.push(call);
-        named(name, alias)
+        table_factor_from_name(name, alias)
     }
 }
 
 /// Walks `node` with a visitor that stops at its first error.
-pub fn visit(
+pub fn try_visit(
     node: &mut impl VisitMut,
     visitor: &mut impl VisitorMut<Break = Box<PlannerError>>,
 ) -> Result<(), PlannerError> {

@@ -5,20 +5,20 @@ use crate::functions::names::is_aggregate;
 use crate::statement::dialect::FlinkDialect;
 use crate::text::error::{PlannerError, SqlSpan};
 use crate::text::limits;
-use crate::text::token::span;
+use crate::text::token::to_sql_span;
 use datafusion_sql::sqlparser::ast::{
     BinaryOperator, Expr, Ident, Query, Select, SelectItem, SetExpr, Spanned, TableFactor, UnaryOperator,
     visit_expressions,
 };
-use datafusion_sql::sqlparser::parser::Parser;
+use datafusion_sql::sqlparser::parser::{Parser, ParserError};
 use std::ops::ControlFlow;
 
-pub fn replace(select: &mut Select) -> Result<(), PlannerError> {
-    select.selection.iter_mut().chain(&mut select.having).try_for_each(condition)
+pub fn rewrite_row_in_subqueries(select: &mut Select) -> Result<(), PlannerError> {
+    select.selection.iter_mut().chain(&mut select.having).try_for_each(rewrite_row_in_to_exists)
 }
 
 /// Replaces `= ANY` and `<> ALL` of a subquery by IN and NOT IN.
-pub fn as_in(expr: &Expr) -> Option<Expr> {
+pub fn any_or_all_to_in_subquery(expr: &Expr) -> Option<Expr> {
     let (left, right, negated) = match expr {
         Expr::AnyOp { left, compare_op: BinaryOperator::Eq, right, .. } => (left, right, false),
         Expr::AllOp { left, compare_op: BinaryOperator::NotEq, right } => (left, right, true),
@@ -29,17 +29,17 @@ pub fn as_in(expr: &Expr) -> Option<Expr> {
 }
 
 /// Rewrites `(a, b) IN (SELECT …)` in a WHERE or HAVING condition, where NULL counts as FALSE.
-fn condition(expr: &mut Expr) -> Result<(), PlannerError> {
-    if let Some(same) = as_in(expr) {
-        *expr = same;
+fn rewrite_row_in_to_exists(expr: &mut Expr) -> Result<(), PlannerError> {
+    if let Some(in_subquery) = any_or_all_to_in_subquery(expr) {
+        *expr = in_subquery;
     }
 
     match expr {
         Expr::BinaryOp { left, op: BinaryOperator::And | BinaryOperator::Or, right } => {
-            condition(left)?;
-            condition(right)
+            rewrite_row_in_to_exists(left)?;
+            rewrite_row_in_to_exists(right)
         }
-        Expr::Nested(inner) => condition(inner),
+        Expr::Nested(inner) => rewrite_row_in_to_exists(inner),
         Expr::UnaryOp { op: UnaryOperator::Not, expr: inner } => {
             let mut inner = inner.as_mut();
             while let Expr::Nested(nested) = inner {
@@ -48,57 +48,60 @@ fn condition(expr: &mut Expr) -> Result<(), PlannerError> {
             let Expr::InSubquery { negated, .. } = inner else { return Ok(()) };
             *negated = !*negated;
             *expr = inner.clone();
-            condition(expr)
+            rewrite_row_in_to_exists(expr)
         }
         Expr::InSubquery { expr: row, subquery, negated } => {
-            let at = span(row.span());
+            let span = to_sql_span(row.span());
             let Expr::Tuple(values) = row.as_ref() else { return Ok(()) };
-            limits::chained(values.len(), at)?;
-            check(values, subquery, at)?;
-            *expr = exists(values, subquery, *negated).map_err(|error| PlannerError::new(error.to_string(), at))?;
+            limits::check_chain_length(values.len(), span)?;
+            check_row_in_subquery(values, subquery, span)?;
+            *expr = build_exists_subquery(values, subquery, *negated)
+                .map_err(|error| PlannerError::new(error.to_string(), span))?;
             Ok(())
         }
         _ => Ok(()),
     }
 }
 
-fn check(values: &[Expr], subquery: &Query, at: SqlSpan) -> Result<(), PlannerError> {
-    let is_wildcard = |item: &SelectItem| matches!(item, SelectItem::Wildcard(_) | SelectItem::QualifiedWildcard(..));
+fn check_row_in_subquery(values: &[Expr], subquery: &Query, span: SqlSpan) -> Result<(), PlannerError> {
     if let SetExpr::Select(select) = subquery.body.as_ref()
         && select.projection.len() != values.len()
-        && !select.projection.iter().any(is_wildcard)
+        && !select
+            .projection
+            .iter()
+            .any(|item| matches!(item, SelectItem::Wildcard(_) | SelectItem::QualifiedWildcard(..)))
     {
         let found = select.projection.len();
         let wanted = values.len();
-        return Err(PlannerError::new(format!("{wanted} values IN (SELECT …) of {found}"), at));
+        return Err(PlannerError::new(format!("{wanted} values IN (SELECT …) of {found}"), span));
     }
 
-    let aggregates = |expr: &Expr| match expr {
-        Expr::Function(function) if is_aggregate(&function.name.to_string()) => ControlFlow::Break(()),
-        _ => ControlFlow::Continue(()),
-    };
-    if values.iter().any(|value| visit_expressions(value, aggregates).is_break()) {
-        let what = "an aggregate among several values of IN (SELECT …) is not supported";
-        return Err(PlannerError::new(what, at).hint("accepted: a WHERE over (SELECT … GROUP BY …)"));
+    if values.iter().any(contains_aggregate) {
+        let message = "an aggregate among several values of IN (SELECT …) is not supported";
+        return Err(PlannerError::new(message, span).hint("accepted: a WHERE over (SELECT … GROUP BY …)"));
     }
     Ok(())
 }
 
-fn exists(
-    values: &[Expr],
-    subquery: &Query,
-    negated: bool,
-) -> Result<Expr, datafusion_sql::sqlparser::parser::ParserError> {
-    let column = |at: usize| format!("`__value_{at}`");
-    let columns: Vec<String> = (0..values.len()).map(column).collect();
-    let pairs: Vec<String> = columns.iter().map(|column| format!("TRUE = {column}")).collect();
+fn contains_aggregate(value: &Expr) -> bool {
+    visit_expressions(value, |expr| match expr {
+        Expr::Function(function) if is_aggregate(&function.name.to_string()) => ControlFlow::Break(()),
+        _ => ControlFlow::Continue(()),
+    })
+    .is_break()
+}
+
+fn build_exists_subquery(values: &[Expr], subquery: &Query, negated: bool) -> Result<Expr, ParserError> {
+    // Parse a template whose `SELECT 1` and `TRUE` are placeholders for the subquery and the values.
+    let columns: Vec<String> = (0..values.len()).map(|index| format!("`__value_{index}`")).collect();
+    let comparisons: Vec<String> = columns.iter().map(|column| format!("TRUE = {column}")).collect();
 
     // NOT IN excludes a row if a comparison is TRUE or UNKNOWN.
-    let unless = if negated { " IS NOT FALSE" } else { "" };
+    let null_test = if negated { " IS NOT FALSE" } else { "" };
     let columns = columns.join(", ");
-    let pairs = pairs.join(" AND ");
-    let text = format!("SELECT 1 FROM (SELECT 1) AS `__rows` ({columns}) WHERE ({pairs}){unless}");
-    let mut query = Parser::new(&FlinkDialect::default()).try_with_sql(&text)?.parse_query()?;
+    let comparisons = comparisons.join(" AND ");
+    let template = format!("SELECT 1 FROM (SELECT 1) AS `__rows` ({columns}) WHERE ({comparisons}){null_test}");
+    let mut query = Parser::new(&FlinkDialect::default()).try_with_sql(&template)?.parse_query()?;
 
     if let SetExpr::Select(select) = query.body.as_mut() {
         let rows = select.from.first_mut().map(|from| &mut from.relation);
@@ -106,23 +109,25 @@ fn exists(
             **rows = subquery.clone();
         }
         if let Some(condition) = &mut select.selection {
-            compare(condition, values);
+            fill_comparison_placeholders(condition, values);
         }
     }
     Ok(Expr::Exists { subquery: query, negated })
 }
 
-/// In the generated EXISTS condition, replaces the placeholder on the left of each comparison by the corresponding value.
-fn compare(condition: &mut Expr, values: &[Expr]) {
+/// In the generated EXISTS condition, replaces the placeholder on the left of each comparison by the corresponding
+/// value.
+fn fill_comparison_placeholders(condition: &mut Expr, values: &[Expr]) {
     match condition {
-        Expr::Nested(inner) | Expr::IsNotFalse(inner) => compare(inner, values),
+        Expr::Nested(inner) | Expr::IsNotFalse(inner) => fill_comparison_placeholders(inner, values),
         Expr::BinaryOp { left, op: BinaryOperator::And, right } => {
-            compare(left, values);
-            compare(right, values);
+            fill_comparison_placeholders(left, values);
+            fill_comparison_placeholders(right, values);
         }
         Expr::BinaryOp { left, op: BinaryOperator::Eq, right } => {
             if let Expr::Identifier(Ident { value, .. }) = right.as_ref()
-                && let Some(value) = value.strip_prefix("__value_").and_then(|at| values.get(at.parse::<usize>().ok()?))
+                && let Some(value) =
+                    value.strip_prefix("__value_").and_then(|index| values.get(index.parse::<usize>().ok()?))
             {
                 **left = value.clone();
             }

@@ -1,6 +1,7 @@
 //! Resolves names in the syntax tree: whether a column inside a subquery belongs to the subquery's own tables or to the
 //! query around it.
 
+use super::using::table_factors;
 use crate::logical::catalog::SqlCatalog;
 use datafusion_sql::sqlparser::ast::{
     Expr, Ident, ObjectName, ObjectNamePart, Query, Select, SelectItem, SelectItemQualifiedWildcardKind, SetExpr,
@@ -16,6 +17,7 @@ type Columns = Option<BTreeSet<String>>;
 pub struct RelationScope<'a> {
     catalog: Option<&'a SqlCatalog>,
     /// The WITH queries in scope, innermost last.
+    #[deprecated(note = "RENAME named with_queries")]
     named: Vec<(String, Columns)>,
 }
 
@@ -24,6 +26,7 @@ pub struct FromTables(Vec<(Option<String>, Columns)>);
 
 impl FromTables {
     /// Whether a name such as `k`, `t.k` or `row.field` may refer to these tables.
+    #[deprecated(note = "RENAME may_have may_have_column")]
     pub fn may_have(&self, parts: &[Ident]) -> bool {
         let Some(Ident { value: first, .. }) = parts.first() else { return false };
         self.0.iter().any(|(table, columns)| match columns {
@@ -34,12 +37,12 @@ impl FromTables {
     }
 }
 
-fn last_part(name: &ObjectName) -> Option<String> {
+fn unqualified_name(name: &ObjectName) -> Option<String> {
     name.0.last().and_then(ObjectNamePart::as_ident).map(|name| name.value.clone())
 }
 
 /// The columns of a relation under an alias, which may rename them.
-fn renamed(alias: Option<&TableAlias>, columns: impl FnOnce() -> Columns) -> Columns {
+fn apply_column_aliases(alias: Option<&TableAlias>, columns: impl FnOnce() -> Columns) -> Columns {
     match alias.filter(|alias| !alias.columns.is_empty()) {
         Some(alias) => Some(alias.columns.iter().map(|column| column.name.value.clone()).collect()),
         None => columns(),
@@ -51,35 +54,40 @@ impl<'a> RelationScope<'a> {
         RelationScope { catalog: Some(catalog), named: Vec::new() }
     }
 
-    /// Brings the WITH queries of `query` into scope, until [`Self::leave`] is called for it.
+    /// Brings the WITH queries of `query` into scope, until [`Self::pop_with_queries`] is called for it.
+    #[deprecated(note = "RENAME enter push_with_queries")]
     pub fn enter(&mut self, query: &Query) {
         for cte in query.with.iter().flat_map(|with| &with.cte_tables) {
-            let columns = renamed(Some(&cte.alias), || self.of_query(&cte.query));
+            let columns = apply_column_aliases(Some(&cte.alias), || self.query_columns(&cte.query));
             self.named.push((cte.alias.name.value.clone(), columns));
         }
     }
 
+    #[deprecated(note = "RENAME leave pop_with_queries")]
     pub fn leave(&mut self, query: &Query) {
         self.named.truncate(self.named.len() - query.with.as_ref().map_or(0, |with| with.cte_tables.len()));
     }
 
+    #[deprecated(note = "RENAME tables resolve_from_tables")]
     pub fn tables(&mut self, select: &Select) -> FromTables {
         let mut tables = FromTables(Vec::new());
-        select.from.iter().for_each(|from| self.add(from, &mut tables));
+        select.from.iter().for_each(|from| self.collect_tables(from, &mut tables));
         tables
     }
 
-    fn add(&mut self, from: &TableWithJoins, tables: &mut FromTables) {
-        for factor in std::iter::once(&from.relation).chain(from.joins.iter().map(|join| &join.relation)) {
+    fn collect_tables(&mut self, from: &TableWithJoins, tables: &mut FromTables) {
+        for factor in table_factors(from) {
             let (name, alias, columns) = match factor {
                 TableFactor::NestedJoin { table_with_joins, alias: None } => {
-                    self.add(table_with_joins, tables);
+                    self.collect_tables(table_with_joins, tables);
                     continue;
                 }
-                TableFactor::Table { name, args: None, alias, .. } => {
-                    (last_part(name), alias, last_part(name).and_then(|name| self.of_name(&name)))
-                }
-                TableFactor::Derived { subquery, alias, .. } => (None, alias, self.of_query(subquery)),
+                TableFactor::Table { name, args: None, alias, .. } => (
+                    unqualified_name(name),
+                    alias,
+                    unqualified_name(name).and_then(|name| self.relation_columns(&name)),
+                ),
+                TableFactor::Derived { subquery, alias, .. } => (None, alias, self.query_columns(subquery)),
                 TableFactor::Table { alias, .. }
                 | TableFactor::NestedJoin { alias, .. }
                 | TableFactor::TableFunction { alias, .. }
@@ -90,33 +98,35 @@ impl<'a> RelationScope<'a> {
             };
 
             let name = alias.as_ref().map(|alias| alias.name.value.clone()).or(name);
-            tables.0.push((name, renamed(alias.as_ref(), || columns)));
+            tables.0.push((name, apply_column_aliases(alias.as_ref(), || columns)));
         }
     }
 
-    fn of_name(&self, name: &str) -> Columns {
+    fn relation_columns(&self, name: &str) -> Columns {
         if let Some((_, columns)) = self.named.iter().rfind(|(known, _)| known == name) {
             return columns.clone();
         }
         let catalog = self.catalog?;
         match catalog.tables.get(name) {
             Some(table) => Some(table.columns.iter().map(|column| column.field.name.clone()).collect()),
-            None => Some(catalog.views.get(name)?.plan.schema().fields().iter().map(|f| f.name().clone()).collect()),
+            None => {
+                Some(catalog.views.get(name)?.plan.schema().fields().iter().map(|field| field.name().clone()).collect())
+            }
         }
     }
 
-    fn of_query(&mut self, query: &Query) -> Columns {
+    fn query_columns(&mut self, query: &Query) -> Columns {
         self.enter(query);
-        let columns = self.of_body(&query.body);
+        let columns = self.query_body_columns(&query.body);
         self.leave(query);
         columns
     }
 
-    fn of_body(&mut self, body: &SetExpr) -> Columns {
+    fn query_body_columns(&mut self, body: &SetExpr) -> Columns {
         let select = match body {
             SetExpr::Select(select) => select,
-            SetExpr::Query(query) => return self.of_query(query),
-            SetExpr::SetOperation { left, .. } => return self.of_body(left),
+            SetExpr::Query(query) => return self.query_columns(query),
+            SetExpr::SetOperation { left, .. } => return self.query_body_columns(left),
             _ => return None,
         };
 
@@ -125,7 +135,9 @@ impl<'a> RelationScope<'a> {
         for item in &select.projection {
             let qualifier = match item {
                 SelectItem::Wildcard(_) => None,
-                SelectItem::QualifiedWildcard(SelectItemQualifiedWildcardKind::ObjectName(name), _) => last_part(name),
+                SelectItem::QualifiedWildcard(SelectItemQualifiedWildcardKind::ObjectName(name), _) => {
+                    unqualified_name(name)
+                }
                 SelectItem::ExprWithAlias { alias: name, .. } | SelectItem::UnnamedExpr(Expr::Identifier(name)) => {
                     columns.insert(name.value.clone());
                     continue;
@@ -141,8 +153,8 @@ impl<'a> RelationScope<'a> {
             };
 
             let FromTables(tables) = tables.get_or_insert_with(|| self.tables(select));
-            for (_, of_table) in tables.iter().filter(|(table, _)| qualifier.is_none() || *table == qualifier) {
-                columns.extend(of_table.clone()?);
+            for (_, table_columns) in tables.iter().filter(|(table, _)| qualifier.is_none() || *table == qualifier) {
+                columns.extend(table_columns.clone()?);
             }
         }
         Some(columns)

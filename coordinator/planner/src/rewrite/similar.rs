@@ -1,98 +1,99 @@
 //! SIMILAR TO as a regular expression, when the pattern is a literal.
 
-use crate::text::build::{call, string};
+use crate::text::build::{build_call, negate_if, string_literal};
 use crate::text::error::PlannerError;
 use crate::text::token::unsupported;
-use datafusion_sql::sqlparser::ast::{Expr, Ident, UnaryOperator, Value, ValueWithSpan};
+use datafusion_sql::sqlparser::ast::{Expr, Ident, Value, ValueWithSpan};
 use datafusion_sql::sqlparser::tokenizer::Span as TokenSpan;
 use ef_proto::function::Builtin;
 
 /// `input [NOT] SIMILAR TO pattern [ESCAPE escape]` as a call of REGEXP.
-pub fn rewritten(
+pub fn rewrite_similar_to(
     input: &Expr,
     pattern: &Expr,
     escape: Option<&ValueWithSpan>,
     negated: bool,
-    at: TokenSpan,
+    span: TokenSpan,
 ) -> Result<Expr, PlannerError> {
-    let refused = |what: &str| Err(unsupported(what, at, "accepted: LIKE, REGEXP(string, pattern)"));
+    let reject = |construct: &str| Err(unsupported(construct, span, "accepted: LIKE, REGEXP(string, pattern)"));
     let Expr::Value(ValueWithSpan { value: Value::SingleQuotedString(pattern), .. }) = pattern else {
-        return refused("SIMILAR TO without a literal pattern");
+        return reject("SIMILAR TO without a literal pattern");
     };
 
     let escape = match escape.map(|value| value.value.clone().into_string().unwrap_or_default()) {
         None => None,
         Some(text) => match (text.chars().next(), text.chars().count()) {
             (Some(c), 1) => Some(c),
-            _ => return refused("an ESCAPE that is not exactly one character"),
+            _ => return reject("an ESCAPE that is not exactly one character"),
         },
     };
 
-    let Some(regex) = regex(pattern, escape) else { return refused("this pattern of SIMILAR TO") };
-    let matches = call(Ident::with_span(at, Builtin::Regexp.name()), vec![input.clone(), string(&regex)]);
-    Ok(if negated { Expr::UnaryOp { op: UnaryOperator::Not, expr: Box::new(matches) } } else { matches })
+    let Some(regex) = pattern_to_regex(pattern, escape) else { return reject("this pattern of SIMILAR TO") };
+    let matches =
+        build_call(Ident::with_span(span, Builtin::Regexp.name()), vec![input.clone(), string_literal(&regex)]);
+    Ok(negate_if(negated, matches))
 }
 
 /// Translates the pattern to a regex for the whole string: `%` is any string, `_` any character, and SQL's other
 /// metacharacters are those of regular expressions. Returns None for a trailing escape or an unclosed bracket.
-fn regex(pattern: &str, escape: Option<char>) -> Option<String> {
-    let mut out = String::from("^(?s:");
+fn pattern_to_regex(pattern: &str, escape: Option<char>) -> Option<String> {
+    let mut regex = String::from("^(?s:");
     let mut rest = pattern;
-    while let Some(c) = take(&mut rest) {
+    while let Some(c) = take_first_char(&mut rest) {
         match c {
-            c if Some(c) == escape => literal(take(&mut rest)?, &mut out),
-            '%' => out.push_str(".*"),
-            '_' => out.push('.'),
-            '|' | '*' | '+' | '?' | '(' | ')' | '{' | '}' => out.push(c),
-            '[' => bracket(&mut rest, &mut out)?,
-            c => literal(c, &mut out),
+            c if Some(c) == escape => push_regex_escaped(take_first_char(&mut rest)?, &mut regex),
+            '%' => regex.push_str(".*"),
+            '_' => regex.push('.'),
+            '|' | '*' | '+' | '?' | '(' | ')' | '{' | '}' => regex.push(c),
+            '[' => translate_character_class(&mut rest, &mut regex)?,
+            c => push_regex_escaped(c, &mut regex),
         }
     }
 
     // Anchor the regex with `\z`, because `$` would also match before a trailing newline.
-    out.push_str(r")\z");
-    Some(out)
+    regex.push_str(r")\z");
+    Some(regex)
 }
 
-fn take(rest: &mut &str) -> Option<char> {
+fn take_first_char(rest: &mut &str) -> Option<char> {
     let mut chars = rest.chars();
     let c = chars.next();
     *rest = chars.as_str();
     c
 }
 
-fn literal(c: char, out: &mut String) {
+fn push_regex_escaped(c: char, regex: &mut String) {
     if "\\.+*?()|[]{}^$#&-~".contains(c) {
-        out.push('\\');
+        regex.push('\\');
     }
-    out.push(c);
+    regex.push(c);
 }
 
 /// Translates a SIMILAR TO character class, starting after its `[`: characters and ranges, perhaps after `^`, and named
 /// classes such as `[:ALPHA:]`.
-fn bracket(rest: &mut &str, out: &mut String) -> Option<()> {
-    out.push('[');
+fn translate_character_class(rest: &mut &str, regex: &mut String) -> Option<()> {
+    regex.push('[');
     loop {
         if let Some(class) = rest.strip_prefix("[:") {
-            let (name, behind) = class.split_once(":]")?;
-            out.push_str(&format!("[:{}:]", name.to_ascii_lowercase()));
-            *rest = behind;
+            let (name, after_class) = class.split_once(":]")?;
+            regex.push_str(&format!("[:{}:]", name.to_ascii_lowercase()));
+            *rest = after_class;
             continue;
         }
-        match take(rest)? {
+        match take_first_char(rest)? {
             ']' => break,
-            c @ ('^' | '-') => out.push(c),
-            c => literal(c, out),
+            c @ ('^' | '-') => regex.push(c),
+            c => push_regex_escaped(c, regex),
         }
     }
 
-    out.push(']');
+    regex.push(']');
     Some(())
 }
 
 #[cfg(test)]
 mod tests {
-    use super::regex;
+    use super::pattern_to_regex;
 
     #[test]
     fn patterns_of_sql_become_regular_expressions_of_the_whole_text() {
@@ -103,9 +104,9 @@ mod tests {
             ("1.5$", "^(?s:1\\.5\\$)\\z"),
             ("10!%", "^(?s:10%)\\z"),
         ] {
-            assert_eq!(regex(pattern, Some('!')).as_deref(), Some(expected), "{pattern}");
+            assert_eq!(pattern_to_regex(pattern, Some('!')).as_deref(), Some(expected), "{pattern}");
         }
-        assert_eq!(regex("[a", None), None);
-        assert_eq!(regex("a!", Some('!')), None);
+        assert_eq!(pattern_to_regex("[a", None), None);
+        assert_eq!(pattern_to_regex("a!", Some('!')), None);
     }
 }

@@ -1,195 +1,209 @@
 //! Table functions in FROM: `f(TABLE t, …)` with positional or named arguments becomes a [`TableCall`].
 
-use super::rewriter::{QueryRewriter, visit};
-use super::table_call::{ArgumentValue, TableCall, TableCallArgument, named};
+use super::rewriter::{QueryRewriter, try_visit};
+use super::table_call::{ArgumentValue, TableCall, TableCallArgument, table_factor_from_name};
 use crate::statement::table_functions::{ParameterKind, TABLE_FUNCTIONS, TableFunction};
 use crate::statement::tokens::TABLE_ARGUMENT;
-use crate::text::build::arguments;
+use crate::text::build::unnamed_arguments;
 use crate::text::error::{PlannerError, SqlSpan};
-use crate::text::token::span;
+use crate::text::interval;
+use crate::text::token::to_sql_span;
 use datafusion_sql::sqlparser::ast::{
     Expr, FunctionArg, FunctionArgExpr, FunctionArguments, Ident, ObjectName, Spanned, TableFactor,
 };
 
 impl QueryRewriter<'_> {
     /// Parses `f(TABLE t, …)` with positional or named arguments.
+    #[deprecated(note = "RENAME table_call parse_table_call")]
     pub fn table_call(&mut self, expr: &Expr) -> Result<TableCall, PlannerError> {
-        let at = span(expr.span());
+        let span = to_sql_span(expr.span());
         let accepted = format!("accepted: TABLE(f(…)) where f is one of {}", TABLE_FUNCTIONS.join(", "));
         let Expr::Function(function) = expr else {
-            return Err(
-                PlannerError::new(format!("`TABLE({expr})` is not a call of a table function"), at).hint(accepted)
-            );
+            let message = format!("`TABLE({expr})` is not a call of a table function");
+            return Err(PlannerError::new(message, span).hint(accepted));
         };
 
         let name = function.name.to_string().to_uppercase();
-        let Some(shape) = TableFunction::of(&name) else {
-            return Err(
-                PlannerError::new(format!("table function `{}` does not exist", function.name), at).hint(accepted)
-            );
+        let Some(signature) = TableFunction::of(&name) else {
+            let message = format!("table function `{}` does not exist", function.name);
+            return Err(PlannerError::new(message, span).hint(accepted));
         };
-
-        let wrong = |message: String, at: SqlSpan| Err(PlannerError::new(message, at).hint(shape.usage));
         let FunctionArguments::List(list) = &function.args else {
-            return wrong(format!("{name} without arguments"), at);
+            return Err(usage_error(signature, format!("{name} without arguments"), span));
         };
 
-        let mut slots: Vec<Option<&Expr>> = vec![None; shape.parameters.len()];
-        let mut given_at = vec![at; slots.len()];
-        for (i, arg) in list.args.iter().enumerate() {
-            let (slot, value) = match arg {
-                FunctionArg::Named { name: parameter, arg: FunctionArgExpr::Expr(value), .. } => {
-                    let slot =
-                        shape.parameters.iter().position(|(known, _)| parameter.value.eq_ignore_ascii_case(known));
-                    match slot {
-                        Some(slot) => (slot, value),
-                        None => {
-                            return wrong(format!("{name} has no parameter {}", parameter.value), span(parameter.span));
-                        }
-                    }
-                }
-                // A learner without a label has one DESCRIPTOR less before its CONFIG.
-                FunctionArg::Unnamed(FunctionArgExpr::Expr(value))
-                    if name == "ML_LEARN" && i == 3 && words(value).is_some() =>
-                {
-                    (4, value)
-                }
-                FunctionArg::Unnamed(FunctionArgExpr::Expr(value)) => (i, value),
-                other => return wrong(format!("unexpected argument `{other}` of {name}"), span(other.span())),
-            };
-
-            let value_at = span(value.span());
-            let value_at = if value_at.is_known() { value_at } else { at };
-            match slots.get_mut(slot) {
-                None => return wrong(format!("{name} with {} arguments is not supported", list.args.len()), value_at),
-                Some(taken) if taken.is_some() => {
-                    return wrong(format!("an argument of {name} is given twice"), value_at);
-                }
-                Some(slot) => *slot = Some(value),
-            }
-            given_at[slot] = value_at;
-        }
-
-        let mut call = TableCall::new(&name, named(ObjectName(vec![]), None), at);
-        for ((parameter, kind), (value, at)) in shape.parameters.iter().zip(slots.into_iter().zip(given_at)) {
-            let Some(value) = value else {
+        let slots = match_arguments_to_parameters(signature, &list.args, span)?;
+        let mut call = TableCall::new(&name, table_factor_from_name(ObjectName(vec![]), None), span);
+        for ((parameter, kind), slot) in signature.parameters.iter().zip(slots) {
+            let Some((value, value_span)) = slot else {
                 if kind.is_optional() {
                     continue;
                 }
-                return wrong(format!("{name} without its argument {parameter} is not allowed"), at);
+                let message = format!("{name} without its argument {parameter} is not allowed");
+                return Err(usage_error(signature, message, span));
             };
 
-            let value = match kind {
-                ParameterKind::Table | ParameterKind::KeyedTable => {
-                    let Some((input, partition_by)) = table_argument(value) else {
-                        return wrong(format!("`{value}` is not a table"), at);
-                    };
-                    (call.input, call.partition_by) = (input, partition_by);
-                    visit(&mut call.input, self)?;
-                    continue;
-                }
-                ParameterKind::Descriptor | ParameterKind::OptionalDescriptor => match descriptor(value) {
-                    Some(columns) => ArgumentValue::Descriptor(columns),
-                    None => return wrong(format!("`{value}` is not a DESCRIPTOR"), at),
-                },
-                ParameterKind::Model => match value {
-                    Expr::Identifier(ident) => ArgumentValue::Model(ident.value.clone()),
-                    _ => return wrong(format!("`{value}` is not a model"), at),
-                },
-                ParameterKind::OptionalText => match text(value) {
-                    Some(text) => ArgumentValue::Text(text),
-                    None => return wrong(format!("`{value}` is not a string in single quotes"), at),
-                },
-                ParameterKind::TextOrDescriptor => {
-                    match text(value)
-                        .map(ArgumentValue::Text)
-                        .or_else(|| descriptor(value).map(ArgumentValue::Descriptor))
-                    {
-                        Some(value) => value,
-                        None => {
-                            return wrong(
-                                format!("`{value}` is neither a string in single quotes nor a DESCRIPTOR"),
-                                at,
-                            );
-                        }
-                    }
-                }
-                ParameterKind::OptionalWords => match words(value) {
-                    Some(words) => ArgumentValue::Words(words),
-                    None => return wrong(format!("`{value}` is not a MAP of strings"), at),
-                },
-                ParameterKind::Number(read) | ParameterKind::OptionalNumber(read) => match read(value) {
-                    Ok(number) => ArgumentValue::Number(number),
-                    Err(message) => match crate::text::interval::months(value) {
-                        Some(months) if matches!(name.as_str(), "TUMBLE" | "HOP" | "CUMULATE") => {
-                            ArgumentValue::Months(months)
-                        }
-                        _ => return wrong(message, at),
-                    },
-                },
-            };
-            call.args.push(TableCallArgument { parameter, value, span: at });
+            if matches!(kind, ParameterKind::Table | ParameterKind::KeyedTable)
+                && let Some((input, partition_by)) = parse_table_argument(value)
+            {
+                call.input = input;
+                call.partition_by = partition_by;
+                try_visit(&mut call.input, self)?;
+            } else {
+                let value = parse_argument_value(&name, *kind, value)
+                    .map_err(|message| usage_error(signature, message, value_span))?;
+                call.args.push(TableCallArgument { parameter, value, span: value_span });
+            }
         }
 
-        if !call.partition_by.is_empty() && name.ends_with("_CHANGELOG") {
-            return wrong(format!("PARTITION BY in {name} is not supported"), at);
-        }
-
-        let is_keyed = shape.parameters.iter().any(|(_, kind)| matches!(kind, ParameterKind::KeyedTable));
-        if !call.partition_by.is_empty() && !is_keyed {
-            return Err(PlannerError::new(format!("PARTITION BY in {name} is not supported"), at).hint(
-                "accepted: GROUP BY over the window; only SESSION, RESAMPLE, TRACK, CROSSINGS, ML_LEARN, ML_CHANGE and ML_RECOMMEND take \
-                 PARTITION BY",
-            ));
+        if !call.partition_by.is_empty() {
+            check_accepts_partition_by(signature, span)?;
         }
         Ok(call)
     }
 }
 
+/// For each parameter of the function, returns its argument and that argument's position, if the call has one.
+fn match_arguments_to_parameters<'a>(
+    signature: &TableFunction,
+    args: &'a [FunctionArg],
+    call_span: SqlSpan,
+) -> Result<Vec<Option<(&'a Expr, SqlSpan)>>, PlannerError> {
+    let name = signature.name;
+    let mut slots = vec![None; signature.parameters.len()];
+    for (position, arg) in args.iter().enumerate() {
+        let (slot, value) = match arg {
+            FunctionArg::Named { name: parameter, arg: FunctionArgExpr::Expr(value), .. } => {
+                let Some(slot) =
+                    signature.parameters.iter().position(|(known, _)| parameter.value.eq_ignore_ascii_case(known))
+                else {
+                    let message = format!("{name} has no parameter {}", parameter.value);
+                    return Err(usage_error(signature, message, to_sql_span(parameter.span)));
+                };
+                (slot, value)
+            }
+            // A learner without a label has one DESCRIPTOR less before its CONFIG.
+            FunctionArg::Unnamed(FunctionArgExpr::Expr(value))
+                if name == "ML_LEARN" && position == 3 && parse_string_map(value).is_some() =>
+            {
+                (4, value)
+            }
+            FunctionArg::Unnamed(FunctionArgExpr::Expr(value)) => (position, value),
+            other => {
+                let message = format!("unexpected argument `{other}` of {name}");
+                return Err(usage_error(signature, message, to_sql_span(other.span())));
+            }
+        };
+
+        let parsed_span = to_sql_span(value.span());
+        let value_span = if parsed_span.is_known() { parsed_span } else { call_span };
+        if slot >= slots.len() {
+            let message = format!("{name} with {} arguments is not supported", args.len());
+            return Err(usage_error(signature, message, value_span));
+        }
+        if slots[slot].replace((value, value_span)).is_some() {
+            return Err(usage_error(signature, format!("an argument of {name} is given twice"), value_span));
+        }
+    }
+    Ok(slots)
+}
+
+/// Parses an argument that is not a table.
+fn parse_argument_value(function: &str, kind: ParameterKind, value: &Expr) -> Result<ArgumentValue, String> {
+    match kind {
+        ParameterKind::Table | ParameterKind::KeyedTable => Err(format!("`{value}` is not a table")),
+        ParameterKind::Descriptor | ParameterKind::OptionalDescriptor => parse_descriptor(value)
+            .map(ArgumentValue::Descriptor)
+            .ok_or_else(|| format!("`{value}` is not a DESCRIPTOR")),
+        ParameterKind::Model => match value {
+            Expr::Identifier(ident) => Ok(ArgumentValue::Model(ident.value.clone())),
+            _ => Err(format!("`{value}` is not a model")),
+        },
+        ParameterKind::OptionalText => parse_string(value)
+            .map(ArgumentValue::Text)
+            .ok_or_else(|| format!("`{value}` is not a string in single quotes")),
+        ParameterKind::TextOrDescriptor => parse_string(value)
+            .map(ArgumentValue::Text)
+            .or_else(|| parse_descriptor(value).map(ArgumentValue::Descriptor))
+            .ok_or_else(|| format!("`{value}` is neither a string in single quotes nor a DESCRIPTOR")),
+        ParameterKind::OptionalWords => parse_string_map(value)
+            .map(ArgumentValue::Words)
+            .ok_or_else(|| format!("`{value}` is not a MAP of strings")),
+        ParameterKind::Number(parse) | ParameterKind::OptionalNumber(parse) => match parse(value) {
+            Ok(number) => Ok(ArgumentValue::Number(number)),
+            Err(message) => match interval::parse_interval_months(value) {
+                Some(months) if matches!(function, "TUMBLE" | "HOP" | "CUMULATE") => Ok(ArgumentValue::Months(months)),
+                _ => Err(message),
+            },
+        },
+    }
+}
+
+fn check_accepts_partition_by(signature: &TableFunction, span: SqlSpan) -> Result<(), PlannerError> {
+    if signature.parameters.iter().any(|(_, kind)| matches!(kind, ParameterKind::KeyedTable)) {
+        return Ok(());
+    }
+
+    let message = format!("PARTITION BY in {} is not supported", signature.name);
+    if signature.name.ends_with("_CHANGELOG") {
+        return Err(usage_error(signature, message, span));
+    }
+    Err(PlannerError::new(message, span).hint(
+        "accepted: GROUP BY over the window; only SESSION, RESAMPLE, TRACK, CROSSINGS, ML_LEARN, ML_CHANGE and \
+         ML_RECOMMEND take PARTITION BY",
+    ))
+}
+
+fn usage_error(signature: &TableFunction, message: String, span: SqlSpan) -> PlannerError {
+    PlannerError::new(message, span).hint(signature.usage)
+}
+
 /// Parses the table argument of a table function: a name, a subquery, or `TABLE_ARGUMENT(t, k…)`, which the tokenizer
 /// substitutes for `TABLE t PARTITION BY k`.
-fn table_argument(value: &Expr) -> Option<(TableFactor, Vec<Ident>)> {
-    let path = |expr: &Expr| match expr {
-        Expr::Identifier(ident) => Some(vec![ident.clone()]),
-        Expr::CompoundIdentifier(parts) => Some(parts.clone()),
-        _ => None,
-    };
-
+fn parse_table_argument(value: &Expr) -> Option<(TableFactor, Vec<Ident>)> {
     match value {
         Expr::Function(function) if function.name.to_string() == TABLE_ARGUMENT => {
-            let args = arguments(function)?;
+            let args = unnamed_arguments(function)?;
             let (table, keys) = args.split_first()?;
-            let partition_by = keys.iter().map(|key| path(key)?.pop()).collect::<Option<_>>()?;
-            Some((table_argument(table)?.0, partition_by))
+            let partition_by = keys.iter().map(|key| identifier_parts(key)?.pop()).collect::<Option<_>>()?;
+            Some((parse_table_argument(table)?.0, partition_by))
         }
         Expr::Subquery(query) => {
             Some((TableFactor::Derived { lateral: false, subquery: query.clone(), alias: None, sample: None }, vec![]))
         }
-        other => Some((named(path(other)?.into(), None), vec![])),
+        other => Some((table_factor_from_name(identifier_parts(other)?.into(), None), vec![])),
+    }
+}
+
+fn identifier_parts(expr: &Expr) -> Option<Vec<Ident>> {
+    match expr {
+        Expr::Identifier(ident) => Some(vec![ident.clone()]),
+        Expr::CompoundIdentifier(parts) => Some(parts.clone()),
+        _ => None,
     }
 }
 
 /// Parses `DESCRIPTOR(column, …)`.
-fn descriptor(value: &Expr) -> Option<Vec<Ident>> {
+fn parse_descriptor(value: &Expr) -> Option<Vec<Ident>> {
     let Expr::Function(function) = value else { return None };
     if !function.name.to_string().eq_ignore_ascii_case("DESCRIPTOR") {
         return None;
     }
-    let columns = arguments(function)?.into_iter().map(|arg| match arg {
+    let columns = unnamed_arguments(function)?.into_iter().map(|arg| match arg {
         Expr::Identifier(ident) => Some(ident),
         _ => None,
     });
     columns.collect::<Option<Vec<_>>>().filter(|columns| !columns.is_empty())
 }
 
-fn text(value: &Expr) -> Option<String> {
+fn parse_string(value: &Expr) -> Option<String> {
     if let Expr::Value(text) = value { text.value.clone().into_string() } else { None }
 }
 
 /// Parses `MAP['key', 'value', …]`.
-fn words(value: &Expr) -> Option<Vec<(String, String)>> {
+fn parse_string_map(value: &Expr) -> Option<Vec<(String, String)>> {
     let Expr::Function(function) = value else { return None };
-    let texts = arguments(function)?.iter().map(text).collect::<Option<Vec<String>>>()?;
-    let is_map = function.name.to_string().eq_ignore_ascii_case("MAP") && !texts.is_empty() && texts.len() % 2 == 0;
-    is_map.then(|| texts.chunks(2).map(|pair| (pair[0].clone(), pair[1].clone())).collect())
+    let strings = unnamed_arguments(function)?.iter().map(parse_string).collect::<Option<Vec<String>>>()?;
+    let is_map = function.name.to_string().eq_ignore_ascii_case("MAP") && !strings.is_empty() && strings.len() % 2 == 0;
+    is_map.then(|| strings.chunks(2).map(|pair| (pair[0].clone(), pair[1].clone())).collect())
 }

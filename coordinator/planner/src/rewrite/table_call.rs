@@ -5,13 +5,15 @@ use crate::text::error::SqlSpan;
 use datafusion_sql::sqlparser::ast::{Ident, ObjectName, ObjectNamePart, TableAlias, TableFactor};
 
 /// A call that is extracted from a query's syntax tree and planned separately: a table function or MATCH_RECOGNIZE in
-/// FROM, or a set operation. A placeholder table with the name [`TableCall::reference`] takes its place in the tree.
+/// FROM, or a set operation. A placeholder table with the name [`TableCall::placeholder_name`] takes its place in the
+/// tree.
 #[derive(Clone, Debug)]
 pub struct TableCall {
     /// The function's name in upper case.
     pub function: String,
     pub input: TableFactor,
     /// The right side of a set operation.
+    #[deprecated(note = "RENAME other right_input")]
     pub other: Option<TableFactor>,
     pub recognize: Option<Box<MatchRecognizeClause>>,
     pub partition_by: Vec<Ident>,
@@ -28,13 +30,15 @@ impl TableCall {
     }
 
     /// The name of the placeholder table that stands for the n-th table function call of a query.
-    pub fn reference(n: usize) -> ObjectName {
-        Ident::new(format!("{REFERENCE}{n}")).into()
+    #[deprecated(note = "RENAME reference placeholder_name")]
+    pub fn reference(call_index: usize) -> ObjectName {
+        Ident::new(format!("{PLACEHOLDER_PREFIX}{call_index}")).into()
     }
 
+    #[deprecated(note = "RENAME by_reference index_from_placeholder_name")]
     pub fn by_reference(name: &ObjectName) -> Option<usize> {
         match name.0.as_slice() {
-            [ObjectNamePart::Identifier(ident)] => ident.value.strip_prefix(REFERENCE)?.parse().ok(),
+            [ObjectNamePart::Identifier(ident)] => ident.value.strip_prefix(PLACEHOLDER_PREFIX)?.parse().ok(),
             _ => None,
         }
     }
@@ -58,14 +62,15 @@ pub enum ArgumentValue {
     /// A year-month INTERVAL, which only the windows TUMBLE, HOP and CUMULATE take.
     Months(i64),
     /// A MAP of strings.
+    #[deprecated(note = "RENAME Words StringMap")]
     Words(Vec<(String, String)>),
     Text(String),
     Model(String),
 }
 
-const REFERENCE: &str = "__ef_table_call_";
+const PLACEHOLDER_PREFIX: &str = "__ef_table_call_";
 
-pub fn named(name: ObjectName, alias: Option<TableAlias>) -> TableFactor {
+pub fn table_factor_from_name(name: ObjectName, alias: Option<TableAlias>) -> TableFactor {
     TableFactor::Table {
         name,
         alias,

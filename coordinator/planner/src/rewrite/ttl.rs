@@ -6,32 +6,31 @@ use crate::text::name;
 use datafusion_sql::sqlparser::ast::{Ident, ObjectNamePart, Select, TableAlias, TableFactor};
 
 /// Finds the table or subquery that a STATE_TTL hint names, and its alias in the query.
-pub fn input<'a>(
+pub fn find_hinted_input<'a>(
     select: &'a mut Select,
     ttl: &StateTtlHint,
 ) -> Result<(&'a mut TableFactor, TableAlias), PlannerError> {
-    let tables = select.from.iter_mut();
-    let factors = tables.flat_map(|table| {
+    let factors = select.from.iter_mut().flat_map(|table| {
         std::iter::once(&mut table.relation).chain(table.joins.iter_mut().map(|join| &mut join.relation))
     });
-    let mut known = Vec::new();
+    let mut input_names = Vec::new();
     for factor in factors {
-        let Some(alias) = alias(factor) else { continue };
+        let Some(alias) = alias_or_table_name(factor) else { continue };
         if alias.name.value == ttl.input {
             return Ok((factor, alias));
         }
-        known.push(format!("'{}'", alias.name.value));
+        input_names.push(format!("'{}'", alias.name.value));
     }
 
     let error = PlannerError::new(format!("the hint STATE_TTL: the query has no input `{}`", ttl.input), ttl.span);
     Err(error.hint(format!(
         "accepted: {}",
-        if known.is_empty() { "a table in the query's FROM clause".into() } else { known.join(", ") }
+        if input_names.is_empty() { "a table in the query's FROM clause".into() } else { input_names.join(", ") }
     )))
 }
 
 /// The name of a table or a subquery in the query.
-pub fn alias(factor: &TableFactor) -> Option<TableAlias> {
+pub fn alias_or_table_name(factor: &TableFactor) -> Option<TableAlias> {
     match factor {
         TableFactor::Table { alias: Some(alias), .. } | TableFactor::Derived { alias: Some(alias), .. } => {
             Some(alias.clone())
@@ -39,8 +38,8 @@ pub fn alias(factor: &TableFactor) -> Option<TableAlias> {
         TableFactor::Table { name, args: None, .. } => {
             let name = name.0.last().and_then(ObjectNamePart::as_ident)?;
             // An OPTIONS hint renames its table internally, but the query still refers to it by the original name.
-            let written = name::written_name(&name.value).unwrap_or(&name.value);
-            let name = Ident { value: written.into(), quote_style: Some('`'), span: name.span };
+            let original_name = name::written_name(&name.value).unwrap_or(&name.value);
+            let name = Ident { value: original_name.into(), quote_style: Some('`'), span: name.span };
             Some(TableAlias { explicit: false, name, columns: vec![], at: None })
         }
         _ => None,

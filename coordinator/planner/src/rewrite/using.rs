@@ -11,28 +11,30 @@ use std::collections::HashSet;
 use std::ops::ControlFlow;
 
 /// Qualifies the common columns of `a JOIN b USING (k) JOIN c USING (k)` with the first table, because DataFusion
-/// supports common columns of only two tables. Call it after [`mark`], which must see only the qualifiers that the user
-/// wrote.
-pub fn name(select: &mut Select) {
+/// supports common columns of only two tables. Call it after [`mark_qualified_columns`], which must see only the
+/// qualifiers that the user wrote.
+pub fn qualify_shared_using_columns(select: &mut Select) {
     let [tree] = select.from.as_slice() else { return };
-    let Some(table) = named(&tree.relation) else { return };
-    let Some((first, others)) = tree.joins.split_first() else { return };
-    let is_shared = |name: &&ObjectName| others.iter().any(|join| common(join).contains(name));
-    let columns = common(first).iter().filter(is_shared).filter_map(|name| name.0.first()?.as_ident().cloned());
-    let columns: Vec<Ident> = columns.collect();
+    let Some(table) = table_qualifier(&tree.relation) else { return };
+    let Some((first_join, other_joins)) = tree.joins.split_first() else { return };
+    let shared_columns: Vec<Ident> = using_columns(first_join)
+        .iter()
+        .filter(|name| other_joins.iter().any(|join| using_columns(join).contains(name)))
+        .filter_map(|name| name.0.first()?.as_ident().cloned())
+        .collect();
 
-    let add_table = |expr: &mut Expr, is_in_subquery: bool| {
+    let qualify = |expr: &mut Expr, is_in_subquery: bool| {
         if let Expr::Identifier(name) = expr
             && !is_in_subquery
-            && columns.contains(name)
+            && shared_columns.contains(name)
         {
             *expr = Expr::CompoundIdentifier(vec![table.clone(), name.clone()]);
         }
     };
-    NameVisitor { change: add_table, depth: 0 }.select(select);
+    NameVisitor { change: qualify, depth: 0 }.visit_select_clauses(select);
 }
 
-fn common(join: &Join) -> &[ObjectName] {
+fn using_columns(join: &Join) -> &[ObjectName] {
     match &join.join_operator {
         JoinOperator::Join(JoinConstraint::Using(names))
         | JoinOperator::Inner(JoinConstraint::Using(names))
@@ -46,7 +48,7 @@ fn common(join: &Join) -> &[ObjectName] {
 }
 
 /// The name that can qualify a table's columns.
-fn named(factor: &TableFactor) -> Option<Ident> {
+fn table_qualifier(factor: &TableFactor) -> Option<Ident> {
     match factor {
         TableFactor::Table { alias: Some(alias), .. } | TableFactor::Derived { alias: Some(alias), .. } => {
             Some(alias.name.clone())
@@ -56,7 +58,8 @@ fn named(factor: &TableFactor) -> Option<Ident> {
     }
 }
 
-/// A visitor that applies `change` to the column names in a query. `change` also gets whether the name is in a subquery.
+/// A visitor that applies `change` to the column names in a query. `change` also gets whether the name is in a
+/// subquery.
 struct NameVisitor<F> {
     change: F,
     /// The current subquery nesting depth.
@@ -84,7 +87,7 @@ impl<F: FnMut(&mut Expr, bool)> VisitorMut for NameVisitor<F> {
 
 impl<F: FnMut(&mut Expr, bool)> NameVisitor<F> {
     /// Applies `change` to all column names of the SELECT except those in its joins.
-    fn select(&mut self, select: &mut Select) {
+    fn visit_select_clauses(&mut self, select: &mut Select) {
         let _ = VisitMut::visit(&mut select.projection, self);
         let _ = VisitMut::visit(&mut select.selection, self);
         let _ = VisitMut::visit(&mut select.group_by, self);
@@ -92,13 +95,13 @@ impl<F: FnMut(&mut Expr, bool)> NameVisitor<F> {
     }
 
     /// Applies `change` to the column names in the join conditions.
-    fn conditions(&mut self, tree: &mut TableWithJoins) {
+    fn visit_join_conditions(&mut self, tree: &mut TableWithJoins) {
         if let TableFactor::NestedJoin { table_with_joins, .. } = &mut tree.relation {
-            self.conditions(table_with_joins);
+            self.visit_join_conditions(table_with_joins);
         }
         for join in &mut tree.joins {
             if let TableFactor::NestedJoin { table_with_joins, .. } = &mut join.relation {
-                self.conditions(table_with_joins);
+                self.visit_join_conditions(table_with_joins);
             }
             let _ = VisitMut::visit(&mut join.join_operator, self);
         }
@@ -107,68 +110,70 @@ impl<F: FnMut(&mut Expr, bool)> NameVisitor<F> {
 
 /// Wraps the qualified column names of a SELECT in marker calls, to distinguish them from merged USING columns. Must be
 /// called last, because other rewrites do not recognize the marker.
-pub fn mark(select: &mut Select) {
-    if let Some(mut marks) = marks(select) {
-        marks.select(select);
-        select.from.iter_mut().for_each(|tree| marks.conditions(tree));
+pub fn mark_qualified_columns(select: &mut Select) {
+    if let Some(mut marker) = qualified_column_marker(select) {
+        marker.visit_select_clauses(select);
+        select.from.iter_mut().for_each(|tree| marker.visit_join_conditions(tree));
     }
 }
 
-/// Wraps the qualified column names in a query's ORDER BY in marker calls, to distinguish them from merged USING columns.
-pub fn mark_order(query: &mut Query) {
+/// Wraps the qualified column names in a query's ORDER BY in marker calls, to distinguish them from merged USING
+/// columns.
+pub fn mark_qualified_order_by_columns(query: &mut Query) {
     if let SetExpr::Select(select) = query.body.as_ref()
-        && let Some(mut marks) = marks(select)
+        && let Some(mut marker) = qualified_column_marker(select)
     {
-        let _ = VisitMut::visit(&mut query.order_by, &mut marks);
+        let _ = VisitMut::visit(&mut query.order_by, &mut marker);
     }
 }
 
 /// A visitor that wraps table-qualified column names in marker calls, to distinguish them from merged USING columns.
 /// Inside subqueries it marks only columns of this SELECT's tables. None: no join of the SELECT merges columns.
-fn marks(select: &Select) -> Option<NameVisitor<impl FnMut(&mut Expr, bool) + use<>>> {
-    if !select.from.iter().any(has_common_columns) {
+fn qualified_column_marker(select: &Select) -> Option<NameVisitor<impl FnMut(&mut Expr, bool) + use<>>> {
+    if !select.from.iter().any(has_right_or_full_using_join) {
         return None;
     }
 
     let mut tables = HashSet::new();
-    select.from.iter().for_each(|tree| add_tables(tree, &mut tables));
+    select.from.iter().for_each(|tree| collect_table_names(tree, &mut tables));
     let change = move |expr: &mut Expr, is_in_subquery: bool| {
         if let Expr::CompoundIdentifier(parts) = expr
             && let [table, _] = parts.as_slice()
             && (!is_in_subquery || tables.contains(&table.value))
         {
-            *expr = using::mark(expr.clone());
+            *expr = using::mark_qualified_column(expr.clone());
         }
     };
     Some(NameVisitor { change, depth: 0 })
 }
 
-fn add_tables(tree: &TableWithJoins, tables: &mut HashSet<String>) {
-    for factor in std::iter::once(&tree.relation).chain(tree.joins.iter().map(|join| &join.relation)) {
-        match nested(factor) {
-            Some(inner) => add_tables(inner, tables),
-            None => tables.extend(named(factor).map(|name| name.value)),
+fn collect_table_names(tree: &TableWithJoins, tables: &mut HashSet<String>) {
+    for factor in table_factors(tree) {
+        match as_nested_join(factor) {
+            Some(inner) => collect_table_names(inner, tables),
+            None => tables.extend(table_qualifier(factor).map(|name| name.value)),
         }
     }
 }
 
-fn has_common_columns(tree: &TableWithJoins) -> bool {
-    let has = |factor: &TableFactor| nested(factor).is_some_and(has_common_columns);
-    has(&tree.relation)
-        || tree.joins.iter().any(|join| {
-            let is_common = match &join.join_operator {
-                JoinOperator::Right(constraint)
-                | JoinOperator::RightOuter(constraint)
-                | JoinOperator::FullOuter(constraint) => {
-                    matches!(constraint, JoinConstraint::Using(_) | JoinConstraint::Natural)
-                }
-                _ => false,
-            };
-            is_common || has(&join.relation)
-        })
+fn has_right_or_full_using_join(tree: &TableWithJoins) -> bool {
+    let is_at_top_level = tree.joins.iter().any(|join| match &join.join_operator {
+        JoinOperator::Right(constraint)
+        | JoinOperator::RightOuter(constraint)
+        | JoinOperator::FullOuter(constraint) => {
+            matches!(constraint, JoinConstraint::Using(_) | JoinConstraint::Natural)
+        }
+        _ => false,
+    });
+    is_at_top_level || table_factors(tree).filter_map(as_nested_join).any(has_right_or_full_using_join)
 }
 
-pub fn nested(factor: &TableFactor) -> Option<&TableWithJoins> {
+/// The first table of a FROM item, then the joined ones.
+pub fn table_factors(tree: &TableWithJoins) -> impl Iterator<Item = &TableFactor> {
+    std::iter::once(&tree.relation).chain(tree.joins.iter().map(|join| &join.relation))
+}
+
+pub fn as_nested_join(factor: &TableFactor) -> Option<&TableWithJoins> {
     match factor {
         TableFactor::NestedJoin { table_with_joins, .. } => Some(table_with_joins),
         _ => None,

@@ -2,9 +2,9 @@
 
 use super::{expression, json};
 use crate::contract::edition::{PlannerEdition, since};
-use crate::text::build::{call, string};
+use crate::text::build::{build_call, string_literal};
 use crate::text::limits;
-use crate::text::token::span;
+use crate::text::token::to_sql_span;
 use crate::text::types::{self, LengthConstraint};
 use datafusion_sql::sqlparser::ast::{self, CastKind, Expr, Ident};
 use datafusion_sql::sqlparser::dialect::{Dialect, Precedence};
@@ -26,6 +26,7 @@ pub struct FlinkDialect {
 
 impl FlinkDialect {
     /// The dialect for a file of `count` tokens. It fails once the parser has read the file several times over.
+    #[deprecated(note = "RENAME for_tokens with_budget_for_tokens")]
     pub fn for_tokens(count: usize) -> FlinkDialect {
         FlinkDialect {
             operands_left: Some(Cell::new(5_000 + 2 * count)),
@@ -99,7 +100,9 @@ impl Dialect for FlinkDialect {
     }
 
     fn parse_prefix(&self, parser: &mut Parser) -> Option<Result<Expr, ParserError>> {
-        if self.operands_left.as_ref().is_some_and(|left| left.replace(left.get().saturating_sub(1)) == 0) {
+        if let Some(budget) = &self.operands_left
+            && !try_spend(budget, 1)
+        {
             return Some(Err(ParserError::RecursionLimitExceeded));
         }
 
@@ -108,69 +111,90 @@ impl Dialect for FlinkDialect {
             return None;
         }
 
-        let followed_by = |token: &Token| &parser.peek_nth_token_ref(1).token == token;
+        let is_call = parser.peek_nth_token_ref(1).token == Token::LParen;
         match word.value.to_uppercase().as_str() {
-            "CAST" if followed_by(&Token::LParen) => Some(parse_cast(parser, CastKind::Cast)),
-            "TRY_CAST" if followed_by(&Token::LParen) => Some(parse_cast(parser, CastKind::TryCast)),
-            "MAP" if followed_by(&Token::LBracket) => Some(parse_map(parser)),
-            name if followed_by(&Token::LParen) && expression::WITH_CLAUSES.contains(&name) => {
-                Some(expression::json_function(parser))
+            "CAST" if is_call => Some(parse_cast(parser, CastKind::Cast)),
+            "TRY_CAST" if is_call => Some(parse_cast(parser, CastKind::TryCast)),
+            "MAP" if parser.peek_nth_token_ref(1).token == Token::LBracket => Some(parse_map(parser)),
+            name if is_call && expression::WITH_CLAUSES.contains(&name) => {
+                Some(expression::parse_json_function(parser))
             }
-            _ if followed_by(&Token::LParen) => json::constructor(parser, self.prec_value(Precedence::Colon)),
+            _ if is_call => json::try_parse_json_constructor(parser, self.prec_value(Precedence::Colon)),
             _ => None,
         }
     }
 
     fn parse_infix(&self, parser: &mut Parser, expr: &Expr, _precedence: u8) -> Option<Result<Expr, ParserError>> {
-        if limits::is_long_chain(expr) {
+        if limits::is_operator_chain_too_long(expr) {
             return Some(Err(ParserError::RecursionLimitExceeded));
         }
-        let parsed = expression::infix(parser, expr, self.prec_value(Precedence::Between))?;
-        let is_spent = |left: &Cell<usize>| left.replace(left.get().saturating_sub(limits::parts(expr))) == 0;
-        Some(if self.copies_left.as_ref().is_some_and(is_spent) {
-            Err(ParserError::RecursionLimitExceeded)
-        } else {
-            parsed
-        })
+        let parsed = expression::parse_flink_infix_operator(parser, expr, self.prec_value(Precedence::Between))?;
+        if let Some(budget) = &self.copies_left
+            && !try_spend(budget, limits::count_nodes(expr))
+        {
+            return Some(Err(ParserError::RecursionLimitExceeded));
+        }
+        Some(parsed)
     }
+}
+
+/// Subtracts `cost` from the budget. Returns false if the budget was already used up.
+fn try_spend(budget: &Cell<usize>, cost: usize) -> bool {
+    let remaining = budget.get();
+    budget.set(remaining.saturating_sub(cost));
+    remaining > 0
 }
 
 /// `CAST(expr AS type)` with Flink's types.
 fn parse_cast(parser: &mut Parser, kind: CastKind) -> Result<Expr, ParserError> {
-    let at = span(parser.next_token().span);
+    let span = to_sql_span(parser.next_token().span);
     parser.expect_token(&Token::LParen)?;
     let expr = parser.parse_expr()?;
     parser.expect_keyword_is(Keyword::AS)?;
 
-    let null = matches!(&expr, Expr::Value(value) if value.value == ast::Value::Null);
-    let (ty, fit, digits) = if null {
+    let is_null = matches!(&expr, Expr::Value(value) if value.value == ast::Value::Null);
+    let (ty, constraint, digits) = if is_null {
         (types::parse_type(parser)?.0, LengthConstraint::Any, None)
     } else {
         types::parse_cast_type(parser)?
     };
     parser.expect_token(&Token::RParen)?;
 
-    let digits = digits.filter(|_| since(PlannerEdition::Second));
-    let data_type = types::written(&ty, digits, at);
+    let digits = if digits.is_some() && since(PlannerEdition::Second) { digits } else { None };
+    let data_type = types::explicit_cast_type(&ty, digits, span);
     let cast = Expr::Cast { kind, expr: Box::new(expr), data_type, array: false, format: None };
-    let number = |n: u64| Expr::Value(ast::Value::Number(n.to_string(), false).with_empty_span());
-    let cut = |cast: Expr, n: u64| call(Ident::new("SUBSTRING"), vec![cast, number(1), number(n)]);
+    Ok(apply_length_constraint(cast, constraint))
+}
 
-    Ok(match fit {
+/// Wraps a cast in the calls that truncate or pad its result.
+fn apply_length_constraint(cast: Expr, constraint: LengthConstraint) -> Expr {
+    match constraint {
         LengthConstraint::Any => cast,
         // No string reaches `i32::MAX` characters, so this VARCHAR needs no truncation.
-        LengthConstraint::Most(n) if n >= i32::MAX as u64 => cast,
-        LengthConstraint::Most(n) => cut(cast, n),
-        LengthConstraint::Exactly(n) => call(Ident::new("RPAD"), vec![cut(cast, n), number(n), string(" ")]),
+        LengthConstraint::Most(length) if length >= i32::MAX as u64 => cast,
+        LengthConstraint::Most(length) => truncate_string(cast, length),
+        LengthConstraint::Exactly(length) => build_call(
+            Ident::new("RPAD"),
+            vec![truncate_string(cast, length), unsigned_literal(length), string_literal(" ")],
+        ),
         LengthConstraint::Digits(digits) => {
             let unit = match digits {
                 0 => ast::DateTimeField::Second,
-                // `SECOND(n)` is not a Flink unit, but `Builtin::FloorTime` accepts it, to truncate to n fractional digits.
+                // `SECOND(n)` is not a Flink unit, but `Builtin::FloorTime` accepts it, to truncate to n fractional
+                // digits.
                 digits => ast::DateTimeField::Custom(Ident::new(format!("SECOND({digits})"))),
             };
             Expr::Floor { expr: Box::new(cast), field: ast::CeilFloorKind::DateTimeField(unit) }
         }
-    })
+    }
+}
+
+fn truncate_string(text: Expr, length: u64) -> Expr {
+    build_call(Ident::new("SUBSTRING"), vec![text, unsigned_literal(1), unsigned_literal(length)])
+}
+
+fn unsigned_literal(value: u64) -> Expr {
+    Expr::Value(ast::Value::Number(value.to_string(), false).with_empty_span())
 }
 
 /// Parses `MAP[key, value, …]`.
@@ -179,5 +203,5 @@ fn parse_map(parser: &mut Parser) -> Result<Expr, ParserError> {
     parser.expect_token(&Token::LBracket)?;
     let items = parser.parse_comma_separated(Parser::parse_expr)?;
     parser.expect_token(&Token::RBracket)?;
-    Ok(call(Ident::with_span(name.span, "MAP"), items))
+    Ok(build_call(Ident::with_span(name.span, "MAP"), items))
 }

@@ -1,12 +1,12 @@
 //! Flink expressions that sqlparser cannot parse: the clauses after the path in a JSON function, `IS JSON` and `BETWEEN
 //! SYMMETRIC`. They become calls with plain arguments.
 
-use crate::text::build::{call, string};
-use crate::text::token::{expect_word, span, unexpected, word, words};
+use crate::text::build::{build_call, negate_if, null_literal, string_literal};
+use crate::text::token::{consume_phrase, consume_word, expect_word, fail_on_next_token, to_sql_span};
 use crate::text::types;
-use datafusion_sql::sqlparser::ast::{CastKind, Expr, Ident, UnaryOperator, Value};
+use datafusion_sql::sqlparser::ast::{CastKind, Expr, Ident, Value};
 use datafusion_sql::sqlparser::parser::{Parser, ParserError};
-use datafusion_sql::sqlparser::tokenizer::Token;
+use datafusion_sql::sqlparser::tokenizer::{Token, TokenWithSpan};
 use ef_proto::function::Builtin;
 use ef_proto::schema::DataType;
 
@@ -17,7 +17,7 @@ pub type Result<T> = std::result::Result<T, ParserError>;
 pub const WITH_CLAUSES: [&str; 3] = ["JSON_VALUE", "JSON_QUERY", "JSON_EXISTS"];
 
 /// Parses a call of JSON_VALUE, JSON_QUERY or JSON_EXISTS with its trailing clauses, starting at its name.
-pub fn json_function(parser: &mut Parser) -> Result<Expr> {
+pub fn parse_json_function(parser: &mut Parser) -> Result<Expr> {
     let name = parser.next_token();
     let function = name.token.to_string().to_uppercase();
     parser.expect_token(&Token::LParen)?;
@@ -27,12 +27,12 @@ pub fn json_function(parser: &mut Parser) -> Result<Expr> {
     }
 
     let has_clauses = parser.peek_token_ref().token != Token::RParen;
-    let returning = word(parser, "RETURNING").then(|| types::parse_type(parser)).transpose()?;
+    let returning = if consume_word(parser, "RETURNING") { Some(types::parse_type(parser)?) } else { None };
     if has_clauses {
         match function.as_str() {
-            "JSON_VALUE" => args.extend(value_clauses(parser)?),
-            "JSON_QUERY" => args.extend(query_clauses(parser)?),
-            _ => args.push(string(one_of(parser, &["TRUE", "FALSE", "UNKNOWN", "ERROR"])?)),
+            "JSON_VALUE" => args.extend(parse_json_value_clauses(parser)?),
+            "JSON_QUERY" => args.extend(parse_json_query_clauses(parser)?),
+            _ => args.push(string_literal(parse_one_of(parser, &["TRUE", "FALSE", "UNKNOWN", "ERROR"])?)),
         }
         if function == "JSON_EXISTS" {
             expect_word(parser, "ON")?;
@@ -42,115 +42,122 @@ pub fn json_function(parser: &mut Parser) -> Result<Expr> {
 
     parser.expect_token(&Token::RParen)?;
     let is_query = function == "JSON_QUERY";
-    let result = call(Ident::with_span(name.span, function), args);
+    let result = build_call(Ident::with_span(name.span, function), args);
     Ok(match returning {
         Some((ty @ DataType::Array(_), _)) if is_query => {
-            let items = call(Ident::with_span(name.span, ef_proto::function::Builtin::JsonItems.name()), vec![result]);
+            let items = build_call(Ident::with_span(name.span, Builtin::JsonItems.name()), vec![result]);
             if ty == DataType::Array(Box::new(DataType::String)) {
                 items
             } else {
-                cast(items, &ty, CastKind::TryCast, &name)
+                build_explicit_cast(items, &ty, CastKind::TryCast, &name)
             }
         }
-        // Cast the result of JSON_VALUE to its RETURNING type. A value that does not fit becomes NULL, like a missing one.
-        Some((ty, _)) if ty != DataType::String => cast(result, &ty, CastKind::TryCast, &name),
+        // Cast the result of JSON_VALUE to its RETURNING type. A value that does not fit becomes NULL, like a missing
+        // one.
+        Some((ty, _)) if ty != DataType::String => build_explicit_cast(result, &ty, CastKind::TryCast, &name),
         _ => result,
     })
 }
 
-fn cast(expr: Expr, ty: &DataType, kind: CastKind, at: &datafusion_sql::sqlparser::tokenizer::TokenWithSpan) -> Expr {
-    let data_type = types::written(ty, None, span(at.span));
+fn build_explicit_cast(expr: Expr, ty: &DataType, kind: CastKind, token: &TokenWithSpan) -> Expr {
+    let data_type = types::explicit_cast_type(ty, None, to_sql_span(token.span));
     Expr::Cast { kind, expr: Box::new(expr), data_type, array: false, format: None }
 }
 
 /// Consumes and returns whichever of these phrases, of one or two words, is next.
-fn one_of<'a>(parser: &mut Parser, accepted: &[&'a str]) -> Result<&'a str> {
-    let found = accepted.iter().copied().find(|phrase| words(parser, phrase));
-    found.map_or_else(|| unexpected(parser, &accepted.join(", ")), Ok)
+fn parse_one_of<'a>(parser: &mut Parser, accepted: &[&'a str]) -> Result<&'a str> {
+    match accepted.iter().find(|phrase| consume_phrase(parser, phrase)) {
+        Some(phrase) => Ok(phrase),
+        None => fail_on_next_token(parser, &accepted.join(", ")),
+    }
 }
 
-/// Parses `{NULL | ERROR | DEFAULT x} ON {EMPTY | ERROR}`. Returns the mode and default for ON EMPTY, then for ON ERROR.
-fn value_clauses(parser: &mut Parser) -> Result<[Expr; 4]> {
-    let null = || Expr::Value(Value::Null.with_empty_span());
-    let mut args = [string("NULL"), null(), string("NULL"), null()];
+/// Parses `{NULL | ERROR | DEFAULT x} ON {EMPTY | ERROR}`. Returns the mode and default for ON EMPTY, then for ON
+/// ERROR.
+fn parse_json_value_clauses(parser: &mut Parser) -> Result<[Expr; 4]> {
+    let mut args = [string_literal("NULL"), null_literal(), string_literal("NULL"), null_literal()];
     while parser.peek_token_ref().token != Token::RParen {
-        let mode = one_of(parser, &["NULL", "ERROR", "DEFAULT"])?;
-        let at = parser.peek_token();
+        let mode = parse_one_of(parser, &["NULL", "ERROR", "DEFAULT"])?;
+        let default_token = parser.peek_token();
         let default = match mode {
             "DEFAULT" => match parser.parse_expr()? {
                 Expr::Value(value) if matches!(value.value, Value::SingleQuotedString(_) | Value::Null) => {
                     Expr::Value(value)
                 }
-                other => cast(other, &DataType::String, CastKind::Cast, &at),
+                other => build_explicit_cast(other, &DataType::String, CastKind::Cast, &default_token),
             },
-            _ => null(),
+            _ => null_literal(),
         };
 
-        let place = on(parser)?;
-        (args[2 * place], args[2 * place + 1]) = (string(mode), default);
+        let clause_index = parse_on_empty_or_error_index(parser)?;
+        args[2 * clause_index] = string_literal(mode);
+        args[2 * clause_index + 1] = default;
     }
     Ok(args)
 }
 
 /// Parses `[WITH … WRAPPER] {NULL | ERROR | EMPTY ARRAY | EMPTY OBJECT} ON {EMPTY | ERROR}`. Returns the wrapper mode,
 /// the ON EMPTY mode and the ON ERROR mode.
-fn query_clauses(parser: &mut Parser) -> Result<[Expr; 3]> {
+fn parse_json_query_clauses(parser: &mut Parser) -> Result<[Expr; 3]> {
     let mut wrapper = "WITHOUT";
-    if word(parser, "WITHOUT") {
-        word(parser, "ARRAY");
+    if consume_word(parser, "WITHOUT") {
+        consume_word(parser, "ARRAY");
         expect_word(parser, "WRAPPER")?;
-    } else if word(parser, "WITH") {
-        wrapper = if word(parser, "CONDITIONAL") { "CONDITIONAL" } else { "UNCONDITIONAL" };
-        word(parser, "UNCONDITIONAL");
-        word(parser, "ARRAY");
+    } else if consume_word(parser, "WITH") {
+        wrapper = if consume_word(parser, "CONDITIONAL") { "CONDITIONAL" } else { "UNCONDITIONAL" };
+        consume_word(parser, "UNCONDITIONAL");
+        consume_word(parser, "ARRAY");
         expect_word(parser, "WRAPPER")?;
     }
 
-    let mut then = ["NULL"; 2];
+    let mut modes = ["NULL"; 2];
     while parser.peek_token_ref().token != Token::RParen {
-        let mode = one_of(parser, &["NULL", "ERROR", "EMPTY ARRAY", "EMPTY OBJECT"])?;
-        then[on(parser)?] = mode;
+        let mode = parse_one_of(parser, &["NULL", "ERROR", "EMPTY ARRAY", "EMPTY OBJECT"])?;
+        modes[parse_on_empty_or_error_index(parser)?] = mode;
     }
-    Ok([string(wrapper), string(then[0]), string(then[1])])
+    Ok([string_literal(wrapper), string_literal(modes[0]), string_literal(modes[1])])
 }
 
 /// Parses `ON EMPTY` (returns 0) or `ON ERROR` (returns 1).
-fn on(parser: &mut Parser) -> Result<usize> {
+fn parse_on_empty_or_error_index(parser: &mut Parser) -> Result<usize> {
     expect_word(parser, "ON")?;
-    Ok(usize::from(one_of(parser, &["EMPTY", "ERROR"])? == "ERROR"))
+    Ok(usize::from(parse_one_of(parser, &["EMPTY", "ERROR"])? == "ERROR"))
 }
 
 /// Parses `x IS [NOT] JSON [VALUE | SCALAR | ARRAY | OBJECT]`, `x [NOT] BETWEEN SYMMETRIC a AND b` or `x IS [NOT]
-/// DISTINCT FROM y`. Returns None for any other operator. `level` is the precedence of BETWEEN.
-pub fn infix(parser: &mut Parser, left: &Expr, level: u8) -> Option<Result<Expr>> {
-    // Consumes one of two phrases, and returns whether it is the negated one.
-    let takes = |parser: &mut Parser, plain: &str, not: &str| {
-        if words(parser, plain) { Some(false) } else { words(parser, not).then_some(true) }
-    };
-    if let Some(negated) = takes(parser, "IS DISTINCT FROM", "IS NOT DISTINCT FROM") {
-        return Some(distinct(parser, left, negated, level));
+/// DISTINCT FROM y`. Returns None for any other operator. `precedence` is that of BETWEEN.
+pub fn parse_flink_infix_operator(parser: &mut Parser, left: &Expr, precedence: u8) -> Option<Result<Expr>> {
+    if let Some(negated) = consume_phrase_or_negation(parser, "IS DISTINCT FROM", "IS NOT DISTINCT FROM") {
+        return Some(parse_is_distinct_from(parser, left, negated, precedence));
     }
-    let (negated, found) = match takes(parser, "IS JSON", "IS NOT JSON") {
-        Some(negated) => (negated, json_kind(parser, left)),
-        None => (takes(parser, "BETWEEN SYMMETRIC", "NOT BETWEEN SYMMETRIC")?, symmetric(parser, left, level)),
-    };
-    Some(found.map(|expr| if negated { Expr::UnaryOp { op: UnaryOperator::Not, expr: Box::new(expr) } } else { expr }))
+    if let Some(negated) = consume_phrase_or_negation(parser, "IS JSON", "IS NOT JSON") {
+        return Some(parse_is_json(parser, left).map(|expr| negate_if(negated, expr)));
+    }
+
+    let negated = consume_phrase_or_negation(parser, "BETWEEN SYMMETRIC", "NOT BETWEEN SYMMETRIC")?;
+    Some(parse_between_symmetric(parser, left, precedence).map(|expr| negate_if(negated, expr)))
+}
+
+/// Consumes one of two phrases, and returns whether it is the negated one.
+fn consume_phrase_or_negation(parser: &mut Parser, phrase: &str, negation: &str) -> Option<bool> {
+    if consume_phrase(parser, phrase) { Some(false) } else { consume_phrase(parser, negation).then_some(true) }
 }
 
 /// Parses the right side of IS DISTINCT FROM, in which sqlparser would wrongly include a following AND.
-fn distinct(parser: &mut Parser, left: &Expr, negated: bool, level: u8) -> Result<Expr> {
-    let sides = (Box::new(left.clone()), Box::new(parser.parse_subexpr(level)?));
-    Ok(if negated { Expr::IsNotDistinctFrom(sides.0, sides.1) } else { Expr::IsDistinctFrom(sides.0, sides.1) })
+fn parse_is_distinct_from(parser: &mut Parser, left: &Expr, negated: bool, precedence: u8) -> Result<Expr> {
+    let left = Box::new(left.clone());
+    let right = Box::new(parser.parse_subexpr(precedence)?);
+    Ok(if negated { Expr::IsNotDistinctFrom(left, right) } else { Expr::IsDistinctFrom(left, right) })
 }
 
-fn json_kind(parser: &mut Parser, left: &Expr) -> Result<Expr> {
-    let kind = ["VALUE", "SCALAR", "ARRAY", "OBJECT"].into_iter().find(|kind| word(parser, kind));
-    Ok(call(Ident::new(Builtin::IsJson.shown()), vec![left.clone(), string(kind.unwrap_or("VALUE"))]))
+fn parse_is_json(parser: &mut Parser, left: &Expr) -> Result<Expr> {
+    let kind = ["VALUE", "SCALAR", "ARRAY", "OBJECT"].into_iter().find(|kind| consume_word(parser, kind));
+    Ok(build_call(Ident::new(Builtin::IsJson.shown()), vec![left.clone(), string_literal(kind.unwrap_or("VALUE"))]))
 }
 
-fn symmetric(parser: &mut Parser, left: &Expr, level: u8) -> Result<Expr> {
-    let one = parser.parse_subexpr(level)?;
+fn parse_between_symmetric(parser: &mut Parser, left: &Expr, precedence: u8) -> Result<Expr> {
+    let first_bound = parser.parse_subexpr(precedence)?;
     expect_word(parser, "AND")?;
-    let other = parser.parse_subexpr(level)?;
-    Ok(call(Ident::new(Builtin::BetweenSymmetric.shown()), vec![left.clone(), one, other]))
+    let second_bound = parser.parse_subexpr(precedence)?;
+    Ok(build_call(Ident::new(Builtin::BetweenSymmetric.shown()), vec![left.clone(), first_bound, second_bound]))
 }

@@ -1,16 +1,16 @@
-//! Hints: `t /*+ OPTIONS('key' = 'value') */` reads or writes table `t` with other options. It becomes a separate table,
-//! declared `LIKE t`. `ttl.rs` reads the hint `STATE_TTL` after a SELECT, and `lookup_hint.rs` the hint `LOOKUP`. Other
-//! hints concern Flink's optimizer, and have no effect.
+//! Hints: `t /*+ OPTIONS('key' = 'value') */` reads or writes table `t` with other options. It becomes a separate
+//! table, declared `LIKE t`. `ttl.rs` reads the hint `STATE_TTL` after a SELECT, and `lookup_hint.rs` the hint
+//! `LOOKUP`. Other hints concern Flink's optimizer, and have no effect.
 
-use super::common_parsers::{WithOptions, options};
+use super::common_parsers::{WithOptions, parse_options};
 use super::dialect::FlinkDialect;
 use super::lookup_hint::{self, LOOKUP, LookupHint};
 use super::tree::{CreateTable, LikeClause};
 use super::ttl::{self, STATE_TTL, StateTtlHints};
-use crate::text::diagnose::from_parser;
-use crate::text::error::PlannerError;
+use crate::text::diagnose::convert_parser_error;
+use crate::text::error::{PlannerError, SqlSpan};
 use crate::text::name::{BEHIND_NAME, SpannedName};
-use crate::text::token::{span, word};
+use crate::text::token::{consume_word, to_sql_span};
 use datafusion_sql::sqlparser::keywords::Keyword;
 use datafusion_sql::sqlparser::parser::{Parser, ParserError};
 use datafusion_sql::sqlparser::tokenizer::{Span as TokenSpan, Token, TokenWithSpan, Tokenizer, Word};
@@ -27,105 +27,127 @@ pub struct SqlHints {
 }
 
 impl SqlHints {
-    /// Parses the text of a SQL hint comment (`/*+ … */`). `before` is the preceding token.
-    pub fn add(&mut self, text: &str, at: TokenSpan, before: Option<&mut TokenWithSpan>) -> Result<(), PlannerError> {
-        let at = span(at);
-        let wrong = |error: ParserError| {
-            let message = from_parser(error, at).message;
-            PlannerError::new(format!("the SQL has a hint that cannot be read: {message}"), at)
-                .hint("accepted: t /*+ OPTIONS('key' = 'value') */")
-        };
-        let text = text.trim_start_matches('+');
+    /// Parses the text of a SQL hint comment (`/*+ … */`).
+    pub fn parse_hint_comment(
+        &mut self,
+        text: &str,
+        comment_span: TokenSpan,
+        previous_token: Option<&mut TokenWithSpan>,
+    ) -> Result<(), PlannerError> {
+        let span = to_sql_span(comment_span);
         let dialect = FlinkDialect::default();
-        let tokens = Tokenizer::new(&dialect, text).tokenize_with_location().map_err(|e| wrong(e.into()))?;
+        let tokens = Tokenizer::new(&dialect, text.trim_start_matches('+'))
+            .tokenize_with_location()
+            .map_err(|error| malformed_hint_error(error.into(), span))?;
         let mut parser = Parser::new(&dialect).with_tokens_with_locations(tokens);
-        let select = before.as_deref().filter(|token| is_select(token)).map(|token| token.span.start);
-        let mut given = None;
+        let select_position =
+            previous_token.as_deref().filter(|token| is_select_keyword(token)).map(|token| token.span.start);
 
+        let mut table_options = None;
         while parser.peek_token_ref().token != Token::EOF {
-            if word(&mut parser, "OPTIONS") {
-                given = Some(options(&mut parser).map_err(wrong)?);
-            } else if word(&mut parser, STATE_TTL) {
-                let ttls = ttl::parse(options(&mut parser).map_err(wrong)?, at)?;
-                let Some(place) = select else {
-                    let error = PlannerError::new(
-                        "the hint STATE_TTL does not follow a SELECT; put it directly after that keyword",
-                        at,
-                    );
-                    return Err(error.hint("accepted: SELECT /*+ STATE_TTL('t' = '1 d') */ … FROM t"));
+            if consume_word(&mut parser, "OPTIONS") {
+                table_options = Some(parse_hint_options(&mut parser, span)?);
+            } else if consume_word(&mut parser, STATE_TTL) {
+                let ttls = ttl::parse_ttl_hint(parse_hint_options(&mut parser, span)?, span)?;
+                let Some(select) = select_position else {
+                    let message = "the hint STATE_TTL does not follow a SELECT; put it directly after that keyword";
+                    return Err(PlannerError::new(message, span)
+                        .hint("accepted: SELECT /*+ STATE_TTL('t' = '1 d') */ … FROM t"));
                 };
-                self.ttls.entry((place.line, place.column)).or_default().extend(ttls);
-            } else if word(&mut parser, LOOKUP) {
-                let given = options(&mut parser).map_err(wrong)?;
-                let select = select.ok_or_else(|| lookup_hint::misplaced_hint(at))?;
-                self.lookups.push(LookupHint::parse(given, select, at)?);
+                self.ttls.entry((select.line, select.column)).or_default().extend(ttls);
+            } else if consume_word(&mut parser, LOOKUP) {
+                let options = parse_hint_options(&mut parser, span)?;
+                let select = select_position.ok_or_else(|| lookup_hint::misplaced_hint_error(span))?;
+                self.lookups.push(LookupHint::parse(options, select, span)?);
             } else {
                 let name = parser.next_token().token.to_string();
-                let mut open = 0;
-                while parser.peek_token_ref().token != Token::EOF {
-                    match parser.peek_token_ref().token {
-                        Token::LParen => open += 1,
-                        Token::RParen => open -= 1,
-                        _ if open == 0 => break,
-                        _ => {}
-                    }
-                    parser.next_token();
-                }
-                self.notices.push(format!("the hint {name} at line {} has no effect", at.line));
+                skip_parenthesized_arguments(&mut parser);
+                self.notices.push(format!("the hint {name} at line {} has no effect", span.line));
             }
             let _ = parser.consume_token(&Token::Comma);
         }
 
-        let Some(WithOptions { values, .. }) = given else { return Ok(()) };
-        let places = values.keys().map(|key| (key.clone(), at)).collect();
-        match before {
-            Some(TokenWithSpan { token: Token::Word(word), span }) if word.keyword != Keyword::SELECT => {
-                self.change(word, *span, WithOptions { values, places });
+        let Some(WithOptions { values, .. }) = table_options else { return Ok(()) };
+        let key_spans = values.keys().map(|key| (key.clone(), span)).collect();
+        match previous_token {
+            Some(TokenWithSpan { token: Token::Word(table), span: table_span }) if table.keyword != Keyword::SELECT => {
+                self.replace_with_hinted_copy(table, *table_span, WithOptions { values, places: key_spans });
                 Ok(())
             }
             _ => {
-                let error = PlannerError::new("the hint OPTIONS does not follow a table name", at);
+                let error = PlannerError::new("the hint OPTIONS does not follow a table name", span);
                 Err(error.hint("accepted: FROM t /*+ OPTIONS('key' = 'value') */"))
             }
         }
     }
 
     /// Applies the LOOKUP hints to their tables. Called when all tokens are known.
+    #[deprecated(note = "RENAME place_lookups apply_lookup_hints")]
     pub fn place_lookups(&mut self, tokens: &mut [TokenWithSpan]) -> Result<(), PlannerError> {
         for hint in std::mem::take(&mut self.lookups) {
-            let (at, options) = hint.place(tokens)?;
-            let TokenWithSpan { token: Token::Word(table), span } = &mut tokens[at] else { continue };
+            let (table_index, options) = hint.place(tokens)?;
+            let TokenWithSpan { token: Token::Word(table), span } = &mut tokens[table_index] else { continue };
             if !options.values.is_empty() {
-                self.change(table, *span, options);
+                self.replace_with_hinted_copy(table, *span, options);
             }
         }
         self.tables.sort_by_key(|table| (table.name.span.line, table.name.span.column));
         Ok(())
     }
 
-    /// Applies an OPTIONS hint: declares a copy of the table with these options, and replaces the table's name by the copy's.
-    fn change(&mut self, table: &mut Word, place: TokenSpan, WithOptions { values, places }: WithOptions) {
-        // An OPTIONS hint creates a renamed copy of its table. The name contains the option keys but not the values:
-        // names are shown, logged and identify state, whereas a value may be a password or may change.
-        let keys: Vec<String> = values.keys().map(|key| format!("'{key}'")).collect();
-        let like = SpannedName { text: table.value.clone(), span: span(place) };
-        let named = |number: usize| {
-            let number = if number == 1 { String::new() } else { format!(" {number}") };
-            format!("{}{BEHIND_NAME}{}) */{number}", table.value, keys.join(", "))
-        };
-        let is_taken = |name: &String| self.tables.iter().any(|t| t.name.text == *name && t.options.values != values);
-        let name = (1..).map(named).find(|name| !is_taken(name)).unwrap_or_default();
-        *table = Word { value: name.clone(), quote_style: Some('`'), keyword: Keyword::NoKeyword };
+    /// Applies an OPTIONS hint: declares a copy of the table with these options, and replaces the table's name by the
+    /// copy's.
+    fn replace_with_hinted_copy(&mut self, table: &mut Word, table_span: TokenSpan, options: WithOptions) {
+        let span = to_sql_span(table_span);
+        let original = SpannedName { text: table.value.clone(), span };
+        let copy_name = self.choose_copy_name(&table.value, &options);
+        *table = Word { value: copy_name.clone(), quote_style: Some('`'), keyword: Keyword::NoKeyword };
 
-        let empty = CreateTable::new(SpannedName { text: name, span: span(place) }, true);
-        self.tables.push(CreateTable {
-            options: WithOptions { values, places },
-            like: Some(LikeClause::all_of(like)),
-            ..empty
-        });
+        let empty = CreateTable::new(SpannedName { text: copy_name, span }, true);
+        self.tables.push(CreateTable { options, like: Some(LikeClause::all_of(original)), ..empty });
+    }
+
+    /// The name of a table's copy. It contains the option keys but not the values: names are shown, logged and identify
+    /// state, whereas a value may be a password or may change. Copies that differ only in values are numbered.
+    fn choose_copy_name(&self, table: &str, options: &WithOptions) -> String {
+        let keys: Vec<String> = options.values.keys().map(|key| format!("'{key}'")).collect();
+        let mut number = 1;
+        loop {
+            let suffix = if number == 1 { String::new() } else { format!(" {number}") };
+            let name = format!("{table}{}{}) */{suffix}", BEHIND_NAME, keys.join(", "));
+            let is_taken =
+                self.tables.iter().any(|copy| copy.name.text == name && copy.options.values != options.values);
+            if !is_taken {
+                return name;
+            }
+            number += 1;
+        }
     }
 }
 
-fn is_select(token: &TokenWithSpan) -> bool {
+fn is_select_keyword(token: &TokenWithSpan) -> bool {
     matches!(&token.token, Token::Word(word) if word.keyword == Keyword::SELECT)
+}
+
+fn parse_hint_options(parser: &mut Parser, span: SqlSpan) -> Result<WithOptions, PlannerError> {
+    parse_options(parser).map_err(|error| malformed_hint_error(error, span))
+}
+
+fn malformed_hint_error(error: ParserError, span: SqlSpan) -> PlannerError {
+    let message = convert_parser_error(error, span).message;
+    PlannerError::new(format!("the SQL has a hint that cannot be read: {message}"), span)
+        .hint("accepted: t /*+ OPTIONS('key' = 'value') */")
+}
+
+fn skip_parenthesized_arguments(parser: &mut Parser) {
+    let mut depth = 0;
+    while parser.peek_token_ref().token != Token::EOF {
+        match parser.peek_token_ref().token {
+            Token::LParen => depth += 1,
+            Token::RParen => depth -= 1,
+            _ if depth == 0 => break,
+            _ => {}
+        }
+        parser.next_token();
+    }
 }

@@ -3,8 +3,8 @@
 //! user-defined function.
 
 use super::expression::Result;
-use crate::text::build::{call, string};
-use crate::text::token::{peek_word, unexpected, word, words};
+use crate::text::build::{build_call, string_literal};
+use crate::text::token::{consume_phrase, consume_word, fail_on_next_token, peek_word};
 use datafusion_sql::sqlparser::ast::{Expr, Ident};
 use datafusion_sql::sqlparser::parser::Parser;
 use datafusion_sql::sqlparser::tokenizer::Token;
@@ -18,65 +18,72 @@ const FUNCTIONS: [(&str, &str, &str); 4] = [
     ("JSON_ARRAYAGG", "JSON_ARRAYAGG ON NULL", "ABSENT"),
 ];
 
-/// Parses a JSON constructor call, starting at its name. Returns None for other functions. `colon` is the precedence of
-/// `:`, needed because sqlparser reads `key : value` as a path.
-pub fn constructor(parser: &mut Parser, colon: u8) -> Option<Result<Expr>> {
+/// Parses a JSON constructor call, starting at its name. Returns None for other functions. The precedence of `:` is
+/// needed because sqlparser reads `key : value` as a path.
+pub fn try_parse_json_constructor(parser: &mut Parser, colon_precedence: u8) -> Option<Result<Expr>> {
     let name = parser.peek_token_ref().token.to_string();
-    let (_, with_words, default) = FUNCTIONS.iter().find(|(function, ..)| name.eq_ignore_ascii_case(function))?;
-    Some(parse(parser, &name, with_words, default, colon))
+    let (_, internal_name, default_null_mode) =
+        FUNCTIONS.iter().find(|(function, ..)| name.eq_ignore_ascii_case(function))?;
+    Some(parse_constructor_call(parser, &name, internal_name, default_null_mode, colon_precedence))
 }
 
-fn parse(parser: &mut Parser, name: &str, with_words: &str, default: &str, colon: u8) -> Result<Expr> {
-    let at = parser.next_token().span;
+fn parse_constructor_call(
+    parser: &mut Parser,
+    name: &str,
+    internal_name: &str,
+    default_null_mode: &str,
+    colon_precedence: u8,
+) -> Result<Expr> {
+    let span = parser.next_token().span;
     parser.expect_token(&Token::LParen)?;
     let mut args = Vec::new();
-    let mut has_words = false;
-    let mut mode = default;
+    let mut has_keywords = false;
+    let mut null_mode = default_null_mode;
 
     while parser.peek_token_ref().token != Token::RParen {
-        if let Some(found) = on_null(parser) {
-            (mode, has_words) = (found, true);
+        if let Some(mode) = parse_on_null_clause(parser) {
+            null_mode = mode;
+            has_keywords = true;
             break;
         }
         if !args.is_empty() {
             parser.expect_token(&Token::Comma)?;
         }
-        if with_words.ends_with("VALUE") {
-            has_words |= field(parser, &mut args, colon)?;
+        if internal_name.ends_with("VALUE") {
+            has_keywords |= parse_key_and_value(parser, &mut args, colon_precedence)?;
         } else {
             args.push(parser.parse_expr()?);
         }
     }
 
     parser.expect_token(&Token::RParen)?;
-    if !has_words {
-        return Ok(call(Ident::with_span(at, name), args));
+    if !has_keywords {
+        return Ok(build_call(Ident::with_span(span, name), args));
     }
 
-    args.insert(0, string(mode));
-    Ok(call(Ident::with_span(at, with_words), args))
+    args.insert(0, string_literal(null_mode));
+    Ok(build_call(Ident::with_span(span, internal_name), args))
 }
 
 /// `NULL ON NULL` or `ABSENT ON NULL`.
-fn on_null(parser: &mut Parser) -> Option<&'static str> {
-    ["NULL", "ABSENT"].into_iter().find(|mode| words(parser, &format!("{mode} ON NULL")))
+fn parse_on_null_clause(parser: &mut Parser) -> Option<&'static str> {
+    ["NULL", "ABSENT"].into_iter().find(|mode| consume_phrase(parser, &format!("{mode} ON NULL")))
 }
 
 /// Parses a key and its value in JSON_OBJECT. Returns false if the argument is a single expression, as in a call of a
 /// user-defined function with that name.
-fn field(parser: &mut Parser, args: &mut Vec<Expr>, colon: u8) -> Result<bool> {
+fn parse_key_and_value(parser: &mut Parser, args: &mut Vec<Expr>, colon_precedence: u8) -> Result<bool> {
     // In JSON_OBJECT, the word `key` may be a column name rather than the keyword KEY.
-    let is_column = |token: &Token| matches!(token, Token::Colon | Token::Comma | Token::RParen | Token::Period);
-    let has_key = peek_word(parser, 0, "KEY")
-        && !peek_word(parser, 1, "VALUE")
-        && !is_column(&parser.peek_nth_token_ref(1).token);
-    if has_key {
+    let is_column =
+        matches!(parser.peek_nth_token_ref(1).token, Token::Colon | Token::Comma | Token::RParen | Token::Period);
+    let has_key_keyword = peek_word(parser, 0, "KEY") && !peek_word(parser, 1, "VALUE") && !is_column;
+    if has_key_keyword {
         parser.next_token();
     }
 
-    args.push(parser.parse_subexpr(colon)?);
-    if !(word(parser, "VALUE") || parser.consume_token(&Token::Colon)) {
-        return if has_key { unexpected(parser, "VALUE") } else { Ok(false) };
+    args.push(parser.parse_subexpr(colon_precedence)?);
+    if !(consume_word(parser, "VALUE") || parser.consume_token(&Token::Colon)) {
+        return if has_key_keyword { fail_on_next_token(parser, "VALUE") } else { Ok(false) };
     }
 
     args.push(parser.parse_expr()?);

@@ -1,10 +1,10 @@
-//! `SELECT /*+ LOOKUP('table' = 'd', …) */ … JOIN d FOR SYSTEM_TIME AS OF o.proc_time …`: options for the lookups of one
-//! join. They correspond to options of the table, so the hint becomes an OPTIONS hint after the table's name.
+//! `SELECT /*+ LOOKUP('table' = 'd', …) */ … JOIN d FOR SYSTEM_TIME AS OF o.proc_time …`: options for the lookups of
+//! one join. They correspond to options of the table, so the hint becomes an OPTIONS hint after the table's name.
 
 use super::common_parsers::WithOptions;
 use crate::text::error::{PlannerError, SqlSpan};
 use crate::text::name::written_name;
-use crate::text::token::is_word;
+use crate::text::token::{is_any_word, is_word};
 use datafusion_sql::sqlparser::tokenizer::{Location, Token, TokenWithSpan};
 use std::collections::BTreeMap;
 
@@ -28,13 +28,14 @@ pub struct LookupHint {
 
 impl LookupHint {
     pub fn parse(options: WithOptions, select: Location, span: SqlSpan) -> Result<LookupHint, PlannerError> {
-        let refuse = |what: String| Err(PlannerError::new(format!("the hint LOOKUP: {what}"), span).hint(ACCEPTED));
+        let reject =
+            |problem: String| Err(PlannerError::new(format!("the hint LOOKUP: {problem}"), span).hint(ACCEPTED));
         let mut table = None;
         let mut values = BTreeMap::new();
-        let mut retry = 0;
+        let mut retry_option_count = 0;
 
         for (key, value) in options.values {
-            let (name, known) = match key.as_str() {
+            let (table_option, allowed_values) = match key.as_str() {
                 "table" => {
                     table = Some(value);
                     continue;
@@ -48,23 +49,25 @@ impl LookupHint {
                 "retry-strategy" => (None, Some(&["fixed_delay"][..])),
                 "fixed-delay" => (Some("lookup.missing.retry-delay"), None),
                 "max-attempts" => (Some("lookup.missing.max-retries"), None),
-                _ => return refuse(format!("'{key}' is not a known option")),
+                _ => return reject(format!("'{key}' is not a known option")),
             };
 
-            if known.is_some_and(|known| !known.contains(&value.to_ascii_lowercase().as_str())) {
-                return refuse(format!("'{key}' = '{value}' is not a known value"));
+            if allowed_values
+                .is_some_and(|allowed_values| !allowed_values.contains(&value.to_ascii_lowercase().as_str()))
+            {
+                return reject(format!("'{key}' = '{value}' is not a known value"));
             }
 
-            retry += usize::from(matches!(
+            retry_option_count += usize::from(matches!(
                 key.as_str(),
                 "retry-predicate" | "retry-strategy" | "fixed-delay" | "max-attempts"
             ));
-            values.extend(name.map(|name| (name.to_string(), value)));
+            values.extend(table_option.map(|table_option| (table_option.to_string(), value)));
         }
 
-        let Some(table) = table else { return refuse("'table' is missing".into()) };
-        if !matches!(retry, 0 | 4) {
-            return refuse(
+        let Some(table) = table else { return reject("'table' is missing".into()) };
+        if !matches!(retry_option_count, 0 | 4) {
+            return reject(
                 "'retry-predicate', 'retry-strategy', 'fixed-delay' and 'max-attempts' must be given together".into(),
             );
         }
@@ -72,26 +75,28 @@ impl LookupHint {
     }
 
     /// Finds the hinted table. Returns the index of its name among the tokens, and the options to apply.
+    #[deprecated(note = "RENAME place find_hinted_table")]
     pub fn place(self, tokens: &[TokenWithSpan]) -> Result<(usize, WithOptions), PlannerError> {
         let select = tokens.iter().position(|token| token.span.start == self.select).unwrap_or(0);
-        let mut open = 0;
-        let mut known = Vec::new();
-        for (at, token) in tokens.iter().enumerate().skip(select + 1) {
+        let mut depth = 0;
+        let mut lookup_tables = Vec::new();
+        for (index, token) in tokens.iter().enumerate().skip(select + 1) {
             match &token.token {
-                Token::LParen => open += 1,
-                Token::RParen if open == 0 => break,
-                Token::RParen => open -= 1,
+                Token::LParen => depth += 1,
+                Token::RParen if depth == 0 => break,
+                Token::RParen => depth -= 1,
                 Token::SemiColon => break,
-                _ if open > 0 => {}
-                _ if ["UNION", "EXCEPT", "INTERSECT"].iter().any(|word| is_word(token, word)) => break,
-                Token::Word(name) if is_looked_up(&tokens[at + 1..]) => {
+                _ if depth > 0 => {}
+                _ if is_any_word(token, &["UNION", "EXCEPT", "INTERSECT"]) => break,
+                Token::Word(name) if starts_with_system_time_clause(&tokens[index + 1..]) => {
                     let name = written_name(&name.value).unwrap_or(&name.value);
-                    let alias = alias(&tokens[at + 5..]);
+                    // Skip the name and the four words of FOR SYSTEM_TIME AS OF.
+                    let alias = find_table_alias(&tokens[index + 5..]);
                     if name == self.table || alias == Some(self.table.as_str()) {
-                        let places = self.values.keys().map(|key| (key.clone(), self.span)).collect();
-                        return Ok((at, WithOptions { values: self.values, places }));
+                        let key_spans = self.values.keys().map(|key| (key.clone(), self.span)).collect();
+                        return Ok((index, WithOptions { values: self.values, places: key_spans }));
                     }
-                    known.push(format!("'{}'", alias.unwrap_or(name)));
+                    lookup_tables.push(format!("'{}'", alias.unwrap_or(name)));
                 }
                 _ => {}
             }
@@ -101,35 +106,36 @@ impl LookupHint {
             format!("the hint LOOKUP: the query has no lookup join with `{}`", self.table),
             self.span,
         );
-        Err(if known.is_empty() {
+        Err(if lookup_tables.is_empty() {
             error.hint("accepted: the name of the lookup table t in JOIN t FOR SYSTEM_TIME AS OF o.proc_time")
         } else {
-            error.hint(format!("accepted: {}", known.join(", ")))
+            error.hint(format!("accepted: {}", lookup_tables.join(", ")))
         })
     }
 }
 
-fn is_looked_up(behind: &[TokenWithSpan]) -> bool {
+fn starts_with_system_time_clause(tokens: &[TokenWithSpan]) -> bool {
     ["FOR", "SYSTEM_TIME", "AS", "OF"]
         .iter()
         .enumerate()
-        .all(|(i, word)| behind.get(i).is_some_and(|t| is_word(t, word)))
+        .all(|(i, word)| tokens.get(i).is_some_and(|token| is_word(token, word)))
 }
 
 /// The table alias that follows the time in `FOR SYSTEM_TIME AS OF o.proc_time AS d`. `tokens` begin at the time.
-fn alias(tokens: &[TokenWithSpan]) -> Option<&str> {
-    let mut at = 1;
-    while tokens.get(at)?.token == Token::Period {
-        at += 2;
+fn find_table_alias(tokens: &[TokenWithSpan]) -> Option<&str> {
+    let mut index = 1;
+    while tokens.get(index)?.token == Token::Period {
+        index += 2;
     }
-    at += usize::from(is_word(tokens.get(at)?, "AS"));
-    match &tokens.get(at)?.token {
-        Token::Word(name) if !is_word(&tokens[at], "ON") => Some(&name.value),
+    index += usize::from(is_word(tokens.get(index)?, "AS"));
+    match &tokens.get(index)?.token {
+        Token::Word(name) if !is_word(&tokens[index], "ON") => Some(&name.value),
         _ => None,
     }
 }
 
 /// The error for a hint that does not follow a SELECT.
-pub fn misplaced_hint(at: SqlSpan) -> PlannerError {
-    PlannerError::new("the hint LOOKUP does not follow a SELECT; put it directly after that keyword", at).hint(ACCEPTED)
+pub fn misplaced_hint_error(span: SqlSpan) -> PlannerError {
+    PlannerError::new("the hint LOOKUP does not follow a SELECT; put it directly after that keyword", span)
+        .hint(ACCEPTED)
 }

@@ -16,293 +16,306 @@ pub mod tree;
 pub mod ttl;
 pub mod width;
 
-use crate::text::diagnose::from_parser;
+use crate::text::diagnose::convert_parser_error;
 use crate::text::error::{PlannerError, SqlSpan, edit_distance};
 use crate::text::name::SpannedName;
-use crate::text::token::{expect_word, peek_word, span, unexpected, word};
+use crate::text::token::{
+    consume_word, expect_word, fail_on_next_token, peek_any_word, peek_word, to_sql_span, unsupported,
+};
 use crate::text::vars::SubstitutedSql;
-use common_parsers::{comment, fields, if_not_exists, name, names, option_word, options, string};
+use common_parsers::{
+    parse_field_list, parse_if_not_exists, parse_name, parse_name_list, parse_option_key_or_value, parse_options,
+    parse_string_literal, skip_comment_clause,
+};
 use datafusion_sql::sqlparser::parser::{Parser, ParserError};
 use datafusion_sql::sqlparser::tokenizer::Token;
 use dialect::FlinkDialect;
 use ef_proto::schema::Schema;
-use table::create_table;
+use table::parse_create_table;
 use tree::{DropTarget, ParsedStatement, ShowTarget, StatementKind};
 use ttl::StateTtlHints;
 
 /// All statements of a file, its STATE_TTL hints, and a notice for each hint without effect.
-pub fn parse(source: &SubstitutedSql) -> Result<(Vec<ParsedStatement>, StateTtlHints, Vec<String>), PlannerError> {
-    let (tokens, hints) = tokens::tokens(source)?;
-    let mut hinted = hints.tables.into_iter().peekable();
+pub fn parse_script(
+    source: &SubstitutedSql,
+) -> Result<(Vec<ParsedStatement>, StateTtlHints, Vec<String>), PlannerError> {
+    let (tokens, hints) = tokens::tokenize(source)?;
+    let mut hinted_tables = hints.tables.into_iter().peekable();
     let dialect = FlinkDialect::for_tokens(tokens.len());
     let mut parser = Parser::new(&dialect).with_tokens_with_locations(tokens);
     let mut statements = Vec::new();
 
     // The position of the open statement set. None outside of one.
-    let mut set: Option<SqlSpan> = None;
+    let mut open_set: Option<SqlSpan> = None;
     loop {
         while parser.consume_token(&Token::SemiColon) {}
         let start = parser.peek_token();
-        let at = span(start.span);
+        let span = to_sql_span(start.span);
         if start.token == Token::EOF {
             break;
         }
 
-        if set.is_some() && word(&mut parser, "END") {
-            set = None;
+        if open_set.is_some() && consume_word(&mut parser, "END") {
+            open_set = None;
         } else if peek_word(&parser, 0, "BEGIN")
             || peek_word(&parser, 0, "EXECUTE") && peek_word(&parser, 1, "STATEMENT")
         {
-            begin_set(&mut parser).map_err(|error| from_parser(error, at))?;
-            if set.replace(at).is_some() {
-                return Err(PlannerError::new("a statement set inside a statement set is not allowed", at));
+            parse_statement_set_start(&mut parser).map_err(|error| convert_parser_error(error, span))?;
+            if open_set.replace(span).is_some() {
+                return Err(PlannerError::new("a statement set inside a statement set is not allowed", span));
             }
             continue;
         } else {
-            let kind = statement(&mut parser, at)?;
-            if set.is_some() && !matches!(kind, StatementKind::Insert { .. }) {
-                return Err(PlannerError::new("only INSERT INTO is allowed in a statement set", at));
+            let kind = parse_statement(&mut parser, span)?;
+            if open_set.is_some() && !matches!(kind, StatementKind::Insert { .. }) {
+                return Err(PlannerError::new("only INSERT INTO is allowed in a statement set", span));
             }
 
             // Each OPTIONS hint creates a copy of its table. Declare these copies just before the statement that
             // contains the hints.
             let end = parser.peek_token();
-            let is_before = |place: SqlSpan| end.token == Token::EOF || place.is_before(span(end.span));
-            while let Some(table) = hinted.next_if(|table| is_before(table.name.span)) {
-                let at = table.name.span;
-                statements.push(ParsedStatement { kind: StatementKind::CreateTable(Box::new(table)), span: at });
+            let is_last = end.token == Token::EOF;
+            while let Some(table) =
+                hinted_tables.next_if(|table| is_last || table.name.span.is_before(to_sql_span(end.span)))
+            {
+                let span = table.name.span;
+                statements.push(ParsedStatement { kind: StatementKind::CreateTable(Box::new(table)), span });
             }
-            statements.push(ParsedStatement { kind, span: at });
+            statements.push(ParsedStatement { kind, span });
         }
 
         let end = parser.peek_token();
         if end.token != Token::SemiColon && end.token != Token::EOF {
-            return Err(PlannerError::new(format!("unexpected `{}`", end.token), span(end.span))
+            return Err(PlannerError::new(format!("unexpected `{}`", end.token), to_sql_span(end.span))
                 .hint("accepted: `;` and the next statement, or the end of the file"));
         }
     }
 
-    match set {
-        Some(at) => Err(PlannerError::new("the statement set is not closed", at).hint("accepted: END;")),
+    match open_set {
+        Some(span) => Err(PlannerError::new("the statement set is not closed", span).hint("accepted: END;")),
         None => Ok((statements, hints.ttls, hints.notices)),
     }
 }
 
 /// `BEGIN STATEMENT SET;` or `EXECUTE STATEMENT SET BEGIN`.
-fn begin_set(parser: &mut Parser) -> Result<(), ParserError> {
-    let execute = word(parser, "EXECUTE");
-    if !execute {
+fn parse_statement_set_start(parser: &mut Parser) -> Result<(), ParserError> {
+    let has_execute = consume_word(parser, "EXECUTE");
+    if !has_execute {
         expect_word(parser, "BEGIN")?;
     }
     expect_word(parser, "STATEMENT")?;
     expect_word(parser, "SET")?;
-    if execute { expect_word(parser, "BEGIN") } else { parser.expect_token(&Token::SemiColon).map(|_| ()) }
+    if has_execute { expect_word(parser, "BEGIN") } else { parser.expect_token(&Token::SemiColon).map(|_| ()) }
 }
 
-const ACCEPTED: &str = "accepted: CREATE TABLE, CREATE VIEW, CREATE MODEL, CREATE FUNCTION, DROP, DESCRIBE, SHOW, SET, RESET, \
-                        INSERT INTO, \
-                        BEGIN STATEMENT SET, and one SELECT at the end";
+const ACCEPTED: &str = "accepted: CREATE TABLE, CREATE VIEW, CREATE MODEL, CREATE FUNCTION, DROP, DESCRIBE, SHOW, \
+                        SET, RESET, INSERT INTO, BEGIN STATEMENT SET, and one SELECT at the end";
 
-fn statement(parser: &mut Parser, at: SqlSpan) -> Result<StatementKind, PlannerError> {
-    let refuse = |what: &str, hint: &str| Err(PlannerError::new(format!("{what} is not supported"), at).hint(hint));
+fn parse_statement(parser: &mut Parser, span: SqlSpan) -> Result<StatementKind, PlannerError> {
     let first = parser.peek_token();
     let keyword = match &first.token {
         Token::Word(word) => word.value.to_uppercase(),
         Token::LParen => "SELECT".into(),
-        other => return Err(PlannerError::new(format!("unexpected `{other}`"), at).hint(ACCEPTED)),
+        other => return Err(PlannerError::new(format!("unexpected `{other}`"), span).hint(ACCEPTED)),
     };
 
     let parsed = match keyword.as_str() {
-        "CREATE" => return create(parser, at),
-        "DROP" => drop_object(parser),
-        "SET" => set(parser),
-        "RESET" => reset(parser),
-        "INSERT" => insert(parser),
+        "CREATE" => return parse_create(parser, span),
+        "DROP" => parse_drop(parser),
+        "SET" => parse_set(parser),
+        "RESET" => parse_reset(parser),
+        "INSERT" => parse_insert(parser),
         "SELECT" | "WITH" | "VALUES" => parser.parse_query().map(StatementKind::Query),
-        "EXPLAIN" => return refuse("EXPLAIN", "use `efctl explain FILE`"),
-        "DESCRIBE" | "DESC" => describe(parser),
-        "SHOW" => show(parser),
+        "EXPLAIN" => return Err(unsupported("EXPLAIN", first.span, "use `efctl explain FILE`")),
+        "DESCRIBE" | "DESC" => parse_describe(parser),
+        "SHOW" => parse_show(parser),
         "ALTER" | "USE" | "LOAD" | "UNLOAD" | "ANALYZE" | "ADD" | "REMOVE" | "UPDATE" | "DELETE" | "MERGE"
         | "TRUNCATE" | "CALL" | "COMPILE" | "STOP" | "EXECUTE" => {
-            return refuse(&keyword, ACCEPTED);
+            return Err(unsupported(&keyword, first.span, ACCEPTED));
         }
         _ => {
             let known = ["CREATE", "DROP", "SET", "RESET", "INSERT", "SELECT", "WITH", "VALUES", "BEGIN"];
-            let meant = known.iter().find(|known| edit_distance(known, &keyword) <= 2);
-            return Err(PlannerError::new(format!("unexpected `{}`", first.token), at).hint(match meant {
-                Some(meant) => format!("did you mean {meant}?"),
+            let suggestion = known.iter().find(|known| edit_distance(known, &keyword) <= 2);
+            let message = format!("unexpected `{}`", first.token);
+            return Err(PlannerError::new(message, span).hint(match suggestion {
+                Some(suggestion) => format!("did you mean {suggestion}?"),
                 None => ACCEPTED.to_string(),
             }));
         }
     };
-    parsed.map_err(|error| from_parser(error, at))
+    parsed.map_err(|error| convert_parser_error(error, span))
 }
 
-fn create(parser: &mut Parser, at: SqlSpan) -> Result<StatementKind, PlannerError> {
+fn parse_create(parser: &mut Parser, span: SqlSpan) -> Result<StatementKind, PlannerError> {
     parser.next_token();
-    if word(parser, "OR") {
-        return Err(
-            PlannerError::new("CREATE OR REPLACE is not supported", at).hint("accepted: CREATE … IF NOT EXISTS")
-        );
+    if consume_word(parser, "OR") {
+        let message = "CREATE OR REPLACE is not supported";
+        return Err(PlannerError::new(message, span).hint("accepted: CREATE … IF NOT EXISTS"));
     }
 
-    if word(parser, "TEMPORARY") && peek_word(parser, 1, "FUNCTION") {
-        word(parser, "SYSTEM");
+    if consume_word(parser, "TEMPORARY") && peek_word(parser, 1, "FUNCTION") {
+        consume_word(parser, "SYSTEM");
     }
 
-    let what = parser.peek_token();
-    let located = |error| from_parser(error, at);
-    if word(parser, "TABLE") {
-        create_table(parser)
-    } else if word(parser, "VIEW") {
-        create_view(parser).map_err(located)
-    } else if word(parser, "MODEL") {
-        create_model(parser).map_err(located)
-    } else if word(parser, "FUNCTION") {
-        create_function(parser).map_err(located)
+    let object_kind = parser.peek_token();
+    let syntax_error = |error| convert_parser_error(error, span);
+    if consume_word(parser, "TABLE") {
+        parse_create_table(parser)
+    } else if consume_word(parser, "VIEW") {
+        parse_create_view(parser).map_err(syntax_error)
+    } else if consume_word(parser, "MODEL") {
+        parse_create_model(parser).map_err(syntax_error)
+    } else if consume_word(parser, "FUNCTION") {
+        parse_create_function(parser).map_err(syntax_error)
     } else {
-        let text = what.token.to_string().to_uppercase();
-        let at = span(what.span);
-        let known = matches!(text.as_str(), "SYSTEM" | "CATALOG" | "DATABASE" | "CONNECTION" | "MATERIALIZED");
-        let message =
-            if known { format!("CREATE {text} is not supported") } else { format!("unexpected `{}`", what.token) };
-        Err(PlannerError::new(message, at).hint("accepted: TABLE, VIEW, MODEL or FUNCTION after CREATE [TEMPORARY]"))
+        let text = object_kind.token.to_string().to_uppercase();
+        let span = to_sql_span(object_kind.span);
+        let is_flink_keyword =
+            matches!(text.as_str(), "SYSTEM" | "CATALOG" | "DATABASE" | "CONNECTION" | "MATERIALIZED");
+        let message = if is_flink_keyword {
+            format!("CREATE {text} is not supported")
+        } else {
+            format!("unexpected `{}`", object_kind.token)
+        };
+        Err(PlannerError::new(message, span).hint("accepted: TABLE, VIEW, MODEL or FUNCTION after CREATE [TEMPORARY]"))
     }
 }
 
-fn create_view(parser: &mut Parser) -> Result<StatementKind, ParserError> {
-    let unless_exists = if_not_exists(parser)?;
-    let name = name(parser)?;
+fn parse_create_view(parser: &mut Parser) -> Result<StatementKind, ParserError> {
+    let unless_exists = parse_if_not_exists(parser)?;
+    let name = parse_name(parser)?;
     let mut columns = vec![];
     if parser.consume_token(&Token::LParen) {
         columns = parser.parse_comma_separated(|parser| {
-            let column = self::name(parser)?;
-            comment(parser)?;
+            let column = parse_name(parser)?;
+            skip_comment_clause(parser)?;
             Ok(column)
         })?;
         parser.expect_token(&Token::RParen)?;
     }
 
-    comment(parser)?;
+    skip_comment_clause(parser)?;
     expect_word(parser, "AS")?;
     Ok(StatementKind::CreateView { name, columns, query: parser.parse_query()?, unless_exists })
 }
 
-fn create_model(parser: &mut Parser) -> Result<StatementKind, ParserError> {
-    let unless_exists = if_not_exists(parser)?;
-    let name = name(parser)?;
+fn parse_create_model(parser: &mut Parser) -> Result<StatementKind, ParserError> {
+    let unless_exists = parse_if_not_exists(parser)?;
+    let name = parse_name(parser)?;
     expect_word(parser, "INPUT")?;
-    let inputs = Schema::new(fields(parser, false)?.into_iter().map(|(field, _)| field).collect());
+    let inputs = Schema::new(parse_field_list(parser, false)?.into_iter().map(|(field, _)| field).collect());
     expect_word(parser, "OUTPUT")?;
 
-    let outputs = fields(parser, true)?;
-    comment(parser)?;
+    let outputs = parse_field_list(parser, true)?;
+    skip_comment_clause(parser)?;
     expect_word(parser, "WITH")?;
     Ok(StatementKind::CreateModel(Box::new(tree::CreateModel {
         name,
         inputs,
         outputs,
-        options: options(parser)?,
+        options: parse_options(parser)?,
         unless_exists,
     })))
 }
 
 /// `CREATE FUNCTION name AS 'file.wasm' [LANGUAGE WASM]`.
-fn create_function(parser: &mut Parser) -> Result<StatementKind, ParserError> {
-    let unless_exists = if_not_exists(parser)?;
-    let name = name(parser)?;
+fn parse_create_function(parser: &mut Parser) -> Result<StatementKind, ParserError> {
+    let unless_exists = parse_if_not_exists(parser)?;
+    let name = parse_name(parser)?;
     expect_word(parser, "AS")?;
-    let at = span(parser.peek_token().span);
-    let source = SpannedName { text: string(parser)?, span: at };
-    if word(parser, "LANGUAGE") && !word(parser, "WASM") {
-        return unexpected(
+    let span = to_sql_span(parser.peek_token().span);
+    let source = SpannedName { text: parse_string_literal(parser)?, span };
+    if consume_word(parser, "LANGUAGE") && !consume_word(parser, "WASM") {
+        return fail_on_next_token(
             parser,
             "WASM (functions are WebAssembly modules, compiled from Rust, C or other languages)",
         );
     }
 
     if peek_word(parser, 0, "USING") {
-        return unexpected(parser, "the module after AS, as in CREATE FUNCTION f AS 'file.wasm'");
+        return fail_on_next_token(parser, "the module after AS, as in CREATE FUNCTION f AS 'file.wasm'");
     }
     Ok(StatementKind::CreateFunction { name, source, unless_exists })
 }
 
-fn drop_object(parser: &mut Parser) -> Result<StatementKind, ParserError> {
+fn parse_drop(parser: &mut Parser) -> Result<StatementKind, ParserError> {
     parser.next_token();
-    if word(parser, "TEMPORARY") && peek_word(parser, 1, "FUNCTION") {
-        word(parser, "SYSTEM");
+    if consume_word(parser, "TEMPORARY") && peek_word(parser, 1, "FUNCTION") {
+        consume_word(parser, "SYSTEM");
     }
 
-    let what = if word(parser, "TABLE") {
+    let target = if consume_word(parser, "TABLE") {
         DropTarget::Table
-    } else if word(parser, "VIEW") {
+    } else if consume_word(parser, "VIEW") {
         DropTarget::View
-    } else if word(parser, "MODEL") {
+    } else if consume_word(parser, "MODEL") {
         DropTarget::Model
-    } else if word(parser, "FUNCTION") {
+    } else if consume_word(parser, "FUNCTION") {
         DropTarget::Function
     } else {
-        return unexpected(parser, "TABLE, VIEW, MODEL or FUNCTION");
+        return fail_on_next_token(parser, "TABLE, VIEW, MODEL or FUNCTION");
     };
 
-    let if_exists = word(parser, "IF");
+    let if_exists = consume_word(parser, "IF");
     if if_exists {
         expect_word(parser, "EXISTS")?;
     }
-    Ok(StatementKind::Drop { what, name: name(parser)?, if_exists })
+    Ok(StatementKind::Drop { what: target, name: parse_name(parser)?, if_exists })
 }
 
 /// Parses `SET 'key' = 'value'`, or the older `SET key = value` of Flink's SQL client.
-fn set(parser: &mut Parser) -> Result<StatementKind, ParserError> {
+fn parse_set(parser: &mut Parser) -> Result<StatementKind, ParserError> {
     parser.next_token();
-    let key = option_word(parser, "SET 'key' = 'value'")?;
+    let key = parse_option_key_or_value(parser, "SET 'key' = 'value'")?;
     parser.expect_token(&Token::Eq)?;
-    let value = option_word(parser, "SET 'key' = 'value'")?;
+    let value = parse_option_key_or_value(parser, "SET 'key' = 'value'")?;
     Ok(StatementKind::Set { key, value })
 }
 
-fn describe(parser: &mut Parser) -> Result<StatementKind, ParserError> {
+fn parse_describe(parser: &mut Parser) -> Result<StatementKind, ParserError> {
     parser.next_token();
-    word(parser, "TABLE");
-    Ok(StatementKind::Describe(name(parser)?))
+    consume_word(parser, "TABLE");
+    Ok(StatementKind::Describe(parse_name(parser)?))
 }
 
-fn show(parser: &mut Parser) -> Result<StatementKind, ParserError> {
+fn parse_show(parser: &mut Parser) -> Result<StatementKind, ParserError> {
     parser.next_token();
-    word(parser, "USER");
-    let all = [
+    consume_word(parser, "USER");
+    let targets = [
         ("TABLES", ShowTarget::Tables),
         ("VIEWS", ShowTarget::Views),
         ("MODELS", ShowTarget::Models),
         ("FUNCTIONS", ShowTarget::Functions),
     ];
-    match all.into_iter().find(|(name, _)| word(parser, name)) {
-        Some((_, shown)) => Ok(StatementKind::Show(shown)),
-        None => unexpected(parser, "TABLES, VIEWS, MODELS or FUNCTIONS"),
+    match targets.into_iter().find(|(name, _)| consume_word(parser, name)) {
+        Some((_, target)) => Ok(StatementKind::Show(target)),
+        None => fail_on_next_token(parser, "TABLES, VIEWS, MODELS or FUNCTIONS"),
     }
 }
 
-fn reset(parser: &mut Parser) -> Result<StatementKind, ParserError> {
+fn parse_reset(parser: &mut Parser) -> Result<StatementKind, ParserError> {
     parser.next_token();
-    let all = matches!(parser.peek_token().token, Token::SemiColon | Token::EOF);
-    Ok(StatementKind::Reset { key: if all { None } else { Some(option_word(parser, "RESET 'key'")?) } })
+    let resets_all = matches!(parser.peek_token().token, Token::SemiColon | Token::EOF);
+    Ok(StatementKind::Reset {
+        key: if resets_all { None } else { Some(parse_option_key_or_value(parser, "RESET 'key'")?) },
+    })
 }
 
-fn insert(parser: &mut Parser) -> Result<StatementKind, ParserError> {
+fn parse_insert(parser: &mut Parser) -> Result<StatementKind, ParserError> {
     parser.next_token();
     if peek_word(parser, 0, "OVERWRITE") {
-        return unexpected(parser, "INTO (INSERT OVERWRITE is not supported)");
+        return fail_on_next_token(parser, "INTO (INSERT OVERWRITE is not supported)");
     }
 
     expect_word(parser, "INTO")?;
-    let table = name(parser)?;
+    let table = parse_name(parser)?;
     if peek_word(parser, 0, "PARTITION") {
-        return unexpected(parser, "a query (PARTITION (…) of an INSERT is not supported)");
+        return fail_on_next_token(parser, "a query (PARTITION (…) of an INSERT is not supported)");
     }
 
-    let listed = parser.peek_token().token == Token::LParen
-        && !["SELECT", "WITH", "VALUES"].iter().any(|word| peek_word(parser, 1, word))
+    let has_column_list = parser.peek_token().token == Token::LParen
+        && !peek_any_word(parser, 1, &["SELECT", "WITH", "VALUES"])
         && parser.peek_nth_token(1).token != Token::LParen;
-    let columns = if listed { names(parser)? } else { vec![] };
+    let columns = if has_column_list { parse_name_list(parser)? } else { vec![] };
     Ok(StatementKind::Insert { table, columns, query: parser.parse_query()? })
 }

@@ -1,135 +1,148 @@
 //! `CREATE TABLE`: columns, watermark, primary key, options.
 
-use super::common_parsers::{comment, if_not_exists, name, names, options, string};
-use super::like::like;
+use super::common_parsers::{
+    parse_if_not_exists, parse_name, parse_name_list, parse_options, parse_string_literal, skip_comment_clause,
+};
+use super::like::parse_like_clause;
 use super::tree::{ColumnDef, ColumnDefKind, CreateTable, StatementKind};
-use crate::text::diagnose::from_parser;
-use crate::text::error::PlannerError;
-use crate::text::token::{expect_word, peek_word, span, word, words};
+use crate::text::diagnose::convert_parser_error;
+use crate::text::error::{PlannerError, SqlSpan};
+use crate::text::token::{
+    consume_phrase, consume_word, expect_word, next_token_span, peek_any_word, peek_word, to_sql_span, unsupported,
+};
 use crate::text::types::{self, LengthConstraint};
 use datafusion_sql::sqlparser::parser::Parser;
 use datafusion_sql::sqlparser::tokenizer::Token;
 use ef_proto::schema::Field;
 
 /// Parses the statement after the word TABLE.
-pub fn create_table(parser: &mut Parser) -> Result<StatementKind, PlannerError> {
-    let at = span(parser.peek_token().span);
-    let located = |error| from_parser(error, at);
-    let unless_exists = if_not_exists(parser).map_err(located)?;
-    let name = name(parser).map_err(located)?;
+pub fn parse_create_table(parser: &mut Parser) -> Result<StatementKind, PlannerError> {
+    let span = next_token_span(parser);
+    let syntax_error = |error| convert_parser_error(error, span);
+    let unless_exists = parse_if_not_exists(parser).map_err(syntax_error)?;
+    let name = parse_name(parser).map_err(syntax_error)?;
     let mut table = CreateTable::new(name, unless_exists);
-    let unsupported = |parser: &Parser, what: &str, hint: &str| {
-        Err(PlannerError::new(format!("{what} is not supported"), span(parser.peek_token().span)).hint(hint))
-    };
 
-    if !["WITH", "LIKE", "AS"].iter().any(|word| peek_word(parser, 0, word)) {
-        parser.expect_token(&Token::LParen).map_err(located)?;
+    if !peek_any_word(parser, 0, &["WITH", "LIKE", "AS"]) {
+        parser.expect_token(&Token::LParen).map_err(syntax_error)?;
         loop {
-            element(parser, &mut table)?;
+            parse_table_element(parser, &mut table)?;
             if !parser.consume_token(&Token::Comma) {
                 break;
             }
         }
-        parser.expect_token(&Token::RParen).map_err(located)?;
+        parser.expect_token(&Token::RParen).map_err(syntax_error)?;
     }
 
-    comment(parser).map_err(located)?;
+    skip_comment_clause(parser).map_err(syntax_error)?;
     if peek_word(parser, 0, "DISTRIBUTED") {
-        return unsupported(parser, "DISTRIBUTED BY", "accepted: PARTITIONED BY (column, …)");
+        return Err(unsupported("DISTRIBUTED BY", parser.peek_token().span, "accepted: PARTITIONED BY (column, …)"));
     }
-    if word(parser, "PARTITIONED") {
-        expect_word(parser, "BY").map_err(located)?;
-        table.partitioned_by = names(parser).map_err(located)?;
+    if consume_word(parser, "PARTITIONED") {
+        expect_word(parser, "BY").map_err(syntax_error)?;
+        table.partitioned_by = parse_name_list(parser).map_err(syntax_error)?;
     }
-    if word(parser, "WITH") {
-        table.options = options(parser).map_err(located)?;
+    if consume_word(parser, "WITH") {
+        table.options = parse_options(parser).map_err(syntax_error)?;
     }
-    if word(parser, "LIKE") {
-        table.like = Some(like(parser).map_err(located)?);
+    if consume_word(parser, "LIKE") {
+        table.like = Some(parse_like_clause(parser).map_err(syntax_error)?);
     }
-    if word(parser, "AS") {
-        table.query = Some(parser.parse_query().map_err(located)?);
+    if consume_word(parser, "AS") {
+        table.query = Some(parser.parse_query().map_err(syntax_error)?);
     }
     Ok(StatementKind::CreateTable(Box::new(table)))
 }
 
 /// Parses a column, the watermark or the primary key.
-fn element(parser: &mut Parser, table: &mut CreateTable) -> Result<(), PlannerError> {
-    let at = span(parser.peek_token().span);
-    let located = |error| from_parser(error, at);
-    if words(parser, "WATERMARK FOR") {
-        let column = name(parser).map_err(located)?;
-        expect_word(parser, "AS").map_err(located)?;
-        let expr = parser.parse_expr().map_err(located)?;
-        if table.watermark.replace((column, expr, at)).is_some() {
-            return Err(
-                PlannerError::new("a second WATERMARK is not allowed", at).hint("accepted: one watermark per table")
-            );
+fn parse_table_element(parser: &mut Parser, table: &mut CreateTable) -> Result<(), PlannerError> {
+    let span = next_token_span(parser);
+    let syntax_error = |error| convert_parser_error(error, span);
+    if consume_phrase(parser, "WATERMARK FOR") {
+        let column = parse_name(parser).map_err(syntax_error)?;
+        expect_word(parser, "AS").map_err(syntax_error)?;
+        let expr = parser.parse_expr().map_err(syntax_error)?;
+        if table.watermark.replace((column, expr, span)).is_some() {
+            let message = "a second WATERMARK is not allowed";
+            return Err(PlannerError::new(message, span).hint("accepted: one watermark per table"));
         }
         return Ok(());
     }
 
-    if word(parser, "CONSTRAINT") {
-        name(parser).map_err(located)?;
+    if consume_word(parser, "CONSTRAINT") {
+        parse_name(parser).map_err(syntax_error)?;
     }
-    if words(parser, "PRIMARY KEY") {
-        table.primary_key = names(parser).map_err(located)?;
-        return enforced(parser);
+    if consume_phrase(parser, "PRIMARY KEY") {
+        table.primary_key = parse_name_list(parser).map_err(syntax_error)?;
+        return expect_not_enforced(parser);
     }
 
     if peek_word(parser, 0, "UNIQUE") && matches!(parser.peek_nth_token(1).token, Token::LParen) {
-        return Err(
-            PlannerError::new("UNIQUE is not supported", at).hint("accepted: PRIMARY KEY (column, …) NOT ENFORCED")
-        );
+        let message = "UNIQUE is not supported";
+        return Err(PlannerError::new(message, span).hint("accepted: PRIMARY KEY (column, …) NOT ENFORCED"));
     }
 
-    let column = name(parser).map_err(located)?;
-    if word(parser, "AS") {
-        let expr_at = span(parser.peek_token().span);
-        let expr = parser.parse_expr().map_err(located)?;
-        comment(parser).map_err(located)?;
+    parse_column(parser, table, span)
+}
+
+/// Parses a computed, METADATA or physical column, and adds it to the table.
+fn parse_column(parser: &mut Parser, table: &mut CreateTable, span: SqlSpan) -> Result<(), PlannerError> {
+    let syntax_error = |error| convert_parser_error(error, span);
+    let column = parse_name(parser).map_err(syntax_error)?;
+    if consume_word(parser, "AS") {
+        let expr_span = next_token_span(parser);
+        let expr = parser.parse_expr().map_err(syntax_error)?;
+        skip_comment_clause(parser).map_err(syntax_error)?;
         table.columns.push(ColumnDef {
             name: column,
             fit: LengthConstraint::Any,
-            kind: ColumnDefKind::Computed { expr: Box::new(expr), span: expr_at },
+            kind: ColumnDefKind::Computed { expr: Box::new(expr), span: expr_span },
         });
         return Ok(());
     }
 
-    let (ty, nullable, fit) = types::parse_sized_type(parser).map_err(located)?;
+    let (ty, nullable, length_constraint) = types::parse_sized_type(parser).map_err(syntax_error)?;
     let mut field = Field::new(&column.text, ty, nullable);
-    if word(parser, "METADATA") {
-        let key = if word(parser, "FROM") { string(parser).map_err(located)? } else { column.text.clone() };
-        let virtual_ = word(parser, "VIRTUAL");
-        comment(parser).map_err(located)?;
-        table.columns.push(ColumnDef { name: column, fit, kind: ColumnDefKind::Metadata { field, key, virtual_ } });
+    if consume_word(parser, "METADATA") {
+        let key = if consume_word(parser, "FROM") {
+            parse_string_literal(parser).map_err(syntax_error)?
+        } else {
+            column.text.clone()
+        };
+        let virtual_ = consume_word(parser, "VIRTUAL");
+        skip_comment_clause(parser).map_err(syntax_error)?;
+        table.columns.push(ColumnDef {
+            name: column,
+            fit: length_constraint,
+            kind: ColumnDefKind::Metadata { field, key, virtual_ },
+        });
         return Ok(());
     }
 
-    let key_at = parser.peek_token();
-    if word(parser, "PRIMARY") {
-        expect_word(parser, "KEY").map_err(located)?;
+    let key_token = parser.peek_token();
+    if consume_word(parser, "PRIMARY") {
+        expect_word(parser, "KEY").map_err(syntax_error)?;
         if !table.primary_key.is_empty() {
-            return Err(PlannerError::new("a second PRIMARY KEY is not allowed", span(key_at.span)));
+            return Err(PlannerError::new("a second PRIMARY KEY is not allowed", to_sql_span(key_token.span)));
         }
         table.primary_key.push(column.clone());
         field.nullable = false;
-        enforced(parser)?;
+        expect_not_enforced(parser)?;
     }
 
-    comment(parser).map_err(located)?;
+    skip_comment_clause(parser).map_err(syntax_error)?;
     if peek_word(parser, 0, "DEFAULT") {
-        return Err(PlannerError::new("DEFAULT is not supported", span(parser.peek_token().span)));
+        return Err(PlannerError::new("DEFAULT is not supported", next_token_span(parser)));
     }
 
-    table.columns.push(ColumnDef { name: column, fit, kind: ColumnDefKind::Physical(field) });
+    table.columns.push(ColumnDef { name: column, fit: length_constraint, kind: ColumnDefKind::Physical(field) });
     Ok(())
 }
 
-fn enforced(parser: &mut Parser) -> Result<(), PlannerError> {
-    if words(parser, "NOT ENFORCED") {
+fn expect_not_enforced(parser: &mut Parser) -> Result<(), PlannerError> {
+    if consume_phrase(parser, "NOT ENFORCED") {
         return Ok(());
     }
-    Err(PlannerError::new("a primary key that is enforced is not supported", span(parser.peek_token().span))
+    Err(PlannerError::new("a primary key that is enforced is not supported", next_token_span(parser))
         .hint("accepted: PRIMARY KEY (column, …) NOT ENFORCED: uniqueness is assumed, not checked"))
 }

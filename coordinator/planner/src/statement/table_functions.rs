@@ -12,8 +12,8 @@ pub type TableFunctionParameter = (&'static str, ParameterKind);
 // The parameters of window functions.
 const DATA: TableFunctionParameter = ("DATA", Table);
 const TIMECOL: TableFunctionParameter = ("TIMECOL", Descriptor);
-const OFFSET: TableFunctionParameter = ("OFFSET", OptionalNumber(interval::millis));
-const INTERVAL: ParameterKind = Number(interval::millis);
+const OFFSET: TableFunctionParameter = ("OFFSET", OptionalNumber(interval::parse_interval_millis));
+const INTERVAL: ParameterKind = Number(interval::parse_interval_millis);
 
 // The parameters of the model functions.
 const INPUT: TableFunctionParameter = ("INPUT", Table);
@@ -26,6 +26,7 @@ pub struct TableFunction {
     pub name: &'static str,
     pub parameters: &'static [TableFunctionParameter],
     pub usage: &'static str,
+    #[deprecated(note = "RENAME gives output")]
     pub gives: TableFunctionOutput,
 }
 
@@ -67,6 +68,7 @@ pub enum ParameterKind {
     Number(LiteralParser),
     OptionalNumber(LiteralParser),
     OptionalDescriptor,
+    #[deprecated(note = "RENAME OptionalWords OptionalStringMap")]
     OptionalWords,
     OptionalText,
     /// A string literal, or a DESCRIPTOR of the column that has the string.
@@ -90,7 +92,8 @@ const ALL: &[TableFunction] = &[
     TableFunction {
         name: "HOP",
         parameters: &[DATA, TIMECOL, ("SLIDE", INTERVAL), ("SIZE", INTERVAL), OFFSET],
-        usage: "accepted: HOP(TABLE t, DESCRIPTOR(ts), INTERVAL '2' SECOND (slide), INTERVAL '10' SECOND (size) [, offset])",
+        usage: "accepted: HOP(TABLE t, DESCRIPTOR(ts), INTERVAL '2' SECOND (slide), INTERVAL '10' SECOND (size) [, \
+                offset])",
         gives: TableFunctionOutput::Windows(|[slide_ms, size_ms, offset_ms]| WindowKind::Hop {
             size_ms,
             slide_ms,
@@ -100,7 +103,8 @@ const ALL: &[TableFunction] = &[
     TableFunction {
         name: "CUMULATE",
         parameters: &[DATA, TIMECOL, ("STEP", INTERVAL), ("SIZE", INTERVAL), OFFSET],
-        usage: "accepted: CUMULATE(TABLE t, DESCRIPTOR(ts), INTERVAL '2' MINUTE (step), INTERVAL '10' MINUTE (size) [, offset])",
+        usage: "accepted: CUMULATE(TABLE t, DESCRIPTOR(ts), INTERVAL '2' MINUTE (step), INTERVAL '10' MINUTE (size) \
+                [, offset])",
         gives: TableFunctionOutput::Windows(|[step_ms, max_ms, offset_ms]| WindowKind::Cumulate {
             max_ms,
             step_ms,
@@ -119,12 +123,12 @@ const ALL: &[TableFunction] = &[
             ("DATA", KeyedTable),
             TIMECOL,
             ("STEP", INTERVAL),
-            ("MAX_AGE", OptionalNumber(interval::millis)),
+            ("MAX_AGE", OptionalNumber(interval::parse_interval_millis)),
             ("LINEAR", OptionalDescriptor),
-            ("FORGET_AFTER", OptionalNumber(interval::millis)),
+            ("FORGET_AFTER", OptionalNumber(interval::parse_interval_millis)),
         ],
-        usage: "accepted: RESAMPLE(TABLE t PARTITION BY key, DESCRIPTOR(ts), INTERVAL '1' MINUTE [, max_age => INTERVAL '1' HOUR] \
-                [, linear => DESCRIPTOR(column, …)] [, forget_after => INTERVAL '7' DAY])",
+        usage: "accepted: RESAMPLE(TABLE t PARTITION BY key, DESCRIPTOR(ts), INTERVAL '1' MINUTE [, max_age => \
+                INTERVAL '1' HOUR] [, linear => DESCRIPTOR(column, …)] [, forget_after => INTERVAL '7' DAY])",
         gives: TableFunctionOutput::Resampled,
     },
     TableFunction {
@@ -136,14 +140,15 @@ const ALL: &[TableFunction] = &[
     TableFunction {
         name: "TRACK",
         parameters: &[("DATA", KeyedTable), TIMECOL, ("OBJECTS", Descriptor), CONFIG],
-        usage: "accepted: TRACK(TABLE t PARTITION BY camera, DESCRIPTOR(ts), DESCRIPTOR(objects) [, MAP['keep', '2 s']])",
+        usage: "accepted: TRACK(TABLE t PARTITION BY camera, DESCRIPTOR(ts), DESCRIPTOR(objects) [, MAP['keep', '2 \
+                s']])",
         gives: TableFunctionOutput::Tracks,
     },
     TableFunction {
         name: "CROSSINGS",
         parameters: &[("DATA", KeyedTable), TIMECOL, ("POSITION", Descriptor), ("LINE", TextOrDescriptor), CONFIG],
-        usage: "accepted: CROSSINGS(TABLE t PARTITION BY (camera, track), DESCRIPTOR(ts), DESCRIPTOR(x, y), '0.2,0.6 0.8,0.6' or \
-                DESCRIPTOR(line) [, MAP['margin', '0.03']])",
+        usage: "accepted: CROSSINGS(TABLE t PARTITION BY (camera, track), DESCRIPTOR(ts), DESCRIPTOR(x, y), '0.2,0.6 \
+                0.8,0.6' or DESCRIPTOR(line) [, MAP['margin', '0.03']])",
         gives: TableFunctionOutput::Crossings,
     },
     TableFunction {
@@ -188,19 +193,22 @@ const ALL: &[TableFunction] = &[
     TableFunction {
         name: "ML_CHANGE",
         parameters: &[("INPUT", KeyedTable), ARGS, ("DETECTOR", OptionalText), CONFIG],
-        usage: "accepted: ML_CHANGE(TABLE t [PARTITION BY key], DESCRIPTOR(value) [, 'adwin'] [, MAP['delta', '0.002']])",
+        usage: "accepted: ML_CHANGE(TABLE t [PARTITION BY key], DESCRIPTOR(value) [, 'adwin'] [, MAP['delta', \
+                '0.002']])",
         gives: TableFunctionOutput::Model(MlFunction::Change),
     },
     TableFunction {
         name: "TO_CHANGELOG",
         parameters: &[("INPUT", Table), ("OP", OptionalDescriptor), ("OP_MAPPING", OptionalWords)],
-        usage: "accepted: TO_CHANGELOG(input => TABLE t [, op => DESCRIPTOR(op)] [, op_mapping => MAP['INSERT, UPDATE_AFTER', 'upsert']])",
+        usage: "accepted: TO_CHANGELOG(input => TABLE t [, op => DESCRIPTOR(op)] [, op_mapping => MAP['INSERT, \
+                UPDATE_AFTER', 'upsert']])",
         gives: TableFunctionOutput::Changelog,
     },
     TableFunction {
         name: "FROM_CHANGELOG",
         parameters: &[("INPUT", Table), ("OP", OptionalDescriptor), ("OP_MAPPING", OptionalWords)],
-        usage: "accepted: FROM_CHANGELOG(input => TABLE t [, op => DESCRIPTOR(op)] [, op_mapping => MAP['c, r', 'INSERT', 'd', 'DELETE']])",
+        usage: "accepted: FROM_CHANGELOG(input => TABLE t [, op => DESCRIPTOR(op)] [, op_mapping => MAP['c, r', \
+                'INSERT', 'd', 'DELETE']])",
         gives: TableFunctionOutput::Changelog,
     },
 ];
@@ -208,15 +216,16 @@ const ALL: &[TableFunction] = &[
 /// The names of all table functions.
 pub const TABLE_FUNCTIONS: [&str; ALL.len()] = {
     let mut names = [""; ALL.len()];
-    let mut at = 0;
-    while at < names.len() {
-        names[at] = ALL[at].name;
-        at += 1;
+    let mut index = 0;
+    while index < names.len() {
+        names[index] = ALL[index].name;
+        index += 1;
     }
     names
 };
 
 impl TableFunction {
+    #[deprecated(note = "RENAME of by_name")]
     pub fn of(name: &str) -> Option<&'static TableFunction> {
         ALL.iter().find(|function| function.name == name)
     }

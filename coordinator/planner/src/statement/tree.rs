@@ -35,6 +35,7 @@ pub enum StatementKind {
     Describe(SpannedName),
     Show(ShowTarget),
     Drop {
+        #[deprecated(note = "RENAME what target")]
         what: DropTarget,
         name: SpannedName,
         if_exists: bool,
@@ -104,11 +105,13 @@ impl CreateTable {
         }
     }
 }
+
 /// A column definition in a `CREATE TABLE` statement.
 #[derive(Clone, Debug)]
 pub struct ColumnDef {
     pub name: SpannedName,
     /// How values are truncated or padded to the declared length.
+    #[deprecated(note = "RENAME fit length_constraint")]
     pub fit: LengthConstraint,
     pub kind: ColumnDefKind,
 }
@@ -131,6 +134,7 @@ pub struct LikeClause {
 
 impl LikeClause {
     /// A LIKE clause that copies all parts of `table`'s declaration; options of the new table take precedence.
+    #[deprecated(note = "RENAME all_of including_all")]
     pub fn all_of(table: SpannedName) -> LikeClause {
         let mut rules = [LikeMergeRule::Including; PARTS.len()];
         rules[OPTIONS] = LikeMergeRule::Overwriting;
@@ -148,18 +152,15 @@ pub enum LikeMergeRule {
     Overwriting,
 }
 
+/// The parts of a table declaration that a LIKE clause can name.
 pub const PARTS: [&str; 6] = ["CONSTRAINTS", "GENERATED", "METADATA", "OPTIONS", "PARTITIONS", "WATERMARKS"];
 
+// Indices into `PARTS` and `LikeClause::rules`.
 pub const CONSTRAINTS: usize = 0;
-
 pub const GENERATED: usize = 1;
-
 pub const METADATA: usize = 2;
-
 pub const OPTIONS: usize = 3;
-
 pub const PARTITIONS: usize = 4;
-
 pub const WATERMARKS: usize = 5;
 
 /// A parsed `CREATE MODEL` statement.

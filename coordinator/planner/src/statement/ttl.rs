@@ -1,5 +1,5 @@
-//! The hint `SELECT /*+ STATE_TTL('o' = '1 d') */ … FROM orders AS o …`: how long the query's own join or aggregate keeps the
-//! rows of an input.
+//! The hint `SELECT /*+ STATE_TTL('o' = '1 d') */ … FROM orders AS o …`: how long the query's own join or aggregate
+//! keeps the rows of an input.
 
 use super::common_parsers::WithOptions;
 use crate::text::error::{PlannerError, SqlSpan};
@@ -23,12 +23,16 @@ pub struct StateTtlHint {
 }
 
 /// Parses the TTLs of one hint.
-pub fn parse(options: WithOptions, span: SqlSpan) -> Result<Vec<StateTtlHint>, PlannerError> {
-    let one = |(input, text): (String, String)| {
-        let ms = parse_duration_ms(&text).and_then(|ms| i64::try_from(ms).ok());
-        let wrong = || PlannerError::new(format!("the hint STATE_TTL: '{input}' = '{text}' is not a duration"), span);
-        let ms = ms.ok_or_else(|| wrong().hint("accepted: '12 h', '1 d', or '0 s' to keep state for ever"))?;
-        Ok(StateTtlHint { input, ms, span })
-    };
-    options.values.into_iter().map(one).collect()
+pub fn parse_ttl_hint(options: WithOptions, span: SqlSpan) -> Result<Vec<StateTtlHint>, PlannerError> {
+    let mut hints = Vec::new();
+    for (input, duration) in options.values {
+        let Some(ms) = parse_duration_ms(&duration).and_then(|ms| i64::try_from(ms).ok()) else {
+            let message = format!("the hint STATE_TTL: '{input}' = '{duration}' is not a duration");
+            return Err(
+                PlannerError::new(message, span).hint("accepted: '12 h', '1 d', or '0 s' to keep state for ever")
+            );
+        };
+        hints.push(StateTtlHint { input, ms, span });
+    }
+    Ok(hints)
 }

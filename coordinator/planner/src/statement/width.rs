@@ -3,7 +3,7 @@
 
 use super::tree::{ParsedStatement, StatementKind};
 use crate::text::error::{PlannerError, SqlSpan};
-use crate::text::limits::{WIDTH_MAX, at_most};
+use crate::text::limits::{WIDTH_MAX, check_at_most};
 use datafusion_sql::sqlparser::ast::{
     Expr, FunctionArguments, GroupByExpr, OrderByKind, Query, Select, SetExpr, Visit, Visitor,
 };
@@ -16,21 +16,22 @@ const SELECTS_MAX: usize = 2_500;
 /// Maximum number of JOINs in one FROM.
 const JOINS_MAX: usize = 100;
 
-pub fn check(statements: &[ParsedStatement]) -> Result<(), PlannerError> {
-    if let Some(beyond) = statements.get(STATEMENTS_MAX) {
-        at_most(statements.len(), STATEMENTS_MAX, "statements", beyond.span)?;
+pub fn check_list_lengths(statements: &[ParsedStatement]) -> Result<(), PlannerError> {
+    if let Some(first_excess) = statements.get(STATEMENTS_MAX) {
+        check_at_most(statements.len(), STATEMENTS_MAX, "statements", first_excess.span)?;
     }
 
-    let inserts = || statements.iter().filter(|statement| matches!(statement.kind, StatementKind::Insert { .. }));
-    if let Some(beyond) = inserts().nth(INSERTS_MAX) {
-        at_most(inserts().count(), INSERTS_MAX, "INSERT statements", beyond.span)?;
+    let inserts: Vec<_> =
+        statements.iter().filter(|statement| matches!(statement.kind, StatementKind::Insert { .. })).collect();
+    if let Some(first_excess) = inserts.get(INSERTS_MAX) {
+        check_at_most(inserts.len(), INSERTS_MAX, "INSERT statements", first_excess.span)?;
     }
 
     for ParsedStatement { kind, span } in statements {
         let mut lists = ListLengths { at: *span, selects: 0 };
         let visited = match kind {
             StatementKind::CreateTable(table) => {
-                at_most(table.columns.len(), WIDTH_MAX, "columns in a table", *span)?;
+                check_at_most(table.columns.len(), WIDTH_MAX, "columns in a table", *span)?;
                 table.query.visit(&mut lists)
             }
             StatementKind::CreateView { query, .. }
@@ -42,20 +43,22 @@ pub fn check(statements: &[ParsedStatement]) -> Result<(), PlannerError> {
         if let ControlFlow::Break(error) = visited {
             return Err(*error);
         }
-        at_most(lists.selects, SELECTS_MAX, "SELECTs in one statement", *span)?;
+        check_at_most(lists.selects, SELECTS_MAX, "SELECTs in one statement", *span)?;
     }
     Ok(())
 }
 
 /// A syntax tree visitor that stops at the first list that is too long.
 struct ListLengths {
+    #[deprecated(note = "RENAME at statement_span")]
     at: SqlSpan,
+    #[deprecated(note = "RENAME selects select_count")]
     selects: usize,
 }
 
 impl ListLengths {
-    fn check(&self, length: usize, most: usize, what: &str) -> ControlFlow<Box<PlannerError>> {
-        match at_most(length, most, what, self.at) {
+    fn check_length(&self, length: usize, max: usize, plural_noun: &str) -> ControlFlow<Box<PlannerError>> {
+        match check_at_most(length, max, plural_noun, self.at) {
             Ok(()) => ControlFlow::Continue(()),
             Err(error) => ControlFlow::Break(Box::new(error)),
         }
@@ -67,26 +70,25 @@ impl Visitor for ListLengths {
 
     fn pre_visit_query(&mut self, query: &Query) -> ControlFlow<Self::Break> {
         if let Some(OrderByKind::Expressions(keys)) = query.order_by.as_ref().map(|order| &order.kind) {
-            self.check(keys.len(), WIDTH_MAX, "ORDER BY keys")?;
+            self.check_length(keys.len(), WIDTH_MAX, "ORDER BY keys")?;
         }
         let SetExpr::Values(values) = query.body.as_ref() else { return ControlFlow::Continue(()) };
-        self.check(values.rows.first().map_or(0, |row| row.len()), WIDTH_MAX, "columns in VALUES")
+        self.check_length(values.rows.first().map_or(0, |row| row.len()), WIDTH_MAX, "columns in VALUES")
     }
 
     fn pre_visit_select(&mut self, select: &Select) -> ControlFlow<Self::Break> {
         self.selects += 1;
         if let GroupByExpr::Expressions(keys, _) = &select.group_by {
-            self.check(keys.len(), WIDTH_MAX, "GROUP BY keys")?;
+            self.check_length(keys.len(), WIDTH_MAX, "GROUP BY keys")?;
         }
-        self.check(select.from.iter().map(|from| from.joins.len()).sum(), JOINS_MAX, "JOINs in one FROM")
+        self.check_length(select.from.iter().map(|from| from.joins.len()).sum(), JOINS_MAX, "JOINs in one FROM")
     }
 
     fn pre_visit_expr(&mut self, expr: &Expr) -> ControlFlow<Self::Break> {
-        let computed = |items: &[Expr]| items.iter().filter(|item| !is_constant(item)).count();
-        let (length, what) = match expr {
+        let (length, plural_noun) = match expr {
             Expr::Case { conditions, .. } => (conditions.len(), "WHEN clauses in a CASE"),
-            Expr::InList { list, .. } => (computed(list), "IN items that are not literals"),
-            Expr::Array(array) => (computed(&array.elem), "ARRAY items that are not literals"),
+            Expr::InList { list, .. } => (count_non_constants(list), "IN items that are not literals"),
+            Expr::Array(array) => (count_non_constants(&array.elem), "ARRAY items that are not literals"),
             Expr::Tuple(fields) => (fields.len(), "fields in a row"),
             Expr::Function(call) => match &call.args {
                 FunctionArguments::List(list) => (list.args.len(), "arguments in a call"),
@@ -94,7 +96,7 @@ impl Visitor for ListLengths {
             },
             _ => return ControlFlow::Continue(()),
         };
-        self.check(length, WIDTH_MAX, what)
+        self.check_length(length, WIDTH_MAX, plural_noun)
     }
 }
 
@@ -106,4 +108,8 @@ fn is_constant(expr: &Expr) -> bool {
         Expr::Tuple(fields) => fields.iter().all(is_constant),
         _ => false,
     }
+}
+
+fn count_non_constants(items: &[Expr]) -> usize {
+    items.iter().filter(|item| !is_constant(item)).count()
 }

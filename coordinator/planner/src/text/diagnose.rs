@@ -8,51 +8,54 @@ use datafusion_expr::Expr;
 use datafusion_sql::sqlparser::parser::ParserError;
 use ef_proto::function::Builtin;
 
-fn from_span(span: &datafusion_common::Span) -> SqlSpan {
+fn convert_datafusion_span(span: &datafusion_common::Span) -> SqlSpan {
     SqlSpan { line: span.start.line, column: span.start.column, end_line: span.end.line, end_column: span.end.column }
 }
 
-/// Converts a DataFusion error. `statement` is reported as the position if the error has none.
-pub fn from_datafusion(error: DataFusionError, statement: SqlSpan) -> PlannerError {
-    let place = error.diagnostic().and_then(|diagnostic| diagnostic.span.as_ref().map(from_span));
-    let mut planned = translate(&error);
-    if let (0, Some(place)) = (planned.line, place) {
-        planned.width = PlannerError::new("", place).width;
-        planned = planned.or_at(place);
+/// Converts a DataFusion error. `fallback_span` is reported as the position if the error has none.
+pub fn convert_datafusion_error(error: DataFusionError, fallback_span: SqlSpan) -> PlannerError {
+    let diagnostic_span =
+        error.diagnostic().and_then(|diagnostic| diagnostic.span.as_ref().map(convert_datafusion_span));
+    let mut converted = translate_error(&error);
+    if converted.line == 0
+        && let Some(span) = diagnostic_span
+    {
+        converted.width = PlannerError::new("", span).width;
+        converted = converted.or_at(span);
     }
-    planned.or_at(statement)
+    converted.or_at(fallback_span)
 }
 
-fn translate(error: &DataFusionError) -> PlannerError {
+fn translate_error(error: &DataFusionError) -> PlannerError {
     match error {
         DataFusionError::External(inner) => match inner.downcast_ref::<PlannerError>() {
             Some(error) => error.clone(),
             None => PlannerError::new(inner.to_string(), SqlSpan::UNKNOWN),
         },
-        DataFusionError::Context(_, inner) => translate(inner),
-        DataFusionError::Diagnostic(_, inner) => translate(inner),
-        DataFusionError::Shared(inner) => translate(inner),
-        DataFusionError::Collection(errors) if !errors.is_empty() => translate(&errors[0]),
-        DataFusionError::SchemaError(schema, _) => translate_schema(schema),
+        DataFusionError::Context(_, inner) => translate_error(inner),
+        DataFusionError::Diagnostic(_, inner) => translate_error(inner),
+        DataFusionError::Shared(inner) => translate_error(inner),
+        DataFusionError::Collection(errors) if !errors.is_empty() => translate_error(&errors[0]),
+        DataFusionError::SchemaError(schema, _) => translate_schema_error(schema),
         DataFusionError::Plan(text) | DataFusionError::NotImplemented(text) | DataFusionError::Execution(text) => {
-            PlannerError::new(sentence(text), SqlSpan::UNKNOWN)
+            PlannerError::new(reword_datafusion_message(text), SqlSpan::UNKNOWN)
         }
-        DataFusionError::SQL(error, _) => from_parser((**error).clone(), SqlSpan::UNKNOWN),
-        other => PlannerError::new(sentence(&other.strip_backtrace()), SqlSpan::UNKNOWN),
+        DataFusionError::SQL(error, _) => convert_parser_error((**error).clone(), SqlSpan::UNKNOWN),
+        other => PlannerError::new(reword_datafusion_message(&other.strip_backtrace()), SqlSpan::UNKNOWN),
     }
 }
 
-fn translate_schema(error: &SchemaError) -> PlannerError {
+fn translate_schema_error(error: &SchemaError) -> PlannerError {
     match error {
         SchemaError::FieldNotFound { field, valid_fields } => {
-            let place = field.spans().first().map_or(SqlSpan::UNKNOWN, |span| from_span(&span));
+            let field_span = field.spans().first().map_or(SqlSpan::UNKNOWN, |span| convert_datafusion_span(&span));
             let known: Vec<&str> = valid_fields.iter().map(|column| column.name.as_str()).collect();
-            PlannerError::new(format!("column `{}` does not exist", field.flat_name()), place)
+            PlannerError::new(format!("column `{}` does not exist", field.flat_name()), field_span)
                 .hint(near(&field.name, known))
         }
         SchemaError::AmbiguousReference { field } => {
-            let place = field.spans().first().map_or(SqlSpan::UNKNOWN, |span| from_span(&span));
-            PlannerError::new(format!("column `{}` is ambiguous", field.name), place)
+            let field_span = field.spans().first().map_or(SqlSpan::UNKNOWN, |span| convert_datafusion_span(&span));
+            PlannerError::new(format!("column `{}` is ambiguous", field.name), field_span)
                 .hint("accepted: the column name qualified with its table, as in a.id")
         }
         SchemaError::DuplicateQualifiedField { name, .. } | SchemaError::DuplicateUnqualifiedField { name } => {
@@ -63,49 +66,49 @@ fn translate_schema(error: &SchemaError) -> PlannerError {
 }
 
 /// Rewords DataFusion's error about wrong argument types, using Flink's type names.
-fn refused_call(text: &str) -> Option<String> {
-    let (name, found) = if let Some((_, call)) = text.split_once("given name and argument types '") {
+fn reword_argument_type_error(message: &str) -> Option<String> {
+    let (function, arrow_types) = if let Some((_, call)) = message.split_once("given name and argument types '") {
         call.split_once("'.")?.0.strip_suffix(')')?.split_once('(')?
     } else {
-        let (_, call) = text.split_once("to satisfy a call to '")?;
-        let (name, rest) = call.split_once("' function: coercion from ")?;
-        (name, rest.split_once(" to the signature")?.0)
+        let (_, call) = message.split_once("to satisfy a call to '")?;
+        let (function, rest) = call.split_once("' function: coercion from ")?;
+        (function, rest.split_once(" to the signature")?.0)
     };
 
-    let ty = |name: &str| {
-        let ours = [
-            ("Utf8", "STRING"),
-            ("Boolean", "BOOLEAN"),
-            ("Int8", "TINYINT"),
-            ("Int16", "SMALLINT"),
-            ("Int32", "INT"),
-            ("Int64", "BIGINT"),
-            ("Float32", "FLOAT"),
-            ("Float64", "DOUBLE"),
-            ("Binary", "BYTES"),
-            ("Date32", "DATE"),
-            ("Time32(ms)", "TIME"),
-            ("Timestamp(ms)", "TIMESTAMP(3)"),
-            ("Timestamp(µs)", "TIMESTAMP(6)"),
-            ("Timestamp(ns)", "TIMESTAMP(9)"),
-        ];
-        ours.iter().find(|(theirs, _)| *theirs == name).map_or(name.to_string(), |(_, ours)| ours.to_string())
-    };
-
-    let found: Vec<String> = found.split(", ").map(ty).collect();
-    Some(format!("{} does not take ({})", flink_name(name), found.join(", ")))
+    let flink_types: Vec<&str> = arrow_types.split(", ").map(flink_type_name).collect();
+    Some(format!("{} does not take ({})", flink_function_name(function), flink_types.join(", ")))
 }
 
-fn until_quote(text: &str) -> &str {
+fn flink_type_name(arrow_name: &str) -> &str {
+    match arrow_name {
+        "Utf8" => "STRING",
+        "Boolean" => "BOOLEAN",
+        "Int8" => "TINYINT",
+        "Int16" => "SMALLINT",
+        "Int32" => "INT",
+        "Int64" => "BIGINT",
+        "Float32" => "FLOAT",
+        "Float64" => "DOUBLE",
+        "Binary" => "BYTES",
+        "Date32" => "DATE",
+        "Time32(ms)" => "TIME",
+        "Timestamp(ms)" => "TIMESTAMP(3)",
+        "Timestamp(µs)" => "TIMESTAMP(6)",
+        "Timestamp(ns)" => "TIMESTAMP(9)",
+        other => other,
+    }
+}
+
+fn text_before_quote(text: &str) -> &str {
     text.split('"').next().unwrap_or(text)
 }
 
 /// Reduces a DataFusion error message to its first line, without prefixes, and with Flink's function names.
-fn sentence(text: &str) -> String {
+fn reword_datafusion_message(text: &str) -> String {
     let mut text = text.lines().next().unwrap_or_default().trim();
     // DataFusion wraps errors from EdgeFlow's argument checks in its own message. Extract the original text.
-    if let Some((_, ours)) = text.split_once("user-defined coercion failed with: ") {
-        text = ours.split(" No function matches").next().unwrap_or(ours);
+    if let Some((_, original)) = text.split_once("user-defined coercion failed with: ") {
+        text = original.split(" No function matches").next().unwrap_or(original);
     }
 
     for prefix in [
@@ -120,34 +123,35 @@ fn sentence(text: &str) -> String {
         text = text.strip_prefix(prefix).unwrap_or(text);
     }
 
-    if let Some(refused) = refused_call(text) {
-        return refused;
+    if let Some(reworded) = reword_argument_type_error(text) {
+        return reworded;
     }
     if let Some((kind, _)) = text.strip_prefix("Unsupported JOIN operator ").and_then(|join| join.split_once('(')) {
         return format!("{} JOIN is not supported; write WHERE EXISTS or NOT EXISTS", kind.to_uppercase());
     }
     if let Some(name) = text.strip_prefix("Projections require unique expression names but the expression \"") {
-        return format!("column `{}` appears twice; give one of the two an alias, as in id AS id2", until_quote(name));
+        return format!(
+            "column `{}` appears twice; give one of the two an alias, as in id AS id2",
+            text_before_quote(name)
+        );
     }
     if let Some(names) = text.strip_prefix("could not parse compound identifier from [") {
         let path = names.trim_end_matches(']').replace("\", \"", ".").replace('"', "");
         return format!("`{path}`: the column has no such field");
     }
 
-    let mut words: Vec<String> = Vec::new();
-    for word in text.split(' ') {
-        let at = word.find("ef_");
-        words.push(match at {
-            Some(at) => {
-                let name: String = word[at..].chars().take_while(|c| c.is_ascii_alphanumeric() || *c == '_').collect();
-                word.replacen(&name, &flink_name(&name), 1)
-            }
-            None => word.to_string(),
-        });
-    }
+    let words: Vec<String> = text.split(' ').map(replace_internal_function_name).collect();
+    lowercase_first_letter(words.join(" ").trim_end_matches('.'))
+}
 
-    let text = words.join(" ");
-    let text = text.trim_end_matches('.');
+/// Replaces a name such as `ef_round` in a word by the function's name in Flink.
+fn replace_internal_function_name(word: &str) -> String {
+    let Some(start) = word.find("ef_") else { return word.to_string() };
+    let name: String = word[start..].chars().take_while(|c| c.is_ascii_alphanumeric() || *c == '_').collect();
+    word.replacen(&name, &flink_function_name(&name), 1)
+}
+
+fn lowercase_first_letter(text: &str) -> String {
     let mut chars = text.chars();
     match (chars.next(), chars.next()) {
         // Lowercase the first letter, unless the message starts with an acronym.
@@ -159,49 +163,51 @@ fn sentence(text: &str) -> String {
 }
 
 /// Converts a sqlparser error, reading the position from its message: `Expected: x, found: y at Line: 3, Column: 14`.
-pub fn from_parser(error: ParserError, at: SqlSpan) -> PlannerError {
+pub fn convert_parser_error(error: ParserError, fallback_span: SqlSpan) -> PlannerError {
     let text = match error {
         ParserError::ParserError(text) | ParserError::TokenizerError(text) => text,
-        ParserError::RecursionLimitExceeded => return limits::too_deep(at),
+        ParserError::RecursionLimitExceeded => return limits::too_deep(fallback_span),
     };
 
-    let (message, place) = match text.rsplit_once(" at Line: ") {
+    let (message, reported_span) = match text.rsplit_once(" at Line: ") {
         None => (text.as_str(), None),
-        Some((message, place)) => {
-            let place = place
-                .split_once(", Column: ")
-                .and_then(|(line, column)| Some(SqlSpan::at(line.trim().parse().ok()?, column.trim().parse().ok()?)));
-            (message, place)
-        }
+        Some((message, position)) => (message, parse_line_and_column(position)),
+    };
+    let span = reported_span.filter(SqlSpan::is_known).unwrap_or(fallback_span);
+
+    // Split sqlparser's "Expected: WHAT, found: TOKEN" into an error message and a hint on what is accepted.
+    let Some((accepted, found)) = message.strip_prefix("Expected: ").and_then(|rest| rest.rsplit_once(", found: "))
+    else {
+        return PlannerError::new(message, span);
     };
 
-    let place = place.filter(SqlSpan::is_known);
-    // Split sqlparser's "Expected: WHAT, found: TOKEN" into an error message and a hint on what is accepted.
-    let split = message.strip_prefix("Expected: ").and_then(|rest| rest.rsplit_once(", found: "));
-    match split {
-        Some((accepted, found)) => {
-            let end = found == "EOF";
-            let message = if end { "the statement ends too early".into() } else { format!("unexpected `{found}`") };
-            let mut error = PlannerError::new(message, place.unwrap_or(at)).hint(format!("accepted: {accepted}"));
-            error.width = if end { 1 } else { found.chars().count() };
-            error
-        }
-        None => PlannerError::new(message.to_string(), place.unwrap_or(at)),
-    }
+    let is_at_end = found == "EOF";
+    let message = if is_at_end { "the statement ends too early".into() } else { format!("unexpected `{found}`") };
+    let mut error = PlannerError::new(message, span).hint(format!("accepted: {accepted}"));
+    error.width = if is_at_end { 1 } else { found.chars().count() };
+    error
+}
+
+/// Parses `3, Column: 14`.
+fn parse_line_and_column(text: &str) -> Option<SqlSpan> {
+    let (line, column) = text.split_once(", Column: ")?;
+    Some(SqlSpan::at(line.trim().parse().ok()?, column.trim().parse().ok()?))
 }
 
 /// The SQL position of the first column in an expression.
+#[deprecated(note = "RENAME span_of first_column_span")]
 pub fn span_of(expr: &Expr) -> SqlSpan {
     let columns = expr.column_refs().into_iter().filter_map(|column| column.spans().first());
     let first = columns.min_by_key(|span| (span.start.line, span.start.column));
-    first.map_or(SqlSpan::UNKNOWN, |span| from_span(&span))
+    first.map_or(SqlSpan::UNKNOWN, |span| convert_datafusion_span(&span))
 }
 
 /// A function's name in Flink.
-fn flink_name(name: &str) -> String {
+fn flink_function_name(name: &str) -> String {
     Builtin::by_name(name).map_or_else(|| name.to_uppercase(), Builtin::shown)
 }
 
+#[deprecated(note = "RENAME datafusion to_planner_error")]
 pub fn datafusion(error: DataFusionError) -> PlannerError {
     PlannerError::new(error.strip_backtrace(), SqlSpan::UNKNOWN)
 }

@@ -1,6 +1,7 @@
 //! The error type of the planner: what is wrong, where in the file, and what would be accepted.
 //!
-//! Code without access to the text reports a [`SqlSpan`]; [`PlannerError::locate`] adds the source line at the end.
+//! Code without access to the text reports a [`SqlSpan`]; [`PlannerError::with_source_line`] adds the source line at
+//! the end.
 
 use std::fmt::{self, Display};
 
@@ -32,14 +33,15 @@ impl SqlSpan {
     }
 }
 
-/// An error in the user's SQL. Displayed as `line 3, column 14: message`, the source line, a caret, and what would be accepted.
+/// An error in the user's SQL. Displayed as `line 3, column 14: message`, the source line, a caret, and what would be
+/// accepted.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct PlannerError {
     pub message: String,
     /// The line number; 0 if the position is unknown.
     pub line: u64,
     pub column: u64,
-    /// The SQL source line that contains the error; empty until `locate` fills it in.
+    /// The SQL source line that contains the error; empty until `with_source_line` fills it in.
     pub fragment: String,
     /// The number of characters that the error display underlines in the SQL line; at least 1.
     pub width: usize,
@@ -66,29 +68,32 @@ impl PlannerError {
     }
 
     /// Sets the position if the error has none.
+    #[deprecated(note = "RENAME or_at with_fallback_span")]
     pub fn or_at(mut self, span: SqlSpan) -> PlannerError {
         if self.line == 0 {
-            (self.line, self.column) = (span.line, span.column);
+            self.line = span.line;
+            self.column = span.column;
         }
         self
     }
 
     /// The visible part of the source line, and the position of the caret in it.
-    fn shown(&self) -> (String, usize) {
-        const SHOWN: usize = 160;
-        let at = self.column.saturating_sub(1) as usize;
-        let count = self.fragment.chars().count();
-        if count <= SHOWN {
-            return (self.fragment.clone(), at);
+    fn excerpt_and_caret_offset(&self) -> (String, usize) {
+        const EXCERPT_CHARS_MAX: usize = 160;
+        let caret_offset = self.column.saturating_sub(1) as usize;
+        let line_length = self.fragment.chars().count();
+        if line_length <= EXCERPT_CHARS_MAX {
+            return (self.fragment.clone(), caret_offset);
         }
-        let start = at.min(count).saturating_sub(SHOWN / 2);
-        let middle: String = self.fragment.chars().skip(start).take(SHOWN).collect();
-        let left = if start > 0 { "…" } else { "" };
-        let right = if start + SHOWN < count { "…" } else { "" };
-        (format!("{left}{middle}{right}"), at - start + left.chars().count())
+        let start = caret_offset.min(line_length).saturating_sub(EXCERPT_CHARS_MAX / 2);
+        let excerpt: String = self.fragment.chars().skip(start).take(EXCERPT_CHARS_MAX).collect();
+        let prefix = if start > 0 { "…" } else { "" };
+        let suffix = if start + EXCERPT_CHARS_MAX < line_length { "…" } else { "" };
+        (format!("{prefix}{excerpt}{suffix}"), caret_offset - start + prefix.chars().count())
     }
 
     /// Adds the SQL source line at the error's position.
+    #[deprecated(note = "RENAME locate with_source_line")]
     pub fn locate(mut self, sql: &str) -> PlannerError {
         if self.fragment.is_empty() && self.line > 0 {
             self.fragment = sql.lines().nth(self.line as usize - 1).unwrap_or_default().to_string();
@@ -111,7 +116,7 @@ impl From<PlannerError> for Error {
     }
 }
 
-/// Wraps the error so that it can pass through DataFusion; `from_datafusion` unwraps it.
+/// Wraps the error so that it can pass through DataFusion; `convert_datafusion_error` unwraps it.
 impl From<PlannerError> for DataFusionError {
     fn from(error: PlannerError) -> DataFusionError {
         DataFusionError::External(Box::new(error))
@@ -126,11 +131,11 @@ impl fmt::Display for PlannerError {
 
         f.write_str(&self.message)?;
         if !self.fragment.trim().is_empty() {
-            let (shown, at) = self.shown();
+            let (excerpt, caret_offset) = self.excerpt_and_caret_offset();
             // Keep tabs in the indentation of the caret, so that it lines up with the SQL line above it.
-            let before: String = shown.chars().take(at).map(|c| if c == '\t' { c } else { ' ' }).collect();
-            let available = shown.chars().count().saturating_sub(at).max(1);
-            write!(f, "\n  {shown}\n  {before}{}", "^".repeat(self.width.clamp(1, available)))?;
+            let indent: String = excerpt.chars().take(caret_offset).map(|c| if c == '\t' { c } else { ' ' }).collect();
+            let available = excerpt.chars().count().saturating_sub(caret_offset).max(1);
+            write!(f, "\n  {excerpt}\n  {indent}{}", "^".repeat(self.width.clamp(1, available)))?;
         }
 
         if let Some(hint) = &self.hint {
@@ -141,22 +146,23 @@ impl fmt::Display for PlannerError {
 }
 
 /// A hint for an unknown name: "did you mean …" if a known name is similar, otherwise the list of known names.
+#[deprecated(note = "RENAME near suggest_similar_name")]
 pub fn near<'a>(name: &str, known: impl IntoIterator<Item = &'a str>) -> String {
     let mut known: Vec<&str> = known.into_iter().collect();
     if known.is_empty() {
         return "none is declared".into();
     }
 
-    let lower = name.to_lowercase();
-    known.sort_by_key(|candidate| (edit_distance(&candidate.to_lowercase(), &lower), candidate.len()));
-    let close = edit_distance(&known[0].to_lowercase(), &lower) <= (name.chars().count() / 3).max(1);
-    if close {
+    let lowercase_name = name.to_lowercase();
+    known.sort_by_key(|candidate| (edit_distance(&candidate.to_lowercase(), &lowercase_name), candidate.len()));
+    let is_similar = edit_distance(&known[0].to_lowercase(), &lowercase_name) <= (name.chars().count() / 3).max(1);
+    if is_similar {
         return format!("did you mean `{}`?", known[0]);
     }
 
-    const SHOWN: usize = 8;
-    let listed: Vec<String> = known.iter().take(SHOWN).map(|name| format!("`{name}`")).collect();
-    format!("there are: {}{}", listed.join(", "), if known.len() > SHOWN { ", …" } else { "" })
+    const LISTED_MAX: usize = 8;
+    let listed: Vec<String> = known.iter().take(LISTED_MAX).map(|name| format!("`{name}`")).collect();
+    format!("there are: {}{}", listed.join(", "), if known.len() > LISTED_MAX { ", …" } else { "" })
 }
 
 /// The Levenshtein distance between two strings.
@@ -176,6 +182,7 @@ pub fn edit_distance(a: &str, b: &str) -> usize {
 }
 
 /// An internal error: the planner has produced an invalid plan.
+#[deprecated(note = "RENAME internal internal_error")]
 pub fn internal(error: impl Display) -> PlannerError {
     PlannerError::new(format!("internal error of the planner: {error}"), SqlSpan::UNKNOWN)
 }

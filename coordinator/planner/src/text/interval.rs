@@ -6,6 +6,14 @@ const MINUTE: i64 = 60_000;
 const HOUR: i64 = 60 * MINUTE;
 const DAY: i64 = 24 * HOUR;
 
+// The fields of an interval, ranked from the largest unit to the smallest.
+const YEAR_RANK: usize = 0;
+const MONTH_RANK: usize = 1;
+const DAY_RANK: usize = 2;
+const HOUR_RANK: usize = 3;
+const MINUTE_RANK: usize = 4;
+const SECOND_RANK: usize = 5;
+
 /// The value of an INTERVAL literal.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum IntervalLength {
@@ -14,11 +22,11 @@ enum IntervalLength {
 }
 
 /// Parses a day-time INTERVAL literal to milliseconds.
-pub fn millis(expr: &Expr) -> Result<i64, String> {
+pub fn parse_interval_millis(expr: &Expr) -> Result<i64, String> {
     match expr {
-        Expr::UnaryOp { op: UnaryOperator::Minus, expr } => Ok(-millis(expr)?),
-        Expr::Nested(expr) => millis(expr),
-        Expr::Interval(literal) => match length(literal)? {
+        Expr::UnaryOp { op: UnaryOperator::Minus, expr } => Ok(-parse_interval_millis(expr)?),
+        Expr::Nested(expr) => parse_interval_millis(expr),
+        Expr::Interval(literal) => match parse_length(literal)? {
             IntervalLength::Millis(millis) => Ok(millis),
             IntervalLength::Months(_) => Err(format!("`{expr}` has no fixed length; use days or smaller units")),
         },
@@ -27,12 +35,12 @@ pub fn millis(expr: &Expr) -> Result<i64, String> {
 }
 
 /// The months of a year-month INTERVAL literal. `None` for any other expression.
-pub fn months(expr: &Expr) -> Option<i64> {
+pub fn parse_interval_months(expr: &Expr) -> Option<i64> {
     match expr {
-        Expr::UnaryOp { op: UnaryOperator::Minus, expr } => Some(-months(expr)?),
-        Expr::Nested(expr) => months(expr),
+        Expr::UnaryOp { op: UnaryOperator::Minus, expr } => Some(-parse_interval_months(expr)?),
+        Expr::Nested(expr) => parse_interval_months(expr),
         Expr::Interval(literal) => {
-            if let Ok(IntervalLength::Months(months)) = length(literal) {
+            if let Ok(IntervalLength::Months(months)) = parse_length(literal) {
                 Some(months)
             } else {
                 None
@@ -43,16 +51,16 @@ pub fn months(expr: &Expr) -> Option<i64> {
 }
 
 /// Rewrites an INTERVAL literal to a form that DataFusion's planner always accepts: `n milliseconds` or `n months`.
-pub fn canonical(expr: &Expr) -> Result<Expr, String> {
+pub fn canonicalize_interval(expr: &Expr) -> Result<Expr, String> {
     match expr {
-        Expr::Interval(literal) => Ok(literal_of(length(literal)?)),
+        Expr::Interval(literal) => Ok(length_to_literal(parse_length(literal)?)),
         _ => Err(format!("`{expr}` is not an INTERVAL literal")),
     }
 }
 
 /// Builds an INTERVAL of `amount` units. `unit` is a time unit as TIMESTAMPADD names it, such as HOUR.
-pub fn of(amount: i64, unit: &str) -> Option<Expr> {
-    let per = match unit.to_uppercase().as_str() {
+pub fn build_interval(amount: i64, unit: &str) -> Option<Expr> {
+    let unit_length = match unit.to_uppercase().as_str() {
         "MILLISECOND" => IntervalLength::Millis(1),
         "SECOND" => IntervalLength::Millis(1_000),
         "MINUTE" => IntervalLength::Millis(MINUTE),
@@ -65,13 +73,13 @@ pub fn of(amount: i64, unit: &str) -> Option<Expr> {
         _ => return None,
     };
 
-    Some(literal_of(match per {
-        IntervalLength::Millis(per) => IntervalLength::Millis(per.checked_mul(amount)?),
-        IntervalLength::Months(per) => IntervalLength::Months(per.checked_mul(amount)?),
+    Some(length_to_literal(match unit_length {
+        IntervalLength::Millis(unit_length) => IntervalLength::Millis(unit_length.checked_mul(amount)?),
+        IntervalLength::Months(unit_length) => IntervalLength::Months(unit_length.checked_mul(amount)?),
     }))
 }
 
-fn literal_of(length: IntervalLength) -> Expr {
+fn length_to_literal(length: IntervalLength) -> Expr {
     let text = match length {
         IntervalLength::Millis(millis) => format!("{millis} milliseconds"),
         IntervalLength::Months(months) => format!("{months} months"),
@@ -85,9 +93,9 @@ fn literal_of(length: IntervalLength) -> Expr {
     })
 }
 
-fn length(literal: &Interval) -> Result<IntervalLength, String> {
-    let shown = Expr::Interval(literal.clone()).to_string();
-    let malformed = || format!("malformed `{shown}`; accepted: INTERVAL '10' SECOND, INTERVAL '1:30' MINUTE TO SECOND");
+fn parse_length(literal: &Interval) -> Result<IntervalLength, String> {
+    let sql = Expr::Interval(literal.clone()).to_string();
+    let malformed = || format!("malformed `{sql}`; accepted: INTERVAL '10' SECOND, INTERVAL '1:30' MINUTE TO SECOND");
     let text = match literal.value.as_ref() {
         Expr::Value(value) => match &value.value {
             Value::SingleQuotedString(text) | Value::Number(text, _) => text.trim().to_string(),
@@ -96,66 +104,64 @@ fn length(literal: &Interval) -> Result<IntervalLength, String> {
         _ => return Err(malformed()),
     };
 
-    let (negative, text) = match text.strip_prefix('-') {
+    let (is_negative, text) = match text.strip_prefix('-') {
         Some(rest) => (true, rest.to_string()),
         None => (false, text.trim_start_matches('+').to_string()),
     };
     let Some(leading) = &literal.leading_field else {
-        return already_canonical(&text, negative).ok_or_else(malformed);
+        return parse_canonical_length(&text, is_negative).ok_or_else(malformed);
     };
 
-    let last = literal.last_field.as_ref().unwrap_or(leading);
-    let first = rank(leading).ok_or_else(malformed)?;
-    let last = rank(last).ok_or_else(malformed)?;
-    let year = 0;
-    let month = 1;
-    let second = 5;
-    if last < first || first <= month && last > month {
+    let first_rank = field_rank(leading).ok_or_else(malformed)?;
+    let last_rank = field_rank(literal.last_field.as_ref().unwrap_or(leading)).ok_or_else(malformed)?;
+    let is_year_month = first_rank <= MONTH_RANK;
+    if last_rank < first_rank || is_year_month && last_rank > MONTH_RANK {
         return Err(malformed());
     }
 
-    let sign = if negative { -1 } else { 1 };
+    let sign = if is_negative { -1 } else { 1 };
     let parts: Vec<&str> = text.split(['-', ':', ' ']).filter(|part| !part.is_empty()).collect();
-    if parts.len() != last - first + 1 {
+    if parts.len() != last_rank - first_rank + 1 {
         return Err(malformed());
     }
 
     let mut millis = 0i64;
     let mut months = 0i64;
-    for (part, rank) in parts.iter().zip(first..=last) {
-        let overflow = || format!("the interval `{shown}` is too long");
-        if rank == second {
-            millis = millis.checked_add(seconds(part).ok_or_else(malformed)?).ok_or_else(overflow)?;
+    for (part, rank) in parts.iter().zip(first_rank..=last_rank) {
+        let overflow = || format!("the interval `{sql}` is too long");
+        if rank == SECOND_RANK {
+            millis = millis.checked_add(parse_seconds_as_millis(part).ok_or_else(malformed)?).ok_or_else(overflow)?;
             continue;
         }
 
-        let n: i64 = part.parse().map_err(|_| malformed())?;
+        let amount: i64 = part.parse().map_err(|_| malformed())?;
         match rank {
-            _ if rank == year => months += n.checked_mul(12).ok_or_else(overflow)?,
-            _ if rank == month => months += n,
+            YEAR_RANK => months += amount.checked_mul(12).ok_or_else(overflow)?,
+            MONTH_RANK => months += amount,
             _ => {
-                let per = [DAY, HOUR, MINUTE][rank - 2];
-                millis = n.checked_mul(per).and_then(|n| millis.checked_add(n)).ok_or_else(overflow)?;
+                let unit_ms = [DAY, HOUR, MINUTE][rank - DAY_RANK];
+                millis =
+                    amount.checked_mul(unit_ms).and_then(|amount| millis.checked_add(amount)).ok_or_else(overflow)?;
             }
         }
     }
-    Ok(if first <= month { IntervalLength::Months(sign * months) } else { IntervalLength::Millis(sign * millis) })
+    Ok(if is_year_month { IntervalLength::Months(sign * months) } else { IntervalLength::Millis(sign * millis) })
 }
 
-fn rank(field: &DateTimeField) -> Option<usize> {
+fn field_rank(field: &DateTimeField) -> Option<usize> {
     Some(match field {
-        DateTimeField::Year | DateTimeField::Years => 0,
-        DateTimeField::Month | DateTimeField::Months => 1,
-        DateTimeField::Day | DateTimeField::Days => 2,
-        DateTimeField::Hour | DateTimeField::Hours => 3,
-        DateTimeField::Minute | DateTimeField::Minutes => 4,
-        DateTimeField::Second | DateTimeField::Seconds => 5,
+        DateTimeField::Year | DateTimeField::Years => YEAR_RANK,
+        DateTimeField::Month | DateTimeField::Months => MONTH_RANK,
+        DateTimeField::Day | DateTimeField::Days => DAY_RANK,
+        DateTimeField::Hour | DateTimeField::Hours => HOUR_RANK,
+        DateTimeField::Minute | DateTimeField::Minutes => MINUTE_RANK,
+        DateTimeField::Second | DateTimeField::Seconds => SECOND_RANK,
         _ => return None,
     })
 }
 
 /// Parses seconds such as `4`, `0.5` or `4.001` to milliseconds.
-fn seconds(text: &str) -> Option<i64> {
+fn parse_seconds_as_millis(text: &str) -> Option<i64> {
     let (whole, fraction) = text.split_once('.').unwrap_or((text, ""));
     if fraction.len() > 9 || !fraction.bytes().all(|b| b.is_ascii_digit()) {
         return None;
@@ -164,10 +170,10 @@ fn seconds(text: &str) -> Option<i64> {
     whole.parse::<i64>().ok()?.checked_mul(1_000)?.checked_add(millis)
 }
 
-/// Parses `n milliseconds` or `n months`, the forms that [`canonical`] produces.
-fn already_canonical(text: &str, negative: bool) -> Option<IntervalLength> {
+/// Parses `n milliseconds` or `n months`, the forms that [`canonicalize_interval`] produces.
+fn parse_canonical_length(text: &str, is_negative: bool) -> Option<IntervalLength> {
     let (amount, unit) = text.split_once(' ')?;
-    let amount = amount.parse::<i64>().ok()? * if negative { -1 } else { 1 };
+    let amount = amount.parse::<i64>().ok()? * if is_negative { -1 } else { 1 };
     match unit {
         "milliseconds" => Some(IntervalLength::Millis(amount)),
         "months" => Some(IntervalLength::Months(amount)),

@@ -1,9 +1,9 @@
 //! Limits for the depth of a statement. DataFusion and the planner walk trees by recursion, so deep nesting or a long
-//! chain would overflow the stack: [`tokens`] bounds the syntax tree before it is parsed, and [`on_deep_stack`] runs the
-//! planner on a large stack.
+//! chain would overflow the stack: [`check_nesting_depth`] bounds the syntax tree before it is parsed, and
+//! [`run_on_large_stack`] runs the planner on a large stack.
 
 use super::error::{PlannerError, SqlSpan};
-use super::token::{is_word, span};
+use super::token::{is_any_word, is_word, to_sql_span};
 use datafusion_sql::sqlparser::ast::{self, Visit, Visitor};
 use datafusion_sql::sqlparser::tokenizer::{Token, TokenWithSpan};
 use std::ops::ControlFlow;
@@ -26,7 +26,11 @@ pub const GROUPING_SETS_MAX: usize = 64;
 /// Only the used part takes memory.
 const STACK_BYTES: usize = 128 << 20;
 
+const RELATIONAL_OPERATORS: [&str; 8] =
+    ["UNION", "EXCEPT", "MINUS", "INTERSECT", "JOIN", "PIVOT", "UNPIVOT", "MATCH_RECOGNIZE"];
+
 /// Runs the planner on a separate stack, because the caller's thread may have a small one.
+#[deprecated(note = "RENAME on_deep_stack run_on_large_stack")]
 pub fn on_deep_stack<T: Send>(plan: impl FnOnce() -> Result<T, PlannerError> + Send) -> Result<T, PlannerError> {
     std::thread::scope(|scope| {
         let thread = std::thread::Builder::new().name("planner".into()).stack_size(STACK_BYTES);
@@ -44,98 +48,122 @@ pub fn on_deep_stack<T: Send>(plan: impl FnOnce() -> Result<T, PlannerError> + S
 #[derive(Default)]
 struct BracketLevel {
     /// The token that closes the bracket: `)`, `]`, `>`, or EOF for the END of a CASE.
+    #[deprecated(note = "RENAME close closing_token")]
     close: Option<Token>,
+    #[deprecated(note = "RENAME relations relational_operators")]
     relations: usize,
+    #[deprecated(note = "RENAME logical logical_operators")]
     logical: usize,
     operators: usize,
     /// The steps of a path such as `a.b[1].c`, or of a type such as `INT ARRAY ARRAY`.
+    #[deprecated(note = "RENAME steps path_steps")]
     steps: usize,
     /// The depth of the deepest closed bracket in the current expression. Operators after it nest above it.
+    #[deprecated(note = "RENAME closed closed_depth")]
     closed: usize,
     /// The greatest depth so far, which each further join or union increases.
+    #[deprecated(note = "RENAME peak peak_depth")]
     peak: usize,
 }
 
 impl BracketLevel {
     /// The depth at which a bracket that opens now starts.
-    fn depth(&self) -> usize {
+    fn nesting_depth(&self) -> usize {
         1 + self.relations + self.logical + self.operators
     }
 
     fn end_expression(&mut self) {
-        (self.logical, self.operators, self.steps, self.closed) = (0, 0, 0, 0);
+        self.logical = 0;
+        self.operators = 0;
+        self.steps = 0;
+        self.closed = 0;
     }
 
-    fn count(&mut self, token: &TokenWithSpan) {
-        let word = |words: &[&str]| words.iter().any(|word| is_word(token, word));
+    fn count_token(&mut self, token: &TokenWithSpan) {
         match &token.token {
             Token::Comma => self.end_expression(),
             Token::Period => self.steps += 1,
             Token::Number(..) | Token::SingleQuotedString(_) => {}
             Token::Word(name) if name.quote_style.is_some() => {}
-            _ if word(&["UNION", "EXCEPT", "MINUS", "INTERSECT", "JOIN", "PIVOT", "UNPIVOT", "MATCH_RECOGNIZE"]) => {
-                (self.relations, self.peak) = (self.relations + 1, self.peak + 1);
+            _ if is_any_word(token, &RELATIONAL_OPERATORS) => {
+                self.relations += 1;
+                self.peak += 1;
             }
-            _ if word(&["SELECT", "FROM", "WHERE", "GROUP", "HAVING", "ON", "WHEN", "THEN", "ELSE"]) => {
+            _ if is_any_word(token, &["SELECT", "FROM", "WHERE", "GROUP", "HAVING", "ON", "WHEN", "THEN", "ELSE"]) => {
                 self.end_expression()
             }
-            _ if word(&["AND", "OR"]) => (self.logical, self.operators, self.steps) = (self.logical + 1, 0, 0),
-            _ if word(&["ARRAY", "MULTISET", "INTERVAL"]) => self.steps += 1,
-            Token::Word(name) if !is_operator(&name.value) => {}
-            _ => (self.operators, self.steps) = (self.operators + 1, 0),
+            _ if is_any_word(token, &["AND", "OR"]) => {
+                self.logical += 1;
+                self.operators = 0;
+                self.steps = 0;
+            }
+            _ if is_any_word(token, &["ARRAY", "MULTISET", "INTERVAL"]) => self.steps += 1,
+            Token::Word(name) if !is_operator_keyword(&name.value) => {}
+            _ => {
+                self.operators += 1;
+                self.steps = 0;
+            }
         }
     }
 }
 
 /// Refuses a file with a statement whose tree could be deeper than [`DEPTH_MAX`].
-pub fn tokens(tokens: &[TokenWithSpan]) -> Result<(), PlannerError> {
+pub fn check_nesting_depth(tokens: &[TokenWithSpan]) -> Result<(), PlannerError> {
     let mut level = BracketLevel::default();
-    let mut outer = Vec::new();
-    // The sum of the depths of the levels in `outer`.
-    let mut base = 0;
-    let mut last: Option<&TokenWithSpan> = None;
+    let mut outer_levels = Vec::new();
+    // The sum of the depths of `outer_levels`.
+    let mut outer_depth = 0;
+    let mut previous = None;
 
     for token in tokens {
-        let follows = |words: &[&str]| last.is_some_and(|last| words.iter().any(|word| is_word(last, word)));
-        // After a period, CASE and END are names of columns.
-        let is_keyword = |word| is_word(token, word) && last.is_none_or(|last| last.token != Token::Period);
-        let opens = match &token.token {
-            Token::LParen => Some(Token::RParen),
-            Token::LBracket => Some(Token::RBracket),
-            Token::Lt if follows(&["ARRAY", "MAP", "ROW"]) => Some(Token::Gt),
-            _ if is_keyword("CASE") => Some(Token::EOF),
-            _ => None,
-        };
-
-        let closes = if is_keyword("END") { &Token::EOF } else { &token.token };
-        last = Some(token);
-        if opens.is_some() {
-            base += level.depth();
-            outer.push(std::mem::replace(&mut level, BracketLevel { close: opens, ..BracketLevel::default() }));
-        } else if level.close.as_ref() == Some(closes)
-            && let Some(around) = outer.pop()
+        let as_closing_token = if is_keyword(token, previous, "END") { &Token::EOF } else { &token.token };
+        if let Some(closing_token) = closing_token_for(token, previous) {
+            outer_depth += level.nesting_depth();
+            let inner = BracketLevel { close: Some(closing_token), ..BracketLevel::default() };
+            outer_levels.push(std::mem::replace(&mut level, inner));
+        } else if level.close.as_ref() == Some(as_closing_token)
+            && let Some(outer) = outer_levels.pop()
         {
-            let inner = std::mem::replace(&mut level, around);
-            base -= level.depth();
+            let inner = std::mem::replace(&mut level, outer);
+            outer_depth -= level.nesting_depth();
             level.closed = level.closed.max(inner.peak);
-            level.steps += usize::from(*closes == Token::RBracket);
+            level.steps += usize::from(token.token == Token::RBracket);
         } else if token.token == Token::SemiColon {
-            (level, outer, base) = Default::default();
+            level = BracketLevel::default();
+            outer_levels.clear();
+            outer_depth = 0;
         } else {
-            level.count(token);
+            level.count_token(token);
         }
 
-        level.peak = level.peak.max(level.depth() + level.steps + level.closed);
-        if base + level.peak > DEPTH_MAX {
-            return Err(too_deep(span(token.span)));
+        level.peak = level.peak.max(level.nesting_depth() + level.steps + level.closed);
+        if outer_depth + level.peak > DEPTH_MAX {
+            return Err(too_deep(to_sql_span(token.span)));
         }
+        previous = Some(token);
     }
     Ok(())
 }
 
+/// If `token` opens a bracket, returns the token that closes it. EOF stands for the END of a CASE.
+fn closing_token_for(token: &TokenWithSpan, previous: Option<&TokenWithSpan>) -> Option<Token> {
+    match &token.token {
+        Token::LParen => Some(Token::RParen),
+        Token::LBracket => Some(Token::RBracket),
+        Token::Lt if previous.is_some_and(|name| is_any_word(name, &["ARRAY", "MAP", "ROW"])) => Some(Token::Gt),
+        _ if is_keyword(token, previous, "CASE") => Some(Token::EOF),
+        _ => None,
+    }
+}
+
+/// Whether `token` is this keyword. After a period, CASE and END are names of columns.
+fn is_keyword(token: &TokenWithSpan, previous: Option<&TokenWithSpan>, keyword: &str) -> bool {
+    is_word(token, keyword) && previous.is_none_or(|previous| previous.token != Token::Period)
+}
+
 /// Whether the first operands of an expression nest deeper than [`DEPTH_MAX`]. The parser asks before each operator,
-/// because [`tokens`] does not know all operators that are words.
-pub fn is_long_chain(expr: &ast::Expr) -> bool {
+/// because [`check_nesting_depth`] does not know all operators that are words.
+pub fn is_operator_chain_too_long(expr: &ast::Expr) -> bool {
     struct FirstOperands(usize);
     impl Visitor for FirstOperands {
         type Break = ();
@@ -156,16 +184,17 @@ pub fn is_long_chain(expr: &ast::Expr) -> bool {
 }
 
 /// Rejects a list of `length` items that is about to be rewritten to a chain of operators.
-pub fn chained(length: usize, at: SqlSpan) -> Result<(), PlannerError> {
-    if length > DEPTH_MAX { Err(too_deep(at)) } else { Ok(()) }
+pub fn check_chain_length(length: usize, span: SqlSpan) -> Result<(), PlannerError> {
+    if length > DEPTH_MAX { Err(too_deep(span)) } else { Ok(()) }
 }
 
-fn is_operator(word: &str) -> bool {
+fn is_operator_keyword(word: &str) -> bool {
     ["NOT", "IS", "IN", "LIKE", "BETWEEN"].iter().any(|operator| word.eq_ignore_ascii_case(operator))
 }
 
-pub fn too_deep(at: SqlSpan) -> PlannerError {
-    PlannerError::new("the statement is nested too deeply", at).hint(format!(
+#[deprecated(note = "RENAME too_deep too_deep_error")]
+pub fn too_deep(span: SqlSpan) -> PlannerError {
+    PlannerError::new("the statement is nested too deeply", span).hint(format!(
         "accepted: fewer than 50 brackets inside one another and {} operators in a row; use IN (…) for many \
          alternatives, a view for each part of a long query",
         ef_proto::expr::DEPTH_MAX
@@ -175,41 +204,45 @@ pub fn too_deep(at: SqlSpan) -> PlannerError {
 pub const EACH_USE_COUNTS: &str =
     "each use of a view or WITH query counts all its operators again; split the query into several jobs";
 
-pub fn too_many_operators(at: SqlSpan) -> PlannerError {
+pub fn too_many_operators_error(span: SqlSpan) -> PlannerError {
     let limits =
         format!("more than {PLAN_NODES_MAX} operators, or more than {PLAN_DEPTH_MAX} levels of nested operators");
-    PlannerError::new(format!("a query of {limits}, is not supported"), at).hint(EACH_USE_COUNTS)
+    PlannerError::new(format!("a query of {limits}, is not supported"), span).hint(EACH_USE_COUNTS)
 }
 
-/// Rejects more than `most` of something. `what` is its plural, such as `columns in a table`.
-pub fn at_most(count: usize, most: usize, what: &str, at: SqlSpan) -> Result<(), PlannerError> {
-    if count <= most {
+/// Rejects more than `max` of something. `plural_noun` names it, such as `columns in a table`.
+pub fn check_at_most(count: usize, max: usize, plural_noun: &str, span: SqlSpan) -> Result<(), PlannerError> {
+    if count <= max {
         return Ok(());
     }
-    Err(PlannerError::new(format!("the SQL has too many {what}: {count}"), at)
-        .hint(format!("accepted: at most {most}")))
+    Err(PlannerError::new(format!("the SQL has too many {plural_noun}: {count}"), span)
+        .hint(format!("accepted: at most {max}")))
 }
 
-pub fn too_large(at: SqlSpan) -> PlannerError {
-    PlannerError::new("the expression has too many parts", at).hint(
+pub fn too_large_error(span: SqlSpan) -> PlannerError {
+    PlannerError::new("the expression has too many parts", span).hint(
         "accepted: less nesting of COALESCE, NULLIF, BETWEEN, OVERLAPS, CASE x WHEN and NOT IN: each repeats \
          its value for every comparison",
     )
 }
 
 /// The number of nodes of an expression.
-pub fn parts(expr: &ast::Expr) -> usize {
-    let mut parts = 0;
+pub fn count_nodes(expr: &ast::Expr) -> usize {
+    let mut node_count = 0;
     let _: ControlFlow<()> = ast::visit_expressions(expr, |_| {
-        parts += 1;
+        node_count += 1;
         ControlFlow::Continue(())
     });
-    parts
+    node_count
 }
 
 /// Rejects repeating a value in a chain of `times` comparisons if it is already large, because nested repetitions grow
 /// exponentially.
-pub fn repeated(value: &ast::Expr, times: usize, at: SqlSpan) -> Result<(), PlannerError> {
-    let parts = parts(value);
-    if parts > PARTS_MAX / 100 && parts * times > PARTS_MAX { Err(too_large(at)) } else { chained(times, at) }
+pub fn check_repetition_size(value: &ast::Expr, times: usize, span: SqlSpan) -> Result<(), PlannerError> {
+    let node_count = count_nodes(value);
+    if node_count > PARTS_MAX / 100 && node_count * times > PARTS_MAX {
+        Err(too_large_error(span))
+    } else {
+        check_chain_length(times, span)
+    }
 }

@@ -15,7 +15,9 @@ pub struct SubstitutedSql {
     pub text: String,
     edits: Vec<Edit>,
     /// Character offset of the start of each line, in the original SQL and in the substituted SQL.
+    #[deprecated(note = "RENAME original_lines original_line_starts")]
     original_lines: Vec<usize>,
+    #[deprecated(note = "RENAME lines line_starts")]
     lines: Vec<usize>,
 }
 
@@ -23,9 +25,12 @@ pub struct SubstitutedSql {
 /// original SQL.
 #[derive(Debug)]
 struct Edit {
+    #[deprecated(note = "RENAME at start")]
     at: usize,
     len: usize,
+    #[deprecated(note = "RENAME from original_start")]
     from: usize,
+    #[deprecated(note = "RENAME from_len original_len")]
     from_len: usize,
 }
 
@@ -53,10 +58,11 @@ pub enum VariableUse {
 }
 
 /// The variables that the SQL uses, and where.
+#[deprecated(note = "RENAME uses find_variable_uses")]
 pub fn uses(sql: &str) -> Result<BTreeMap<String, VariableUse>, PlannerError> {
     let mut uses = BTreeMap::new();
-    scan(sql, &mut |name, code| {
-        let found = if is_table_option(code) { VariableUse::TableOption } else { VariableUse::Elsewhere };
+    substitute_with_resolver(sql, &mut |name, code| {
+        let found = if ends_in_table_option_value(code) { VariableUse::TableOption } else { VariableUse::Elsewhere };
         uses.entry(name.to_owned()).and_modify(|known: &mut VariableUse| *known = found.max(*known)).or_insert(found);
         Ok(String::new())
     })?;
@@ -64,20 +70,21 @@ pub fn uses(sql: &str) -> Result<BTreeMap<String, VariableUse>, PlannerError> {
 }
 
 /// Whether the statement prefix `code` ends inside the value of a table option.
-fn is_table_option(code: &str) -> bool {
+fn ends_in_table_option_value(code: &str) -> bool {
     let words: Vec<&str> = code.split(|c: char| !c.is_alphanumeric() && c != '_').filter(|w| !w.is_empty()).collect();
-    let is = |word: &&str, wanted: &str| word.eq_ignore_ascii_case(wanted);
+
     // The scanner treats an escaped quote (`''`) as the end of one literal and the start of the next, so strip all
     // trailing quotes.
     let is_value = code.ends_with('\'') && code.trim_end_matches('\'').trim_end().ends_with('=');
     is_value
-        && words.first().is_some_and(|word| is(word, "CREATE") || is(word, "ALTER"))
-        && words.iter().take(4).any(|word| is(word, "TABLE"))
-        && words.last().is_some_and(|word| is(word, "WITH"))
+        && words.first().is_some_and(|word| word.eq_ignore_ascii_case("CREATE") || word.eq_ignore_ascii_case("ALTER"))
+        && words.iter().take(4).any(|word| word.eq_ignore_ascii_case("TABLE"))
+        && words.last().is_some_and(|word| word.eq_ignore_ascii_case("WITH"))
 }
 
+#[deprecated(note = "RENAME substitute substitute_variables")]
 pub fn substitute(sql: &str, vars: &BTreeMap<String, String>) -> Result<SubstitutedSql, PlannerError> {
-    scan(sql, &mut |name, _| {
+    substitute_with_resolver(sql, &mut |name, _| {
         vars.get(name).cloned().ok_or_else(|| {
             if vars.is_empty() {
                 String::new()
@@ -88,120 +95,147 @@ pub fn substitute(sql: &str, vars: &BTreeMap<String, String>) -> Result<Substitu
     })
 }
 
-/// Substitutes the `${name}` variables in SQL. `value` gets each name and the statement's text before it (without
-/// comments and quoted contents). If it fails, its error is appended to the hint of the "variable is not set" error.
-fn scan(
-    sql: &str,
-    value: &mut dyn FnMut(&str, &str) -> Result<String, String>,
-) -> Result<SubstitutedSql, PlannerError> {
-    let mut code = String::new();
-    let chars: Vec<char> = sql.chars().collect();
-    let mut text = String::with_capacity(sql.len());
-    let mut written = 0;
-    let mut edits = Vec::new();
-    let mut within = LexicalContext::Code;
-    let mut opened = 0;
-    let mut i = 0;
-    let original_lines = line_starts(sql);
+/// Returns the value of a variable, given its name and the statement's text before it (without comments and quoted
+/// contents). An error is appended to the hint of the "variable is not set" error.
+type VariableResolver<'a> = dyn FnMut(&str, &str) -> Result<String, String> + 'a;
 
-    while i < chars.len() {
-        let c = chars[i];
-        let next = chars.get(i + 1).copied();
-        let is_for_workers = chars[i..].starts_with(&SECRET) || chars[i..].starts_with(&SITE);
-        let is_for_workers = is_for_workers && within == LexicalContext::Quoted('\'');
-
-        if c == '$'
-            && next == Some('{')
-            && !is_for_workers
-            && matches!(within, LexicalContext::Code | LexicalContext::Quoted(_))
-        {
-            let (line, column) = position(&original_lines, i);
-            let at = SqlSpan::at(line, column);
-            let end = chars[i..].iter().position(|c| *c == '}' || *c == '\n').map(|n| i + n);
-            let Some(end) = end.filter(|end| chars[*end] == '}') else {
-                return Err(PlannerError::new("`${` is not closed", at).hint("accepted: ${name}").locate(sql));
-            };
-
-            let name: String = chars[i + 2..end].iter().collect();
-            let value = value(name.trim(), &code).map_err(|given| {
-                PlannerError::new(format!("variable `{}` is not set", name.trim()), at)
-                    .hint(format!("set it with -D {}=VALUE, or in `spec.variables` of a StreamJob{given}", name.trim()))
-                    .locate(sql)
-            })?;
-            if text.len() + value.len() > sql.len() + SUBSTITUTED_BYTES_MAX {
-                let what = format!("variables add more than {SUBSTITUTED_BYTES_MAX} bytes to the SQL");
-                return Err(PlannerError::new(what, at)
-                    .hint("each use of a variable counts towards this limit")
-                    .locate(sql));
-            }
-
-            let len = value.chars().count();
-            edits.push(Edit { at: written, len, from: i, from_len: end + 1 - i });
-            text.push_str(&value);
-            written += len;
-            i = end + 1;
-            continue;
+/// Substitutes the `${name}` variables in SQL.
+fn substitute_with_resolver(sql: &str, resolve: &mut VariableResolver) -> Result<SubstitutedSql, PlannerError> {
+    let mut scanner = VariableScanner::new(sql);
+    while scanner.offset < scanner.chars.len() {
+        if scanner.is_at_variable() {
+            scanner.substitute_variable(resolve)?;
+        } else {
+            scanner.copy_next_character();
         }
+    }
+    scanner.check_quotes_and_comments_closed()?;
 
-        if within == LexicalContext::Code {
-            opened = i;
+    let VariableScanner { output, edits, line_offsets, .. } = scanner;
+    Ok(SubstitutedSql { lines: line_start_offsets(&output), text: output, edits, original_lines: line_offsets })
+}
+
+/// Copies SQL character by character, tracks quotes and comments, and replaces the variables.
+struct VariableScanner<'a> {
+    sql: &'a str,
+    chars: Vec<char>,
+    line_offsets: Vec<usize>,
+    /// The index of the next character.
+    offset: usize,
+    context: LexicalContext,
+    /// The index of the character that opened the current quote or comment.
+    context_start: usize,
+    /// The current statement so far, without comments and quoted contents.
+    statement_code: String,
+    output: String,
+    output_chars: usize,
+    edits: Vec<Edit>,
+}
+
+impl<'a> VariableScanner<'a> {
+    fn new(sql: &'a str) -> VariableScanner<'a> {
+        VariableScanner {
+            sql,
+            chars: sql.chars().collect(),
+            line_offsets: line_start_offsets(sql),
+            offset: 0,
+            context: LexicalContext::Code,
+            context_start: 0,
+            statement_code: String::new(),
+            output: String::with_capacity(sql.len()),
+            output_chars: 0,
+            edits: Vec::new(),
         }
+    }
 
-        let before = within;
-        within = match (within, c, next) {
-            (LexicalContext::Code, '-', Some('-')) => LexicalContext::LineComment,
-            (LexicalContext::Code, '/', Some('*')) => {
-                // Consume both characters of `/*`, so that `/*/` does not close the comment.
-                text.push('/');
-                written += 1;
-                i += 1;
-                LexicalContext::BlockComment
-            }
-            (LexicalContext::Code, '\'' | '`' | '"', _) => LexicalContext::Quoted(c),
-            (LexicalContext::Quoted(quote), c, _) if c == quote => LexicalContext::Code,
-            (LexicalContext::LineComment, '\n', _) => LexicalContext::Code,
-            (LexicalContext::BlockComment, '*', Some('/')) => {
-                text.push('*');
-                written += 1;
-                i += 1;
-                LexicalContext::Code
-            }
-            (within, ..) => within,
+    fn is_at_variable(&self) -> bool {
+        let rest = &self.chars[self.offset..];
+        let is_in_comment = matches!(self.context, LexicalContext::LineComment | LexicalContext::BlockComment);
+        let is_for_workers =
+            self.context == LexicalContext::Quoted('\'') && (rest.starts_with(&SECRET) || rest.starts_with(&SITE));
+        rest.starts_with(&['$', '{']) && !is_in_comment && !is_for_workers
+    }
+
+    fn substitute_variable(&mut self, resolve: &mut VariableResolver) -> Result<(), PlannerError> {
+        let rest = &self.chars[self.offset..];
+        let Some(closing_brace) = rest.iter().take_while(|c| **c != '\n').position(|c| *c == '}') else {
+            return Err(self.error_at(self.offset, "`${` is not closed").hint("accepted: ${name}"));
         };
 
-        match (before, within) {
-            (LexicalContext::Code, LexicalContext::Code) if c == ';' => code.clear(),
-            (LexicalContext::Code, LexicalContext::Code | LexicalContext::Quoted(_))
-            | (LexicalContext::Quoted(_), LexicalContext::Code) => code.push(c),
-            (LexicalContext::Code, _) => code.push(' '),
+        let padded_name: String = rest[2..closing_brace].iter().collect();
+        let name = padded_name.trim();
+        let value = resolve(name, &self.statement_code).map_err(|details| {
+            self.error_at(self.offset, &format!("variable `{name}` is not set"))
+                .hint(format!("set it with -D {name}=VALUE, or in `spec.variables` of a StreamJob{details}"))
+        })?;
+        if self.output.len() + value.len() > self.sql.len() + SUBSTITUTED_BYTES_MAX {
+            let message = format!("variables add more than {SUBSTITUTED_BYTES_MAX} bytes to the SQL");
+            return Err(self.error_at(self.offset, &message).hint("each use of a variable counts towards this limit"));
+        }
+
+        let len = value.chars().count();
+        self.edits.push(Edit { at: self.output_chars, len, from: self.offset, from_len: closing_brace + 1 });
+        self.output.push_str(&value);
+        self.output_chars += len;
+        self.offset += closing_brace + 1;
+        Ok(())
+    }
+
+    /// Copies a character, or both characters of a block comment's delimiter, and updates the lexical context.
+    fn copy_next_character(&mut self) {
+        use LexicalContext::{BlockComment, Code, LineComment, Quoted};
+
+        let current = self.chars[self.offset];
+        let next = self.chars.get(self.offset + 1).copied();
+        let (new_context, char_count) = match (self.context, current, next) {
+            (Code, '-', Some('-')) => (LineComment, 1),
+            // Consume both characters of `/*`, so that `/*/` does not close the comment.
+            (Code, '/', Some('*')) => (BlockComment, 2),
+            (Code, '\'' | '`' | '"', _) => (Quoted(current), 1),
+            (Quoted(quote), ..) if current == quote => (Code, 1),
+            (LineComment, '\n', _) => (Code, 1),
+            (BlockComment, '*', Some('/')) => (Code, 2),
+            (unchanged, ..) => (unchanged, 1),
+        };
+
+        match (self.context, new_context) {
+            (Code, Code) if current == ';' => self.statement_code.clear(),
+            (Code, Code | Quoted(_)) | (Quoted(_), Code) => self.statement_code.push(current),
+            (Code, _) => self.statement_code.push(' '),
             _ => {}
         }
 
-        text.push(chars[i]);
-        written += 1;
-        i += 1;
+        if self.context == Code {
+            self.context_start = self.offset;
+        }
+        self.context = new_context;
+
+        self.output.extend(&self.chars[self.offset..self.offset + char_count]);
+        self.output_chars += char_count;
+        self.offset += char_count;
     }
 
-    let unclosed = match within {
-        LexicalContext::Code | LexicalContext::LineComment => None,
-        LexicalContext::BlockComment => Some(("the comment is", "*/")),
-        LexicalContext::Quoted('\'') => Some(("the string is", "'")),
-        LexicalContext::Quoted('`') => Some(("the name in backticks is", "`")),
-        LexicalContext::Quoted(_) => Some(("the double quotes are", "\"")),
-    };
-
-    if let Some((what, closes)) = unclosed {
-        let (line, column) = position(&original_lines, opened);
-        let error = PlannerError::new(format!("{what} not closed"), SqlSpan::at(line, column));
-        return Err(error.hint(format!("accepted: {closes} at the end")).locate(sql));
+    fn check_quotes_and_comments_closed(&self) -> Result<(), PlannerError> {
+        let (subject, delimiter) = match self.context {
+            LexicalContext::Code | LexicalContext::LineComment => return Ok(()),
+            LexicalContext::BlockComment => ("the comment is", "*/"),
+            LexicalContext::Quoted('\'') => ("the string is", "'"),
+            LexicalContext::Quoted('`') => ("the name in backticks is", "`"),
+            LexicalContext::Quoted(_) => ("the double quotes are", "\""),
+        };
+        let error = self.error_at(self.context_start, &format!("{subject} not closed"));
+        Err(error.hint(format!("accepted: {delimiter} at the end")))
     }
 
-    let lines = line_starts(&text);
-    Ok(SubstitutedSql { text, edits, original_lines, lines })
+    fn error_at(&self, offset: usize, message: &str) -> PlannerError {
+        let (line, column) = line_and_column(&self.line_offsets, offset);
+        PlannerError::new(message, SqlSpan::at(line, column)).locate(self.sql)
+    }
 }
 
 impl SubstitutedSql {
     /// Maps a position in the substituted SQL to the original file, both counted from 1.
+    #[deprecated(note = "RENAME original original_position")]
     pub fn original(&self, line: u64, column: u64) -> (u64, u64) {
         if self.edits.is_empty() || line == 0 {
             return (line, column);
@@ -209,24 +243,24 @@ impl SubstitutedSql {
 
         let Some(start) = self.lines.get(line as usize - 1) else { return (line, column) };
         let offset = start + column.saturating_sub(1) as usize;
-        let before = self.edits.iter().rev().find(|edit| edit.at <= offset);
-        let original = match before {
+        let preceding_edit = self.edits.iter().rev().find(|edit| edit.at <= offset);
+        let original = match preceding_edit {
             None => offset,
             // A position inside a substituted value maps to the `${` that it replaced.
             Some(edit) if offset < edit.at + edit.len => edit.from,
             Some(edit) => offset - (edit.at + edit.len) + edit.from + edit.from_len,
         };
-        position(&self.original_lines, original)
+        line_and_column(&self.original_lines, original)
     }
 }
 
-fn line_starts(text: &str) -> Vec<usize> {
+fn line_start_offsets(text: &str) -> Vec<usize> {
     std::iter::once(0).chain(text.chars().enumerate().filter(|(_, c)| *c == '\n').map(|(i, _)| i + 1)).collect()
 }
 
-fn position(starts: &[usize], offset: usize) -> (u64, u64) {
-    let line = starts.partition_point(|start| *start <= offset);
-    (line as u64, (offset - starts[line - 1] + 1) as u64)
+fn line_and_column(line_starts: &[usize], offset: usize) -> (u64, u64) {
+    let line = line_starts.partition_point(|start| *start <= offset);
+    (line as u64, (offset - line_starts[line - 1] + 1) as u64)
 }
 
 #[cfg(test)]
@@ -280,7 +314,7 @@ mod tests {
         let out = substitute(sql, &vars(&[("a", "1\n2"), ("b", "")])).unwrap();
         for (needle, expected) in [("x", (1, 13)), ("y", (2, 12)), ("1", (1, 8))] {
             let offset = out.text.find(needle).unwrap();
-            let (line, column) = position(&out.lines, offset);
+            let (line, column) = line_and_column(&out.lines, offset);
             assert_eq!(out.original(line, column), expected, "{needle}");
         }
     }

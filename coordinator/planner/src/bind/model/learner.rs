@@ -1,7 +1,7 @@
 //! The options of `'provider' = 'learn'`. Each algorithm reads only its own options, so all others are rejected.
 
 use super::{learner_inputs, learner_outputs, publishing};
-use crate::bind::settings::{count, length_ms};
+use crate::bind::settings::{parse_positive_count, parse_positive_duration_ms};
 use crate::contract::inspector::ModelInspector;
 use crate::logical::models::{CatalogModel, TrainingSpec};
 use crate::statement::tree::CreateModel;
@@ -17,8 +17,8 @@ const WINDOW_VALUES_MAX: u64 = 8 << 20;
 /// A window of event time holds several times the rows of one fit, because later fits sample other rows.
 const TIME_WINDOW_VALUES_MAX: u64 = 1 << 20;
 
-/// The most numbers in an encoded row: in general, for an algorithm that keeps their products, and for naive Bayes, whose graph
-/// grows with their square.
+/// The most numbers in an encoded row: in general, for an algorithm that keeps their products, and for naive Bayes,
+/// whose graph grows with their square.
 const COLUMNS_MAX: usize = 8192;
 const COVARIANCE_COLUMNS_MAX: usize = 128;
 const BAYES_COLUMNS_MAX: usize = 512;
@@ -41,7 +41,7 @@ const NOT_NEGATIVE: &str = "a number of 0 or more";
 
 const ALGORITHM: OptionSpec = OptionSpec::new("algorithm", ALGORITHMS, "What is learned.").required();
 const SCALE: OptionSpec = OptionSpec::new("scale", "'standard' or 'none'", "Inputs are standardised.").or("standard");
-const RATE: OptionSpec = OptionSpec::new(
+const LEARNING_RATE: OptionSpec = OptionSpec::new(
     "learning-rate",
     POSITIVE,
     "The step size of SGD; for k-means, the minimum step size of a centroid.",
@@ -60,20 +60,21 @@ const CLASSES: OptionSpec = OptionSpec::new(
     "The class labels that the model predicts.",
 )
 .or("0, 1");
-const WEIGHT: OptionSpec =
+const POSITIVE_WEIGHT: OptionSpec =
     OptionSpec::new("positive-weight", POSITIVE, "The training weight of rows of the positive (second) class.").or("1");
 const CLUSTERS: OptionSpec =
     OptionSpec::new("clusters", "a number from 2 to 256", "The number of clusters that k-means finds.").required();
 const TASK: OptionSpec =
     OptionSpec::new("task", "'classification' or 'regression'", "What the model predicts.").or("classification");
-const WINDOW: OptionSpec = OptionSpec::new("window.rows", OptionSpec::COUNT, "The most rows of a fit.").or("50000");
+const WINDOW_ROWS: OptionSpec =
+    OptionSpec::new("window.rows", OptionSpec::COUNT, "The most rows of a fit.").or("50000");
 const BUDGET: OptionSpec = OptionSpec::new(
     "budget",
     "a number from 0.1 to 2",
     "The training budget of boosted trees: a larger one builds more trees.",
 )
 .or("1");
-const IF: OptionSpec = OptionSpec::new(
+const PUBLISH_IF: OptionSpec = OptionSpec::new(
     "publish.if",
     "'always' or 'better'",
     "With 'better', new trees are published only if they are better than the current trees.",
@@ -109,24 +110,24 @@ const FEDERATED_ROWS: OptionSpec =
 const OUTLIERS: OptionSpec =
     OptionSpec::new("outliers", "'skip' or 'learn'", "Whether gross outliers and outlying sites are learned.")
         .or("skip");
-const GATE: OptionSpec =
+const PUBLISH_GATE: OptionSpec =
     OptionSpec::new("publish.gate", OptionSpec::FLAG, "A version is validated before it is promoted.").or("true");
 
 #[cfg(test)]
 pub const OPTIONS: &[&OptionSpec] = &[
     &ALGORITHM,
     &SCALE,
-    &RATE,
+    &LEARNING_RATE,
     &INTERCEPT_RATE,
     &L2,
     &CLIP,
     &CLASSES,
-    &WEIGHT,
+    &POSITIVE_WEIGHT,
     &CLUSTERS,
     &TASK,
-    &WINDOW,
+    &WINDOW_ROWS,
     &BUDGET,
-    &IF,
+    &PUBLISH_IF,
     &WINDOW_TIME,
     &THRESHOLD,
     &WARM_UP,
@@ -140,52 +141,54 @@ pub const OPTIONS: &[&OptionSpec] = &[
     &FEDERATED,
     &FEDERATED_ROWS,
     &OUTLIERS,
-    &GATE,
+    &PUBLISH_GATE,
 ];
 
-pub fn training(
-    files: &dyn ModelInspector,
+pub fn parse_training_spec(
+    inspector: &dyn ModelInspector,
     model: &ModelSpec,
     options: &mut TableOptions,
 ) -> Result<TrainingSpec, OptionError> {
     let algorithm = ALGORITHM.choice(options, LearningAlgorithm::ALL)?;
     let mut learner = LearnerConfig { algorithm, positive_weight: 1.0, ..LearnerConfig::default() };
     if algorithm == PatchMemory {
-        let publish = Some(publishing::policy(options, &learner, false)?);
-        let model = super::patch_memory::declared(files, model, options)?;
+        let publish = Some(publishing::read_publish_policy(options, &learner, false)?);
+        let model = super::patch_memory::bind_patch_memory_model(inspector, model, options)?;
         return Ok(TrainingSpec { learner, model, publish, federated_rows: None });
     }
 
     if model.null_is_missing && algorithm != BoostedTrees {
-        let what = format!(
+        let message = format!(
             "'null-inputs' = 'missing' needs 'algorithm' = 'boosted-trees'; for '{}', fill the gaps with COALESCE",
             algorithm.name()
         );
-        return Err(options.error("null-inputs", what));
+        return Err(options.error("null-inputs", message));
     }
 
-    let federated_rows = federated_rows(algorithm, options)?;
+    let federated_rows = read_federated_min_rows(algorithm, options)?;
     let is_federated = federated_rows.is_some();
     learner.learns_outliers = OUTLIERS.choice(options, [("skip", false), ("learn", true)])?;
     if algorithm == QLearning {
-        q_learning(&mut learner, model, options)?;
+        read_q_learning_options(&mut learner, model, options)?;
     } else if algorithm.is_monitor() {
-        learner.encodings = learner_inputs::encodings(model, options)?;
+        learner.encodings = learner_inputs::read_input_encodings(model, options)?;
         read_monitor_options(&mut learner, model, options)?;
-        check_size(&learner, model, is_federated).map_err(|what| options.error("", what))?;
+        check_encoded_row_size(&learner, model, is_federated).map_err(|message| options.error("", message))?;
     } else {
-        learner.skips_gate = algorithm.needs_label() && !GATE.flag(options)?;
-        learner.encodings = learner_inputs::encodings(model, options)?;
-        window(&mut learner, model, federated_rows, options)?;
-        hyperparameters(&mut learner, is_federated, options)?;
-        check_size(&learner, model, is_federated).map_err(|what| options.error("", what))?;
+        learner.skips_gate = algorithm.needs_label() && !PUBLISH_GATE.flag(options)?;
+        learner.encodings = learner_inputs::read_input_encodings(model, options)?;
+        read_training_window_options(&mut learner, model, federated_rows, options)?;
+        read_hyperparameters(&mut learner, is_federated, options)?;
+        check_encoded_row_size(&learner, model, is_federated).map_err(|message| options.error("", message))?;
     }
 
     learner.has_distance =
-        algorithm == KMeans && model.outputs.fields.iter().any(|it| learner_outputs::is_float(&it.ty));
-    let bindings = learner_outputs::bindings(model, &learner).map_err(|what| options.error("", what))?;
+        algorithm == KMeans && model.outputs.fields.iter().any(|output| learner_outputs::is_float(&output.ty));
+    let bindings =
+        learner_outputs::bind_output_columns(model, &learner).map_err(|message| options.error("", message))?;
     let has_versions = algorithm != QLearning && !algorithm.is_monitor();
-    let publish = has_versions.then(|| publishing::policy(options, &learner, is_federated)).transpose()?;
+    let publish =
+        if has_versions { Some(publishing::read_publish_policy(options, &learner, is_federated)?) } else { None };
     Ok(TrainingSpec { learner, model: ModelSpec { bindings, ..model.clone() }, publish, federated_rows })
 }
 
@@ -199,25 +202,28 @@ pub fn warn_of_fixed_baseline(statement: &CreateModel, declared: &CatalogModel) 
 
     let adapt = if training.federated_rows.is_some() { "always" } else { "normal" };
     Some(format!(
-        "model `{}` has no 'adapt', so its baseline is fixed after the warm-up, and an input that drifts raises a lasting \
-         alarm; set 'adapt' = '{adapt}', or 'never' to keep this",
+        "model `{}` has no 'adapt', so its baseline is fixed after the warm-up, and an input that drifts raises a \
+         lasting alarm; set 'adapt' = '{adapt}', or 'never' to keep this",
         statement.name.text
     ))
 }
 
 /// `'federated.min-rows'`, if the model is federated.
-fn federated_rows(algorithm: LearningAlgorithm, options: &mut TableOptions) -> Result<Option<u64>, OptionError> {
+fn read_federated_min_rows(
+    algorithm: LearningAlgorithm,
+    options: &mut TableOptions,
+) -> Result<Option<u64>, OptionError> {
     if !FEDERATED.flag(options)? {
         return Ok(None);
     }
 
     if !matches!(algorithm, StandardScaler | NaiveBayes | Mahalanobis | Linear | Logistic | BoostedTrees) {
-        let what = format!(
-            "'{}' cannot be federated; accepted: 'logistic-regression', 'linear-regression', 'naive-bayes', 'boosted-trees', \
-             'mahalanobis' or 'standard-scaler'",
+        let message = format!(
+            "'{}' cannot be federated; accepted: 'logistic-regression', 'linear-regression', 'naive-bayes', \
+             'boosted-trees', 'mahalanobis' or 'standard-scaler'",
             algorithm.name()
         );
-        return Err(FEDERATED.error(options, what));
+        return Err(FEDERATED.error(options, message));
     }
 
     if let Some(key) =
@@ -227,81 +233,89 @@ fn federated_rows(algorithm: LearningAlgorithm, options: &mut TableOptions) -> R
             options.error(key, format!("a federated model takes no '{key}'; use 'window.rows' and 'publish.interval'"))
         );
     }
-    FEDERATED_ROWS.get(options, |text| count(text).filter(|rows| *rows > 1)).map(Some)
+    FEDERATED_ROWS.get(options, |text| parse_positive_count(text).filter(|rows| *rows > 1)).map(Some)
 }
 
-fn window(
+fn read_training_window_options(
     learner: &mut LearnerConfig,
     model: &ModelSpec,
     federated_rows: Option<u64>,
     options: &mut TableOptions,
 ) -> Result<(), OptionError> {
-    learner.window_ms = WINDOW_TIME.given(options, length_ms)?;
+    learner.window_ms = WINDOW_TIME.given(options, parse_positive_duration_ms)?;
     if !learner.has_window() && federated_rows.is_none() {
         return Ok(());
     }
 
-    let values = if learner.window_ms.is_some() { TIME_WINDOW_VALUES_MAX } else { WINDOW_VALUES_MAX };
-    let most = values / (learner.columns(model.inputs.len()) as u64 + 1);
-    let is_given = WINDOW.peek(options).is_some();
-    let rows = WINDOW.get(options, count)?;
-    if is_given && rows > most {
-        let what = format!("option 'window.rows': the training window of this model can hold at most {most} rows");
-        return Err(WINDOW.error(options, what));
+    let values_max = if learner.window_ms.is_some() { TIME_WINDOW_VALUES_MAX } else { WINDOW_VALUES_MAX };
+    let rows_max = values_max / (learner.columns(model.inputs.len()) as u64 + 1);
+    let is_given = WINDOW_ROWS.peek(options).is_some();
+    let rows = WINDOW_ROWS.get(options, parse_positive_count)?;
+    if is_given && rows > rows_max {
+        let message =
+            format!("option 'window.rows': the training window of this model can hold at most {rows_max} rows");
+        return Err(WINDOW_ROWS.error(options, message));
     }
 
-    learner.window_rows = rows.min(most);
+    learner.window_rows = rows.min(rows_max);
     if federated_rows.is_some_and(|rows| rows > learner.window_rows) {
-        let what = format!("'federated.min-rows' exceeds the {} rows of the training window", learner.window_rows);
-        return Err(FEDERATED_ROWS.error(options, what));
+        let message = format!("'federated.min-rows' exceeds the {} rows of the training window", learner.window_rows);
+        return Err(FEDERATED_ROWS.error(options, message));
     }
     Ok(())
 }
 
-fn hyperparameters(
+fn read_hyperparameters(
     learner: &mut LearnerConfig,
     is_federated: bool,
     options: &mut TableOptions,
 ) -> Result<(), OptionError> {
-    let positive = number(|n| n > 0.0);
-    let not_negative = number(|n| n >= 0.0);
+    let positive = number_parser(|n| n > 0.0);
+    let not_negative = number_parser(|n| n >= 0.0);
     let algorithm = learner.algorithm;
-    let mut classifies = matches!(algorithm, Logistic | Softmax | NaiveBayes);
+    let mut is_classifier = matches!(algorithm, Logistic | Softmax | NaiveBayes);
 
     match algorithm {
         Logistic if is_federated => {
-            (learner.scales, learner.l2) = (true, L2.or("1").accepting(POSITIVE).get(options, positive)?)
+            learner.scales = true;
+            learner.l2 = L2.or("1").accepting(POSITIVE).get(options, positive)?;
         }
-        Linear if is_federated => (learner.scales, learner.l2) = (true, L2.get(options, not_negative)?),
+        Linear if is_federated => {
+            learner.scales = true;
+            learner.l2 = L2.get(options, not_negative)?;
+        }
         Linear | Logistic | Softmax | KMeans => {
             learner.scales = SCALE.choice(options, [("standard", true), ("none", false)])?;
-            learner.rate = RATE.get(options, positive)?;
+            learner.rate = LEARNING_RATE.get(options, positive)?;
             if algorithm == KMeans {
-                let clusters = CLUSTERS.get(options, choices)?;
+                let clusters = CLUSTERS.get(options, parse_cluster_or_action_count)?;
                 learner.classes = (0..clusters).map(|cluster| cluster.to_string()).collect();
             } else {
                 learner.intercept_rate = INTERCEPT_RATE.get(options, not_negative)?;
-                (learner.l2, learner.clip) = (L2.get(options, not_negative)?, CLIP.get(options, positive)?);
+                learner.l2 = L2.get(options, not_negative)?;
+                learner.clip = CLIP.get(options, positive)?;
             }
         }
         BoostedTrees | Auto => {
-            classifies = TASK.choice(options, [("classification", true), ("regression", false)])?;
+            is_classifier = TASK.choice(options, [("classification", true), ("regression", false)])?;
             if algorithm == BoostedTrees {
-                learner.budget = BUDGET.get(options, number(|n| (0.1..=2.0).contains(&n)))?;
-                learner.only_better = IF.choice(options, [("always", false), ("better", true)])?;
+                learner.budget = BUDGET.get(options, number_parser(|n| (0.1..=2.0).contains(&n)))?;
+                learner.only_better = PUBLISH_IF.choice(options, [("always", false), ("better", true)])?;
             } else {
                 learner.scales = SCALE.choice(options, [("standard", true), ("none", false)])?;
             }
         }
         StandardScaler => learner.scales = true,
-        Mahalanobis | IsolationForest => learner.anomalies = Some(anomalies(learner, is_federated, options)?),
+        Mahalanobis | IsolationForest => {
+            learner.anomalies = Some(read_anomaly_settings(learner, is_federated, options)?)
+        }
         NaiveBayes | PatchMemory | QLearning | ControlChart | Novelty => {}
     }
 
-    if classifies {
-        learner.classes = CLASSES.get(options, |text| learner_inputs::distinct(text, 2, CLASSES_MAX))?;
+    if is_classifier {
+        learner.classes = CLASSES.get(options, |text| learner_inputs::parse_distinct_values(text, 2, CLASSES_MAX))?;
         match (learner.classes.len(), algorithm) {
-            (2, _) => learner.positive_weight = WEIGHT.get(options, positive)?,
+            (2, _) => learner.positive_weight = POSITIVE_WEIGHT.get(options, positive)?,
             (_, BoostedTrees) if is_federated => {
                 return Err(
                     CLASSES.error(options, "federated trees support only two classes; use 'naive-bayes' for more")
@@ -317,17 +331,18 @@ fn hyperparameters(
     Ok(())
 }
 
-fn anomalies(
+fn read_anomaly_settings(
     learner: &LearnerConfig,
     is_federated: bool,
     options: &mut TableOptions,
 ) -> Result<AnomalySettings, OptionError> {
     use BaselineAdaptation::*;
     let threshold = match learner.algorithm {
-        IsolationForest => {
-            THRESHOLD.or("0.6").accepting("a number between 0 and 1").get(options, number(|n| n > 0.0 && n < 1.0))?
-        }
-        _ => THRESHOLD.get(options, number(|n| n > 0.0))?,
+        IsolationForest => THRESHOLD
+            .or("0.6")
+            .accepting("a number between 0 and 1")
+            .get(options, number_parser(|n| n > 0.0 && n < 1.0))?,
+        _ => THRESHOLD.get(options, number_parser(|n| n > 0.0))?,
     };
 
     if learner.has_window() {
@@ -338,7 +353,7 @@ fn anomalies(
     if is_federated && adapt == Normal {
         return Err(ADAPT.error(options, "a federated baseline accepts 'adapt' = 'never' or 'always'"));
     }
-    Ok(AnomalySettings { threshold, warm_up_rows: WARM_UP.get(options, count)?, adapt })
+    Ok(AnomalySettings { threshold, warm_up_rows: WARM_UP.get(options, parse_positive_count)?, adapt })
 }
 
 fn read_monitor_options(
@@ -350,10 +365,11 @@ fn read_monitor_options(
 
     let is_chart = learner.algorithm == ControlChart;
     let anomalies = if is_chart {
-        learner.smoothing_rows = Some(SMOOTHING.get(options, |text| count(text).filter(|rows| *rows <= 1000))?);
+        learner.smoothing_rows =
+            Some(SMOOTHING.get(options, |text| parse_positive_count(text).filter(|rows| *rows <= 1000))?);
         AnomalySettings {
-            threshold: THRESHOLD.or("5").get(options, number(|n| n > 0.0))?,
-            warm_up_rows: WARM_UP.or("400").get(options, count)?,
+            threshold: THRESHOLD.or("5").get(options, number_parser(|n| n > 0.0))?,
+            warm_up_rows: WARM_UP.or("400").get(options, parse_positive_count)?,
             adapt: ADAPT
                 .or("normal")
                 .accepting("'normal' or 'never'")
@@ -361,8 +377,11 @@ fn read_monitor_options(
         }
     } else {
         AnomalySettings {
-            threshold: THRESHOLD.or("1.05").accepting("a number greater than 1").get(options, number(|n| n > 1.0))?,
-            warm_up_rows: WARM_UP.or("150").get(options, count)?,
+            threshold: THRESHOLD
+                .or("1.05")
+                .accepting("a number greater than 1")
+                .get(options, number_parser(|n| n > 1.0))?,
+            warm_up_rows: WARM_UP.or("150").get(options, parse_positive_count)?,
             adapt: Always,
         }
     };
@@ -371,11 +390,11 @@ fn read_monitor_options(
     }
 
     let memory = if is_chart { MEMORY } else { MEMORY.or("8000") };
-    learner.memory_rows = Some(memory.get(options, |text| count(text).filter(|rows| *rows >= 100))?);
-    learner.quiet_rows = QUIET.given(options, count)?;
+    learner.memory_rows = Some(memory.get(options, |text| parse_positive_count(text).filter(|rows| *rows >= 100))?);
+    learner.quiet_rows = QUIET.given(options, parse_positive_count)?;
     learner.anomalies = Some(anomalies);
 
-    check_monitor_warm_up(learner, model, anomalies.warm_up_rows).map_err(|what| WARM_UP.error(options, what))
+    check_monitor_warm_up(learner, model, anomalies.warm_up_rows).map_err(|message| WARM_UP.error(options, message))
 }
 
 fn check_monitor_warm_up(learner: &LearnerConfig, model: &ModelSpec, rows: u64) -> Result<(), String> {
@@ -393,31 +412,35 @@ fn check_monitor_warm_up(learner: &LearnerConfig, model: &ModelSpec, rows: u64) 
     Ok(())
 }
 
-fn q_learning(learner: &mut LearnerConfig, model: &ModelSpec, options: &mut TableOptions) -> Result<(), OptionError> {
-    let fraction = number(|n| (0.0..=1.0).contains(&n));
-    let (lowest, counts) = learner_inputs::ranges(model, options)?;
-    let actions = ACTIONS.get(options, choices)?;
+fn read_q_learning_options(
+    learner: &mut LearnerConfig,
+    model: &ModelSpec,
+    options: &mut TableOptions,
+) -> Result<(), OptionError> {
+    let fraction = number_parser(|n| (0.0..=1.0).contains(&n));
+    let (lowest, counts) = learner_inputs::read_input_ranges(model, options)?;
+    let actions = ACTIONS.get(options, parse_cluster_or_action_count)?;
     let values = counts.iter().fold(u64::from(actions), |values, count| values.saturating_mul((*count).into()));
 
     if values > TABLE_VALUES_MAX {
-        let what = format!(
-            "the table of 'q-learning' would have {values} values, and at most {TABLE_VALUES_MAX} are accepted; narrow the inputs \
-             with options like 'range.{}' = '0, 3'",
+        let message = format!(
+            "the table of 'q-learning' would have {values} values, and at most {TABLE_VALUES_MAX} are accepted; \
+             narrow the inputs with options like 'range.{}' = '0, 3'",
             model.inputs.fields[0].name
         );
-        return Err(options.error("", what));
+        return Err(options.error("", message));
     }
 
-    learner.rate = RATE.or("0.1").accepting(FRACTION).get(options, fraction)?;
-    let discount = DISCOUNT.get(options, number(|n| (0.0..1.0).contains(&n)))?;
+    learner.rate = LEARNING_RATE.or("0.1").accepting(FRACTION).get(options, fraction)?;
+    let discount = DISCOUNT.get(options, number_parser(|n| (0.0..1.0).contains(&n)))?;
     learner.policy =
         Some(PolicySettings { actions, discount, explore: EXPLORE.get(options, fraction)?, lowest, counts });
     Ok(())
 }
 
-fn check_size(learner: &LearnerConfig, model: &ModelSpec, is_federated: bool) -> Result<(), String> {
+fn check_encoded_row_size(learner: &LearnerConfig, model: &ModelSpec, is_federated: bool) -> Result<(), String> {
     let columns = learner.columns(model.inputs.len());
-    let most = match learner.algorithm {
+    let columns_max = match learner.algorithm {
         Mahalanobis => COVARIANCE_COLUMNS_MAX,
         Linear | Logistic if is_federated => COVARIANCE_COLUMNS_MAX,
         _ if learner.encodings.is_empty() => columns,
@@ -425,26 +448,27 @@ fn check_size(learner: &LearnerConfig, model: &ModelSpec, is_federated: bool) ->
         _ => COLUMNS_MAX,
     };
 
-    if columns > most {
+    if columns > columns_max {
         let name = learner.algorithm.name();
         return Err(format!(
-            "the inputs make {columns} numbers for each row, and this '{name}' model accepts at most {most}"
+            "the inputs make {columns} numbers for each row, and this '{name}' model accepts at most {columns_max}"
         ));
     }
 
-    match learner.anomalies.map(|it| it.warm_up_rows).filter(|rows| (1..=columns as u64).contains(rows)) {
-        Some(rows) if learner.algorithm == Mahalanobis => {
-            Err(format!("'warm-up.rows' is {rows}, but must exceed the {columns} numbers in a row"))
-        }
-        _ => Ok(()),
+    if learner.algorithm == Mahalanobis
+        && let Some(AnomalySettings { warm_up_rows, .. }) = learner.anomalies
+        && (1..=columns as u64).contains(&warm_up_rows)
+    {
+        return Err(format!("'warm-up.rows' is {warm_up_rows}, but must exceed the {columns} numbers in a row"));
     }
+    Ok(())
 }
 
-fn number(accepts: fn(f64) -> bool) -> impl Fn(&str) -> Option<f64> + Copy {
+fn number_parser(accepts: fn(f64) -> bool) -> impl Fn(&str) -> Option<f64> + Copy {
     move |text| text.trim().parse().ok().filter(|n: &f64| n.is_finite() && accepts(*n))
 }
 
 /// Parses a number of clusters or actions.
-fn choices(text: &str) -> Option<u32> {
+fn parse_cluster_or_action_count(text: &str) -> Option<u32> {
     text.trim().parse().ok().filter(|count| (2..=CLASSES_MAX as u32).contains(count))
 }

@@ -26,57 +26,78 @@ const RANGE: OptionSpec = OptionSpec::new(
 #[cfg(test)]
 pub const OPTIONS: &[&OptionSpec] = &[&CATEGORIES, &LENGTH, &RANGE];
 
-/// Parses a list of `least` to `most` different values.
-pub fn distinct(text: &str, least: usize, most: usize) -> Option<Vec<String>> {
-    let values: Vec<&str> = text.split(',').map(str::trim).take(most + 1).collect();
+/// Parses a list of `count_min` to `count_max` different values.
+pub fn parse_distinct_values(text: &str, count_min: usize, count_max: usize) -> Option<Vec<String>> {
+    let values: Vec<&str> = text.split(',').map(str::trim).take(count_max + 1).collect();
     let distinct: BTreeSet<&str> = values.iter().copied().filter(|value| !value.is_empty()).collect();
-    let is_accepted = distinct.len() == values.len() && (least..=most).contains(&values.len());
+    let is_accepted = distinct.len() == values.len() && (count_min..=count_max).contains(&values.len());
     is_accepted.then(|| values.into_iter().map(Into::into).collect())
 }
 
 /// The encoding of each input, or none if all are numbers.
-pub fn encodings(model: &ModelSpec, options: &mut TableOptions) -> Result<Vec<InputEncoding>, OptionError> {
-    let is_number = |ty: &DataType| ty.is_numeric() && !matches!(ty, DataType::Decimal { .. });
-    let mut all = Vec::new();
+pub fn read_input_encodings(model: &ModelSpec, options: &mut TableOptions) -> Result<Vec<InputEncoding>, OptionError> {
+    let mut encodings = Vec::new();
     let mut length = 0;
     for Field { name, ty, .. } in &model.inputs.fields {
-        all.push(match ty {
+        encodings.push(match ty {
             DataType::String => {
-                let categories = CATEGORIES.of_column(name).get(options, |text| distinct(text, 1, LENGTH_MAX))?;
+                let categories =
+                    CATEGORIES.of_column(name).get(options, |text| parse_distinct_values(text, 1, LENGTH_MAX))?;
                 InputEncoding { categories, length: 0 }
             }
-            DataType::Array(item) if is_number(item) => {
+            DataType::Array(item) if is_integer_or_float(item) => {
                 if length == 0 {
-                    length = LENGTH.get(options, |text| text.trim().parse().ok().filter(|it| (1..=LENGTH_MAX as u32).contains(it)))?;
+                    length = LENGTH.get(options, parse_array_length)?;
                 }
                 InputEncoding { categories: Vec::new(), length }
             }
-            _ if is_number(ty) || *ty == DataType::Boolean => InputEncoding::default(),
+            _ if is_integer_or_float(ty) || *ty == DataType::Boolean => InputEncoding::default(),
             _ => {
-                let what = format!("INPUT `{name}` is {ty}, expected DOUBLE, FLOAT or an integer type, an ARRAY of these, BOOLEAN or STRING");
-                return Err(options.error("", what));
+                let message = format!(
+                    "INPUT `{name}` is {ty}, expected DOUBLE, FLOAT or an integer type, an ARRAY of these, BOOLEAN or \
+                     STRING"
+                );
+                return Err(options.error("", message));
             }
         });
     }
-    Ok(if all.iter().all(InputEncoding::is_number) { Vec::new() } else { all })
+    Ok(if encodings.iter().all(InputEncoding::is_number) { Vec::new() } else { encodings })
+}
+
+fn is_integer_or_float(ty: &DataType) -> bool {
+    ty.is_numeric() && !matches!(ty, DataType::Decimal { .. })
+}
+
+fn parse_array_length(text: &str) -> Option<u32> {
+    text.trim().parse().ok().filter(|length| (1..=LENGTH_MAX as u32).contains(length))
 }
 
 /// For each input of Q-learning, its lowest value and the number of its values.
-pub fn ranges(model: &ModelSpec, options: &mut TableOptions) -> Result<(Vec<i64>, Vec<u32>), OptionError> {
-    let parse = |text: &str| {
-        let (lowest, highest) = text.split_once(',')?;
-        let [lowest, highest] = [lowest, highest].map(|bound| bound.trim().parse::<i32>().ok().map(i64::from));
-        Some((lowest?, u32::try_from(highest? - lowest? + 1).ok().filter(|count| *count > 0)?))
-    };
+pub fn read_input_ranges(model: &ModelSpec, options: &mut TableOptions) -> Result<(Vec<i64>, Vec<u32>), OptionError> {
+    let mut lowest_values = Vec::new();
+    let mut value_counts = Vec::new();
+    for Field { name, ty, .. } in &model.inputs.fields {
+        let (lowest, count) = match ty {
+            DataType::Boolean => (0, 2),
+            DataType::Int8 | DataType::Int16 | DataType::Int32 | DataType::Int64 => {
+                RANGE.of_column(name).get(options, parse_range_start_and_count)?
+            }
+            _ => {
+                let message = format!("INPUT `{name}` is {ty}, but 'q-learning' needs an integer type or BOOLEAN");
+                return Err(options.error("", message));
+            }
+        };
+        lowest_values.push(lowest);
+        value_counts.push(count);
+    }
+    Ok((lowest_values, value_counts))
+}
 
-    let range = |Field { name, ty, .. }: &Field| match ty {
-        DataType::Boolean => Ok((0, 2)),
-        DataType::Int8 | DataType::Int16 | DataType::Int32 | DataType::Int64 => {
-            RANGE.of_column(name).get(options, parse)
-        }
-        _ => {
-            Err(options.error("", format!("INPUT `{name}` is {ty}, but 'q-learning' needs an integer type or BOOLEAN")))
-        }
-    };
-    model.inputs.fields.iter().map(range).collect()
+/// Parses an inclusive range such as `0, 8`.
+fn parse_range_start_and_count(text: &str) -> Option<(i64, u32)> {
+    let (lowest, highest) = text.split_once(',')?;
+    let lowest = i64::from(lowest.trim().parse::<i32>().ok()?);
+    let highest = i64::from(highest.trim().parse::<i32>().ok()?);
+    let count = u32::try_from(highest - lowest + 1).ok()?;
+    (count > 0).then_some((lowest, count))
 }

@@ -8,8 +8,8 @@ pub fn is_float(ty: &DataType) -> bool {
 }
 
 /// For each OUTPUT column of `CREATE MODEL`, the name of the learning algorithm's output that fills it.
-pub fn bindings(model: &ModelSpec, learner: &LearnerConfig) -> Result<Vec<String>, String> {
-    use {DataType::*, LearningAlgorithm::*};
+pub fn bind_output_columns(model: &ModelSpec, learner: &LearnerConfig) -> Result<Vec<String>, String> {
+    use LearningAlgorithm::*;
     let accepted = match learner.algorithm {
         Mahalanobis | ControlChart | Novelty => {
             "BOOLEAN for whether the row is unusual, DOUBLE for its score, or STRING for the cause"
@@ -18,30 +18,37 @@ pub fn bindings(model: &ModelSpec, learner: &LearnerConfig) -> Result<Vec<String
         StandardScaler => "ARRAY<DOUBLE> for the scaled inputs",
         KMeans => "BIGINT for the cluster (or BOOLEAN for one of two), or DOUBLE for the distance from its centre",
         QLearning => "BIGINT for the action (or BOOLEAN for one of two), or DOUBLE for its value",
-        _ => return of_supervised(model, learner),
+        _ => return bind_supervised_outputs(model, learner),
     };
 
-    let has_two = learner.policy.as_ref().map_or(learner.classes.len(), |policy| policy.actions as usize) == 2;
-    let output = |ty: &DataType| match (learner.algorithm, ty) {
+    let mut bindings = Vec::new();
+    for Field { name, ty, .. } in &model.outputs.fields {
+        let Some(output) = unsupervised_output_for_type(learner, ty) else {
+            return Err(format!("OUTPUT `{name}` is {ty}, expected {accepted}"));
+        };
+        bindings.push(output.into());
+    }
+    Ok(bindings)
+}
+
+fn unsupervised_output_for_type(learner: &LearnerConfig, ty: &DataType) -> Option<&'static str> {
+    use {DataType::*, LearningAlgorithm::*};
+    let is_binary = learner.policy.as_ref().map_or(learner.classes.len(), |policy| policy.actions as usize) == 2;
+    match (learner.algorithm, ty) {
         (Mahalanobis | IsolationForest | ControlChart | Novelty, Boolean) => Some("unusual"),
         (Mahalanobis | IsolationForest | ControlChart | Novelty, Float32 | Float64) => Some("score"),
         (Mahalanobis | ControlChart | Novelty, String) => Some("cause"),
         (StandardScaler, Array(item)) if is_float(item) => Some("scaled"),
-        (KMeans | QLearning, Boolean) if !has_two => None,
+        (KMeans | QLearning, Boolean) if !is_binary => None,
         (KMeans, Boolean | Int32 | Int64) => Some("label"),
         (KMeans, Float32 | Float64) => Some("distance"),
         (QLearning, Boolean | Int32 | Int64) => Some("action"),
         (QLearning, Float32 | Float64) => Some("value"),
         _ => None,
-    };
-
-    let binding = |Field { name, ty, .. }: &Field| {
-        output(ty).map(Into::into).ok_or_else(|| format!("OUTPUT `{name}` is {ty}, expected {accepted}"))
-    };
-    model.outputs.fields.iter().map(binding).collect()
+    }
 }
 
-fn of_supervised(model: &ModelSpec, learner: &LearnerConfig) -> Result<Vec<String>, String> {
+fn bind_supervised_outputs(model: &ModelSpec, learner: &LearnerConfig) -> Result<Vec<String>, String> {
     let fields = &model.outputs.fields;
     let [label, probabilities] = *learner.graph_outputs() else {
         return match &fields[..] {
@@ -50,17 +57,17 @@ fn of_supervised(model: &ModelSpec, learner: &LearnerConfig) -> Result<Vec<Strin
         };
     };
 
-    let numbers = learner.numbered_classes();
-    let fits = |ty: &DataType| match ty {
+    let class_numbers = learner.numbered_classes();
+    let is_accepted_type = |ty: &DataType| match ty {
         DataType::Array(item) => is_float(item),
         DataType::Float32 | DataType::Float64 => true,
-        DataType::Boolean => numbers.as_deref() == Some(&[0, 1]),
-        DataType::Int32 | DataType::Int64 => numbers.is_some(),
-        ty => *ty == DataType::String && numbers.is_none(),
+        DataType::Boolean => class_numbers.as_deref() == Some(&[0, 1]),
+        DataType::Int32 | DataType::Int64 => class_numbers.is_some(),
+        ty => *ty == DataType::String && class_numbers.is_none(),
     };
 
-    if let Some(Field { name, ty, .. }) = fields.iter().find(|field| !fits(&field.ty)) {
-        let class = if numbers.is_some() { "BIGINT (or BOOLEAN for 0 and 1)" } else { "STRING" };
+    if let Some(Field { name, ty, .. }) = fields.iter().find(|field| !is_accepted_type(&field.ty)) {
+        let class = if class_numbers.is_some() { "BIGINT (or BOOLEAN for 0 and 1)" } else { "STRING" };
         return Err(format!(
             "OUTPUT `{name}` is {ty}, expected {class} for the class, DOUBLE or ARRAY<DOUBLE> for probabilities"
         ));

@@ -1,9 +1,9 @@
 //! The aggregates of `ML_EVALUATE` and `ML_DRIFT`, over scored or binned rows.
 
-use crate::functions::{LIBRARY, core};
+use crate::functions::{LIBRARY, call_builtin};
 use crate::logical::nodes::{TimeAttribute, WINDOW_COLUMNS, WindowTvf};
 use crate::logical::time::{TimeAttributeKind, attribute};
-use crate::text::diagnose::from_datafusion;
+use crate::text::diagnose::convert_datafusion_error;
 use crate::text::error::{PlannerError, SqlSpan};
 use arrow_schema::DataType as Arrow;
 use datafusion_common::{Column, Result};
@@ -12,102 +12,159 @@ use ef_proto::function::Builtin;
 use ef_proto::plan::{Bins, WindowKind};
 use std::sync::Arc;
 
-fn aggregate(name: &str, value: Expr) -> Expr {
+fn call_aggregate(name: &str, value: Expr) -> Expr {
     LIBRARY.aggregates[name].call(vec![value])
 }
 
 /// The plan that groups by `keys`, and its columns: the keys, then the aggregates.
-fn grouped(input: LogicalPlan, keys: Vec<Expr>, aggregates: Vec<Expr>) -> Result<(LogicalPlanBuilder, Vec<Expr>)> {
-    let named = aggregates.into_iter().enumerate().map(|(at, aggregate)| aggregate.alias(format!("__ef_measure_{at}")));
+fn group_and_aggregate(
+    input: LogicalPlan,
+    keys: Vec<Expr>,
+    aggregates: Vec<Expr>,
+) -> Result<(LogicalPlanBuilder, Vec<Expr>)> {
+    let named =
+        aggregates.into_iter().enumerate().map(|(index, aggregate)| aggregate.alias(format!("__ef_measure_{index}")));
     let grouped = LogicalPlanBuilder::from(input).aggregate(keys, named)?;
     let columns = grouped.schema().columns().into_iter().map(Expr::Column).collect();
     Ok((grouped, columns))
 }
 
 /// Plans `ML_EVALUATE`: a single updating row, with Flink's column `result` and Flink's metric names.
-pub fn evaluate(scored: LogicalPlan, label: Column, prediction: Column, is_regression: bool) -> Result<LogicalPlan> {
+pub fn plan_evaluation_metrics(
+    scored: LogicalPlan,
+    label: Column,
+    prediction: Column,
+    is_regression: bool,
+) -> Result<LogicalPlan> {
     let label = Expr::Column(label);
     let mut prediction = Expr::Column(prediction);
     if !is_regression && prediction.get_type(scored.schema())?.is_floating() {
         prediction = prediction.gt(lit(0.5));
     }
 
-    let judged = |builtin, metric: &str| core(builtin, vec![lit(metric), label.clone(), prediction.clone()]);
-    let mean = |metric: &str| aggregate("avg", judged(Builtin::MlLoss, metric));
-    let is_judged = label.clone().is_not_null().and(prediction.clone().is_not_null());
-    let rows = LogicalPlanBuilder::from(scored).filter(is_judged)?.build()?;
-
-    let (plan, metrics) = if is_regression {
-        let number = cast(label.clone(), Arrow::Float64);
-        let not_zero = |value: Expr| LIBRARY.scalars["nullif"].call(vec![value, lit(0.0)]);
-        let relative = judged(Builtin::MlLoss, "ML_MAE") / not_zero(core(Builtin::Abs, vec![number.clone()]));
-        let aggregates =
-            vec![mean("ML_MAE"), mean("ML_RMSE"), aggregate("avg", relative), aggregate("var_pop", number)];
-        let (plan, columns) = grouped(rows, vec![], aggregates)?;
-        let [mae, mse, mape, variance] = std::array::from_fn(|at| columns[at].clone());
-        let rmse = core(Builtin::Sqrt, vec![mse.clone()]);
-        let r2 = lit(1.0) - mse.clone() / not_zero(variance);
-        (plan, vec![("MAE", mae), ("MSE", mse), ("RMSE", rmse), ("MAPE", mape), ("R2", r2)])
+    let has_both = label.clone().is_not_null().and(prediction.clone().is_not_null());
+    let rows = LogicalPlanBuilder::from(scored).filter(has_both)?.build()?;
+    if is_regression {
+        plan_regression_metrics(rows, &label, &prediction)
     } else {
-        let counts = aggregate("ml_counts", judged(Builtin::MlCell, "ML_F1"));
-        let (plan, columns) = grouped(rows, vec![], vec![mean("ML_ACCURACY"), counts])?;
-        let of = |metric: &str| core(Builtin::MlMetric, vec![lit(metric), columns[1].clone(), lit("macro")]);
-        let precision = of("ML_PRECISION");
-        let recall = of("ML_RECALL");
-        (
-            plan,
-            vec![("Accuracy", columns[0].clone()), ("Precision", precision), ("Recall", recall), ("F1", of("ML_F1"))],
-        )
-    };
-
-    let (names, values): (Vec<Expr>, Vec<Expr>) = metrics.into_iter().map(|(name, value)| (lit(name), value)).unzip();
-    let result = LIBRARY.scalars["map"].call([names, values].map(|items| core(Builtin::MakeArray, items)).into());
-    plan.project([result.alias("result")])?.build()
+        plan_classification_metrics(rows, &label, &prediction)
+    }
 }
 
-/// Plans `ML_DRIFT`: one row per tumbling window, model input and version. `binned` has [`Bins::added`] as its last columns.
-pub fn drift(
+fn plan_regression_metrics(rows: LogicalPlan, label: &Expr, prediction: &Expr) -> Result<LogicalPlan> {
+    let label_value = cast(label.clone(), Arrow::Float64);
+    let absolute_error = build_row_loss("ML_MAE", label, prediction);
+    let squared_error = build_row_loss("ML_RMSE", label, prediction);
+    let relative_error = absolute_error.clone() / null_if_zero(call_builtin(Builtin::Abs, vec![label_value.clone()]));
+    let aggregates = vec![
+        call_aggregate("avg", absolute_error),
+        call_aggregate("avg", squared_error),
+        call_aggregate("avg", relative_error),
+        call_aggregate("var_pop", label_value),
+    ];
+    let (plan, columns) = group_and_aggregate(rows, vec![], aggregates)?;
+
+    let [mae, mse, mape, variance] = std::array::from_fn(|index| columns[index].clone());
+    let rmse = call_builtin(Builtin::Sqrt, vec![mse.clone()]);
+    let r2 = lit(1.0) - mse.clone() / null_if_zero(variance);
+    project_metrics_as_map(plan, vec![("MAE", mae), ("MSE", mse), ("RMSE", rmse), ("MAPE", mape), ("R2", r2)])
+}
+
+fn plan_classification_metrics(rows: LogicalPlan, label: &Expr, prediction: &Expr) -> Result<LogicalPlan> {
+    let accuracy = call_aggregate("avg", build_row_loss("ML_ACCURACY", label, prediction));
+    let confusion_cell = call_builtin(Builtin::MlCell, vec![lit("ML_F1"), label.clone(), prediction.clone()]);
+    let (plan, columns) =
+        group_and_aggregate(rows, vec![], vec![accuracy, call_aggregate("ml_counts", confusion_cell)])?;
+
+    let confusion_matrix = &columns[1];
+    let mut metrics = vec![("Accuracy", columns[0].clone())];
+    for (name, function) in [("Precision", "ML_PRECISION"), ("Recall", "ML_RECALL"), ("F1", "ML_F1")] {
+        metrics
+            .push((name, call_builtin(Builtin::MlMetric, vec![lit(function), confusion_matrix.clone(), lit("macro")])));
+    }
+    project_metrics_as_map(plan, metrics)
+}
+
+fn build_row_loss(metric: &str, label: &Expr, prediction: &Expr) -> Expr {
+    call_builtin(Builtin::MlLoss, vec![lit(metric), label.clone(), prediction.clone()])
+}
+
+fn null_if_zero(value: Expr) -> Expr {
+    LIBRARY.scalars["nullif"].call(vec![value, lit(0.0)])
+}
+
+fn project_metrics_as_map(plan: LogicalPlanBuilder, metrics: Vec<(&str, Expr)>) -> Result<LogicalPlan> {
+    let (names, values): (Vec<Expr>, Vec<Expr>) = metrics.into_iter().map(|(name, value)| (lit(name), value)).unzip();
+    let map = LIBRARY.scalars["map"]
+        .call(vec![call_builtin(Builtin::MakeArray, names), call_builtin(Builtin::MakeArray, values)]);
+    plan.project([map.alias("result")])?.build()
+}
+
+/// Plans `ML_DRIFT`: one row per tumbling window, model input and version. `binned` has [`Bins::added`] as its last
+/// columns.
+pub fn plan_drift_metrics(
     binned: LogicalPlan,
-    (size_ms, size_at): (i64, SqlSpan),
+    (size_ms, size_span): (i64, SqlSpan),
     zone: Option<String>,
     span: SqlSpan,
 ) -> std::result::Result<LogicalPlan, PlannerError> {
     if size_ms <= 0 {
         let error = PlannerError::new(
             "ML_DRIFT with a length of zero or less is not possible: its window must be longer than 0",
-            size_at,
+            size_span,
         );
         return Err(error.hint("accepted: an INTERVAL of at least one millisecond"));
     }
 
-    let columns = binned.schema().columns();
-    let with =
-        |wanted| (0..columns.len()).find(|at| attribute(&binned, *at) == Ok(wanted)).map(|at| columns[at].clone());
-    let event = with(TimeAttributeKind::Event).map(TimeAttribute::Event);
-    let Some(time) = event.or_else(|| with(TimeAttributeKind::Processing).map(TimeAttribute::Processing)) else {
+    let time = find_time_column(&binned, TimeAttributeKind::Event)
+        .map(TimeAttribute::Event)
+        .or_else(|| find_time_column(&binned, TimeAttributeKind::Processing).map(TimeAttribute::Processing));
+    let Some(time) = time else {
         let error = PlannerError::new("ML_DRIFT over rows without a time attribute is not supported", span);
         return Err(error.hint("accepted: a table with a WATERMARK, or with a column AS PROCTIME()"));
     };
 
-    let planned = || {
-        // Keep only the columns added by the histogram binning step of `ML_DRIFT`, so that no input column can clash
-        // with `window_start` or another window column.
-        let added = &columns[columns.len() - Bins::added().len()..];
-        let kept = added.iter().chain([time.column()]).cloned().map(Expr::Column);
-        let kept = LogicalPlanBuilder::from(binned.clone()).project(kept)?.build()?;
-        let window = WindowKind::Tumble { size_ms, offset_ms: 0 };
-        let zone = zone.or(Some("UTC".into()));
-        let node = Arc::new(WindowTvf::try_new(kept, window, time, vec![], span, zone)?);
-        let windowed = LogicalPlan::Extension(Extension { node });
-        let all: Vec<Expr> = windowed.schema().columns().into_iter().map(Expr::Column).collect();
-        let [feature, version, shares, bin, _, start, end, time] = std::array::from_fn(|at| all[at].clone());
-        let keys = vec![start, end, time, feature, version, shares];
-        let (plan, columns) = grouped(windowed, keys, vec![aggregate("ml_counts", bin)])?;
-        let names = WINDOW_COLUMNS.into_iter().chain(["feature", "version"]);
-        let keys = columns.iter().zip(names).map(|(column, name)| column.clone().alias(name));
-        let drift_metric =
-            |name| core(Builtin::MlDrift, vec![lit(name), columns[6].clone(), columns[5].clone()]).alias(name);
-        plan.project(keys.chain(["psi", "missing"].map(drift_metric)))?.build()
-    };
-    planned().map_err(|error| from_datafusion(error, span))
+    assign_tumbling_windows(binned, time, size_ms, zone, span)
+        .and_then(aggregate_drift_metrics)
+        .map_err(|error| convert_datafusion_error(error, span))
+}
+
+fn find_time_column(plan: &LogicalPlan, kind: TimeAttributeKind) -> Option<Column> {
+    let columns = plan.schema().columns();
+    let index = (0..columns.len()).find(|index| attribute(plan, *index) == Ok(kind))?;
+    Some(columns[index].clone())
+}
+
+fn assign_tumbling_windows(
+    binned: LogicalPlan,
+    time: TimeAttribute,
+    size_ms: i64,
+    zone: Option<String>,
+    span: SqlSpan,
+) -> Result<LogicalPlan> {
+    // Keep only the columns added by the histogram binning step of `ML_DRIFT`, so that no input column can clash with
+    // `window_start` or another window column.
+    let columns = binned.schema().columns();
+    let bin_columns = &columns[columns.len() - Bins::added().len()..];
+    let projection = bin_columns.iter().chain([time.column()]).cloned().map(Expr::Column);
+    let input = LogicalPlanBuilder::from(binned).project(projection)?.build()?;
+
+    let window = WindowKind::Tumble { size_ms, offset_ms: 0 };
+    let node = WindowTvf::try_new(input, window, time, vec![], span, zone.or(Some("UTC".into())))?;
+    Ok(LogicalPlan::Extension(Extension { node: Arc::new(node) }))
+}
+
+fn aggregate_drift_metrics(windowed: LogicalPlan) -> Result<LogicalPlan> {
+    let inputs: Vec<Expr> = windowed.schema().columns().into_iter().map(Expr::Column).collect();
+    let [feature, version, shares, bin, _, start, end, time] = std::array::from_fn(|index| inputs[index].clone());
+    let keys = vec![start, end, time, feature, version, shares];
+    let (plan, columns) = group_and_aggregate(windowed, keys, vec![call_aggregate("ml_counts", bin)])?;
+
+    let key_names = WINDOW_COLUMNS.into_iter().chain(["feature", "version"]);
+    let named_keys = columns.iter().zip(key_names).map(|(column, name)| column.clone().alias(name));
+    let shares = &columns[5];
+    let bin_counts = &columns[6];
+    let metrics = ["psi", "missing"]
+        .map(|name| call_builtin(Builtin::MlDrift, vec![lit(name), bin_counts.clone(), shares.clone()]).alias(name));
+    plan.project(named_keys.chain(metrics))?.build()
 }

@@ -14,7 +14,7 @@ mod steps;
 use crate::contract::inspector::ModelInspector;
 use crate::logical::models::{CatalogModel, ScoreTableFunction, TrainingSpec};
 use crate::statement::tree::CreateModel;
-use crate::text::error::PlannerError;
+use crate::text::error::{PlannerError, SqlSpan};
 use ef_proto::connector::{OptionError, OptionSpec, TableOptions};
 use ef_proto::model::{CHAMPION, ModelReference, check_name};
 use ef_proto::plan::{ModelSpec, Score};
@@ -59,140 +59,129 @@ const SLOW: OptionSpec = OptionSpec::new(
 pub const OPTIONS: &[&OptionSpec] =
     &[&NAME, &ALIAS, &VERSION, &OUTPUTS, &BATCH_ROWS, &NULL_INPUTS, &SLOW, &ef_proto::model_steps::SHAPE];
 
-pub fn create(files: &dyn ModelInspector, statement: &CreateModel) -> Result<CatalogModel, PlannerError> {
-    let CreateModel { name, inputs, outputs, options, .. } = statement;
-    let place = |key: &str| *options.places.get(key).unwrap_or(&name.span);
-    let wrong = |message: String, hint: &str| Err(PlannerError::new(message, place("provider")).hint(hint));
-    let provider = match options.values.get("provider").map(String::as_str) {
-        Some(provider @ ("onnx" | "registry" | "learn")) => provider,
-        Some(other) => return wrong(format!("model provider '{other}'"), PROVIDERS),
-        None => return wrong(format!("model `{}` has no 'provider'", name.text), PROVIDERS),
+pub fn bind_create_model(
+    inspector: &dyn ModelInspector,
+    statement: &CreateModel,
+) -> Result<CatalogModel, PlannerError> {
+    let message = match statement.options.values.get("provider").map(String::as_str) {
+        Some("onnx") => return bind_file_model(inspector, statement),
+        Some(provider @ ("registry" | "learn")) => {
+            check_metadata_outputs(statement)?;
+            return bind_registry_model(inspector, statement, provider)
+                .map_err(|error| convert_option_error(error, statement));
+        }
+        Some(other) => format!("model provider '{other}'"),
+        None => format!("model `{}` has no 'provider'", statement.name.text),
     };
-    let of_option = |error: OptionError| {
-        let message = error.message.replacen("table", "model", 1).replacen("this table", "this model", 1);
-        PlannerError::new(message, place(&error.key))
-    };
-    if provider != "onnx" {
-        check_metadata(statement)?;
-        return of_registry(files, statement, provider).map_err(of_option);
-    }
+    Err(PlannerError::new(message, option_span(statement, "provider")).hint(PROVIDERS))
+}
 
-    if let Some((_, key)) = outputs.iter().find(|(_, key)| key.is_some()) {
-        let error = PlannerError::new(
-            "a model loaded from a file has no METADATA columns; only registry models provide them",
-            key.as_ref().map_or(name.span, |key| key.span),
-        );
-        return Err(error.hint("accepted: 'provider' = 'registry', after `efctl model register`"));
+/// The position of an option, or of the model's name if the option is missing.
+fn option_span(statement: &CreateModel, key: &str) -> SqlSpan {
+    *statement.options.places.get(key).unwrap_or(&statement.name.span)
+}
+
+fn convert_option_error(error: OptionError, statement: &CreateModel) -> PlannerError {
+    let message = error.message.replacen("table", "model", 1).replacen("this table", "this model", 1);
+    PlannerError::new(message, option_span(statement, &error.key))
+}
+
+fn bind_file_model(inspector: &dyn ModelInspector, statement: &CreateModel) -> Result<CatalogModel, PlannerError> {
+    let CreateModel { name, inputs, outputs, options, .. } = statement;
+    if let Some(metadata_key) = outputs.iter().find_map(|(_, key)| key.as_ref()) {
+        let message = "a model loaded from a file has no METADATA columns; only registry models provide them";
+        let hint = "accepted: 'provider' = 'registry', after `efctl model register`";
+        return Err(PlannerError::new(message, metadata_key.span).hint(hint));
     }
 
     let Some(path) = options.values.get("path") else {
-        return wrong(format!("model `{}` has no 'path'", name.text), "accepted: 'path' = 'model.onnx'");
+        let message = format!("model `{}` has no 'path'", name.text);
+        return Err(
+            PlannerError::new(message, option_span(statement, "provider")).hint("accepted: 'path' = 'model.onnx'")
+        );
     };
 
-    let (null_is_missing, steps) = check_file_options(files, statement).map_err(of_option)?;
-    let model = files
-        .inspect(
-            path,
-            inputs,
-            &own_outputs(statement),
-            &options.values.clone().into_iter().chain(steps.clone()).collect(),
-        )
+    let (null_is_missing, steps) =
+        read_file_model_options(inspector, statement).map_err(|error| convert_option_error(error, statement))?;
+    let options_and_steps = options.values.clone().into_iter().chain(steps.clone()).collect();
+    let inspected = inspector
+        .inspect(path, inputs, &non_metadata_outputs(statement), &options_and_steps)
         .map_err(|error| PlannerError::new(format!("model `{}`: {error}", name.text), name.span))?;
 
-    let model = ModelSpec { name: name.text.clone(), null_is_missing, steps, ..model };
+    let model = ModelSpec { name: name.text.clone(), null_is_missing, steps, ..inspected };
     Ok(CatalogModel { model, scoring: None, training: None })
 }
 
-/// Checks the options of a model in a file, and returns [`ModelSpec::null_is_missing`] and the steps. The inspector applies the
-/// others.
-fn check_file_options(
-    files: &dyn ModelInspector,
+/// Checks the options of a model in a file, and returns [`ModelSpec::null_is_missing`] and the steps. The inspector
+/// applies the others.
+fn read_file_model_options(
+    inspector: &dyn ModelInspector,
     statement: &CreateModel,
 ) -> Result<(bool, BTreeMap<String, String>), OptionError> {
     let mut options = TableOptions::new(&statement.name.text, statement.options.values.clone());
     options.take("provider");
     options.take("path");
     OUTPUTS.take(&mut options);
-    batch_rows(&mut options)?;
-    let null_is_missing = null_is_missing(&mut options)?;
-    let steps = steps::of_file(files, &mut options, &statement.inputs)?;
+    read_batch_rows(&mut options)?;
+    let null_is_missing = read_null_is_missing(&mut options)?;
+    let steps = steps::read_file_model_steps(inspector, &mut options, &statement.inputs)?;
     options.finish()?;
     Ok((null_is_missing, steps))
 }
 
-fn batch_rows(options: &mut TableOptions) -> Result<u32, OptionError> {
+fn read_batch_rows(options: &mut TableOptions) -> Result<u32, OptionError> {
     BATCH_ROWS.get(options, |text| text.parse().ok().filter(|rows| (1..=65_536).contains(rows)))
 }
 
-fn null_is_missing(options: &mut TableOptions) -> Result<bool, OptionError> {
+fn read_null_is_missing(options: &mut TableOptions) -> Result<bool, OptionError> {
     NULL_INPUTS.choice(options, [("skip", false), ("missing", true)])
 }
 
 /// The OUTPUT columns of `CREATE MODEL` that the model computes, as opposed to those declared as METADATA.
-fn own_outputs(statement: &CreateModel) -> Schema {
+fn non_metadata_outputs(statement: &CreateModel) -> Schema {
     Schema::new(statement.outputs.iter().filter(|(_, key)| key.is_none()).map(|(field, _)| field.clone()).collect())
 }
 
-fn check_metadata(statement: &CreateModel) -> Result<(), PlannerError> {
+fn check_metadata_outputs(statement: &CreateModel) -> Result<(), PlannerError> {
     const ACCEPTED: &str = "accepted: version BIGINT METADATA, variant STRING METADATA";
     for (field, key) in statement.outputs.iter().filter_map(|(field, key)| Some((field, key.as_ref()?))) {
         match (key.text.as_str(), &field.ty) {
             (Score::VERSION, DataType::Int64) | (Score::VARIANT, DataType::String) => {}
             (text, ty) => {
-                return Err(PlannerError::new(
-                    format!("a model has no METADATA `{text}` {ty}: unknown key or wrong type"),
-                    key.span,
-                )
-                .hint(ACCEPTED));
+                let message = format!("a model has no METADATA `{text}` {ty}: unknown key or wrong type");
+                return Err(PlannerError::new(message, key.span).hint(ACCEPTED));
             }
         }
     }
 
-    if own_outputs(statement).fields.is_empty() {
+    if non_metadata_outputs(statement).fields.is_empty() {
         Err(PlannerError::new("a model needs at least one output that is not METADATA", statement.name.span))
     } else {
         Ok(())
     }
 }
 
-fn of_registry(
-    files: &dyn ModelInspector,
+fn bind_registry_model(
+    inspector: &dyn ModelInspector,
     statement: &CreateModel,
     provider: &str,
 ) -> Result<CatalogModel, OptionError> {
     let mut options = TableOptions::new(&statement.name.text, statement.options.values.clone());
     options.take("provider");
-    let path = NAME.take(&mut options).unwrap_or_else(|| statement.name.text.clone());
-    check_name("model", &path).map_err(|what| NAME.error(&options, what))?;
+    let reference = read_model_reference(&mut options, &statement.name.text, provider)?;
 
-    let version = VERSION.given(&mut options, |text| text.trim().parse().ok().filter(|number: &u32| *number > 0))?;
-    if version.is_some() && ALIAS.peek(&options).is_some() {
-        return Err(VERSION.error(&options, "'version' and 'alias' are both given, expected one of them"));
-    }
-
-    let alias = ALIAS.text(&mut options)?;
-    check_name("alias", &alias).map_err(|what| ALIAS.error(&options, what))?;
-    let reference = ModelReference {
-        model: path.clone(),
-        alias: if version.is_some() { String::new() } else { alias },
-        version: version.unwrap_or(0),
-        optional: provider == "learn" && version.is_none(),
-    };
-
-    // The outputs are nullable: they are NULL until the registry has a first version of the model.
-    let nullable = |field: &Field| Field { nullable: true, ..field.clone() };
     let bindings = OUTPUTS.take(&mut options).map(|names| names.split(',').map(|name| name.trim().into()).collect());
     let model = ModelSpec {
         name: statement.name.text.clone(),
         provider: provider.into(),
-        path,
+        path: reference.model.clone(),
         digest: String::new(),
         inputs: statement.inputs.clone(),
-        outputs: Schema::new(own_outputs(statement).fields.iter().map(nullable).collect()),
+        outputs: Schema::new(non_metadata_outputs(statement).fields.iter().map(to_nullable).collect()),
         bindings: bindings.unwrap_or_default(),
-        batch_rows: batch_rows(&mut options)?,
-        null_is_missing: null_is_missing(&mut options)?,
-        steps: steps::of_registry(&mut options, &statement.inputs)?,
+        batch_rows: read_batch_rows(&mut options)?,
+        null_is_missing: read_null_is_missing(&mut options)?,
+        steps: steps::read_registry_model_steps(&mut options, &statement.inputs)?,
     };
 
     if !model.bindings.is_empty() && model.bindings.len() != model.outputs.len() {
@@ -204,12 +193,12 @@ fn of_registry(
     }
 
     let metadata =
-        statement.outputs.iter().map(|(_, key)| key.as_ref().map(|key| key.text.clone()).unwrap_or_default());
-    let metadata = metadata.collect();
+        statement.outputs.iter().map(|(_, key)| key.as_ref().map(|key| key.text.clone()).unwrap_or_default()).collect();
     let slow_ms = SLOW.duration_ms(&mut options)?;
     let mut score = Score { reference, model: model.clone(), metadata, args: vec![], split_keys: vec![], slow_ms };
-    let outputs = statement.outputs.iter().map(|(field, _)| nullable(field)).collect();
-    let training = (provider == "learn").then(|| learner::training(files, &model, &mut options)).transpose()?;
+    let outputs = statement.outputs.iter().map(|(field, _)| to_nullable(field)).collect();
+    let training =
+        if provider == "learn" { Some(learner::parse_training_spec(inspector, &model, &mut options)?) } else { None };
 
     // The outputs of an unsupervised model are bound by their types, which only the learner knows.
     if let Some(TrainingSpec { learner, model, .. }) = &training
@@ -219,7 +208,35 @@ fn of_registry(
         score.model.bindings.clone_from(&model.bindings);
     }
 
-    steps::refuse_graph_options(&options)?;
+    steps::reject_graph_options(&options)?;
     options.finish()?;
     Ok(CatalogModel { model, scoring: Some(ScoreTableFunction { score, outputs }), training })
+}
+
+fn read_model_reference(
+    options: &mut TableOptions,
+    sql_name: &str,
+    provider: &str,
+) -> Result<ModelReference, OptionError> {
+    let model = NAME.take(options).unwrap_or_else(|| sql_name.to_string());
+    check_name("model", &model).map_err(|message| NAME.error(options, message))?;
+
+    let version = VERSION.given(options, |text| text.trim().parse().ok().filter(|number: &u32| *number > 0))?;
+    if version.is_some() && ALIAS.peek(options).is_some() {
+        return Err(VERSION.error(options, "'version' and 'alias' are both given, expected one of them"));
+    }
+
+    let alias = ALIAS.text(options)?;
+    check_name("alias", &alias).map_err(|message| ALIAS.error(options, message))?;
+    Ok(ModelReference {
+        model,
+        alias: if version.is_some() { String::new() } else { alias },
+        version: version.unwrap_or(0),
+        optional: provider == "learn" && version.is_none(),
+    })
+}
+
+/// The outputs of a registry model are NULL until the registry has a first version of it.
+fn to_nullable(field: &Field) -> Field {
+    Field { nullable: true, ..field.clone() }
 }

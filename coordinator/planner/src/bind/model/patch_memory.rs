@@ -7,18 +7,19 @@ use ef_proto::plan::{ModelSpec, PatchMemorySettings};
 use ef_proto::schema::{DataType, Schema};
 
 /// Returns the model as `ML_LEARN` needs it: with the backbone's steps and digest, and its outputs bound by position.
-pub fn declared(
-    files: &dyn ModelInspector,
+pub fn bind_patch_memory_model(
+    inspector: &dyn ModelInspector,
     model: &ModelSpec,
     options: &mut TableOptions,
 ) -> Result<ModelSpec, OptionError> {
     let outputs = &model.outputs.fields;
     let names = ["score", "x", "y"];
     let are_floats = outputs.iter().all(|output| matches!(output.ty, DataType::Float32 | DataType::Float64));
-    let is_named_elsewhere = |(at, output): (usize, &ef_proto::schema::Field)| {
-        names.contains(&output.name.as_str()) && names[at] != output.name
-    };
-    if !model.takes_image() || !are_floats || outputs.len() > 3 || outputs.iter().enumerate().any(is_named_elsewhere) {
+    let has_misplaced_name = outputs
+        .iter()
+        .zip(names)
+        .any(|(output, expected)| names.contains(&output.name.as_str()) && output.name != expected);
+    if !model.takes_image() || !are_floats || outputs.len() > 3 || has_misplaced_name {
         return Err(options
             .error("", "'patch-memory' needs INPUT (image BYTES) OUTPUT (score FLOAT [, x FLOAT, y FLOAT])".into()));
     }
@@ -33,9 +34,9 @@ pub fn declared(
 
     steps.extend(model.steps.clone());
     let path = PatchMemorySettings::parse(&model.name, &steps)?.backbone;
-    let backbone = files
+    let backbone = inspector
         .inspect(&path, &model.inputs, &Schema::default(), &steps)
-        .map_err(|what| options.error("backbone", what))?;
+        .map_err(|message| options.error("backbone", message))?;
     let bindings = names[..outputs.len()].iter().map(|name| name.to_string()).collect();
     Ok(ModelSpec { steps, digest: backbone.digest, bindings, ..model.clone() })
 }

@@ -1,6 +1,6 @@
 //! The options of a learner that decide when it publishes a version, and what then happens to it.
 
-use crate::bind::settings::{count, length_ms};
+use crate::bind::settings::{parse_positive_count, parse_positive_duration_ms};
 use ef_proto::connector::{OptionError, OptionSpec, TableOptions, parse_duration_ms};
 use ef_proto::plan::{BaselineAdaptation, LearnerConfig, LearningAlgorithm, PublishAction, PublishPolicy};
 use ef_registry::rollout;
@@ -36,26 +36,31 @@ const EVERY: OptionSpec =
 #[cfg(test)]
 pub const OPTIONS: &[&OptionSpec] = &[&INTERVAL, &ON, &MIN_ROWS, &ACTION, &EVERY];
 
-pub fn policy(
+pub fn read_publish_policy(
     options: &mut TableOptions,
     learner: &LearnerConfig,
     is_federated: bool,
 ) -> Result<PublishPolicy, OptionError> {
     let is_patch_memory = learner.algorithm == LearningAlgorithm::PatchMemory;
-    let every_ms = if is_federated || is_patch_memory { None } else { EVERY.given(options, length_ms)? };
-    if let Some(other) = [INTERVAL, ON].iter().find(|other| every_ms.is_some() && other.peek(options).is_some()) {
-        let what = format!("'publish.every' and '{}' are both given, expected one of them", other.name);
-        return Err(other.error(options, what));
+    let every_ms =
+        if is_federated || is_patch_memory { None } else { EVERY.given(options, parse_positive_duration_ms)? };
+    if every_ms.is_some()
+        && let Some(other) = [INTERVAL, ON].iter().find(|other| other.peek(options).is_some())
+    {
+        let message = format!("'publish.every' and '{}' are both given, expected one of them", other.name);
+        return Err(other.error(options, message));
     }
 
-    let min_rows = match () {
+    let min_rows = if is_patch_memory {
         // One image has hundreds of patches, so few make a first version.
-        () if is_patch_memory => MIN_ROWS.or("20"),
-        () if every_ms.is_some() || is_federated => MIN_ROWS.or("100"),
-        () => MIN_ROWS,
+        MIN_ROWS.or("20")
+    } else if every_ms.is_some() || is_federated {
+        MIN_ROWS.or("100")
+    } else {
+        MIN_ROWS
     };
 
-    let mut publish = PublishPolicy { every_ms, ..triggers(options, &min_rows)? };
+    let mut publish = PublishPolicy { every_ms, ..read_triggers_and_action(options, &min_rows)? };
     if is_patch_memory && (publish.on_loss || publish.on_drift) {
         return Err(ON.error(options, "'patch-memory' has no loss and no drift; use 'publish.interval'"));
     }
@@ -67,33 +72,38 @@ pub fn policy(
     }
 
     // Such a baseline learns no further rows to wait for.
-    if let Some(baseline) = learner.anomalies.filter(|it| it.adapt == BaselineAdaptation::Never) {
+    if let Some(baseline) = learner.anomalies
+        && baseline.adapt == BaselineAdaptation::Never
+    {
         publish.min_rows = publish.min_rows.min(baseline.warm_up_rows);
     }
     Ok(publish)
 }
 
-fn triggers(options: &mut TableOptions, min_rows: &OptionSpec) -> Result<PublishPolicy, OptionError> {
+fn read_triggers_and_action(options: &mut TableOptions, min_rows: &OptionSpec) -> Result<PublishPolicy, OptionError> {
     use PublishAction::*;
-    let causes = |text: &str| {
-        let words: BTreeSet<&str> = text.split(',').map(str::trim).filter(|word| !word.is_empty()).collect();
-        let loss = words.contains("loss");
-        let drift = words.contains("drift");
-        (words.len() == usize::from(loss) + usize::from(drift)).then_some((loss, drift))
-    };
 
-    let (on_loss, on_drift) = ON.get(options, causes)?;
+    let (on_loss, on_drift) = ON.get(options, parse_loss_and_drift_flags)?;
     let action = ACTION.choice(options, [("promote", Promote), ("rollout", Rollout), ("register", Register)])?;
-    let given = |name: &&str| Some((name.to_string(), options.take(&format!("rollout.{name}"))?));
-    let rollout: BTreeMap<String, String> = rollout::OPTIONS.iter().filter_map(given).collect();
+
+    let rollout: BTreeMap<String, String> = rollout::OPTIONS
+        .iter()
+        .filter_map(|name| Some((name.to_string(), options.take(&format!("rollout.{name}"))?)))
+        .collect();
     if !rollout.is_empty() && action != Rollout {
         return Err(
             ACTION.error(options, "options 'rollout.…' are given, but they require 'publish.action' = 'rollout'")
         );
     }
 
-    rollout::plan(&rollout).map_err(|what| ACTION.error(options, what))?;
+    rollout::plan(&rollout).map_err(|message| ACTION.error(options, message))?;
     let interval_ms = INTERVAL.get(options, parse_duration_ms)?;
-    let min_rows = min_rows.get(options, count)?;
+    let min_rows = min_rows.get(options, parse_positive_count)?;
     Ok(PublishPolicy { interval_ms, on_loss, on_drift, min_rows, action, rollout, every_ms: None })
+}
+
+fn parse_loss_and_drift_flags(text: &str) -> Option<(bool, bool)> {
+    let words: BTreeSet<&str> = text.split(',').map(str::trim).filter(|word| !word.is_empty()).collect();
+    let are_known = words.iter().all(|word| matches!(*word, "loss" | "drift"));
+    are_known.then_some((words.contains("loss"), words.contains("drift")))
 }

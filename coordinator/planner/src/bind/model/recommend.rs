@@ -1,24 +1,18 @@
 //! Calls of `ML_RECOMMEND`.
 
-use crate::bind::columns::{find, place};
-use crate::bind::readings::{columns, node, type_of};
-use crate::bind::settings::{check_settings, setting};
+use crate::bind::columns::{find_column, ident_span};
+use crate::bind::readings::{build_operator_node, column_type, descriptor_columns};
+use crate::bind::settings::{read_setting, reject_unknown_settings};
 use crate::logical::nodes::TableOperator;
 use crate::rewrite::table_call::TableCall;
 use crate::text::error::PlannerError;
 use datafusion_expr::LogicalPlan;
 use ef_proto::plan::{OperatorKind, Recommend, RecommenderSettings};
 use ef_proto::schema::{DataType, Field};
+use std::ops::RangeInclusive;
 
-/// The name of each setting, with its default and its maximum.
-const SETTINGS: [(&str, u32, u32); 6] = [
-    ("history", 20, 200),
-    ("count", 10, 1000),
-    ("remember", 1000, 100_000),
-    ("max-neighbours", 256, 10_000),
-    ("max-items", 100_000, 10_000_000),
-    ("half-life", 10_000_000, 10_000_000),
-];
+/// The keys of the CONFIG argument.
+const SETTINGS: [&str; 6] = ["history", "count", "remember", "max-neighbours", "max-items", "half-life"];
 
 /// `ML_RECOMMEND` as an operator. Its arguments are the item and the keys.
 #[derive(Debug)]
@@ -41,39 +35,47 @@ impl TableOperator for RecommendTableFunction {
     }
 }
 
-pub fn plan(call: &TableCall, input: LogicalPlan) -> Result<LogicalPlan, PlannerError> {
-    let ([ident], false) = (columns(call, "ITEM"), call.partition_by.is_empty()) else {
-        let error = PlannerError::new("ML_RECOMMEND needs PARTITION BY and one item column", call.span);
-        return Err(error.hint("accepted: ML_RECOMMEND(TABLE clicks PARTITION BY customer, DESCRIPTOR(item))"));
+pub fn plan_ml_recommend(call: &TableCall, input: LogicalPlan) -> Result<LogicalPlan, PlannerError> {
+    let item = match descriptor_columns(call, "ITEM") {
+        [item] if !call.partition_by.is_empty() => item,
+        _ => {
+            let error = PlannerError::new("ML_RECOMMEND needs PARTITION BY and one item column", call.span);
+            return Err(error.hint("accepted: ML_RECOMMEND(TABLE clicks PARTITION BY customer, DESCRIPTOR(item))"));
+        }
     };
 
-    let args = [ident]
-        .into_iter()
-        .chain(&call.partition_by)
-        .map(|ident| find(&input, ident))
-        .collect::<Result<Vec<_>, _>>()?;
-    let ty = type_of(&input, &args[0]);
+    let mut args = vec![find_column(&input, item)?];
+    for key in &call.partition_by {
+        args.push(find_column(&input, key)?);
+    }
+
+    let ty = column_type(&input, &args[0]);
     if !matches!(ty, DataType::String | DataType::Int8 | DataType::Int16 | DataType::Int32 | DataType::Int64) {
-        let error = PlannerError::new(format!("ML_RECOMMEND: the item `{}` is {ty}", ident.value), place(ident));
+        let error = PlannerError::new(format!("ML_RECOMMEND: the item `{}` is {ty}", item.value), ident_span(item));
         return Err(error.hint("accepted: STRING or an integer type"));
     }
 
-    check_settings(call, &SETTINGS.map(|(name, ..)| name))?;
-    let [history, count, remember, max_neighbours, max_items, half_life] = SETTINGS.map(|(name, default, most)| {
-        // Halving visits all counts, so it must be rare.
-        let least = if name == "half-life" { 1000 } else { 1 };
-        let parse = |text: &str| text.parse().ok().filter(|number| (least..=most).contains(number));
-        setting(call, name, &format!("an integer from {least} to {most}"), parse)
-            .map(|number| number.unwrap_or(default))
-    });
-
-    let history = history?;
-    let count = count?;
-    let max_neighbours = max_neighbours?;
-    let max_items = max_items?;
-    let half_life = half_life?;
-    let settings =
-        RecommenderSettings { history, count, remember: remember?.max(history), max_neighbours, max_items, half_life };
+    let settings = read_recommender_settings(call)?;
     let items = Field::new("items", DataType::Array(Box::new(ty)), true);
-    node(call, input, RecommendTableFunction { settings, items }, args)
+    build_operator_node(call, input, RecommendTableFunction { settings, items }, args)
+}
+
+fn read_recommender_settings(call: &TableCall) -> Result<RecommenderSettings, PlannerError> {
+    reject_unknown_settings(call, &SETTINGS)?;
+
+    let history = read_integer_setting(call, "history", 1..=200)?.unwrap_or(20);
+    Ok(RecommenderSettings {
+        history,
+        count: read_integer_setting(call, "count", 1..=1000)?.unwrap_or(10),
+        max_neighbours: read_integer_setting(call, "max-neighbours", 1..=10_000)?.unwrap_or(256),
+        max_items: read_integer_setting(call, "max-items", 1..=10_000_000)?.unwrap_or(100_000),
+        // Halving visits all counts, so it must be rare.
+        half_life: read_integer_setting(call, "half-life", 1000..=10_000_000)?.unwrap_or(10_000_000),
+        remember: read_integer_setting(call, "remember", 1..=100_000)?.unwrap_or(1000).max(history),
+    })
+}
+
+fn read_integer_setting(call: &TableCall, key: &str, range: RangeInclusive<u32>) -> Result<Option<u32>, PlannerError> {
+    let accepted = format!("an integer from {} to {}", range.start(), range.end());
+    read_setting(call, key, &accepted, |text| text.parse().ok().filter(|number| range.contains(number)))
 }

@@ -7,7 +7,7 @@ use crate::bind::bound::BoundInsert;
 use crate::contract::edition::{self, PlannerEdition};
 use crate::logical::nodes::{OperatorNode, SharedCall};
 use crate::optimize::optimize;
-use crate::text::diagnose::from_datafusion;
+use crate::text::diagnose::convert_datafusion_error;
 use crate::text::error::PlannerError;
 use datafusion_common::tree_node::{Transformed, TreeNodeRecursion};
 use datafusion_common::{Column, Result};
@@ -25,12 +25,16 @@ pub struct ModelCallSharing {
 }
 
 impl ModelCallSharing {
-    /// Notes the calls in the analysed plan of the INSERT at position `insert`.
-    pub fn add(&mut self, insert: usize, plan: &LogicalPlan) -> Result<()> {
-        let calls = calls(plan)?;
-        self.queries.extend((!calls.is_empty()).then(|| (insert, plan.clone())));
+    /// Notes the calls in the analysed plan of the INSERT at `insert_index`.
+    #[deprecated(note = "RENAME add record_model_calls")]
+    pub fn add(&mut self, insert_index: usize, plan: &LogicalPlan) -> Result<()> {
+        let calls = find_model_calls(plan)?;
+        if !calls.is_empty() {
+            self.queries.push((insert_index, plan.clone()));
+        }
+
         for call in calls {
-            match self.calls.iter_mut().find(|(known, _)| is_same(known, &call)) {
+            match self.calls.iter_mut().find(|(known, _)| is_same_call(known, &call)) {
                 Some((_, copies)) => *copies += 1,
                 None => self.calls.push((call, 1)),
             }
@@ -38,8 +42,9 @@ impl ModelCallSharing {
         Ok(())
     }
 
-    /// Replaces the plans of the queries that repeat a call. `local` is as in [`optimize`].
-    pub fn finish(mut self, inserts: &mut [BoundInsert], local: bool) -> Result<(), PlannerError> {
+    /// Replaces the plans of the queries that repeat a call.
+    #[deprecated(note = "RENAME finish reoptimize_with_shared_calls")]
+    pub fn finish(mut self, inserts: &mut [BoundInsert], has_session_time_zone: bool) -> Result<(), PlannerError> {
         self.calls.retain(|(_, copies)| *copies > 1);
         if self.calls.is_empty() || !edition::since(PlannerEdition::Third) {
             return Ok(());
@@ -48,34 +53,39 @@ impl ModelCallSharing {
         // The first pass finds the input columns that each copy needs, and the second keeps them in all copies.
         let mut needed = vec![Vec::new(); self.calls.len()];
         for _ in 0..2 {
-            let kept = needed.clone();
-            for (insert, plan) in &self.queries {
-                let BoundInsert { plan: optimized, span, .. } = &mut inserts[*insert];
-                let planned = self.marked(plan, &kept).and_then(|plan| optimize(plan, local));
-                *optimized = planned.map_err(|error| from_datafusion(error, *span))?;
-                add_columns(optimized, &mut needed).map_err(|error| from_datafusion(error, *span))?;
+            let columns_to_keep = needed.clone();
+            for (insert_index, plan) in &self.queries {
+                let BoundInsert { plan: optimized, span, .. } = &mut inserts[*insert_index];
+                let planned = self
+                    .mark_shared_calls(plan, &columns_to_keep)
+                    .and_then(|plan| optimize(plan, has_session_time_zone));
+                *optimized = planned.map_err(|error| convert_datafusion_error(error, *span))?;
+                collect_needed_input_columns(optimized, &mut needed)
+                    .map_err(|error| convert_datafusion_error(error, *span))?;
             }
         }
         Ok(())
     }
 
     /// Marks the repeated calls in a plan. `columns` has the input columns to keep for each.
-    fn marked(&self, plan: &LogicalPlan, columns: &[Vec<Column>]) -> Result<LogicalPlan> {
-        let mark = |plan: LogicalPlan| {
-            let marked = model_call(&plan).and_then(|call| {
-                let number = self.calls.iter().position(|(known, _)| is_same(known, call))?;
-                let shared = Some(SharedCall { number, columns: columns[number].clone() });
-                Some(LogicalPlan::Extension(Extension { node: Arc::new(OperatorNode { shared, ..call.clone() }) }))
-            });
-            Ok(marked.map_or(Transformed::no(plan), Transformed::yes))
-        };
-        Ok(plan.clone().transform_down_with_subqueries(mark)?.data)
+    fn mark_shared_calls(&self, plan: &LogicalPlan, columns: &[Vec<Column>]) -> Result<LogicalPlan> {
+        let marked = plan.clone().transform_down_with_subqueries(|plan| {
+            let Some(call) = as_model_call(&plan) else { return Ok(Transformed::no(plan)) };
+            let Some(number) = self.calls.iter().position(|(known, _)| is_same_call(known, call)) else {
+                return Ok(Transformed::no(plan));
+            };
+
+            let shared = Some(SharedCall { number, columns: columns[number].clone() });
+            let node = Arc::new(OperatorNode { shared, ..call.clone() });
+            Ok(Transformed::yes(LogicalPlan::Extension(Extension { node })))
+        })?;
+        Ok(marked.data)
     }
 }
 
 /// Adds the input columns of each marked call in an optimised plan to the list of that call.
-fn add_columns(plan: &LogicalPlan, needed: &mut [Vec<Column>]) -> Result<()> {
-    for call in calls(plan)? {
+fn collect_needed_input_columns(plan: &LogicalPlan, needed: &mut [Vec<Column>]) -> Result<()> {
+    for call in find_model_calls(plan)? {
         let Some(needed) = call.shared.as_ref().map(|shared| &mut needed[shared.number]) else { continue };
         let mut columns = call.input.schema().columns();
         columns.retain(|column| !needed.contains(column));
@@ -84,7 +94,7 @@ fn add_columns(plan: &LogicalPlan, needed: &mut [Vec<Column>]) -> Result<()> {
     Ok(())
 }
 
-fn model_call(plan: &LogicalPlan) -> Option<&OperatorNode> {
+fn as_model_call(plan: &LogicalPlan) -> Option<&OperatorNode> {
     let LogicalPlan::Extension(extension) = plan else { return None };
     let call = extension.node.as_any().downcast_ref::<OperatorNode>()?;
     matches!(
@@ -98,16 +108,16 @@ fn model_call(plan: &LogicalPlan) -> Option<&OperatorNode> {
     .then_some(call)
 }
 
-fn calls(plan: &LogicalPlan) -> Result<Vec<OperatorNode>> {
-    let mut found = Vec::new();
+fn find_model_calls(plan: &LogicalPlan) -> Result<Vec<OperatorNode>> {
+    let mut calls = Vec::new();
     plan.apply_with_subqueries(|plan| {
-        found.extend(model_call(plan).cloned());
+        calls.extend(as_model_call(plan).cloned());
         Ok(TreeNodeRecursion::Continue)
     })?;
-    Ok(found)
+    Ok(calls)
 }
 
 /// Whether two calls compute the same rows, wherever they are in the SQL.
-fn is_same(one: &OperatorNode, other: &OperatorNode) -> bool {
+fn is_same_call(one: &OperatorNode, other: &OperatorNode) -> bool {
     one.args == other.args && one.kind() == other.kind() && one.input == other.input
 }

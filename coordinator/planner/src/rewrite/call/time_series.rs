@@ -1,10 +1,10 @@
 //! Rewrites calls of time-series aggregates: their positional or named options, and their units.
 
 use crate::functions::time_series::TIME_SERIES_UDAF;
-use crate::text::build::{binary, call, cast, nested, number, string};
+use crate::text::build::{binary_op, build_call, cast_to, number_literal, parenthesize, string_literal};
 use crate::text::error::PlannerError;
 use crate::text::interval;
-use crate::text::token::span;
+use crate::text::token::to_sql_span;
 use datafusion_sql::sqlparser::ast::{
     BinaryOperator, Expr, Function, FunctionArg, FunctionArgExpr, FunctionArguments, Ident, Value,
 };
@@ -13,7 +13,7 @@ use ef_proto::plan::{TimeSeriesCall, TimeSeriesFunction};
 use ef_proto::schema::DataType;
 
 /// The parameter names and the usage string of a function.
-fn parameters(measure: TimeSeriesFunction) -> (&'static [&'static str], &'static str) {
+fn parameter_names_and_usage(measure: TimeSeriesFunction) -> (&'static [&'static str], &'static str) {
     match measure {
         TimeSeriesFunction::Increase | TimeSeriesFunction::Rate => {
             (&["value", "ts", "rollover", "max_step"], "(value, ts [, rollover => 65536] [, max_step => 100])")
@@ -30,84 +30,113 @@ fn parameters(measure: TimeSeriesFunction) -> (&'static [&'static str], &'static
 }
 
 /// Rewrites the call to a call of [`TIME_SERIES_UDAF`]. Its arguments are already rewritten.
-pub fn rewritten(measure: TimeSeriesFunction, function: &Function, at: TokenSpan) -> Result<Expr, PlannerError> {
-    let name = measure.sql();
-    let (names, usage) = parameters(measure);
-    let wrong =
-        |what: String| PlannerError::new(format!("{name}: {what}"), span(at)).hint(format!("accepted: {name}{usage}"));
-    let list = match &function.args {
-        FunctionArguments::List(list) if list.duplicate_treatment.is_none() => &list.args,
-        _ => return Err(wrong("wrong arguments".into())),
-    };
-    let mut given: Vec<Option<&Expr>> = vec![None; names.len()];
-
-    for (position, arg) in list.iter().enumerate() {
-        let (slot, value) = match arg {
-            FunctionArg::Unnamed(FunctionArgExpr::Expr(value)) => (position, value),
-            FunctionArg::Named { name, arg: FunctionArgExpr::Expr(value), .. } => {
-                let slot = names.iter().position(|known| name.value.eq_ignore_ascii_case(known));
-                (slot.ok_or_else(|| wrong(format!("there is no parameter {}", name.value)))?, value)
-            }
-            other => return Err(wrong(format!("unexpected argument `{other}`"))),
-        };
-
-        match given.get_mut(slot) {
-            Some(free @ None) => *free = Some(value),
-            Some(_) => return Err(wrong(format!("{} is given twice", names[slot]))),
-            None => return Err(wrong(format!("{} arguments", list.len()))),
-        }
-    }
-
-    let option = |name: &str| given[names.iter().position(|known| *known == name)?];
-    let amount = |name: &str| {
-        let read = |value| literal(value).filter(|amount| amount.is_finite() && *amount > 0.0);
-        option(name)
-            .map(|value| read(value).ok_or_else(|| wrong(format!("{name} is not a literal number above 0"))))
-            .transpose()
-    };
-
-    let length = |name: &str| {
-        let read = |value| interval::millis(value).ok().filter(|millis| *millis > 0);
-        let refused = || wrong(format!("{name} is not a positive INTERVAL of days or smaller units"));
-        option(name).map(|value| read(value).ok_or_else(refused)).transpose()
-    };
-    let (Some(value), Some(time)) = (given[0], given[1]) else {
-        return Err(wrong(format!("{} or ts is missing", names[0])));
-    };
-
-    let figure = TimeSeriesCall {
-        measure,
-        value: 0,
-        rollover: amount("rollover")?,
-        max_step: amount("max_step")?,
-        max_age_ms: length("max_age")?,
-    };
-
-    let figure = string(&serde_json::to_string(&figure).expect("it has finite numbers"));
-    let mut made = call(Ident::with_span(at, TIME_SERIES_UDAF), vec![value.clone(), time.clone(), figure]);
-    if let Expr::Function(made) = &mut made {
-        made.filter.clone_from(&function.filter);
-    }
-
-    let scaled = |op, millis| nested(binary(&made, op, &cast(number(millis), &DataType::Float64)));
-    Ok(match measure {
-        TimeSeriesFunction::Increase | TimeSeriesFunction::Mean => made,
-        TimeSeriesFunction::Rate => scaled(BinaryOperator::Multiply, 1000),
-        TimeSeriesFunction::InState => scaled(BinaryOperator::Divide, 1000),
-        TimeSeriesFunction::Integral => {
-            scaled(BinaryOperator::Divide, length("unit")?.ok_or_else(|| wrong("the unit of time is missing".into()))?)
-        }
-        TimeSeriesFunction::Changes => cast(made, &DataType::Int64),
+pub fn rewrite_time_series_call(
+    measure: TimeSeriesFunction,
+    function: &Function,
+    span: TokenSpan,
+) -> Result<Expr, PlannerError> {
+    build_udaf_call(measure, function, span).map_err(|problem| {
+        let name = measure.sql();
+        let (_, usage) = parameter_names_and_usage(measure);
+        PlannerError::new(format!("{name}: {problem}"), to_sql_span(span)).hint(format!("accepted: {name}{usage}"))
     })
 }
 
-fn literal(expr: &Expr) -> Option<f64> {
+fn build_udaf_call(measure: TimeSeriesFunction, function: &Function, span: TokenSpan) -> Result<Expr, String> {
+    let (names, _) = parameter_names_and_usage(measure);
+    let args = CallArguments::match_to_parameters(function, names)?;
+    let (Some(value), Some(time)) = (args.values[0], args.values[1]) else {
+        return Err(format!("{} or ts is missing", names[0]));
+    };
+
+    let options = TimeSeriesCall {
+        measure,
+        value: 0,
+        rollover: args.parse_positive_number("rollover")?,
+        max_step: args.parse_positive_number("max_step")?,
+        max_age_ms: args.parse_positive_interval_ms("max_age")?,
+    };
+    let options_json = string_literal(&serde_json::to_string(&options).expect("it has finite numbers"));
+    let mut aggregate =
+        build_call(Ident::with_span(span, TIME_SERIES_UDAF), vec![value.clone(), time.clone(), options_json]);
+    if let Expr::Function(aggregate) = &mut aggregate {
+        aggregate.filter.clone_from(&function.filter);
+    }
+
+    // The aggregate's unit of time is the millisecond.
+    let (operator, unit_ms) = match measure {
+        TimeSeriesFunction::Increase | TimeSeriesFunction::Mean => return Ok(aggregate),
+        TimeSeriesFunction::Changes => return Ok(cast_to(aggregate, &DataType::Int64)),
+        TimeSeriesFunction::Rate => (BinaryOperator::Multiply, 1000),
+        TimeSeriesFunction::InState => (BinaryOperator::Divide, 1000),
+        TimeSeriesFunction::Integral => {
+            (BinaryOperator::Divide, args.parse_positive_interval_ms("unit")?.ok_or("the unit of time is missing")?)
+        }
+    };
+    Ok(parenthesize(binary_op(&aggregate, operator, &cast_to(number_literal(unit_ms), &DataType::Float64))))
+}
+
+/// The arguments of a call, in the order of the function's parameters.
+struct CallArguments<'a> {
+    names: &'a [&'a str],
+    values: Vec<Option<&'a Expr>>,
+}
+
+impl<'a> CallArguments<'a> {
+    fn match_to_parameters(function: &'a Function, names: &'a [&'a str]) -> Result<CallArguments<'a>, String> {
+        let args = match &function.args {
+            FunctionArguments::List(list) if list.duplicate_treatment.is_none() => &list.args,
+            _ => return Err("wrong arguments".into()),
+        };
+
+        let mut values = vec![None; names.len()];
+        for (position, arg) in args.iter().enumerate() {
+            let (slot, value) = match arg {
+                FunctionArg::Unnamed(FunctionArgExpr::Expr(value)) => (position, value),
+                FunctionArg::Named { name, arg: FunctionArgExpr::Expr(value), .. } => {
+                    let slot = names.iter().position(|known| name.value.eq_ignore_ascii_case(known));
+                    (slot.ok_or_else(|| format!("there is no parameter {}", name.value))?, value)
+                }
+                other => return Err(format!("unexpected argument `{other}`")),
+            };
+
+            match values.get_mut(slot) {
+                Some(free @ None) => *free = Some(value),
+                Some(_) => return Err(format!("{} is given twice", names[slot])),
+                None => return Err(format!("{} arguments", args.len())),
+            }
+        }
+        Ok(CallArguments { names, values })
+    }
+
+    fn get(&self, name: &str) -> Option<&'a Expr> {
+        self.values[self.names.iter().position(|known| *known == name)?]
+    }
+
+    fn parse_positive_number(&self, name: &str) -> Result<Option<f64>, String> {
+        let Some(value) = self.get(name) else { return Ok(None) };
+        match as_float_literal(value) {
+            Some(amount) if amount.is_finite() && amount > 0.0 => Ok(Some(amount)),
+            _ => Err(format!("{name} is not a literal number above 0")),
+        }
+    }
+
+    fn parse_positive_interval_ms(&self, name: &str) -> Result<Option<i64>, String> {
+        let Some(value) = self.get(name) else { return Ok(None) };
+        match interval::parse_interval_millis(value) {
+            Ok(millis) if millis > 0 => Ok(Some(millis)),
+            _ => Err(format!("{name} is not a positive INTERVAL of days or smaller units")),
+        }
+    }
+}
+
+fn as_float_literal(expr: &Expr) -> Option<f64> {
     match expr {
         Expr::Value(value) => match &value.value {
             Value::Number(text, _) | Value::SingleQuotedString(text) => text.parse().ok(),
             _ => None,
         },
-        Expr::Cast { expr, .. } | Expr::Nested(expr) => literal(expr),
+        Expr::Cast { expr, .. } | Expr::Nested(expr) => as_float_literal(expr),
         _ => None,
     }
 }

@@ -11,31 +11,37 @@ use std::sync::Arc;
 
 const SETTINGS: [&str; 2] = ["reset", "site"];
 
+/// Records only whether the call has the column. Lowering fills in its position.
+fn placeholder_position(column: &Option<ColumnArgument>) -> Option<usize> {
+    column.is_some().then_some(0)
+}
+
 impl ModelFunctionCall<'_> {
-    fn refuse<T>(&self, message: String, hint: &str) -> Result<T> {
-        Err(self.error(message, self.call.span).hint(hint))
+    fn reject_call<T>(&self, message: String, hint: &str) -> Result<T> {
+        Err(self.error_at(message, self.call.span).hint(hint))
     }
 
-    pub(super) fn learn(self, declared: &CatalogModel) -> Result<LogicalPlan> {
+    pub(super) fn plan_ml_learn(self, declared: &CatalogModel) -> Result<LogicalPlan> {
         let (Some(training), Some(scoring)) = (declared.training.clone(), &declared.scoring) else {
-            return self.refuse(
+            return self.reject_call(
                 format!("model `{}` cannot learn, so ML_LEARN cannot train it", declared.model.name),
                 "accepted: a model with 'provider' = 'learn', without a version",
             );
         };
 
-        let inputs = self.inputs(&declared.model)?;
+        let inputs = self.bind_model_inputs(&declared.model)?;
         let keys = self.keys()?;
-        let label = self.label(&training)?;
-        let reset = self.reset(&training)?;
+        let label = self.find_label_column(&training)?;
+        let reset = self.find_reset_column(&training)?;
         let site = self.find_site_column(&training, !keys.is_empty())?;
         if !keys.is_empty() {
-            self.check_keyed(&training)?;
+            self.check_supports_partition_by(&training)?;
         }
 
         let TrainingSpec { learner, model, publish, federated_rows } = training;
-        let follows_time = learner.window_ms.is_some() || publish.as_ref().is_some_and(|it| it.every_ms.is_some());
-        let time = follows_time.then(|| self.find_event_time()).transpose()?;
+        let needs_event_time =
+            learner.window_ms.is_some() || publish.as_ref().is_some_and(|policy| policy.every_ms.is_some());
+        let time = if needs_event_time { Some(self.find_event_time_column()?) } else { None };
         let federation = federated_rows.map(|min_rows| Federation {
             merges: false,
             site: String::new(),
@@ -43,26 +49,25 @@ impl ModelFunctionCall<'_> {
             reference: scoring.score.reference.clone(),
         });
 
-        let is_given = |column: &Option<ColumnArgument>| column.as_ref().map(|_| 0);
         let learn = Learn {
             model,
             learner,
             args: vec![],
-            label: is_given(&label),
+            label: placeholder_position(&label),
             keys: vec![],
             ttl_ms: None,
-            publish: publish.filter(|_| keys.is_empty()),
-            time: is_given(&time),
-            reset: is_given(&reset),
-            site: is_given(&site),
+            publish: if keys.is_empty() { publish } else { None },
+            time: placeholder_position(&time),
+            reset: placeholder_position(&reset),
+            site: placeholder_position(&site),
             federation,
         };
 
-        let wanted = inputs.into_iter().chain(label).chain(time).chain(reset).chain(site).chain(keys).collect();
-        self.node(Arc::new(LearnTableFunction { learn, slow_ms: scoring.score.slow_ms }), wanted)
+        let arguments = inputs.into_iter().chain(label).chain(time).chain(reset).chain(site).chain(keys).collect();
+        self.build_operator_node(Arc::new(LearnTableFunction { learn, slow_ms: scoring.score.slow_ms }), arguments)
     }
 
-    fn label(&self, TrainingSpec { learner, model, .. }: &TrainingSpec) -> Result<Option<ColumnArgument>> {
+    fn find_label_column(&self, TrainingSpec { learner, model, .. }: &TrainingSpec) -> Result<Option<ColumnArgument>> {
         let has_label = self.descriptors.len() == 2;
         if has_label != learner.algorithm.needs_label() {
             let name = learner.algorithm.name();
@@ -72,17 +77,17 @@ impl ModelFunctionCall<'_> {
             } else {
                 "accepted: DESCRIPTOR(label), DESCRIPTOR(column, …)"
             };
-            return self.refuse(format!("ML_LEARN of {name} {with} a label is not supported"), hint);
+            return self.reject_call(format!("ML_LEARN of {name} {with} a label is not supported"), hint);
         }
 
         if !has_label {
             return Ok(None);
         }
 
-        let (ident, column, ty) = self.single("label")?;
+        let (ident, column, ty) = self.first_descriptor_column("label")?;
         let is_text = ty == DataType::String;
         if learner.numbered_classes().is_none() && !is_text || is_text && learner.classes.is_empty() {
-            return self.refuse(
+            return self.reject_call(
                 format!("the label `{}` is {ty}, which model `{}` does not predict", ident.value, model.name),
                 "accepted: a STRING label if the model's 'classes' are strings, else a number or a BOOLEAN",
             );
@@ -90,58 +95,66 @@ impl ModelFunctionCall<'_> {
         Ok(Some((column, matches!(ty, DataType::Decimal { .. }).then_some(DataType::Float64))))
     }
 
-    fn reset(&self, TrainingSpec { learner, federated_rows, .. }: &TrainingSpec) -> Result<Option<ColumnArgument>> {
-        let [Some(name), _] = self.config(SETTINGS)? else { return Ok(None) };
+    fn find_reset_column(
+        &self,
+        TrainingSpec { learner, federated_rows, .. }: &TrainingSpec,
+    ) -> Result<Option<ColumnArgument>> {
+        let [Some(name), _] = self.read_config_values(SETTINGS)? else { return Ok(None) };
         let has_warm_up = learner.algorithm == LearningAlgorithm::Mahalanobis || learner.algorithm.is_monitor();
         if !has_warm_up || learner.has_window() || federated_rows.is_some() {
-            let hint = "accepted: 'algorithm' = 'control-chart', 'novelty', or 'mahalanobis' without 'window.time' or 'federated'";
-            return self.refuse("the setting 'reset' needs a model with a warm-up".into(), hint);
+            let hint = "accepted: 'algorithm' = 'control-chart', 'novelty', or 'mahalanobis' without 'window.time' \
+                        or 'federated'";
+            return self.reject_call("the setting 'reset' needs a model with a warm-up".into(), hint);
         }
-        match self.column(&Ident::new(name.trim())).map_err(|error| error.or_at(self.config.1))? {
+        match self.find_column_and_type(&Ident::new(name.trim())).map_err(|error| error.or_at(self.config_span))? {
             (column, DataType::Boolean) => Ok(Some((column, None))),
-            (_, ty) => self.refuse(format!("the reset column `{name}` is {ty}"), "accepted: BOOLEAN"),
+            (_, ty) => self.reject_call(format!("the reset column `{name}` is {ty}"), "accepted: BOOLEAN"),
         }
     }
 
     fn find_site_column(&self, training: &TrainingSpec, has_keys: bool) -> Result<Option<ColumnArgument>> {
-        let [_, Some(name)] = self.config(SETTINGS)? else { return Ok(None) };
+        let [_, Some(name)] = self.read_config_values(SETTINGS)? else { return Ok(None) };
 
         let is_central = training.publish.is_some() && training.federated_rows.is_none() && !has_keys;
         if !is_central || training.model.takes_image() || training.learner.learns_outliers {
-            let hint = "accepted: a model of numbers that publishes versions, without PARTITION BY, 'federated' or 'outliers' = 'learn'";
-            return self.refuse("the setting 'site' has no effect on this model".into(), hint);
+            let hint = "accepted: a model of numbers that publishes versions, without PARTITION BY, 'federated' or \
+                        'outliers' = 'learn'";
+            return self.reject_call("the setting 'site' has no effect on this model".into(), hint);
         }
 
-        match self.column(&Ident::new(name.trim())).map_err(|error| error.or_at(self.config.1))? {
+        match self.find_column_and_type(&Ident::new(name.trim())).map_err(|error| error.or_at(self.config_span))? {
             (column, DataType::String) => Ok(Some((column, None))),
-            (_, ty) => self.refuse(format!("the site column `{name}` is {ty}"), "accepted: STRING"),
+            (_, ty) => self.reject_call(format!("the site column `{name}` is {ty}"), "accepted: STRING"),
         }
     }
 
     /// Refuses PARTITION BY for a model that exists only as published versions.
-    fn check_keyed(&self, training: &TrainingSpec) -> Result<()> {
+    fn check_supports_partition_by(&self, training: &TrainingSpec) -> Result<()> {
         let LearnerConfig { algorithm, window_ms, .. } = training.learner;
-        let one = "accepted: one model for all keys, without PARTITION BY, with the key among its inputs";
-        let (what, hint) = match algorithm {
-            LearningAlgorithm::BoostedTrees => ("boosted trees", one),
+        let single_model_hint = "accepted: one model for all keys, without PARTITION BY, with the key among its inputs";
+        let (feature, hint) = match algorithm {
+            LearningAlgorithm::BoostedTrees => ("boosted trees", single_model_hint),
             LearningAlgorithm::PatchMemory => (algorithm.name(), "accepted: one model for each kind of part"),
-            _ if algorithm.needs_window() => (algorithm.name(), one),
-            _ if window_ms.is_some() => ("'window.time'", one),
-            _ if training.federated_rows.is_some() => ("a federated model", one),
-            _ if training.publish.as_ref().is_some_and(|it| it.every_ms.is_some()) => ("'publish.every'", one),
+            _ if algorithm.needs_window() => (algorithm.name(), single_model_hint),
+            _ if window_ms.is_some() => ("'window.time'", single_model_hint),
+            _ if training.federated_rows.is_some() => ("a federated model", single_model_hint),
+            _ if training.publish.as_ref().is_some_and(|policy| policy.every_ms.is_some()) => {
+                ("'publish.every'", single_model_hint)
+            }
             _ => return Ok(()),
         };
-        self.refuse(format!("ML_LEARN of {what} with PARTITION BY is not supported"), hint)
+        self.reject_call(format!("ML_LEARN of {feature} with PARTITION BY is not supported"), hint)
     }
 
-    /// The column by which the input is sorted when the call is lowered. DataFusion would remove a sort that is added here.
-    fn find_event_time(&self) -> Result<ColumnArgument> {
+    /// The column by which the input is sorted when the call is lowered. DataFusion would remove a sort that is added
+    /// here.
+    fn find_event_time_column(&self) -> Result<ColumnArgument> {
         let mut columns = self.input.schema().columns().into_iter().enumerate();
-        let Some((_, time)) = columns.find(|(at, _)| attribute(&self.input, *at) == Ok(TimeAttributeKind::Event))
+        let Some((_, time)) = columns.find(|(index, _)| attribute(&self.input, *index) == Ok(TimeAttributeKind::Event))
         else {
             let message =
                 "'window.time' and 'publish.every' need event time, but the input of ML_LEARN has no time attribute";
-            return self.refuse(message.into(), "accepted: an input with the column of a WATERMARK FOR");
+            return self.reject_call(message.into(), "accepted: an input with the column of a WATERMARK FOR");
         };
         Ok((time, None))
     }
