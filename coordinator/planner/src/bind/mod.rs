@@ -6,14 +6,18 @@ pub mod changelog;
 pub mod columns;
 pub mod context;
 pub mod declare;
+mod describe;
 mod implied_keys;
 pub mod model;
 pub mod multiset;
+mod operators;
+mod output_names;
 pub mod readings;
 pub mod recognize;
 pub mod relation;
 pub mod settings;
 pub mod sink_casts;
+mod table_operator;
 mod tracking;
 mod window;
 
@@ -24,7 +28,7 @@ use crate::optimize::{analyze, optimize};
 use crate::rewrite::name_spans::NameSpans;
 use crate::statement::like::apply_like_clause;
 use crate::statement::tree::{
-    ColumnDef, ColumnDefKind, CreateModel, CreateTable, DropTarget, ParsedStatement, ShowTarget, StatementKind,
+    ColumnDef, ColumnDefKind, CreateModel, CreateTable, DropTarget, ParsedStatement, StatementKind,
 };
 use crate::text::diagnose::convert_datafusion_error;
 use crate::text::error::{PlannerError, SqlSpan};
@@ -34,16 +38,17 @@ use crate::text::vars;
 use crate::{rewrite, statement};
 use bound::{BoundInsert, BoundScript, InsertTarget, SessionSetting};
 use context::StatementContext;
-use datafusion_common::Column;
-use datafusion_expr::{Expr, LogicalPlan, LogicalPlanBuilder};
+use datafusion_expr::LogicalPlan;
 use datafusion_sql::planner::SqlToRel;
 use datafusion_sql::sqlparser::ast;
 use declare::bind_create_table;
+use describe::{describe_table_or_view, list_catalog_objects};
 use ef_proto::schema::{DataType, Field};
 use ef_proto::zone::ZoneRules;
 use model::sharing::ModelCallSharing;
+use output_names::{name_values_columns, rename_duplicate_columns, rename_view_columns};
 use sink_casts::cast_to_sink_schema;
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
 /// Parses a file, replaces its variables, and binds every statement.
@@ -343,16 +348,6 @@ impl Binder<'_> {
     }
 }
 
-/// Names the columns of VALUES as Flink does: `EXPR$0`, `EXPR$1`, and so on.
-fn name_values_columns(plan: LogicalPlan) -> datafusion_common::Result<LogicalPlan> {
-    if !matches!(plan, LogicalPlan::Values(_)) {
-        return Ok(plan);
-    }
-    let columns = plan.schema().columns().into_iter().enumerate();
-    let named: Vec<Expr> = columns.map(|(index, column)| Expr::Column(column).alias(format!("EXPR${index}"))).collect();
-    LogicalPlanBuilder::from(plan).project(named)?.build()
-}
-
 /// Rejects an ORDER BY that a stream cannot support: its rows can only be sorted by their time attribute.
 fn check_order_by_is_streamable(plan: &LogicalPlan, name_spans: &NameSpans) -> Result<(), PlannerError> {
     match plan {
@@ -360,26 +355,6 @@ fn check_order_by_is_streamable(plan: &LogicalPlan, name_spans: &NameSpans) -> R
         LogicalPlan::Sort(sort) if time::order(sort).is_none() => Err(time::no_order(name_spans.order)),
         _ => Ok(()),
     }
-}
-
-/// Renames duplicate columns as Flink does: `id` and `id0`.
-fn rename_duplicate_columns(plan: LogicalPlan) -> datafusion_common::Result<LogicalPlan> {
-    let mut used_names = BTreeSet::new();
-    let mut has_duplicates = false;
-    let mut columns = Vec::new();
-    for (table, field) in plan.schema().iter() {
-        let name = field.name();
-        let mut unique = name.clone();
-        let mut suffix = 0;
-        while !used_names.insert(unique.clone()) {
-            unique = format!("{name}{suffix}");
-            suffix += 1;
-        }
-        has_duplicates |= unique != *name;
-        columns.push(Expr::Column(Column::new(table.cloned(), name)).alias(unique));
-    }
-
-    if has_duplicates { LogicalPlanBuilder::from(plan).project(columns)?.build() } else { Ok(plan) }
 }
 
 /// Reads the descriptor files of a table's protobuf formats, and stores the contents as an option, so that the files
@@ -399,54 +374,6 @@ fn embed_protobuf_descriptors(table: &mut CatalogTable, inspector: &dyn ModelIns
         table.options.insert(format!("{prefix}protobuf.descriptor"), descriptor);
     }
     Ok(())
-}
-
-/// The output of DESCRIBE for a table or view.
-fn describe_table_or_view(catalog: &SqlCatalog, name: &SpannedName) -> Result<String, PlannerError> {
-    if let Some(table) = catalog.tables.get(&name.text) {
-        let mut parts: Vec<String> = table.schema().fields.iter().map(describe_column).collect();
-        if !table.primary_key.is_empty() {
-            parts.push(format!("PRIMARY KEY ({})", table.primary_key.join(", ")));
-        }
-        if let Some(watermark) = &table.watermark {
-            parts.push(format!("WATERMARK FOR {}", watermark.column));
-        }
-        return Ok(format!("table `{}`: {}", name.text, parts.join(", ")));
-    }
-
-    if let Some(view) = catalog.views.get(&name.text) {
-        let plan = analyze(view.plan.as_ref().clone()).map_err(|error| convert_datafusion_error(error, name.span))?;
-        let mut columns = Vec::new();
-        for field in plan.schema().fields() {
-            let ty = from_arrow_type(field.data_type()).map_err(|error| convert_datafusion_error(error, name.span))?;
-            columns.push(describe_column(&Field::new(field.name(), ty, field.is_nullable())));
-        }
-        return Ok(format!("view `{}`: {}", name.text, columns.join(", ")));
-    }
-
-    Err(name.unknown("table", catalog.tables.keys().chain(catalog.views.keys()).map(String::as_str)))
-}
-
-fn describe_column(field: &Field) -> String {
-    let constraint = if field.nullable { "" } else { " NOT NULL" };
-    format!("{} {}{constraint}", field.name, field.ty)
-}
-
-/// The output of SHOW.
-fn list_catalog_objects(catalog: &SqlCatalog, target: ShowTarget) -> String {
-    match target {
-        ShowTarget::Tables => format!("tables: {}", join_names(&catalog.tables)),
-        ShowTarget::Views => format!("views: {}", join_names(&catalog.views)),
-        ShowTarget::Models => format!("models: {}", join_names(&catalog.models)),
-        ShowTarget::Functions => format!("functions: {}", join_names(&catalog.functions)),
-    }
-}
-
-fn join_names<T>(objects: &BTreeMap<String, T>) -> String {
-    if objects.is_empty() {
-        return "none".to_string();
-    }
-    objects.keys().cloned().collect::<Vec<_>>().join(", ")
 }
 
 /// Whether to skip a `CREATE … IF NOT EXISTS` because the name exists. Without IF NOT EXISTS, an existing name is an
@@ -496,28 +423,4 @@ fn drop_object(
         return Ok(());
     }
     Err(name.unknown(object_kind, remaining_names.iter().map(String::as_str)))
-}
-
-/// Renames the query's columns to the view's column list.
-fn rename_view_columns(
-    plan: LogicalPlan,
-    columns: &[SpannedName],
-    view: &SpannedName,
-) -> Result<LogicalPlan, PlannerError> {
-    if columns.is_empty() {
-        return Ok(plan);
-    }
-
-    let column_count = plan.schema().fields().len();
-    if column_count != columns.len() {
-        let message = format!("view `{}` names {} columns, its query gives {column_count}", view.text, columns.len());
-        return Err(PlannerError::new(message, columns[0].span));
-    }
-
-    let exprs: Vec<Expr> =
-        plan.schema().columns().into_iter().zip(columns).map(|(from, to)| Expr::Column(from).alias(&to.text)).collect();
-    LogicalPlanBuilder::from(plan)
-        .project(exprs)
-        .and_then(LogicalPlanBuilder::build)
-        .map_err(|error| convert_datafusion_error(error, view.span))
 }

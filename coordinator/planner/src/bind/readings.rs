@@ -1,16 +1,13 @@
 //! Calls of `RESAMPLE` and `SET_EVENT_TIME`.
 
 use super::columns::{find_column, find_time_attribute, ident_span};
-use crate::logical::nodes::{OperatorNode, TableOperator, TimeAttribute};
+use super::table_operator::{build_operator_node, column_type, descriptor_columns, time_column_argument};
+use crate::logical::nodes::{TableOperator, TimeAttribute};
 use crate::rewrite::table_call::{ArgumentValue, TableCall};
-use crate::text::diagnose::convert_datafusion_error;
 use crate::text::error::PlannerError;
-use datafusion_common::Column;
-use datafusion_expr::{Extension, LogicalPlan};
-use datafusion_sql::sqlparser::ast::Ident;
+use datafusion_expr::LogicalPlan;
 use ef_proto::plan::{OperatorKind, Resample, SILENT_STEPS_MAX, SetEventTime};
 use ef_proto::schema::{DataType, Field};
-use std::sync::Arc;
 
 /// The `RESAMPLE` table function as an operator. Its arguments are the time column, the keys, and the linearly
 /// interpolated columns.
@@ -121,37 +118,6 @@ pub fn plan_set_event_time(call: &TableCall, input: LogicalPlan) -> Result<Logic
         SetEventTime { column: 0, delay_ms: interval_argument_ms(call, "DELAY", 0)?.unwrap_or(0) },
         vec![time],
     )
-}
-
-pub(super) fn build_operator_node(
-    call: &TableCall,
-    input: LogicalPlan,
-    operator: impl TableOperator + 'static,
-    args: Vec<Column>,
-) -> Result<LogicalPlan, PlannerError> {
-    let node = OperatorNode::try_new(input, Arc::new(operator), args, call.span)
-        .map_err(|error| convert_datafusion_error(error, call.span))?;
-    Ok(LogicalPlan::Extension(Extension { node: Arc::new(node) }))
-}
-
-pub(super) fn column_type(input: &LogicalPlan, column: &Column) -> DataType {
-    let field = input.schema().maybe_index_of_column(column).map(|index| input.schema().field(index));
-    field.and_then(|field| DataType::from_arrow(field.data_type())).unwrap_or(DataType::Null)
-}
-
-pub(super) fn descriptor_columns<'a>(call: &'a TableCall, parameter: &str) -> &'a [Ident] {
-    match call.args.iter().find(|arg| arg.parameter == parameter).map(|arg| &arg.value) {
-        Some(ArgumentValue::Descriptor(columns)) => columns,
-        _ => &[],
-    }
-}
-
-pub(super) fn time_column_argument(call: &TableCall) -> Result<&Ident, PlannerError> {
-    let [ident] = descriptor_columns(call, "TIMECOL") else {
-        let message = format!("{} takes one time column", call.function);
-        return Err(PlannerError::new(message, call.span).hint("accepted: DESCRIPTOR(ts)"));
-    };
-    Ok(ident)
 }
 
 /// The value of an INTERVAL parameter in milliseconds, if it is given.

@@ -1,8 +1,8 @@
 //! Calls of `TRACK` and `CROSSINGS`.
 
 use super::columns::{find_column, find_time_attribute, ident_span};
-use super::readings::{build_operator_node, column_type, descriptor_columns, time_column_argument};
 use super::settings::{read_setting, reject_unknown_settings};
+use super::table_operator::{build_operator_node, column_type, descriptor_columns, time_column_argument};
 use crate::logical::nodes::{TableOperator, TimeAttribute};
 use crate::rewrite::table_call::{ArgumentValue, TableCall};
 use crate::text::diagnose::convert_datafusion_error;

@@ -7,6 +7,7 @@
 
 pub mod align;
 mod common_expressions;
+mod correlation_domain;
 pub mod decorrelate;
 pub mod divisors;
 mod filters;

@@ -3,6 +3,7 @@
 pub mod calls;
 pub mod learner;
 pub mod learner_inputs;
+mod learner_options;
 mod learner_outputs;
 mod measures;
 mod patch_memory;

@@ -1,8 +1,8 @@
 //! Calls of `ML_RECOMMEND`.
 
 use crate::bind::columns::{find_column, ident_span};
-use crate::bind::readings::{build_operator_node, column_type, descriptor_columns};
 use crate::bind::settings::{read_setting, reject_unknown_settings};
+use crate::bind::table_operator::{build_operator_node, column_type, descriptor_columns};
 use crate::logical::nodes::TableOperator;
 use crate::rewrite::table_call::TableCall;
 use crate::text::error::PlannerError;

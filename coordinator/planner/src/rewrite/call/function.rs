@@ -1,0 +1,216 @@
+//! Translates a call by its function's name: user-defined, composed, window, aggregate or scalar.
+
+use super::compose::wrong_arguments_error;
+use super::expand::{expand_date_time_call, expand_scalar_call};
+use super::over::sort_nulls_lowest_by_default;
+use super::over::{normalize_frame_bounds, rewrite_rank_as_counts};
+use super::{compose, time_series};
+use crate::functions::LIBRARY;
+use crate::functions::names::{datafusion_function_name, known_names};
+use crate::logical::udf::{self, UserFunctionMap};
+use crate::text::build::{
+    binary_op, build_call, call_by_name, is_non_null_literal, parenthesize, string_literal, unnamed_arguments,
+};
+use crate::text::error::{PlannerError, near};
+use crate::text::token::{to_sql_span, unsupported};
+use datafusion_sql::sqlparser::ast::{
+    BinaryOperator, DuplicateTreatment, Expr, Function, FunctionArg, FunctionArgExpr, FunctionArguments, Ident,
+    WindowType,
+};
+use datafusion_sql::sqlparser::tokenizer::Span as TokenSpan;
+use ef_proto::function::Builtin;
+use ef_proto::function::module::UdfKind;
+use ef_proto::plan::TimeSeriesFunction;
+
+/// Rewrites `LISTAGG(x, ';')` to a string join over ARRAY_AGG, skipping NULLs.
+fn rewrite_listagg(function: &Function, args: &[Expr], span: TokenSpan) -> Result<Expr, PlannerError> {
+    let (value, delimiter) = match args {
+        [value] => (value, string_literal(",")),
+        [value, delimiter] => (value, delimiter.clone()),
+        _ => {
+            let error = PlannerError::new("wrong arguments of LISTAGG", to_sql_span(span));
+            return Err(error.hint("accepted: LISTAGG(string [, ';'])"));
+        }
+    };
+
+    let is_not_null = Expr::IsNotNull(Box::new(value.clone()));
+    let condition = match &function.filter {
+        Some(filter) => binary_op(&parenthesize(*filter.clone()), BinaryOperator::And, &is_not_null),
+        None => is_not_null,
+    };
+    let mut array = function.clone();
+    array.name = Ident::with_span(span, "array_agg").into();
+    array.filter = Some(Box::new(condition));
+    if let FunctionArguments::List(list) = &mut array.args {
+        list.args.truncate(1);
+    }
+
+    let join = Ident::with_span(span, Builtin::ArrayJoin.name());
+    Ok(build_call(join, vec![Expr::Function(array), delimiter]))
+}
+
+/// Translates a call of a Flink function whose arguments are already rewritten. Returns the replacement expression, or
+/// None if the call was changed in place.
+pub(super) fn rewrite_function_call(
+    function: &mut Function,
+    span: TokenSpan,
+    user_functions: &UserFunctionMap,
+) -> Result<Option<Expr>, PlannerError> {
+    let written_name = function.name.to_string();
+    let name = written_name.to_uppercase();
+    let args = if function.args == FunctionArguments::None { Some(vec![]) } else { unnamed_arguments(function) };
+    let lowercase_name = name.to_lowercase();
+    if let Some(user_function) = user_functions.get(&lowercase_name) {
+        if user_function.form == UdfKind::Table {
+            return Err(udf::misplaced_function_error(user_function, to_sql_span(span)));
+        }
+        function.name = Ident::with_quote('`', udf::to_internal_name(&lowercase_name)).into();
+        return Ok(None);
+    }
+
+    if written_name.starts_with(&udf::to_internal_name(""))
+        || written_name.starts_with(&format!("`{}", udf::to_internal_name("")))
+    {
+        return Ok(None);
+    }
+    if let Some(measure) = TimeSeriesFunction::by_sql(&name) {
+        return time_series::rewrite_time_series_call(measure, function, span).map(Some);
+    }
+
+    if let Some(args) = &args
+        && let Some(replacement) = compose::expand_composed_call(&name, args, span, &|name, value| {
+            build_aggregate_with_same_clauses(function, name, value, span, user_functions)
+        })?
+    {
+        return Ok(Some(replacement));
+    }
+
+    if matches!(name.as_str(), "RANK" | "DENSE_RANK") {
+        return rewrite_rank_as_counts(function, &name, span).map(Some);
+    }
+
+    if let Some(WindowType::WindowSpec(over)) = &mut function.over {
+        over.order_by.iter_mut().for_each(sort_nulls_lowest_by_default);
+        if let Some(frame) = &mut over.window_frame {
+            normalize_frame_bounds(frame, span)?;
+        }
+        if name == "LISTAGG" {
+            return rewrite_listagg(function, args.as_deref().unwrap_or_default(), span).map(Some);
+        }
+        rename_function(function, &lowercase_name, span);
+        return Ok(None);
+    }
+
+    if name == "LISTAGG" {
+        return rewrite_listagg(function, args.as_deref().unwrap_or_default(), span).map(Some);
+    }
+
+    if LIBRARY.aggregates.contains_key(&lowercase_name) {
+        // COUNT of a constant counts rows.
+        if lowercase_name == "count"
+            && let Some([arg]) = args.as_deref()
+            && is_non_null_literal(arg)
+            && let FunctionArguments::List(list) = &mut function.args
+            && list.duplicate_treatment != Some(DuplicateTreatment::Distinct)
+        {
+            list.args = vec![FunctionArg::Unnamed(FunctionArgExpr::Wildcard)];
+        }
+        rename_function(function, &lowercase_name, span);
+        return Ok(None);
+    }
+
+    rewrite_scalar_call(function, args, span, user_functions)
+}
+
+/// `args` is None unless all arguments are expressions without a name.
+fn rewrite_scalar_call(
+    function: &mut Function,
+    args: Option<Vec<Expr>>,
+    span: TokenSpan,
+    user_functions: &UserFunctionMap,
+) -> Result<Option<Expr>, PlannerError> {
+    let written_name = function.name.to_string();
+    let name = written_name.to_uppercase();
+    if let FunctionArguments::List(list) = &function.args
+        && list.duplicate_treatment == Some(DuplicateTreatment::Distinct)
+    {
+        return Err(unsupported(format!("DISTINCT in the scalar function {name}"), span, ""));
+    }
+
+    if function.filter.is_some() {
+        let message = format!("FILTER is not allowed after the scalar function {name}");
+        return Err(PlannerError::new(message, to_sql_span(span)).hint("accepted: FILTER (WHERE …) after an aggregate"));
+    }
+
+    let Some(args) = args else {
+        return Err(PlannerError::new(format!("unexpected argument of {name}"), to_sql_span(span))
+            .hint("accepted: expressions"));
+    };
+
+    if let Some(replacement) = expand_date_time_call(&name, &args, span)? {
+        return Ok(Some(replacement));
+    }
+    if let Some(replacement) = expand_scalar_call(&name, &args, span)? {
+        return Ok(Some(replacement));
+    }
+
+    // The parser adds this call for `JSON_QUERY(… RETURNING ARRAY<…>)`.
+    if name.eq_ignore_ascii_case(Builtin::JsonItems.name()) {
+        return Ok(None);
+    }
+    if name == "MAP" && (args.is_empty() || args.len() % 2 == 1) {
+        return Err(wrong_arguments_error(&name, "MAP[key, value, …]", span));
+    }
+
+    let internal_name = resolve_internal_name(&written_name, span, user_functions)?;
+    // CURRENT_TIMESTAMP has no parentheses; to DataFusion's planner it is a call like any other.
+    if function.args == FunctionArguments::None {
+        return Ok(Some(call_by_name(internal_name, vec![], span)));
+    }
+    rename_function(function, internal_name, span);
+    Ok(None)
+}
+
+/// The name by which DataFusion's planner knows a scalar function of Flink.
+fn resolve_internal_name(
+    written_name: &str,
+    span: TokenSpan,
+    user_functions: &UserFunctionMap,
+) -> Result<&'static str, PlannerError> {
+    let name = written_name.to_uppercase();
+    if name == "MAP" {
+        return Ok("make_map");
+    }
+    if let Some(builtin) = Builtin::by_sql(&name) {
+        return Ok(builtin.name());
+    }
+    if let Some(datafusion_name) = datafusion_function_name(&name) {
+        return Ok(datafusion_name);
+    }
+
+    let mut known = known_names();
+    known.extend(user_functions.values().map(|function| function.name.to_uppercase()));
+    Err(PlannerError::new(format!("function `{written_name}` does not exist"), to_sql_span(span))
+        .hint(near(&name, known.iter().map(String::as_str))))
+}
+
+fn rename_function(function: &mut Function, name: &str, span: TokenSpan) {
+    function.name = Ident::with_span(span, name).into();
+}
+
+/// Builds a call of the aggregate `name`, with the FILTER, DISTINCT and OVER clauses copied from `function`.
+fn build_aggregate_with_same_clauses(
+    function: &Function,
+    name: &str,
+    value: Expr,
+    span: TokenSpan,
+    user_functions: &UserFunctionMap,
+) -> Result<Expr, PlannerError> {
+    let mut aggregate = function.clone();
+    aggregate.name = Ident::with_span(span, name).into();
+    if let FunctionArguments::List(list) = &mut aggregate.args {
+        list.args = vec![FunctionArg::Unnamed(FunctionArgExpr::Expr(value))];
+    }
+    let replacement = rewrite_function_call(&mut aggregate, span, user_functions)?;
+    Ok(replacement.unwrap_or(Expr::Function(aggregate)))
+}
