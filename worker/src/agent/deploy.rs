@@ -2,43 +2,37 @@
 
 mod input_layout;
 mod nodes;
+mod outputs;
+mod plan_analysis;
+mod restore;
 mod sources;
 pub(super) mod stepped;
+mod threads;
 
 use super::connector_options::ConnectorOptionResolver;
 use super::full_disk_notice;
 use super::models::DeploymentModels;
-use super::run::panicked;
 use super::scratch::{self, scratch};
 use super::stand_ins::StandIns;
 use super::wiring::{TaskControlHandle, TaskWiring, operator};
 use crate::config::{self, WorkerConfig};
 use crate::connector::{BridgeRegistry, SubtaskContext};
 use crate::error::{Error, ErrorCode, ErrorKind, Result};
-use crate::exchange::{GateRegistration, KeyGroupPartitioner, NetworkExchange, OutputChannel, RemoteSendQueue};
-use crate::metrics::{LabelledMetrics, OperatorMetrics, OperatorRole, StallReasons, WithheldMessages, runs_task};
+use crate::exchange::{GateRegistration, NetworkExchange, RemoteSendQueue};
+use crate::metrics::{LabelledMetrics, OperatorMetrics, StallReasons};
 use crate::module::LoadedModules;
 use crate::operator::BatchBudget;
-use crate::state::{DownloadedState, JobStateCopies, StateStoreFactory, StoreRoot, download, tempdir};
-use crate::task::{
-    ExchangeOutput, InputGateTask, OperatorOutputs, OutputEdge, OutputTarget, ProcessingTimeClock, SourceTask,
-    SteppedTask, TaskControlMessage, TaskEventSender, TaskExit, TaskToAgentEvent, run_on_thread,
-};
-use ef_proto::checkpoint::{Manifest, OperatorState, SubtaskState};
-use ef_proto::connector::SinkConnector;
-use ef_proto::features::{CLUSTER, Feature};
-use ef_proto::ids::{DeploymentId, Epoch, OperatorId, SubtaskId};
+use crate::state::{DownloadedState, JobStateCopies, StateStoreFactory, StoreRoot, tempdir};
+use crate::task::{InputGateTask, ProcessingTimeClock, SourceTask, SteppedTask, TaskEventSender};
+use ef_proto::checkpoint::{Manifest, OperatorState};
+use ef_proto::features::Feature;
+use ef_proto::ids::{DeploymentId, OperatorId, SubtaskId};
 use ef_proto::job_config::{JobConfig, JobPriority};
-use ef_proto::keys::range_of;
-use ef_proto::placement::Tier;
-use ef_proto::plan::{self, EdgeOutput, OperatorKind, Plan, PlanOperator};
+use ef_proto::plan::{EdgeOutput, OperatorKind, Plan, PlanOperator};
 use ef_proto::rpc::DeployRequest;
-use ef_proto::schema::DataType;
-use ef_proto::state_transfer::{StateTransfer, plan_state_transfer};
+use ef_proto::state_transfer::StateTransfer;
+use restore::{assign_states, download_boxed, to_download};
 use std::collections::HashMap;
-use std::ops::Range;
-use std::path::PathBuf;
-use std::pin::Pin;
 use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
 
@@ -139,53 +133,6 @@ pub(super) async fn deploy(
     let (started, metered) =
         built.map_err(|e| nowhere(Error::new(ErrorCode::Internal, format!("deployment: {e}"))))??;
     Ok((started, metered, models))
-}
-
-/// Wraps `download` in a boxed future, because the compiler cannot otherwise prove that a future with its streams is `Send`.
-fn download_boxed(
-    root: StoreRoot,
-    old: SubtaskState,
-    directory: PathBuf,
-    copies: Option<(JobStateCopies, Epoch)>,
-) -> Pin<Box<dyn Future<Output = Result<DownloadedState>> + Send>> {
-    Box::pin(async move { download(&root, old, directory, copies).await })
-}
-
-/// Lists the checkpointed state to download: pairs each subtask on this worker with each checkpointed subtask whose key
-/// groups it takes over.
-fn to_download(command: &DeployRequest, plan: &Plan, wiring: &TaskWiring) -> Vec<(SubtaskId, SubtaskState)> {
-    let mut wanted = Vec::new();
-    for state in command.restore.iter().flat_map(|manifest| &manifest.operators) {
-        let Some(op) = plan.operator(state.id) else { continue };
-        let subtasks = (0..op.parallelism).map(|index| SubtaskId { operator: op.id, index });
-        let is_connector = matches!(op.kind, OperatorKind::Sink(_) | OperatorKind::Source(_));
-        for subtask in subtasks.filter(|subtask| wiring.is_here(*subtask)) {
-            let range = range_of(subtask.index, op.parallelism, plan.max_parallelism);
-            let old = state.subtasks.iter().filter(|old| {
-                if is_connector {
-                    // A sink's state files hold rows that it has not published. They go to the subtask that wrote them or,
-                    // after rescaling, to the subtask that replaces it.
-                    !old.keyed.is_empty() && old.index % op.parallelism == subtask.index
-                } else {
-                    overlaps(&old.key_groups, &range)
-                }
-            });
-            wanted.extend(old.map(|old| (subtask, old.clone())));
-        }
-    }
-    wanted
-}
-
-fn overlaps(a: &Range<u16>, b: &Range<u16>) -> bool {
-    a.start < b.end && b.start < a.end
-}
-
-/// Files the restored state under the ids of the plan's operators.
-fn assign_states(restore: Option<&mut Manifest>, plan: &Plan) -> StateTransfer {
-    let Some(manifest) = restore else { return StateTransfer::default() };
-    let transfer = plan_state_transfer(manifest, plan);
-    transfer.assign_states(manifest);
-    transfer
 }
 
 struct Builder<'a> {
@@ -290,54 +237,6 @@ impl<'a> Builder<'a> {
         Ok(built)
     }
 
-    fn start_threads(mut self) -> std::result::Result<(Vec<StartedTask>, Vec<LabelledMetrics>), OperatorFailure> {
-        let mut started: Vec<StartedTask> = Vec::new();
-        for BuiltTask { root, control, task, subtasks } in self.build_tasks()? {
-            let clock = self.with.clock.clone();
-            let events = self.with.events.clone();
-            let held = self.held.clone();
-            let hidden = self.values.hidden();
-            let name = self.plan.operator(root.operator).map_or("", |op| op.name.as_str());
-            let thread = std::thread::Builder::new().name(format!("{name}/{}", root.index));
-
-            // The `job` field of this tracing span routes the task's log lines to the job's log.
-            let span = tracing::info_span!("task", job = %self.with.id.job, operator = name, subtask = root.index);
-            let metrics = self.metered.iter().find(|of| of.subtask == root).map(|of| of.metrics.clone());
-            let metrics = metrics.unwrap_or_else(OperatorMetrics::new);
-            let first = metrics.clone();
-            let priority = self.priority;
-            let private_operators = self.list_private_operators();
-
-            let run = move || {
-                crate::resources::prioritize_thread(priority);
-                let _inside = span.entered();
-                let _running = runs_task(first);
-                let exit = std::panic::catch_unwind(std::panic::AssertUnwindSafe(|| run_on_thread(task, &clock)))
-                    .unwrap_or_else(|payload| TaskExit::Failed(root.operator, panicked(payload.as_ref())));
-                drop(held);
-
-                // A send error is ignored: it means that the receiver of task events has already stopped.
-                if let TaskExit::Failed(operator, mut error) = exit {
-                    error.message = hidden.hide(&error.message);
-                    // A panic is attributed to the task's first operator, whichever has caused it.
-                    let is_private = private_operators.contains(&operator)
-                        || error.code == ErrorCode::Internal && !private_operators.is_empty();
-                    if Feature::Site.is_built() && is_private && error.kind != Some(ErrorKind::DiskFull) {
-                        WithheldMessages::new(&operator.to_string()).replace_message(&mut error.message);
-                    }
-                    let _ = events.blocking_send(TaskToAgentEvent::Failed { operator, error });
-                }
-            };
-
-            // On error, dropping `started` cancels the tasks that are already running.
-            thread.spawn(run).map_err(|e| {
-                (root.operator, Error::new(ErrorCode::Unavailable, format!("cannot start a thread for {name}: {e}")))
-            })?;
-            started.push(StartedTask { control, subtasks, metrics });
-        }
-        Ok((started, self.metered))
-    }
-
     fn task(&mut self, root: SubtaskId) -> Result<(TaskControlHandle, Task, Vec<SubtaskId>)> {
         let op = operator(self.plan, root.operator)?;
         let mut subtasks = Vec::new();
@@ -393,90 +292,9 @@ impl<'a> Builder<'a> {
         }
     }
 
-    /// The operators whose error messages must not leave this machine.
-    fn list_private_operators(&self) -> Vec<OperatorId> {
-        if !Feature::Site.is_built() {
-            return Vec::new();
-        }
-        self.plan.operators.iter().map(|op| op.id).filter(|id| self.plan.has_withheld_errors(*id)).collect()
-    }
-
     /// Creates an empty list of stall reasons, in which a subtask later records why it makes no progress.
     fn no_stall_reasons(&self) -> StallReasons {
         StallReasons::new(self.with.clock.clone(), self.values.hidden())
-    }
-
-    fn meter(&mut self, op: &PlanOperator, subtask: SubtaskId) -> Arc<OperatorMetrics> {
-        // Every subtask can report why it is stalled, even one without a connector, because the upload of its state can stall.
-        let stall_reasons = self.stall_reasons.remove(&subtask).unwrap_or_else(|| self.no_stall_reasons());
-        let metrics = OperatorMetrics::with(stall_reasons);
-        let role = match &op.kind {
-            OperatorKind::Source(source) => OperatorRole::Source { table: source.table.clone() },
-            OperatorKind::Sink(sink) => OperatorRole::Sink { table: sink.table.clone() },
-            _ => OperatorRole::Operator,
-        };
-        if Feature::Site.is_built() && self.plan.has_withheld_errors(op.id) {
-            metrics.withheld.get_or_init(|| WithheldMessages::new(&op.name));
-        }
-
-        if CLUSTER && let Some((_, changelog)) = op.kind.sampled() {
-            let is_query = matches!(&op.kind, OperatorKind::Sink(sink) if sink.connector == SinkConnector::Stdout);
-            let is_previewed = self.with.id.job.is_preview() && matches!(role, OperatorRole::Sink { .. });
-            metrics.tap.attach(&op.schema, changelog, is_query || is_previewed);
-            metrics.tap.withhold_columns(self.plan.list_withheld_columns(op.id));
-            let mut image_sources = self.plan.operators.iter().filter(|op| op.kind.reads_images()).peekable();
-            if image_sources.peek().is_some() && op.schema.fields.iter().any(|field| field.ty == DataType::Bytes) {
-                // A table keeps its tier only if the coordinator is not at its site.
-                metrics
-                    .tap
-                    .has_images(image_sources.all(|op| op.constraint.tier.is_none_or(|tier| tier == Tier::Cloud)));
-            }
-        }
-
-        self.metered.push(LabelledMetrics { subtask, name: op.name.clone(), role, metrics: metrics.clone() });
-        metrics
-    }
-
-    fn outputs(
-        &mut self,
-        op: &'a PlanOperator,
-        subtask: SubtaskId,
-        subtasks: &mut Vec<SubtaskId>,
-    ) -> Result<OperatorOutputs> {
-        let metrics = self.meter(op, subtask);
-        let mut outs = Vec::new();
-        for (position, edge) in self.plan.edges.iter().enumerate().filter(|(_, edge)| edge.from == op.id) {
-            let to = operator(self.plan, edge.to)?;
-            let target = if self.plan.is_fused(edge) {
-                OutputTarget::Node(Box::new(self.node(to, subtask.index, subtasks)?))
-            } else {
-                OutputTarget::Exchange(self.exchange(position, to, subtask)?)
-            };
-            outs.push(OutputEdge { output: edge.output, target, is_muted: self.transfer.rebuild.muted.contains(edge) });
-        }
-        Ok(OperatorOutputs { operator: op.id, outs, metrics, now_ms: (self.with.clock)() })
-    }
-
-    fn exchange(&mut self, position: usize, to: &PlanOperator, subtask: SubtaskId) -> Result<ExchangeOutput> {
-        let mut channels = |targets| -> Result<Vec<OutputChannel<TaskControlMessage>>> {
-            self.wiring.senders(self.with, self.plan, position, subtask.index, targets, &mut self.outlets)
-        };
-        let mut one = |target| Ok(ExchangeOutput::One(channels(target..target + 1)?.remove(0)));
-
-        match &self.plan.edges[position].exchange {
-            plan::ExchangeStrategy::Forward => one(subtask.index),
-            plan::ExchangeStrategy::Gather => one(0),
-            plan::ExchangeStrategy::Hash(_) if to.parallelism == 1 => one(0),
-            plan::ExchangeStrategy::Hash(keys) => {
-                let partitioner = KeyGroupPartitioner::new(keys.clone(), to.parallelism, self.plan.max_parallelism);
-                Ok(ExchangeOutput::Hash(partitioner, channels(0..to.parallelism)?))
-            }
-            plan::ExchangeStrategy::Broadcast => Ok(ExchangeOutput::All(channels(0..to.parallelism)?)),
-            plan::ExchangeStrategy::Rebalance => {
-                let channels = channels(0..to.parallelism)?;
-                Ok(ExchangeOutput::Rebalance { next: subtask.index as usize, channels })
-            }
-        }
     }
 }
 

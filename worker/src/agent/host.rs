@@ -5,6 +5,8 @@
 //! No queue blocks on another: an agent whose command queue is full is dropped, and reports are taken from the state
 //! machine only when the stream to the coordinator has capacity for them.
 
+mod agents;
+mod heartbeat;
 #[cfg(test)]
 mod tests;
 
@@ -12,13 +14,12 @@ use super::data_directory::WorkerDataDir;
 use super::link::{self, CoordinatorEndpoint, ReportStream};
 use super::local_recovery::LocalRecovery;
 use super::logs::LogBufferLayer;
-use super::run::{AgentContext, DeploymentAgent};
+use super::run::AgentContext;
 use super::scratch::job_name;
 use super::session::{self, Action, CoordinatorSession};
 use crate::clock::{DeploymentClock, ForwardOnlyClock};
 use crate::config::{PlantedWorkerBugs, WorkerConfig};
 use crate::connector::BridgeRegistry;
-use crate::connector::sync::lock;
 use crate::error::{Error, ErrorCode, Result};
 use crate::exchange::NetworkExchange;
 use crate::metrics::LabelledMetrics;
@@ -26,7 +27,7 @@ use crate::secrets::SecretResolver;
 use crate::{resources, task};
 use ef_proto::features::CLUSTER;
 use ef_proto::ids::{DeploymentId, JobId};
-use ef_proto::rpc::{self, AgentCommand, DeployRequest, SubtaskLoad, WorkerHello, WorkerLoad, WorkerMessage};
+use ef_proto::rpc::{self, AgentCommand, WorkerHello, WorkerMessage};
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::io::ErrorKind;
 use std::path::PathBuf;
@@ -46,11 +47,6 @@ const GOODBYE: Duration = Duration::from_millis(300);
 
 /// Lower bound on the heartbeat interval that a coordinator may request, because heartbeats cost CPU time.
 const HEARTBEAT_MIN_MS: u64 = 50;
-
-/// Size limit for the sample rows of all tables in one heartbeat. The tables share it equally, and none gets more than
-/// `1 / SAMPLES_USUAL` of it.
-const SAMPLE_BYTES_MAX: usize = 1 << 20;
-const SAMPLES_USUAL: usize = 8;
 
 /// The maximum number of connection errors to remember, so that each distinct error is logged only once until the
 /// coordinator is reachable again.
@@ -423,121 +419,6 @@ impl<'a> HostLoop<'a> {
             self.recovery.expire(self.clock.steady_ms());
         }
         self.step(session::Event::Tick).await;
-    }
-
-    /// Sends a heartbeat, unless the stream to the coordinator is full: the next heartbeat has newer metrics anyway. No
-    /// heartbeat is sent
-    /// before the coordinator's `Welcome`, because the first message on a stream must be the `WorkerHello`.
-    fn heartbeat(&mut self) {
-        if self.heartbeat_at.is_none() {
-            return;
-        }
-        let Some(reports) = self.line.as_ref().map(|line| line.reports.clone()) else { return };
-        let Ok(permit) = reports.try_reserve() else { return };
-        permit.send(WorkerMessage::Heartbeat(self.load()));
-        if let Ok(permit) = reports.try_reserve()
-            && let Some((lines, lost)) = self.logs.take()
-        {
-            permit.send(WorkerMessage::Log { lines, lost });
-        }
-    }
-
-    fn load(&mut self) -> WorkerLoad {
-        let now = (resources::usage().cpu_seconds, self.clock.steady_ms());
-        let then = std::mem::replace(&mut self.used, now);
-        let elapsed_ms = now.1.saturating_sub(then.1).max(1) as f64;
-        let open = |agent: &RunningAgent| lock(&agent.metered).iter().filter(|of| of.metrics.tap.is_open()).count();
-        let sample_bytes = SAMPLE_BYTES_MAX / self.agents.values().map(open).sum::<usize>().max(SAMPLES_USUAL);
-        let subtasks = self.agents.iter().flat_map(|(id, agent)| {
-            let sample = |of: &LabelledMetrics| if CLUSTER { of.metrics.tap.take(sample_bytes) } else { None };
-            let clock_lead_ms = agent.clock.find_large_lead_ms().filter(|_| self.agent_context.config.resumable);
-            let describe = |of: &LabelledMetrics| SubtaskLoad { sample: sample(of), clock_lead_ms, ..of.load(id) };
-            lock(&agent.metered).iter().map(describe).collect::<Vec<_>>()
-        });
-
-        WorkerLoad {
-            // Convert CPU seconds to millicores: multiply by a million and divide by the elapsed milliseconds.
-            cpu_millis: ((now.0 - then.0).max(0.0) * 1e6 / elapsed_ms) as u32,
-            resident_bytes: resources::resident_bytes(),
-            subtasks: subtasks.collect(),
-        }
-    }
-
-    fn start(&mut self, id: DeploymentId, deploy: Box<DeployRequest>) -> Option<session::Event> {
-        self.started += 1;
-        let number = self.started;
-        let region = id.region;
-        let incarnation = id.incarnation;
-        tracing::info!(job = %id.job, region, %incarnation, slots = deploy.slots, "a deployment starts");
-
-        let copies = self.recovery.take_over(&id.job, self.clock.steady_ms());
-        let clock = Arc::new(DeploymentClock::new(self.agent_context.clock.clone()));
-        let task_clock = clock.clone();
-        let context =
-            AgentContext { copies, clock: Arc::new(move || task_clock.now_ms()), ..self.agent_context.clone() };
-        let mut agent = DeploymentAgent::start(id.clone(), context);
-        let events = self.events.clone();
-        let of = id.clone();
-
-        tokio::spawn(async move {
-            while let Some(event) = agent.events.recv().await {
-                if events.send((number, of.clone(), Some(event))).await.is_err() {
-                    return;
-                }
-            }
-            // A send error only means that the worker's main loop has already stopped, so it is ignored.
-            let _ = events.send((number, of, None)).await;
-        });
-
-        let commands = agent.commands;
-        let metered = agent.metered;
-        if let Some(seen) = &self.seen {
-            let mut seen = lock(seen);
-            seen.insert((id.job.clone(), region), metered.clone());
-        }
-
-        self.agents.insert(id.clone(), RunningAgent { number, commands, metered, clock });
-        self.command(id, AgentCommand::Deploy(deploy))
-    }
-
-    fn command(&mut self, id: DeploymentId, command: AgentCommand) -> Option<session::Event> {
-        let agent = self.agents.get(&id)?;
-        if agent.commands.try_send(command).is_ok() {
-            return None;
-        }
-        // The command queue is far larger than ever needed, so its reader, which controls the job's tasks, must be stuck or gone.
-        tracing::error!(job = %id.job, "the controller of the tasks of {id} does not accept commands");
-        self.drop_agent(&id);
-        Some(session::Event::AgentLost(id))
-    }
-
-    fn drop_agent(&mut self, id: &DeploymentId) {
-        // `agents` holds the controller of each job's tasks. The entry is already gone if that controller ended unexpectedly.
-        if self.agents.contains_key(id) {
-            // Send the final metrics now: the job may end before the next heartbeat.
-            self.heartbeat();
-            self.agents.remove(id);
-            tracing::info!(job = %id.job, region = id.region, incarnation = %id.incarnation, "the job's tasks on this worker have ended");
-        }
-    }
-
-    async fn agent(&mut self, (number, deployment, event): AgentEvent) {
-        if self.agents.get(&deployment).is_none_or(|agent| agent.number != number) {
-            return; // Ignore a late event from a job's tasks whose controller has already been removed.
-        }
-
-        // Log the failure, unless the worker is embedded in a process that shows metrics and failures to the user itself.
-        if let Some(rpc::DeploymentReport::Failed { error, .. }) = &event
-            && self.seen.is_none()
-        {
-            tracing::warn!(job = %deployment.job, "{deployment} has failed: {error}");
-        }
-
-        self.step(match event {
-            Some(event) => session::Event::Agent { deployment, event },
-            None => session::Event::AgentLost(deployment),
-        })
-        .await;
     }
 
     /// Sends the pending reports and closes the worker's side of the stream.

@@ -6,6 +6,7 @@
 
 #[cfg(test)]
 mod tests;
+mod uploads;
 
 use super::deploy::{DeploymentContext, OperatorFailure, StartedTask, deploy};
 use super::models::DeploymentModels;
@@ -14,22 +15,19 @@ use crate::connector::BridgeRegistry;
 use crate::connector::sync::lock;
 use crate::error::{Error, ErrorCode, ErrorKind, Result};
 use crate::exchange::NetworkExchange;
-use crate::metrics::{LabelledMetrics, StallReporter};
+use crate::metrics::LabelledMetrics;
 use crate::model::ModelGeneration;
-use crate::state::{JobStateCopies, StagedSnapshot, StoreRoot, UploadOrigin, upload};
-use crate::task::{ProcessingTimeClock, SubtaskSnapshot, TaskControlMessage, TaskToAgentEvent};
-use ef_proto::checkpoint::SubtaskState;
-use ef_proto::counters::Counter;
+use crate::state::{JobStateCopies, StoreRoot};
+use crate::task::{ProcessingTimeClock, TaskControlMessage, TaskToAgentEvent};
 use ef_proto::features::{CLUSTER, Feature};
 use ef_proto::ids::{DeploymentId, Epoch, JobId, OperatorId};
 use ef_proto::model::ModelAssignment;
 use ef_proto::plan::Plan;
-use ef_proto::rpc::{AgentCommand, DeployRequest, DeploymentReport, SubtaskStallKind};
+use ef_proto::rpc::{AgentCommand, DeployRequest, DeploymentReport};
 use ef_store::{RetryBudget, StoreLocation, StoreOptions};
-use std::pin::{Pin, pin};
+use std::pin::Pin;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex};
-use std::time::Duration;
 use tokio::sync::mpsc;
 use tokio::task::{AbortHandle, JoinHandle};
 use tracing::Instrument;
@@ -253,15 +251,6 @@ impl DeploymentAgent {
         }
     }
 
-    /// Aborts the snapshot uploads of checkpoints up to `epoch`. They are no longer needed, and would pile up if the
-    /// checkpoint store is unreachable.
-    fn abandon(&mut self, epoch: Epoch) {
-        let AgentStage::Deployed { uploads, .. } = &mut self.stage else { return };
-        for (_, upload) in uploads.extract_if(.., |(of, _)| *of <= epoch) {
-            upload.abort();
-        }
-    }
-
     fn deploy(&mut self, command: DeployRequest) {
         // A duplicate `DeployRequest` is ignored.
         let Some(tasks) = self.tasks.take() else { return };
@@ -317,59 +306,6 @@ impl DeploymentAgent {
             }
         }
     }
-
-    /// Acknowledges a subtask's snapshot: at once if it has no state files (any state is small enough to be sent with the ack),
-    /// otherwise after its files are uploaded.
-    fn acknowledge(&mut self, epoch: Epoch, node: SubtaskSnapshot) -> Option<DeploymentReport> {
-        let copies = self.copies();
-        let AgentStage::Deployed { job, uploads } = &mut self.stage else { return None };
-        let SubtaskSnapshot { subtask, blob, staged, contents, watermark } = node;
-        let Some(staged) = staged else {
-            let state = SubtaskState { index: subtask.index, blob, contents, watermark, ..SubtaskState::default() };
-            return Some(DeploymentReport::Acked { epoch, subtask, state });
-        };
-
-        let task = job.started.iter().find(|started| started.subtasks.contains(&subtask));
-        let task = task.map(|task| (task.control.clone(), task.metrics.clone()));
-        let metrics = job.metered.iter().find(|of| of.subtask == subtask).map(|of| of.metrics.clone());
-        let server = metrics.map(|metrics| metrics.stall_reasons.state_store_reporter()).unwrap_or_default();
-        let root = job.root.clone();
-        let events = self.events.clone();
-        let origin = UploadOrigin {
-            operator: subtask.operator,
-            subtask: subtask.index,
-            incarnation: self.id.incarnation,
-            epoch,
-        };
-
-        let upload = tokio::spawn(async move {
-            let sequence = staged.sequence;
-            let upload = upload_boxed(root.clone(), staged, origin, copies);
-            let event = match reporting_stalls(upload, || root.last_error(), &server).await {
-                Ok(state) => {
-                    // Send the uploaded files' names to the task before acknowledging the checkpoint: its state store
-                    // must know them when the checkpoint completes.
-                    if let Some((control, metrics)) = task {
-                        metrics.time.checkpoint_passed(epoch.0, Counter::Upload);
-                        control.control(TaskControlMessage::Uploaded { subtask, sequence, files: state.keyed.clone() });
-                    }
-                    DeploymentReport::Acked {
-                        epoch,
-                        subtask,
-                        state: SubtaskState { blob, contents, watermark, ..state },
-                    }
-                }
-                Err(error) => DeploymentReport::Declined { epoch, subtask, reason: error.message, kind: error.kind },
-            };
-
-            // Send errors are ignored: the receiver of the ack has already stopped.
-            let _ = events.send(event).await;
-        });
-
-        uploads.retain(|(_, upload)| !upload.is_finished());
-        uploads.push((epoch, upload.abort_handle()));
-        None
-    }
 }
 
 /// Opens the job's checkpoint location, as given by the coordinator.
@@ -408,39 +344,6 @@ impl Drop for StartedTask {
     fn drop(&mut self) {
         self.control.cancel();
     }
-}
-
-/// How often the checkpoint store's last error is checked and reported during an upload.
-const STORE_CHECK_INTERVAL: Duration = Duration::from_secs(1);
-
-/// Awaits an operation on the checkpoint store. While it is pending, the store's last error is reported through
-/// `server` as the reason why the subtask is stalled.
-async fn reporting_stalls<T>(
-    work: impl Future<Output = T>,
-    last_error: impl Fn() -> Option<String>,
-    server: &StallReporter,
-) -> T {
-    let mut work = pin!(work);
-    loop {
-        match tokio::time::timeout(STORE_CHECK_INTERVAL, &mut work).await {
-            Ok(done) => return done,
-            Err(_) => match last_error() {
-                Some(why) => server
-                    .meets(SubtaskStallKind::Server, format!("the state store does not accept the checkpoint: {why}")),
-                None => server.clear(),
-            },
-        }
-    }
-}
-
-/// Wraps `upload` in a boxed future, because the compiler cannot otherwise prove that a future with its streams is `Send`.
-fn upload_boxed(
-    root: StoreRoot,
-    staged: StagedSnapshot,
-    origin: UploadOrigin,
-    copies: Option<JobStateCopies>,
-) -> Pin<Box<dyn Future<Output = Result<SubtaskState>> + Send>> {
-    Box::pin(async move { upload(&root, staged, origin, copies).await })
 }
 
 /// Converts a task's panic, which is a bug in EdgeFlow, to an error that fails the job.

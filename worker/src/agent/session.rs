@@ -16,15 +16,16 @@
 //!   unreachable or too old, or the time is up.
 
 mod deployment;
+mod lifecycle;
+mod reports;
 #[cfg(test)]
 mod tests;
 
-use deployment::{DeploymentStage, TrackedDeployment};
+use deployment::TrackedDeployment;
 use ef_proto::error::{Error, ErrorCode};
-use ef_proto::ids::{DeploymentId, Epoch, Incarnation, JobId, OperatorId, SubtaskId};
+use ef_proto::ids::{DeploymentId, Epoch, JobId, SubtaskId};
 use ef_proto::rpc::{
-    self, AgentCommand, CoordinatorMessage, CoordinatorMessageBody, DeployRequest, HeldDeployment, PrefetchRequest,
-    WorkerHello, WorkerMessage,
+    self, AgentCommand, CoordinatorMessage, CoordinatorMessageBody, DeployRequest, PrefetchRequest, WorkerHello,
 };
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
@@ -223,97 +224,11 @@ impl CoordinatorSession {
         self.deployments.values().filter(|held| held.has_agent()).count()
     }
 
-    /// Whether [`CoordinatorSession::pull`] may return a report.
-    pub fn has_reports(&self) -> bool {
-        match self.stream {
-            HandshakeState::Open => true,
-            HandshakeState::Welcomed => !self.outbox.is_empty(),
-            HandshakeState::Down | HandshakeState::Greeted => false,
-        }
-    }
-
-    /// Returns the next report to send to the coordinator. The caller must already have reserved space for it in the stream.
-    pub fn pull(&mut self) -> Option<WorkerMessage> {
-        match self.stream {
-            HandshakeState::Down | HandshakeState::Greeted => None,
-            HandshakeState::Open => {
-                self.stream = HandshakeState::Greeted;
-                Some(WorkerMessage::Hello(self.hello()))
-            }
-            HandshakeState::Welcomed => loop {
-                let item = self.outbox.pop_front()?;
-                self.queued.remove(&item);
-                // Skip reports that have become obsolete since they were queued.
-                if let Some(report) = self.report(item) {
-                    return Some(report);
-                }
-            },
-        }
-    }
-
-    fn hello(&self) -> WorkerHello {
-        let held = |(id, held): (&DeploymentId, &TrackedDeployment)| HeldDeployment {
-            deployment: id.clone(),
-            phase: held.phase(),
-        };
-        WorkerHello {
-            term: self.term,
-            deployments: self.deployments.iter().map(held).collect(),
-            ..self.identity.clone()
-        }
-    }
-
-    fn report(&self, item: QueuedReport) -> Option<WorkerMessage> {
-        let held = |id: &DeploymentId| self.deployments.get(id).map(|held| &held.said);
-        let (deployment, event) = match item {
-            QueuedReport::Prefetched(job, epoch) => return Some(WorkerMessage::Prefetched { job, epoch }),
-            QueuedReport::ShuttingDown { within_ms } => return Some(WorkerMessage::ShuttingDown { within_ms }),
-            QueuedReport::Running(id) => held(&id)?.running.then_some((id, rpc::DeploymentReport::Running))?,
-            QueuedReport::Ended(id, subtask) => {
-                let ended = held(&id)?.ended.contains(&subtask);
-                ended.then_some((id, rpc::DeploymentReport::Ended { subtask }))?
-            }
-            QueuedReport::Committed(id, subtask) => {
-                let epoch = *held(&id)?.committed.get(&subtask)?;
-                (id, rpc::DeploymentReport::Committed { epoch, subtask })
-            }
-            QueuedReport::Answer(id, epoch, subtask) => {
-                let event = held(&id)?.answers.get(&(epoch, subtask))?.clone();
-                (id, event)
-            }
-            QueuedReport::Failed(id) => {
-                let (operator, error) = held(&id)?.failed.clone()?;
-                (id, rpc::DeploymentReport::Failed { operator, error })
-            }
-            QueuedReport::Prepared(id) => {
-                let event = held(&id)?.prepared.clone()?;
-                (id, event)
-            }
-            // `Stopped` is the response to every `Cancel`, even if this worker does not know the tasks to cancel.
-            QueuedReport::Stopped(id) => (id, rpc::DeploymentReport::Stopped),
-            // A task's request for an early checkpoint is not resent after a reconnect: the regular checkpoint schedule
-            // still applies.
-            QueuedReport::CheckpointWanted(id) => {
-                held(&id)?;
-                (id, rpc::DeploymentReport::CheckpointWanted)
-            }
-        };
-        Some(WorkerMessage::Event { deployment, event })
-    }
-
     fn open(&mut self, stream: HandshakeState) {
         self.stream = stream;
         self.waiting = None;
         self.outbox.clear();
         self.queued.clear();
-    }
-
-    /// Queues a report for the coordinator. Does nothing while the stream is down, because all reports are resent on
-    /// the next stream.
-    fn queue_report(&mut self, item: QueuedReport) {
-        if self.stream != HandshakeState::Down && self.queued.insert(item.clone()) {
-            self.outbox.push_back(item);
-        }
     }
 
     fn order(&mut self, order: CoordinatorMessage, now_ms: u64, out: &mut Vec<Action>) {
@@ -397,140 +312,6 @@ impl CoordinatorSession {
                     }
                 }
             },
-        }
-    }
-
-    fn queue_all_reports(&mut self) {
-        let items: Vec<QueuedReport> = self.deployments.iter().flat_map(|(id, held)| held.items(id)).collect();
-        items.into_iter().for_each(|item| self.queue_report(item));
-    }
-
-    fn deploy(&mut self, id: DeploymentId, deploy: Box<DeployRequest>, now_ms: u64, out: &mut Vec<Action>) {
-        if self.deployments.contains_key(&id) {
-            return; // ignore a duplicate command
-        }
-
-        let older = self.region(&id);
-        if let Some(newest) = older.last().filter(|newest| newest.incarnation > id.incarnation) {
-            let message = format!("the request to start the job run {id} is ignored: the newer run {newest} exists");
-            return out.push(Action::Warn { job: Some(id.job), message });
-        }
-
-        for old in older {
-            self.cancel_by(AgentCommand::Cancel, &old, now_ms, out);
-        }
-
-        self.deployments.insert(id.clone(), TrackedDeployment::queued(deploy));
-        self.start_if_free(&id.job, now_ms, out);
-    }
-
-    /// The runs that this worker knows of the same part (region) of the same job as `id`, the newest last.
-    fn region(&self, id: &DeploymentId) -> Vec<DeploymentId> {
-        let at = |incarnation| DeploymentId { incarnation: Incarnation(incarnation), ..id.clone() };
-        self.deployments.range(at(0)..=at(u64::MAX)).map(|(id, _)| id.clone()).collect()
-    }
-
-    /// Starts a job's queued tasks, unless cancelled tasks of the same job are still within their time to stop. This
-    /// check covers all parts (regions) of the job, because changing its SQL may move an operator from one to another.
-    fn start_if_free(&mut self, job: &JobId, now_ms: u64, out: &mut Vec<Action>) {
-        let of_job = |(id, _): &(&DeploymentId, &mut TrackedDeployment)| id.job == *job;
-        if self.deployments.iter_mut().filter(of_job).any(|(_, held)| held.late_at().is_some_and(|at| at > now_ms)) {
-            return;
-        }
-        for (id, held) in self.deployments.iter_mut().filter(of_job) {
-            if let Some(deploy) = held.start() {
-                out.push(Action::StartAgent { deployment: id.clone(), deploy });
-            }
-        }
-    }
-
-    fn cancel_by(&mut self, command: AgentCommand, id: &DeploymentId, now_ms: u64, out: &mut Vec<Action>) {
-        let Some(held) = self.deployments.get_mut(id) else {
-            return self.queue_report(QueuedReport::Stopped(id.clone()));
-        };
-        let running = matches!(held.stage, DeploymentStage::Starting | DeploymentStage::Running);
-        held.cancel(now_ms);
-        if running {
-            out.push(Action::Command { deployment: id.clone(), command });
-        } else if !held.has_agent() {
-            self.forget(id, now_ms, out);
-        }
-    }
-
-    fn forget(&mut self, id: &DeploymentId, now_ms: u64, out: &mut Vec<Action>) {
-        self.deployments.remove(id);
-        self.queue_report(QueuedReport::Stopped(id.clone()));
-        self.start_if_free(&id.job, now_ms, out);
-    }
-
-    fn agent(&mut self, id: &DeploymentId, event: rpc::DeploymentReport, now_ms: u64, out: &mut Vec<Action>) {
-        let Some(held) = self.deployments.get_mut(id) else { return };
-        if event == rpc::DeploymentReport::Stopped {
-            if !held.has_agent() {
-                return;
-            }
-            out.push(Action::DropAgent(id.clone()));
-            if held.cancelled {
-                return self.forget(id, now_ms, out);
-            }
-            held.stage = DeploymentStage::Gone;
-            self.queue_report(QueuedReport::Stopped(id.clone()));
-            return self.start_if_free(&id.job, now_ms, out);
-        }
-
-        let started = held.stage == DeploymentStage::Starting && event == rpc::DeploymentReport::Running;
-        if let Some(item) = held.event(id, event, now_ms) {
-            self.queue_report(item);
-        }
-        if started {
-            let commands = self.deployments.get_mut(id).map(TrackedDeployment::take_later).unwrap_or_default();
-            out.extend(commands.into_iter().map(|command| Action::Command { deployment: id.clone(), command }));
-        }
-    }
-
-    fn agent_lost(&mut self, id: &DeploymentId, now_ms: u64, out: &mut Vec<Action>) {
-        let error =
-            Error::new(ErrorCode::Internal, format!("the controller of the tasks of {id} has ended unexpectedly"));
-        self.fail(id, error, now_ms);
-        self.agent(id, rpc::DeploymentReport::Stopped, now_ms, out);
-    }
-
-    fn fail(&mut self, id: &DeploymentId, error: Error, now_ms: u64) {
-        let Some(held) = self.deployments.get_mut(id) else { return };
-        let failed = rpc::DeploymentReport::Failed { operator: OperatorId(0), error };
-        if let Some(item) = held.event(id, failed, now_ms) {
-            self.queue_report(item);
-        }
-    }
-
-    fn shut_down(&mut self, now_ms: u64, out: &mut Vec<Action>) {
-        (self.shutdown, self.drain_by_ms, self.waiting) = (true, None, None);
-        let ids: Vec<DeploymentId> = self.deployments.keys().cloned().collect();
-        for id in ids {
-            let held = &self.deployments[&id];
-            let running = matches!(held.stage, DeploymentStage::Starting | DeploymentStage::Running);
-            let error = format!("worker {} is shutting down", self.identity.worker);
-            self.fail(&id, Error::new(ErrorCode::Unavailable, error), now_ms);
-            if running {
-                out.push(Action::Command { deployment: id, command: AgentCommand::Cancel });
-            } else if !self.deployments[&id].has_agent() {
-                self.queue_report(QueuedReport::Stopped(id));
-            }
-        }
-    }
-
-    fn tick(&mut self, now_ms: u64, out: &mut Vec<Action>) {
-        let mut waiting = Vec::new();
-        for (id, held) in &mut self.deployments {
-            if held.late_at().is_some_and(|at| at <= now_ms) {
-                held.warned_late = true;
-                let message = format!("tasks of {id} have not stopped {LEAVE_MS} ms after they were cancelled");
-                out.push(Action::Warn { job: Some(id.job.clone()), message });
-                waiting.push(id.clone());
-            }
-        }
-        for id in waiting {
-            self.start_if_free(&id.job, now_ms, out);
         }
     }
 }

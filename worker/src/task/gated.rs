@@ -1,14 +1,13 @@
 //! A task that reads from other tasks: it merges their watermarks, aligns barriers, and runs its operators.
 
+use super::first_frames::FirstFrameTracker;
 use std::ops::Range;
 use std::time::Duration;
 
+use super::after_end::{FinishedTaskEvent, step_after_end, tick_after_end};
 use super::broadcast_preload::{BroadcastPreload, TableEnd};
+use super::control::{TaskCheckpointProgress, control, report_ended, report_published, send};
 use super::driver::{SteppedTask, TaskInput};
-use super::linger::{
-    FinishedTaskEvent, TaskCheckpointProgress, control, report_ended, report_published, send, step_after_end,
-    tick_after_end,
-};
 use super::node::{TaskNode, failed};
 use super::tick_pace::TickPace;
 use super::{TaskControlMessage, TaskEventSender, TaskExit, TaskResult, TaskToAgentEvent};
@@ -284,39 +283,6 @@ impl InputGateTask {
             self.pace.is_urgent |= node.needs_exact_ticks();
             report_published(node, events)
         })
-    }
-}
-
-/// Tracks the input channels that have not sent a frame yet.
-struct FirstFrameTracker {
-    /// For each channel, whether its first frame is still missing; empty once all have sent one.
-    left: Vec<bool>,
-    /// Whether any input channel began with something other than `End`, so that rows may follow.
-    rows: bool,
-}
-
-impl FirstFrameTracker {
-    fn new(channels: usize) -> FirstFrameTracker {
-        FirstFrameTracker { left: vec![true; channels], rows: false }
-    }
-
-    /// Records that a channel has sent a frame. Returns true if all channels have now done so and downstream tasks must
-    /// be notified that rows will follow.
-    fn record_frame(&mut self, channel: usize, frame: &StreamElement) -> bool {
-        if !self.left.get_mut(channel).is_some_and(std::mem::take) {
-            return false;
-        }
-        self.rows |= !matches!(frame, StreamElement::Watermark(END_OF_TIME) | StreamElement::End);
-        if self.left.contains(&true) {
-            return false;
-        }
-        self.left.clear();
-        self.rows
-    }
-
-    /// Whether the task must not read from this channel yet.
-    fn holds(&self, channel: usize) -> bool {
-        self.left.get(channel) == Some(&false)
     }
 }
 

@@ -4,14 +4,16 @@
 //! forwards the barrier. A task is driven by frames and [`TaskControlMessage`] messages, and reports [`TaskToAgentEvent`]s.
 //! It has no access to the network or the object store.
 
+mod after_end;
 mod broadcast_preload;
+mod control;
 mod deferred_end;
 mod driver;
 mod event_time;
+mod first_frames;
 mod gated;
 mod idle_release;
 mod in_flight;
-mod linger;
 mod node;
 mod outputs;
 pub mod position_file;

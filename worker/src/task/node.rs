@@ -1,19 +1,23 @@
 //! A node of a task's operator tree: an operator with its store and outputs. It passes batches, watermarks, barriers
 //! and the end of input through the operator and then downstream.
 
+mod checkpoint;
+mod end;
+#[cfg(test)]
+mod tests;
+mod watermarks;
+
 use super::deferred_end::DeferredEnd;
 use super::idle_release::IdleRelease;
 use super::outputs::{DownstreamCollector, OperatorOutputs};
-use super::{SubtaskSnapshot, TaskControlMessage, TaskExit, TaskResult};
-use crate::connector::{CommitPermit, PublishProgress, RejectedRows, Sink};
+use super::{TaskControlMessage, TaskExit, TaskResult};
+use crate::connector::{RejectedRows, Sink};
 use crate::error::{Error, ErrorCode, Result};
 use crate::exchange::InputGate;
-use crate::frame::{CheckpointBarrier, END_OF_TIME};
 use crate::metrics::OperatorMetrics;
-use crate::operator::{BatchBudget, CheckpointPublisher, OperatorContext, StreamOperator, UntimelyRowCounts};
+use crate::operator::{BatchBudget, OperatorContext, StreamOperator, UntimelyRowCounts};
 use crate::state::{KeyedStateStore, StateStoreKind};
 use arrow_array::RecordBatch;
-use ef_proto::checkpoint::{StateFile, StateSummary};
 use ef_proto::counters::Counter;
 use ef_proto::ids::{Epoch, SubtaskId};
 use ef_proto::plan::EdgeOutput;
@@ -193,117 +197,10 @@ impl TaskNode {
         self.check_memory(growth)
     }
 
-    /// Handles a watermark from the input.
-    pub fn on_watermark(&mut self, watermark: i64, now_ms: i64) -> TaskResult {
-        if let OperatorOrSink::Operator(operator) = &mut self.body {
-            operator.approach(watermark);
-        }
-
-        let mut reached = i64::MIN;
-        while let OperatorOrSink::Operator(operator) = &self.body
-            && watermark != END_OF_TIME
-            && let Some(stop) = operator.next_stop().map(|stop| stop.saturating_add(1))
-            && (reached + 1..watermark).contains(&stop)
-        {
-            reached = stop;
-            self.reach(stop, now_ms)?;
-        }
-        self.reach(watermark, now_ms)
-    }
-
-    fn reach(&mut self, watermark: i64, now_ms: i64) -> TaskResult {
-        self.idle_release.iter_mut().for_each(IdleRelease::end_pause);
-        self.call(now_ms, |operator, scope| operator.on_watermark(passed(watermark), scope))?;
-        let previous = self.outputs.metrics.watermark_ms.swap(watermark, Ordering::Relaxed);
-        if let OperatorOrSink::Operator(operator) = &self.body
-            && watermark == END_OF_TIME
-            && self.announces_newest_result
-            && let Some(newest_ms) = operator.newest_result_ms(previous)
-            && newest_ms > self.below(previous)
-        {
-            self.outputs.watermark(newest_ms)?;
-        }
-
-        match &mut self.body {
-            OperatorOrSink::Operator(operator) => count_dropped(operator.as_ref(), &self.outputs.metrics),
-            OperatorOrSink::Sink(sink) => sink.on_watermark(watermark),
-        }
-        // Rejected rows may follow, so the end of time waits for the end of the error output.
-        if watermark == END_OF_TIME && self.has_error_table() {
-            return Ok(());
-        }
-        self.outputs.watermark(self.below(watermark))
-    }
-
-    /// The watermark to send downstream, lowered because this operator's output may be older than its input.
-    fn below(&self, watermark: i64) -> i64 {
-        let watermark = self.idle_release.map_or(watermark, |release| release.raise_watermark(watermark));
-        match &self.body {
-            OperatorOrSink::Operator(operator) if watermark != END_OF_TIME => {
-                watermark.saturating_sub_unsigned(operator.delay_ms()).min(operator.watermark_limit())
-            }
-            _ => watermark,
-        }
-    }
-
-    /// Handles the notification that the sources have no more rows for now; see [`crate::frame::StreamElement::Settled`].
-    pub fn on_settled(&mut self, watermark: i64, now_ms: i64) -> TaskResult {
-        self.call(now_ms, |operator, scope| operator.on_settled(watermark, scope))?;
-        if matches!(&self.body, OperatorOrSink::Operator(operator) if operator.may_hold_result_at(watermark)) {
-            return Ok(());
-        }
-        self.outputs.settled(self.below(watermark))
-    }
-
     pub fn on_input_end(&mut self, input: usize, now_ms: i64) {
         if let OperatorOrSink::Operator(operator) = &mut self.body {
             operator.on_input_end(input, now_ms);
         }
-    }
-
-    /// Handles an idle input. Buffered rows are emitted first, because downstream operators will no longer wait for
-    /// this one. For `silent_ms` see [`crate::frame::StreamElement::Idle`].
-    pub fn on_idle(&mut self, silent_ms: Option<u64>, now_ms: i64) -> TaskResult {
-        let watermark = self.outputs.metrics.watermark_ms.load(Ordering::Relaxed);
-        self.call(now_ms, |operator, scope| {
-            if !matches!(watermark, i64::MIN | END_OF_TIME) {
-                operator.on_settled(watermark, scope)?;
-            }
-            operator.on_pause(silent_ms.map(|silent| scope.now_ms.saturating_sub_unsigned(silent)));
-
-            // After a long timeout, results are due at once. They must precede the report that starts the clocks downstream.
-            if silent_ms.is_some() && operator.clocked() {
-                operator.on_clock(scope)?;
-            }
-            operator.before_barrier(scope)
-        })?;
-
-        if let Some((release, silent_ms)) = self.idle_release.as_mut().zip(silent_ms) {
-            release.begin_pause(now_ms.saturating_sub_unsigned(silent_ms));
-            return self.release_in_pause(now_ms);
-        }
-        if let OperatorOrSink::Sink(sink) = &mut self.body {
-            sink.on_idle();
-        }
-        self.outputs.idle(silent_ms)
-    }
-
-    /// Emits the buffered rows that event time has reached by the clock, and reports being idle when that is due.
-    fn release_in_pause(&mut self, now_ms: i64) -> TaskResult {
-        let watermark = self.outputs.metrics.watermark_ms.load(Ordering::Relaxed);
-        if let Some(time) = self.idle_release.and_then(|release| release.reached(watermark, now_ms)) {
-            self.call(now_ms, |operator, scope| operator.on_settled(passed(time), scope))?;
-        }
-
-        let Some(release) = &mut self.idle_release else { return Ok(()) };
-        let OperatorOrSink::Operator(operator) = &self.body else { return Ok(()) };
-        let advances = operator.closed_until_ms().is_some_and(|until_ms| release.close_windows(watermark, until_ms));
-        let silent_ms = release.take_report(watermark, operator.oldest_buffered_ms(), now_ms);
-
-        if advances {
-            self.outputs.watermark(self.below(watermark))?;
-        }
-        silent_ms.map_or(Ok(()), |silent_ms| self.outputs.idle(Some(silent_ms)))
     }
 
     /// Handles a clock tick for this operator only; the task visits the rest of the tree.
@@ -328,138 +225,6 @@ impl TaskNode {
     pub fn needs_exact_ticks(&self) -> bool {
         let has_timers = matches!(&self.body, OperatorOrSink::Operator(operator) if operator.has_processing_timers());
         has_timers || self.to_publish.is_some() || matches!(self.phase, NodePhase::Draining(_))
-    }
-
-    pub fn on_barrier(
-        &mut self,
-        barrier: CheckpointBarrier,
-        now_ms: i64,
-        into: &mut Vec<SubtaskSnapshot>,
-    ) -> TaskResult {
-        self.confirm(barrier.completed);
-        self.call(now_ms, |operator, scope| operator.before_barrier(scope))?;
-        let snapshot = self.snapshot(barrier.epoch).map_err(|e| self.sink_failed(e))?;
-        into.push(snapshot);
-        // The snapshot no longer covers the rows that a sink has rejected, so they must precede the barrier.
-        self.emit_rejected(now_ms)?;
-        if let NodePhase::Draining(end) = &mut self.phase {
-            end.on_barrier(barrier.epoch);
-        }
-        self.call(now_ms, |operator, _| operator.on_generation(barrier.generation))?;
-        self.outputs.barrier(barrier, into)
-    }
-
-    /// Takes a snapshot of this operator only.
-    pub fn snapshot(&mut self, epoch: Epoch) -> Result<SubtaskSnapshot> {
-        let (blob, staged) = match &mut self.body {
-            OperatorOrSink::Sink(sink) => {
-                let staged = sink.stage(epoch)?;
-                count_written(sink.as_ref(), &self.outputs.metrics);
-                staged
-            }
-            OperatorOrSink::Operator(_) if self.over => (Vec::new(), None),
-            OperatorOrSink::Operator(operator) => {
-                let blob = operator.snapshot(self.store.as_mut())?;
-                count_dropped(operator.as_ref(), &self.outputs.metrics);
-                let staged = if self.keyed { Some(self.store.snapshot()?) } else { None };
-                (blob, staged)
-            }
-        };
-        let blob = self.publisher().map_or(blob, |publisher| publisher.stage(epoch));
-        if let Some(staged) = &staged {
-            self.unconfirmed.push_back((epoch, staged.sequence));
-        }
-
-        let watermark = match &self.body {
-            OperatorOrSink::Operator(operator) => operator.snapshot_watermark(),
-            OperatorOrSink::Sink(_) => None,
-        };
-        let watermark = watermark.filter(|watermark| !matches!(*watermark, i64::MIN | END_OF_TIME));
-        Ok(SubtaskSnapshot { subtask: self.subtask, blob, staged, contents: self.contents(), watermark })
-    }
-
-    fn publisher(&mut self) -> Option<&mut dyn CheckpointPublisher> {
-        match &mut self.body {
-            OperatorOrSink::Operator(operator) => operator.publisher(),
-            OperatorOrSink::Sink(_) => None,
-        }
-    }
-
-    fn contents(&self) -> Option<StateSummary> {
-        match &self.body {
-            OperatorOrSink::Operator(_) if self.over => Some(StateSummary::default()),
-            OperatorOrSink::Operator(operator) => operator.contents().filter(|_| self.keyed),
-            // The only sink state that is shown to users is an edge site's backlog of rows that wait to be sent to its
-            // parent site.
-            OperatorOrSink::Sink(sink) => {
-                sink.backlog().map(|log| StateSummary { rows: log.rows, ..StateSummary::default() })
-            }
-        }
-    }
-
-    /// Confirms the snapshot of the completed checkpoint `epoch`, so that later snapshots may reuse its files.
-    fn confirm(&mut self, epoch: Epoch) {
-        while let Some((e, sequence)) = self.unconfirmed.pop_front_if(|(e, _)| *e <= epoch) {
-            // An older snapshot whose checkpoint has not completed is dropped: its files must not be reused.
-            if e == epoch {
-                match &mut self.body {
-                    OperatorOrSink::Sink(sink) => sink.confirm(sequence),
-                    OperatorOrSink::Operator(_) => self.store.confirm(sequence),
-                }
-            }
-        }
-    }
-
-    /// Handles the completion of checkpoint `epoch`: a sink publishes everything up to it, now or in the background.
-    pub fn complete(&mut self, epoch: Epoch) -> TaskResult {
-        self.confirm(epoch);
-        if let NodePhase::Draining(end) = &mut self.phase {
-            end.on_complete(epoch);
-        }
-        if let Some(publisher) = self.publisher() {
-            publisher.commit(epoch);
-            self.to_publish = self.to_publish.max(Some(epoch));
-        }
-
-        let OperatorOrSink::Sink(sink) = &mut self.body else { return Ok(()) };
-        sink.commit(&CommitPermit::for_recorded(epoch)).map_err(|e| failed(self.subtask, &self.name, e))?;
-        self.to_publish = self.to_publish.max(Some(epoch));
-        count_written(sink.as_ref(), &self.outputs.metrics);
-        Ok(())
-    }
-
-    /// Returns the epoch of a completed checkpoint once the sink has committed all rows up to it. Each epoch is returned once.
-    pub fn published(&mut self) -> TaskResult<Option<Epoch>> {
-        let Some(wanted) = self.to_publish else { return Ok(None) };
-        let published = match &mut self.body {
-            OperatorOrSink::Sink(sink) => {
-                let published = sink.published();
-                // Update the sink's metrics here, because it may write its last rows long after its input has ended.
-                count_written(sink.as_ref(), &self.outputs.metrics);
-                published
-            }
-            OperatorOrSink::Operator(operator) => match operator.publisher() {
-                Some(publisher) => publisher.published().inspect(|_| operator.count(&self.outputs.metrics)),
-                None => return Ok(None),
-            },
-        };
-
-        match published.map_err(|e| failed(self.subtask, &self.name, e))? {
-            PublishProgress::UpTo(epoch) if epoch < wanted => Ok(None),
-            PublishProgress::UpTo(_) | PublishProgress::All => {
-                self.end_if_drained(wanted)?;
-                Ok(self.to_publish.take())
-            }
-        }
-    }
-
-    /// Whether the sink requests a checkpoint; see [`Sink::wants_checkpoint`](crate::connector::Sink::wants_checkpoint).
-    pub fn wants_checkpoint(&mut self) -> bool {
-        match (&mut self.body, &mut self.phase) {
-            (_, NodePhase::Draining(end)) => end.wants_checkpoint(self.outputs.now_ms),
-            (OperatorOrSink::Sink(sink), _) => sink.wants_checkpoint(),
-            (OperatorOrSink::Operator(_), _) => false,
-        }
     }
 
     /// Whether the sink is out of space; see [`Sink::lacks_space`](crate::connector::Sink::lacks_space).
@@ -492,18 +257,6 @@ impl TaskNode {
             TaskExit::Cancelled
         } else {
             failed(self.subtask, &self.name, error)
-        }
-    }
-
-    pub fn abort(&mut self, epoch: Epoch) {
-        // Older checkpoints that are still unfinished will never complete.
-        self.unconfirmed.retain(|(e, _)| *e > epoch);
-    }
-
-    pub fn uploaded(&mut self, sequence: u64, files: Vec<StateFile>) {
-        match &mut self.body {
-            OperatorOrSink::Sink(sink) => sink.uploaded(sequence, files),
-            OperatorOrSink::Operator(_) => self.store.uploaded(sequence, files),
         }
     }
 
@@ -550,11 +303,6 @@ impl TaskNode {
     }
 }
 
-/// Converts a channel's watermark (the first millisecond that is not late) to an operator's (the last millisecond that is late).
-fn passed(watermark: i64) -> i64 {
-    if watermark == END_OF_TIME { END_OF_TIME } else { watermark.saturating_sub(1) }
-}
-
 /// A generous estimate of what a row adds to the state besides its own bytes: a group with its accumulators.
 const STATE_ROW_BYTES: usize = 1024;
 
@@ -589,7 +337,3 @@ pub(super) fn named(subtask: SubtaskId, name: &str, exit: TaskExit) -> TaskExit 
         exit => exit,
     }
 }
-
-mod end;
-#[cfg(test)]
-mod tests;

@@ -1,36 +1,27 @@
 //! A source task: it polls the source, computes the table's columns, and emits rows and event-time watermarks.
 
+mod checkpoint;
+mod polling;
+
+use super::control::{TaskCheckpointProgress, report_ended, report_published, send};
 use super::driver::{SteppedTask, TaskInput};
-use super::linger::{
-    self, FinishedTaskEvent, TaskCheckpointProgress, report_ended, report_published, send, step_after_end,
-    tick_after_end,
-};
-use super::node::{failed, named};
+use super::node::failed;
 use super::outputs::OperatorOutputs;
-use super::position_file::stage_position;
 use super::tick_pace::TickPace;
 use super::{
-    OperatorOrSink, ProcessingTimeClock, SourceEventTime, SubtaskSnapshot, TableLoad, TaskControlMessage,
-    TaskEventSender, TaskExit, TaskResult, TaskToAgentEvent,
+    ProcessingTimeClock, SourceEventTime, TableLoad, TaskControlMessage, TaskEventSender, TaskExit, TaskResult,
+    TaskToAgentEvent,
 };
 use crate::config::ReachedPositions;
-use crate::connector::sync::lock;
-use crate::connector::{PollResult, Source, SourceBatch};
+use crate::connector::Source;
 use crate::debloat::BufferDebloater;
-use crate::error::Result;
 use crate::exchange::{GateInput, InputGate};
-use crate::expr::{CompiledCalc, EvalContext};
-use crate::frame::CheckpointBarrier;
-use crate::metrics::{self, OperatorMetrics, checkpoint_passed};
+use crate::expr::CompiledCalc;
+use crate::metrics::{self, OperatorMetrics};
 use crate::state::UnchangedFiles;
-use arrow_array::cast::AsArray;
-use arrow_array::types::Int64Type;
-use arrow_array::{Array, RecordBatch};
 use ef_proto::counters::Counter;
 use ef_proto::features::Feature;
-use ef_proto::ids::{Epoch, JobId, OperatorId, SubtaskId};
-use ef_proto::plan::EdgeOutput;
-use std::fmt::Write;
+use ef_proto::ids::{JobId, OperatorId, SubtaskId};
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
@@ -295,122 +286,6 @@ impl SourceTask {
         self.event_time.look_ahead(self.source.as_mut(), now_ms).map_err(|e| self.fail(e))
     }
 
-    fn poll_source(&mut self, now_ms: i64) -> TaskResult<SourceLoopStep> {
-        // Batch boundaries show in a changelog, and the results of a bounded input must not depend on timing.
-        if !self.source.bounded() {
-            self.source.limit_rows(self.debloater.batch_rows(now_ms));
-        }
-
-        let polled = self.source.poll(self.event_time.watermarks());
-        for note in self.source.notes() {
-            if self.outputs.metrics.note(&note) {
-                tracing::info!("{}: {}: {}", self.name, note.place, note.what);
-            }
-        }
-
-        let mut polled = polled.map_err(|e| self.fail(e))?;
-        let rows = match &mut polled {
-            PollResult::Batch(batch) => self.rows(batch, now_ms)?,
-            _ => None,
-        };
-        let times = self.source.partition_times().map(|times| &*times);
-        let steps = self.event_time.next(&polled, rows, times, now_ms);
-        let steps = steps.map_err(|e| failed(self.subtask, &self.name, e))?;
-        self.outputs.follow(steps).map_err(|exit| named(self.subtask, &self.name, exit))?;
-        if let (rows, Some(first_ms)) = self.event_time.ahead_rows() {
-            self.outputs.metrics.set(Counter::AheadRows, rows);
-            self.outputs.metrics.ahead_ms.store(first_ms, Ordering::Relaxed);
-        }
-        if let Some((positions, job)) = &self.bug {
-            let position = self.source.position().map_err(|e| self.fail(e))?;
-            lock(positions).insert((job.clone(), self.subtask), position);
-        }
-
-        Ok(match polled {
-            PollResult::Wait(ms) => {
-                self.event_time.dry(since(now_ms, (self.clock)()));
-                SourceLoopStep::Wait(ms)
-            }
-            PollResult::End => SourceLoopStep::Ended,
-            _ => SourceLoopStep::Go,
-        })
-    }
-
-    /// Computes all table columns for a batch; None if it is empty. Undecodable rows are sent to the error table.
-    fn rows(&mut self, batch: &mut SourceBatch, now_ms: i64) -> TaskResult<Option<RecordBatch>> {
-        self.table_load.iter_mut().for_each(TableLoad::record_rows);
-        self.debloater.record(batch.batch.num_rows(), now_ms);
-        if Feature::Site.is_built() && !self.position_readers.is_empty() {
-            self.announce_span()?;
-        }
-
-        #[cfg(all(feature = "failpoints", feature = "program"))]
-        crate::faults::delay_rows(batch.batch.num_rows());
-        let metrics = &self.outputs.metrics;
-        metrics.add(Counter::Bytes, batch.bytes);
-        metrics.add(Counter::RowsIn, batch.batch.num_rows() as u64);
-        metrics.add(Counter::FailedFields, batch.field_errors);
-        if let Some(first) = batch.field_error.take() {
-            metrics.field_error.get_or_init(|| first);
-        }
-
-        if let Some(errors) = batch.errors.take() {
-            metrics.add(Counter::BadRows, errors.num_rows() as u64);
-            metrics.first_error.get_or_init(|| first_error(&errors));
-            let sent = self.outputs.send(EdgeOutput::Errors, errors);
-            sent.map_err(|exit| named(self.subtask, &self.name, exit))?;
-        }
-        self.project.run(&batch.batch, &EvalContext::at(now_ms)).map_err(|e| self.fail(e))
-    }
-
-    /// Reports to the sinks that send positions where the next rows were read.
-    fn announce_span(&mut self) -> TaskResult {
-        let span = self.source.last_span();
-        self.outputs.visit(&mut |node| match &mut node.body {
-            OperatorOrSink::Sink(sink) if self.position_readers.contains(&node.subtask.operator) => {
-                sink.begin_span(span).map_err(|error| node.sink_failed(error))
-            }
-            _ => Ok(()),
-        })
-    }
-
-    fn control(&mut self, message: TaskControlMessage) -> TaskResult {
-        if let TaskControlMessage::Trigger(epoch, generation) = message {
-            self.state.checkpoints.triggered = (epoch, generation);
-            self.state.checkpoints.snapshotted = epoch;
-            checkpoint_passed(epoch.0, Counter::StartDelay);
-            let snapshot =
-                snapshot(self.subtask, self.source.as_mut(), &self.event_time, epoch, self.state.is_exhausted);
-            let mut nodes = vec![snapshot.map_err(|e| self.fail(e))?];
-            if Feature::Site.is_built() && self.source.has_large_position() {
-                stage_position(&mut nodes[0], epoch, &mut self.state.position_file);
-            }
-
-            self.outputs.barrier(
-                CheckpointBarrier { epoch, completed: self.state.checkpoints.completed, generation },
-                &mut nodes,
-            )?;
-
-            checkpoint_passed(epoch.0, Counter::Snapshot);
-            return send(&self.events, TaskToAgentEvent::Snapshot { epoch, nodes });
-        }
-
-        if let TaskControlMessage::Complete(epoch) = message {
-            self.state.checkpoints.completed = epoch;
-            self.state.position_file.confirm(epoch.0);
-            self.source.completed(epoch).map_err(|e| self.fail(e))?;
-        }
-
-        if let TaskControlMessage::Uploaded { subtask, sequence, files } = &message
-            && *subtask == self.subtask
-        {
-            self.state.position_file.record_upload(*sequence, files.clone());
-        }
-
-        self.count();
-        below(&mut self.outputs, &message, &self.events)
-    }
-
     /// Copies the source's counters into the metrics.
     fn count(&self) {
         let metrics = &self.outputs.metrics;
@@ -434,65 +309,9 @@ impl SourceTask {
         report_ended(&self.events, vec![self.subtask], |each| self.outputs.visit(each))?;
         Ok(Duration::ZERO)
     }
-
-    /// Takes part in checkpoints after the input has ended, until the task is cancelled.
-    fn step_after_end(&mut self, input: TaskInput, now_ms: i64) -> TaskResult<Duration> {
-        let subtask = self.subtask;
-        let SourceTask { name, source, outputs, event_time, events, state, .. } = self;
-        step_after_end(input, &mut state.checkpoints, &mut |event| match event {
-            FinishedTaskEvent::Control(message) => {
-                if let TaskControlMessage::Complete(epoch) = message {
-                    source.completed(epoch).map_err(|e| failed(subtask, name, e))?;
-                }
-                below(outputs, &message, events)
-            }
-            FinishedTaskEvent::Failed(error) => Err(failed(subtask, name, error)),
-            FinishedTaskEvent::Clock => outputs.visit(&mut |node| tick_after_end(node, now_ms, events)),
-            FinishedTaskEvent::Snapshot(barrier) => {
-                let epoch = barrier.epoch;
-                let position = snapshot(subtask, source.as_mut(), event_time, epoch, state.is_exhausted);
-                let mut nodes = vec![position.map_err(|e| failed(subtask, name, e))?];
-                outputs.fused(&mut |node| node.on_trigger(barrier, now_ms, &mut nodes))?;
-                send(events, TaskToAgentEvent::Snapshot { epoch, nodes })
-            }
-        })
-    }
-}
-
-/// Formats the location and error of the first undecodable row ([`ef_proto::plan::error_schema`]).
-fn first_error(errors: &RecordBatch) -> String {
-    let text = |column: usize| errors.column(column).as_string_opt::<i32>().filter(|texts| texts.is_valid(0));
-    let mut place = text(1).map_or_else(String::new, |file| file.value(0).to_string());
-    let lines = errors.column(2).as_primitive_opt::<Int64Type>();
-    if let Some(lines) = lines.filter(|lines| lines.is_valid(0)) {
-        let _ = write!(place, ":{}", lines.value(0));
-    }
-    let error = text(4).map_or("", |error| error.value(0));
-    if place.is_empty() { error.to_string() } else { format!("{place}: {error}") }
-}
-
-fn snapshot(
-    subtask: SubtaskId,
-    source: &mut dyn Source,
-    event_time: &SourceEventTime,
-    epoch: Epoch,
-    is_exhausted: bool,
-) -> Result<SubtaskSnapshot> {
-    if let Some(times) = source.partition_times().filter(|times| !times.closes_idle_partitions()) {
-        times.save_watermarks(event_time.watermarks());
-    }
-
-    let watermark = event_time.greatest_watermark();
-    let blob = event_time.position(source.snapshot(epoch)?)?;
-    Ok(SubtaskSnapshot { subtask, blob, staged: None, contents: is_exhausted.then(Default::default), watermark })
 }
 
 /// Milliseconds from `then` to `now`; 0 if the clock was set back.
 fn since(then: i64, now: i64) -> u64 {
     now.saturating_sub(then).max(0) as u64
-}
-
-/// Handles a control message for all operators fused to a source.
-fn below(outputs: &mut OperatorOutputs, message: &TaskControlMessage, events: &TaskEventSender) -> TaskResult {
-    outputs.visit(&mut |node| linger::control(node, message, events))
 }

@@ -1,21 +1,21 @@
 //! Builds the operators and sinks of a task, with their restored state.
 
 use super::Builder;
+use super::plan_analysis::{announces_newest_result, describe_downstream, follows_clock, plan_idle_release};
 use crate::agent::wiring::input_schemas;
 use crate::connector::{self, CommitPermit, SinkRestore};
 use crate::error::{Error, ErrorCode, Result};
+use crate::operator::FailedRows;
 use crate::operator::top_n::{TopNOperator, ranks_only_rise};
 use crate::operator::{self, StateMigration, lookup_join::LookupJoinOperator};
-use crate::operator::{DownstreamState, FailedRows};
 use crate::state::{DownloadedState, KeyedStateStore, rewrite};
-use crate::task::IdleRelease;
 use crate::task::{OperatorOrSink, TaskNode};
 use crate::time::IdleEventTime;
 use ef_proto::clock::is_ahead;
 use ef_proto::features::Feature;
 use ef_proto::ids::SubtaskId;
 use ef_proto::keys::range_of;
-use ef_proto::plan::{AggregateFunction, EdgeOutput, OperatorKind, Plan, PlanOperator, TimeDomain};
+use ef_proto::plan::{EdgeOutput, OperatorKind, PlanOperator};
 use std::ops::Range;
 
 impl<'a> Builder<'a> {
@@ -177,93 +177,4 @@ impl<'a> Builder<'a> {
         };
         restored.into_iter().map(rewritten).collect()
     }
-}
-
-/// Whether an operator's time is read from the worker's clock.
-fn follows_clock(plan: &Plan, op: &PlanOperator) -> bool {
-    let mut timed = plan.list_sources_of(op.id).filter(|(_, source)| source.watermark.is_some()).peekable();
-    let sets_time = plan.operators.iter().any(|other| matches!(other.kind, OperatorKind::SetEventTime(_)));
-    op.kind.about().facts().time == Some(TimeDomain::Processing)
-        || !sets_time && timed.peek().is_some() && timed.all(|(_, source)| source.follows_clock())
-}
-
-fn describe_downstream(plan: &Plan, op: &PlanOperator) -> DownstreamState {
-    let expires =
-        |next: &&PlanOperator| !next.kind.is_materializer() && next.kind.ttl_ms(0).or(next.kind.ttl_ms(1)).is_some();
-    let downstream = plan.downstream(op.id);
-
-    // Without WITHIN, one silent key would stall event time for as long as the input lasts.
-    let has_time_limit =
-        matches!(&op.kind, OperatorKind::Match(pattern) if pattern.within_ms.is_some() || plan.is_bounded(op.id));
-    let may_read_time = |next: &&PlanOperator| next.kind.has_state() || next.kind.is_bridge();
-
-    DownstreamState {
-        exists: plan.feeds_state(op.id) || downstream.iter().any(|next| matches!(next.kind, OperatorKind::Guard(_))),
-        expires: downstream.iter().any(expires) && may_repeat_results(plan, op),
-        reads_order: downstream.iter().any(|next| reads_arrival_order(&next.kind)),
-        awaits_results: has_time_limit && downstream.iter().any(may_read_time),
-    }
-}
-
-/// Whether the readers of an operator accept an update that changes nothing. Those of a `DISTINCT` may count on inserts only.
-fn may_repeat_results(plan: &Plan, op: &PlanOperator) -> bool {
-    !plan.inserting().contains(&op.id)
-        || matches!(op.kind, OperatorKind::GroupAggregate(_)) && feeds_only_retracting_aggregates(plan, op)
-}
-
-fn feeds_only_retracting_aggregates(plan: &Plan, op: &PlanOperator) -> bool {
-    plan.edges.iter().filter(|edge| edge.from == op.id).all(|edge| {
-        let reader = plan.operator(edge.to).filter(|_| edge.changelog);
-        reader.is_some_and(|reader| match &reader.kind {
-            OperatorKind::GroupAggregate(group) => group.retracting && !group.aggregates.is_empty(),
-            OperatorKind::Calc(_) => feeds_only_retracting_aggregates(plan, reader),
-            _ => false,
-        })
-    })
-}
-
-/// Whether an operator's results depend on the order of a key's rows. Rows that leave the site may meet such an operator.
-fn reads_arrival_order(kind: &OperatorKind) -> bool {
-    use AggregateFunction::{ArrayAgg, FirstValue, LastValue, Own};
-
-    let mut calls = kind.aggregates().unwrap_or_default().iter();
-    matches!(kind, OperatorKind::TopN(_))
-        || kind.is_bridge()
-        || calls.any(|call| matches!(call.function, FirstValue | LastValue | ArrayAgg | Own))
-}
-
-/// See [`TaskNode::announces_newest_result`].
-fn announces_newest_result(plan: &Plan, op: &PlanOperator) -> bool {
-    let sets_time = matches!(op.kind, OperatorKind::SetEventTime(_));
-    let fills_gaps = |next: &&PlanOperator| next.kind.fills_gaps() || next.kind.bridge_readers().fill_gaps;
-
-    (sets_time || op.kind.has_state()) && plan.downstream(op.id).iter().any(fills_gaps)
-}
-
-/// Returns None unless the operator buffers rows by event time, and event time downstream advances without it in a pause.
-fn plan_idle_release(plan: &Plan, op: &PlanOperator, time: IdleEventTime) -> Option<IdleRelease> {
-    let is_window =
-        |op: &PlanOperator| matches!(op.kind, OperatorKind::WindowAggregate(_) | OperatorKind::WindowJoin(_));
-    let fires_by_clock = |next: &&PlanOperator| is_window(next) || next.kind.fills_gaps();
-    let buffers = |op: &PlanOperator| match &op.kind {
-        OperatorKind::Over(_) => true,
-        OperatorKind::TopN(top) => top.inserts || top.window_end.is_some(),
-        OperatorKind::TemporalJoin(join) => join.shared.is_none(),
-        OperatorKind::Join(join) => join.interval.is_some(),
-        _ => false,
-    };
-
-    let downstream = plan.downstream(op.id);
-    let meets_other_sites = downstream.iter().any(|next| next.kind.bridge_readers().keep_state);
-    if meets_other_sites && (buffers(op) || is_window(op) && !op.kind.is_partial_window()) {
-        return Some(IdleRelease::new(time, true));
-    }
-    if !buffers(op) {
-        return None;
-    }
-
-    let mut after_merge =
-        downstream.iter().skip_while(|next| plan.inputs_of(next.id).count() == 1 || next.kind.shared_input().is_some());
-    let meets_other_input = after_merge.any(|next| buffers(next) || fires_by_clock(next));
-    (meets_other_input || downstream.iter().any(fires_by_clock)).then(|| IdleRelease::new(time, meets_other_input))
 }

@@ -1,5 +1,6 @@
 //! Tests cancelling a job's tasks at awkward moments, such as during a restore.
 
+use super::uploads::reporting_stalls;
 use super::*;
 use crate::agent::testing::plan;
 use ef_proto::checkpoint::{Manifest, OperatorState, StateFile};

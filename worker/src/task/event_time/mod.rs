@@ -6,6 +6,7 @@
 //! ([`future_timestamps`]). [`WatermarkPace`] selects one of three rules for advancing the watermark.
 
 mod batch_cuts;
+mod batches;
 mod future_timestamps;
 mod parked;
 mod partition_watermarks;
@@ -16,16 +17,15 @@ mod settling;
 mod task_tests;
 #[cfg(test)]
 mod tests;
+mod window_ends;
 
 pub use parked::ParkedLateRows;
 
 use crate::connector::{PartitionTimes, PollResult, Source};
 use crate::error::Result;
-use crate::expr::EvalContext;
 use crate::frame::END_OF_TIME;
 use crate::time::WatermarkChange;
 use arrow_array::RecordBatch;
-use batch_cuts::DownstreamWindowEnds;
 use ef_proto::ids::OperatorId;
 use ef_proto::plan::{self, Plan, WatermarkProgress};
 use partition_watermarks::PartitionWatermarks;
@@ -33,6 +33,7 @@ use recent_rows::{ROWS, RecentRowsWatermark, SEEN_ROWS};
 use row_time::{PrescanTimeEvaluator, RowTimeEvaluator};
 use settling::SettledTimeTracker;
 use std::vec::Drain;
+use window_ends::DownstreamWindowEnds;
 
 /// An element that a source task emits: rows, a watermark or a status change.
 #[derive(Debug, PartialEq)]
@@ -332,79 +333,6 @@ impl SourceEventTime {
             Some(watermark) => self.partitions.open_at(lane, watermark),
             None => self.partitions.open(lane),
         }
-    }
-
-    /// Emits `rows`, and computes the partition's watermark from the source's `decoded` columns.
-    fn batch(
-        &mut self,
-        lane: usize,
-        decoded: &RecordBatch,
-        rows: RecordBatch,
-        source: Option<&dyn PartitionTimes>,
-        now_ms: i64,
-    ) -> Result<WatermarkChange> {
-        let Some(time) = &mut self.times else {
-            self.steps.push(SourceEmission::Rows(rows));
-            return Ok(WatermarkChange::None);
-        };
-
-        let times = time.evaluate(decoded, &EvalContext::at(now_ms))?;
-        // In a bounded source, lateness is decided separately for each partition.
-        let several = self.is_bounded && self.partitions.are_several();
-        let mut cuts = std::mem::take(&mut self.cuts);
-
-        if let WatermarkPace::ByRow(ends) = &self.pace {
-            let reached = self.partitions.watermarks()[lane];
-            let batch = time.batch(&times, now_ms);
-            if several {
-                batch.early(reached, self.partitions.reached(), ends, &mut cuts)
-            } else {
-                batch.cuts(reached, ends, &mut cuts)
-            }
-        }
-
-        let disorder_ms = source.map_or(0, PartitionTimes::disorder_ms);
-        cuts.iter_mut().for_each(|(_, watermark)| *watermark = watermark.saturating_sub(disorder_ms));
-        let earlier_future_rows = time.ahead_rows().0;
-        let span = time.span(&times);
-        let mut reached = time.max_ms(&times, span, now_ms);
-        if let (Some(newest_ms), Some(reached)) = (&mut self.newest_ms, reached) {
-            *newest_ms = reached.saturating_add(time.delay_ms()).max(*newest_ms);
-        }
-
-        let future_rows = time.ahead_rows().0.saturating_sub(earlier_future_rows);
-        match &mut self.pace {
-            WatermarkPace::LookAhead(recent) => {
-                let least = span.map(|(least, _)| time.millis(least));
-                recent.read(rows.num_rows() as u64, least, now_ms);
-                let ahead = source.and_then(|source| source.least_ahead(lane));
-                // Even the oldest row of a batch may be too far in the future.
-                reached = ahead.or(least.map(|least| least.saturating_sub(time.delay_ms())).min(reached));
-                self.steps.push(SourceEmission::Rows(rows));
-            }
-            _ if several => {
-                let rows = self.parked.park_early(rows, &cuts)?;
-                self.steps.push(SourceEmission::Rows(rows));
-            }
-            _ => {
-                let mut from = 0;
-                for (to, watermark) in cuts.drain(..) {
-                    self.steps.push(SourceEmission::Rows(rows.slice(from, to - from)));
-                    let change = self.partitions.advance(lane, watermark);
-                    self.merged(change);
-                    from = to;
-                }
-                self.steps.push(SourceEmission::Rows(rows.slice(from, rows.num_rows() - from)));
-            }
-        }
-
-        self.cuts = cuts;
-        Ok(match reached {
-            Some(watermark) => self.partitions.advance(lane, watermark.saturating_sub(disorder_ms)),
-            // An idle partition would end the wait for the out-of-order rows of a bounded input.
-            None if future_rows > 0 && !self.looks_ahead() => self.partitions.record_future_rows(lane, future_rows),
-            None => WatermarkChange::None,
-        })
     }
 
     /// Handles a possible change of the merged partition watermark.

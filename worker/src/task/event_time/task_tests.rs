@@ -5,7 +5,7 @@ use super::super::{
     OperatorOrSink, OperatorOutputs, OutputEdge, OutputTarget, SourceTask, TaskControlMessage, TaskEventSender,
     TaskExit, TaskNode, TaskToAgentEvent,
 };
-use super::batch_cuts::DownstreamWindowEnds;
+use super::window_ends::DownstreamWindowEnds;
 use super::{
     ParkedLateRows, RecentRowsWatermark, RowTimeEvaluator, SettledTimeTracker, SourceEventTime, WatermarkPace,
 };

@@ -1,6 +1,6 @@
 //! Tests what a task emits for given poll results, without a real source.
 
-use super::batch_cuts::DownstreamWindowEnds;
+use super::window_ends::DownstreamWindowEnds;
 use super::{RecentRowsWatermark, RowTimeEvaluator, SourceEmission, SourceEventTime, WatermarkPace};
 use crate::connector::{PartitionTimes, PollResult, SourceBatch};
 use crate::frame::END_OF_TIME;

@@ -1,14 +1,9 @@
-//! Checkpoint handling shared by all tasks: passing control messages to operators, and taking part in checkpoints after
-//! the inputs have ended.
+//! Checkpoint handling shared by all tasks: passing the agent's control messages to operators, and reporting their
+//! commits and ends to the agent.
 
-use super::driver::TaskInput;
 use super::node::TaskNode;
 use super::{TaskControlMessage, TaskEventSender, TaskExit, TaskResult, TaskToAgentEvent};
-use crate::error::Error;
-use crate::exchange::GateInput;
-use crate::frame::CheckpointBarrier;
 use ef_proto::ids::{Epoch, SubtaskId};
-use std::time::Duration;
 
 /// A task's checkpoint progress: the last epochs that were triggered, snapshotted and known to be complete.
 #[derive(Clone, Copy, Debug, Default)]
@@ -64,15 +59,6 @@ pub(super) fn report_published(node: &mut TaskNode, events: &TaskEventSender) ->
     }
 }
 
-/// Handles a clock tick for one operator of a task whose inputs have ended.
-pub(super) fn tick_after_end(node: &mut TaskNode, now_ms: i64, events: &TaskEventSender) -> TaskResult {
-    if !node.has_ended() {
-        node.on_clock(now_ms)?;
-    }
-    report_published(node, events)?;
-    report_ended(events, vec![], |each| each(node))
-}
-
 /// Reports to the worker that `subtasks` have ended, along with the operators that have ended since the last report.
 /// `visit` calls its argument for each operator.
 pub(super) fn report_ended(
@@ -87,47 +73,4 @@ pub(super) fn report_ended(
         Ok(())
     })?;
     if subtasks.is_empty() { Ok(()) } else { send(events, TaskToAgentEvent::Ended { subtasks }) }
-}
-
-/// An event for a task whose inputs have ended but which still takes part in checkpoints.
-pub(super) enum FinishedTaskEvent {
-    Control(TaskControlMessage),
-    Snapshot(CheckpointBarrier),
-    Failed(Error),
-    /// A timer tick, to check whether sinks have finished committing their rows.
-    Clock,
-}
-
-/// How often a task whose inputs have ended checks whether its sinks have finished committing their rows.
-const LINGER: Duration = Duration::from_millis(50);
-
-/// One step of a task whose inputs have ended. No more barriers arrive, so a trigger causes a snapshot directly.
-pub(super) fn step_after_end(
-    input: TaskInput,
-    checkpoints: &mut TaskCheckpointProgress,
-    handle: &mut dyn FnMut(FinishedTaskEvent) -> TaskResult,
-) -> TaskResult<Duration> {
-    match input {
-        GateInput::Control(TaskControlMessage::Cancel) => return Err(TaskExit::Cancelled),
-        GateInput::Control(TaskControlMessage::Trigger(epoch, generation)) => {
-            checkpoints.triggered = (epoch, generation)
-        }
-        GateInput::Control(TaskControlMessage::Abort(epoch)) => {
-            checkpoints.aborted(epoch);
-            handle(FinishedTaskEvent::Control(TaskControlMessage::Abort(epoch)))?;
-        }
-        GateInput::Control(message) => handle(FinishedTaskEvent::Control(message))?,
-        // A channel can still fail after all inputs have ended, because the tasks downstream may not have received
-        // this task's last frames.
-        GateInput::Failed(error) => handle(FinishedTaskEvent::Failed(error))?,
-        GateInput::Timeout => handle(FinishedTaskEvent::Clock)?,
-        GateInput::Frame(..) => {}
-    }
-
-    let (epoch, generation) = checkpoints.triggered;
-    if epoch > checkpoints.snapshotted {
-        checkpoints.snapshotted = epoch;
-        handle(FinishedTaskEvent::Snapshot(CheckpointBarrier { epoch, completed: checkpoints.completed, generation }))?;
-    }
-    Ok(LINGER)
 }

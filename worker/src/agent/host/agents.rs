@@ -1,0 +1,89 @@
+//! The main loop's side of the agents: it starts and drops them, sends them commands, and receives their reports.
+
+use super::{AgentEvent, HostLoop, RunningAgent};
+use crate::agent::run::{AgentContext, DeploymentAgent};
+use crate::agent::session;
+use crate::clock::DeploymentClock;
+use crate::connector::sync::lock;
+use ef_proto::ids::DeploymentId;
+use ef_proto::rpc::{self, AgentCommand, DeployRequest};
+use std::sync::Arc;
+
+impl<'a> HostLoop<'a> {
+    pub(super) fn start(&mut self, id: DeploymentId, deploy: Box<DeployRequest>) -> Option<session::Event> {
+        self.started += 1;
+        let number = self.started;
+        let region = id.region;
+        let incarnation = id.incarnation;
+        tracing::info!(job = %id.job, region, %incarnation, slots = deploy.slots, "a deployment starts");
+
+        let copies = self.recovery.take_over(&id.job, self.clock.steady_ms());
+        let clock = Arc::new(DeploymentClock::new(self.agent_context.clock.clone()));
+        let task_clock = clock.clone();
+        let context =
+            AgentContext { copies, clock: Arc::new(move || task_clock.now_ms()), ..self.agent_context.clone() };
+        let mut agent = DeploymentAgent::start(id.clone(), context);
+        let events = self.events.clone();
+        let of = id.clone();
+
+        tokio::spawn(async move {
+            while let Some(event) = agent.events.recv().await {
+                if events.send((number, of.clone(), Some(event))).await.is_err() {
+                    return;
+                }
+            }
+            // A send error only means that the worker's main loop has already stopped, so it is ignored.
+            let _ = events.send((number, of, None)).await;
+        });
+
+        let commands = agent.commands;
+        let metered = agent.metered;
+        if let Some(seen) = &self.seen {
+            let mut seen = lock(seen);
+            seen.insert((id.job.clone(), region), metered.clone());
+        }
+
+        self.agents.insert(id.clone(), RunningAgent { number, commands, metered, clock });
+        self.command(id, AgentCommand::Deploy(deploy))
+    }
+
+    pub(super) fn command(&mut self, id: DeploymentId, command: AgentCommand) -> Option<session::Event> {
+        let agent = self.agents.get(&id)?;
+        if agent.commands.try_send(command).is_ok() {
+            return None;
+        }
+        // The command queue is far larger than ever needed, so its reader, which controls the job's tasks, must be stuck or gone.
+        tracing::error!(job = %id.job, "the controller of the tasks of {id} does not accept commands");
+        self.drop_agent(&id);
+        Some(session::Event::AgentLost(id))
+    }
+
+    pub(super) fn drop_agent(&mut self, id: &DeploymentId) {
+        // `agents` holds the controller of each job's tasks. The entry is already gone if that controller ended unexpectedly.
+        if self.agents.contains_key(id) {
+            // Send the final metrics now: the job may end before the next heartbeat.
+            self.heartbeat();
+            self.agents.remove(id);
+            tracing::info!(job = %id.job, region = id.region, incarnation = %id.incarnation, "the job's tasks on this worker have ended");
+        }
+    }
+
+    pub(super) async fn agent(&mut self, (number, deployment, event): AgentEvent) {
+        if self.agents.get(&deployment).is_none_or(|agent| agent.number != number) {
+            return; // Ignore a late event from a job's tasks whose controller has already been removed.
+        }
+
+        // Log the failure, unless the worker is embedded in a process that shows metrics and failures to the user itself.
+        if let Some(rpc::DeploymentReport::Failed { error, .. }) = &event
+            && self.seen.is_none()
+        {
+            tracing::warn!(job = %deployment.job, "{deployment} has failed: {error}");
+        }
+
+        self.step(match event {
+            Some(event) => session::Event::Agent { deployment, event },
+            None => session::Event::AgentLost(deployment),
+        })
+        .await;
+    }
+}

@@ -1,0 +1,63 @@
+//! A task whose inputs have ended. It keeps taking part in checkpoints until it is cancelled, so that its sinks commit
+//! their last rows.
+
+use super::control::{TaskCheckpointProgress, report_ended, report_published};
+use super::driver::TaskInput;
+use super::node::TaskNode;
+use super::{TaskControlMessage, TaskEventSender, TaskExit, TaskResult};
+use crate::error::Error;
+use crate::exchange::GateInput;
+use crate::frame::CheckpointBarrier;
+use std::time::Duration;
+
+/// An event for a task whose inputs have ended but which still takes part in checkpoints.
+pub(super) enum FinishedTaskEvent {
+    Control(TaskControlMessage),
+    Snapshot(CheckpointBarrier),
+    Failed(Error),
+    /// A timer tick, to check whether sinks have finished committing their rows.
+    Clock,
+}
+
+/// How often a task whose inputs have ended checks whether its sinks have finished committing their rows.
+const LINGER: Duration = Duration::from_millis(50);
+
+/// Handles a clock tick for one operator of a task whose inputs have ended.
+pub(super) fn tick_after_end(node: &mut TaskNode, now_ms: i64, events: &TaskEventSender) -> TaskResult {
+    if !node.has_ended() {
+        node.on_clock(now_ms)?;
+    }
+    report_published(node, events)?;
+    report_ended(events, vec![], |each| each(node))
+}
+
+/// One step of a task whose inputs have ended. No more barriers arrive, so a trigger causes a snapshot directly.
+pub(super) fn step_after_end(
+    input: TaskInput,
+    checkpoints: &mut TaskCheckpointProgress,
+    handle: &mut dyn FnMut(FinishedTaskEvent) -> TaskResult,
+) -> TaskResult<Duration> {
+    match input {
+        GateInput::Control(TaskControlMessage::Cancel) => return Err(TaskExit::Cancelled),
+        GateInput::Control(TaskControlMessage::Trigger(epoch, generation)) => {
+            checkpoints.triggered = (epoch, generation)
+        }
+        GateInput::Control(TaskControlMessage::Abort(epoch)) => {
+            checkpoints.aborted(epoch);
+            handle(FinishedTaskEvent::Control(TaskControlMessage::Abort(epoch)))?;
+        }
+        GateInput::Control(message) => handle(FinishedTaskEvent::Control(message))?,
+        // A channel can still fail after all inputs have ended, because the tasks downstream may not have received
+        // this task's last frames.
+        GateInput::Failed(error) => handle(FinishedTaskEvent::Failed(error))?,
+        GateInput::Timeout => handle(FinishedTaskEvent::Clock)?,
+        GateInput::Frame(..) => {}
+    }
+
+    let (epoch, generation) = checkpoints.triggered;
+    if epoch > checkpoints.snapshotted {
+        checkpoints.snapshotted = epoch;
+        handle(FinishedTaskEvent::Snapshot(CheckpointBarrier { epoch, completed: checkpoints.completed, generation }))?;
+    }
+    Ok(LINGER)
+}

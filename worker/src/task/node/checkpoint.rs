@@ -1,0 +1,157 @@
+//! A node's part in a checkpoint: it takes a snapshot at the barrier, and commits its rows once the checkpoint has
+//! completed.
+
+use super::{NodePhase, OperatorOrSink, TaskNode, count_dropped, count_written, failed};
+use crate::connector::{CommitPermit, PublishProgress};
+use crate::error::Result;
+use crate::frame::{CheckpointBarrier, END_OF_TIME};
+use crate::operator::CheckpointPublisher;
+use crate::task::{SubtaskSnapshot, TaskResult};
+use ef_proto::checkpoint::{StateFile, StateSummary};
+use ef_proto::ids::Epoch;
+
+impl TaskNode {
+    pub fn on_barrier(
+        &mut self,
+        barrier: CheckpointBarrier,
+        now_ms: i64,
+        into: &mut Vec<SubtaskSnapshot>,
+    ) -> TaskResult {
+        self.confirm(barrier.completed);
+        self.call(now_ms, |operator, scope| operator.before_barrier(scope))?;
+        let snapshot = self.snapshot(barrier.epoch).map_err(|e| self.sink_failed(e))?;
+        into.push(snapshot);
+        // The snapshot no longer covers the rows that a sink has rejected, so they must precede the barrier.
+        self.emit_rejected(now_ms)?;
+        if let NodePhase::Draining(end) = &mut self.phase {
+            end.on_barrier(barrier.epoch);
+        }
+        self.call(now_ms, |operator, _| operator.on_generation(barrier.generation))?;
+        self.outputs.barrier(barrier, into)
+    }
+
+    /// Takes a snapshot of this operator only.
+    pub fn snapshot(&mut self, epoch: Epoch) -> Result<SubtaskSnapshot> {
+        let (blob, staged) = match &mut self.body {
+            OperatorOrSink::Sink(sink) => {
+                let staged = sink.stage(epoch)?;
+                count_written(sink.as_ref(), &self.outputs.metrics);
+                staged
+            }
+            OperatorOrSink::Operator(_) if self.over => (Vec::new(), None),
+            OperatorOrSink::Operator(operator) => {
+                let blob = operator.snapshot(self.store.as_mut())?;
+                count_dropped(operator.as_ref(), &self.outputs.metrics);
+                let staged = if self.keyed { Some(self.store.snapshot()?) } else { None };
+                (blob, staged)
+            }
+        };
+        let blob = self.publisher().map_or(blob, |publisher| publisher.stage(epoch));
+        if let Some(staged) = &staged {
+            self.unconfirmed.push_back((epoch, staged.sequence));
+        }
+
+        let watermark = match &self.body {
+            OperatorOrSink::Operator(operator) => operator.snapshot_watermark(),
+            OperatorOrSink::Sink(_) => None,
+        };
+        let watermark = watermark.filter(|watermark| !matches!(*watermark, i64::MIN | END_OF_TIME));
+        Ok(SubtaskSnapshot { subtask: self.subtask, blob, staged, contents: self.contents(), watermark })
+    }
+
+    fn publisher(&mut self) -> Option<&mut dyn CheckpointPublisher> {
+        match &mut self.body {
+            OperatorOrSink::Operator(operator) => operator.publisher(),
+            OperatorOrSink::Sink(_) => None,
+        }
+    }
+
+    fn contents(&self) -> Option<StateSummary> {
+        match &self.body {
+            OperatorOrSink::Operator(_) if self.over => Some(StateSummary::default()),
+            OperatorOrSink::Operator(operator) => operator.contents().filter(|_| self.keyed),
+            // The only sink state that is shown to users is an edge site's backlog of rows that wait to be sent to its
+            // parent site.
+            OperatorOrSink::Sink(sink) => {
+                sink.backlog().map(|log| StateSummary { rows: log.rows, ..StateSummary::default() })
+            }
+        }
+    }
+
+    /// Confirms the snapshot of the completed checkpoint `epoch`, so that later snapshots may reuse its files.
+    fn confirm(&mut self, epoch: Epoch) {
+        while let Some((e, sequence)) = self.unconfirmed.pop_front_if(|(e, _)| *e <= epoch) {
+            // An older snapshot whose checkpoint has not completed is dropped: its files must not be reused.
+            if e == epoch {
+                match &mut self.body {
+                    OperatorOrSink::Sink(sink) => sink.confirm(sequence),
+                    OperatorOrSink::Operator(_) => self.store.confirm(sequence),
+                }
+            }
+        }
+    }
+
+    /// Handles the completion of checkpoint `epoch`: a sink publishes everything up to it, now or in the background.
+    pub fn complete(&mut self, epoch: Epoch) -> TaskResult {
+        self.confirm(epoch);
+        if let NodePhase::Draining(end) = &mut self.phase {
+            end.on_complete(epoch);
+        }
+        if let Some(publisher) = self.publisher() {
+            publisher.commit(epoch);
+            self.to_publish = self.to_publish.max(Some(epoch));
+        }
+
+        let OperatorOrSink::Sink(sink) = &mut self.body else { return Ok(()) };
+        sink.commit(&CommitPermit::for_recorded(epoch)).map_err(|e| failed(self.subtask, &self.name, e))?;
+        self.to_publish = self.to_publish.max(Some(epoch));
+        count_written(sink.as_ref(), &self.outputs.metrics);
+        Ok(())
+    }
+
+    /// Returns the epoch of a completed checkpoint once the sink has committed all rows up to it. Each epoch is returned once.
+    pub fn published(&mut self) -> TaskResult<Option<Epoch>> {
+        let Some(wanted) = self.to_publish else { return Ok(None) };
+        let published = match &mut self.body {
+            OperatorOrSink::Sink(sink) => {
+                let published = sink.published();
+                // Update the sink's metrics here, because it may write its last rows long after its input has ended.
+                count_written(sink.as_ref(), &self.outputs.metrics);
+                published
+            }
+            OperatorOrSink::Operator(operator) => match operator.publisher() {
+                Some(publisher) => publisher.published().inspect(|_| operator.count(&self.outputs.metrics)),
+                None => return Ok(None),
+            },
+        };
+
+        match published.map_err(|e| failed(self.subtask, &self.name, e))? {
+            PublishProgress::UpTo(epoch) if epoch < wanted => Ok(None),
+            PublishProgress::UpTo(_) | PublishProgress::All => {
+                self.end_if_drained(wanted)?;
+                Ok(self.to_publish.take())
+            }
+        }
+    }
+
+    /// Whether the sink requests a checkpoint; see [`Sink::wants_checkpoint`](crate::connector::Sink::wants_checkpoint).
+    pub fn wants_checkpoint(&mut self) -> bool {
+        match (&mut self.body, &mut self.phase) {
+            (_, NodePhase::Draining(end)) => end.wants_checkpoint(self.outputs.now_ms),
+            (OperatorOrSink::Sink(sink), _) => sink.wants_checkpoint(),
+            (OperatorOrSink::Operator(_), _) => false,
+        }
+    }
+
+    pub fn abort(&mut self, epoch: Epoch) {
+        // Older checkpoints that are still unfinished will never complete.
+        self.unconfirmed.retain(|(e, _)| *e > epoch);
+    }
+
+    pub fn uploaded(&mut self, sequence: u64, files: Vec<StateFile>) {
+        match &mut self.body {
+            OperatorOrSink::Sink(sink) => sink.uploaded(sequence, files),
+            OperatorOrSink::Operator(_) => self.store.uploaded(sequence, files),
+        }
+    }
+}

@@ -1,0 +1,121 @@
+//! Event time in a node: passes watermarks and the idle status through the operator, and then downstream.
+
+use super::{OperatorOrSink, TaskNode, count_dropped};
+use crate::frame::END_OF_TIME;
+use crate::task::TaskResult;
+use crate::task::idle_release::IdleRelease;
+use std::sync::atomic::Ordering;
+
+impl TaskNode {
+    /// Handles a watermark from the input.
+    pub fn on_watermark(&mut self, watermark: i64, now_ms: i64) -> TaskResult {
+        if let OperatorOrSink::Operator(operator) = &mut self.body {
+            operator.approach(watermark);
+        }
+
+        let mut reached = i64::MIN;
+        while let OperatorOrSink::Operator(operator) = &self.body
+            && watermark != END_OF_TIME
+            && let Some(stop) = operator.next_stop().map(|stop| stop.saturating_add(1))
+            && (reached + 1..watermark).contains(&stop)
+        {
+            reached = stop;
+            self.reach(stop, now_ms)?;
+        }
+        self.reach(watermark, now_ms)
+    }
+
+    fn reach(&mut self, watermark: i64, now_ms: i64) -> TaskResult {
+        self.idle_release.iter_mut().for_each(IdleRelease::end_pause);
+        self.call(now_ms, |operator, scope| operator.on_watermark(passed(watermark), scope))?;
+        let previous = self.outputs.metrics.watermark_ms.swap(watermark, Ordering::Relaxed);
+        if let OperatorOrSink::Operator(operator) = &self.body
+            && watermark == END_OF_TIME
+            && self.announces_newest_result
+            && let Some(newest_ms) = operator.newest_result_ms(previous)
+            && newest_ms > self.below(previous)
+        {
+            self.outputs.watermark(newest_ms)?;
+        }
+
+        match &mut self.body {
+            OperatorOrSink::Operator(operator) => count_dropped(operator.as_ref(), &self.outputs.metrics),
+            OperatorOrSink::Sink(sink) => sink.on_watermark(watermark),
+        }
+        // Rejected rows may follow, so the end of time waits for the end of the error output.
+        if watermark == END_OF_TIME && self.has_error_table() {
+            return Ok(());
+        }
+        self.outputs.watermark(self.below(watermark))
+    }
+
+    /// The watermark to send downstream, lowered because this operator's output may be older than its input.
+    fn below(&self, watermark: i64) -> i64 {
+        let watermark = self.idle_release.map_or(watermark, |release| release.raise_watermark(watermark));
+        match &self.body {
+            OperatorOrSink::Operator(operator) if watermark != END_OF_TIME => {
+                watermark.saturating_sub_unsigned(operator.delay_ms()).min(operator.watermark_limit())
+            }
+            _ => watermark,
+        }
+    }
+
+    /// Handles the notification that the sources have no more rows for now; see [`crate::frame::StreamElement::Settled`].
+    pub fn on_settled(&mut self, watermark: i64, now_ms: i64) -> TaskResult {
+        self.call(now_ms, |operator, scope| operator.on_settled(watermark, scope))?;
+        if matches!(&self.body, OperatorOrSink::Operator(operator) if operator.may_hold_result_at(watermark)) {
+            return Ok(());
+        }
+        self.outputs.settled(self.below(watermark))
+    }
+
+    /// Handles an idle input. Buffered rows are emitted first, because downstream operators will no longer wait for
+    /// this one. For `silent_ms` see [`crate::frame::StreamElement::Idle`].
+    pub fn on_idle(&mut self, silent_ms: Option<u64>, now_ms: i64) -> TaskResult {
+        let watermark = self.outputs.metrics.watermark_ms.load(Ordering::Relaxed);
+        self.call(now_ms, |operator, scope| {
+            if !matches!(watermark, i64::MIN | END_OF_TIME) {
+                operator.on_settled(watermark, scope)?;
+            }
+            operator.on_pause(silent_ms.map(|silent| scope.now_ms.saturating_sub_unsigned(silent)));
+
+            // After a long timeout, results are due at once. They must precede the report that starts the clocks downstream.
+            if silent_ms.is_some() && operator.clocked() {
+                operator.on_clock(scope)?;
+            }
+            operator.before_barrier(scope)
+        })?;
+
+        if let Some((release, silent_ms)) = self.idle_release.as_mut().zip(silent_ms) {
+            release.begin_pause(now_ms.saturating_sub_unsigned(silent_ms));
+            return self.release_in_pause(now_ms);
+        }
+        if let OperatorOrSink::Sink(sink) = &mut self.body {
+            sink.on_idle();
+        }
+        self.outputs.idle(silent_ms)
+    }
+
+    /// Emits the buffered rows that event time has reached by the clock, and reports being idle when that is due.
+    pub(super) fn release_in_pause(&mut self, now_ms: i64) -> TaskResult {
+        let watermark = self.outputs.metrics.watermark_ms.load(Ordering::Relaxed);
+        if let Some(time) = self.idle_release.and_then(|release| release.reached(watermark, now_ms)) {
+            self.call(now_ms, |operator, scope| operator.on_settled(passed(time), scope))?;
+        }
+
+        let Some(release) = &mut self.idle_release else { return Ok(()) };
+        let OperatorOrSink::Operator(operator) = &self.body else { return Ok(()) };
+        let advances = operator.closed_until_ms().is_some_and(|until_ms| release.close_windows(watermark, until_ms));
+        let silent_ms = release.take_report(watermark, operator.oldest_buffered_ms(), now_ms);
+
+        if advances {
+            self.outputs.watermark(self.below(watermark))?;
+        }
+        silent_ms.map_or(Ok(()), |silent_ms| self.outputs.idle(Some(silent_ms)))
+    }
+}
+
+/// Converts a channel's watermark (the first millisecond that is not late) to an operator's (the last millisecond that is late).
+fn passed(watermark: i64) -> i64 {
+    if watermark == END_OF_TIME { END_OF_TIME } else { watermark.saturating_sub(1) }
+}
