@@ -28,8 +28,10 @@ enum State {
 #[derive(Clone, Debug)]
 pub struct BarrierAlignment {
     state: State,
+    #[deprecated(note = "RENAME ended ended_channels")]
     ended: Vec<bool>,
     /// The highest checkpoint epoch that was snapshotted or aborted.
+    #[deprecated(note = "RENAME done finished_epoch")]
     done: Epoch,
 }
 
@@ -42,6 +44,7 @@ impl BarrierAlignment {
         matches!(&self.state, State::Aligning { blocked, .. } if blocked[channel])
     }
 
+    #[deprecated(note = "RENAME all_ended have_all_channels_ended")]
     pub fn all_ended(&self) -> bool {
         self.ended.iter().all(|ended| *ended)
     }
@@ -68,6 +71,7 @@ impl BarrierAlignment {
     }
 
     /// Handles the end of an input channel.
+    #[deprecated(note = "RENAME on_end on_channel_end")]
     pub fn on_end(&mut self, channel: usize) -> AlignmentStep {
         self.ended[channel] = true;
         self.complete()
@@ -81,11 +85,13 @@ impl BarrierAlignment {
         }
     }
 
+    #[deprecated(note = "RENAME complete finish_if_aligned")]
     fn complete(&mut self) -> AlignmentStep {
         let State::Aligning { epoch, blocked } = &self.state else { return AlignmentStep::Continue };
         if !blocked.iter().zip(&self.ended).all(|(blocked, ended)| *blocked || *ended) {
             return AlignmentStep::Continue;
         }
+
         let epoch = *epoch;
         self.done = epoch;
         self.state = State::Open;

@@ -19,55 +19,64 @@ pub(super) struct ConnectorOptionResolver<'a> {
     site: &'a str,
     labels: &'a BTreeMap<String, String>,
     secrets: &'a SecretResolver,
+    #[deprecated(note = "RENAME given deferred")]
     given: &'a [DeferredOptions],
     /// The secret values substituted so far. They are kept to redact error messages, because connectors do not know
     /// that they are secrets.
+    #[deprecated(note = "RENAME revealed substituted_secrets")]
     revealed: RefCell<Vec<String>>,
 }
 
 impl<'a> ConnectorOptionResolver<'a> {
-    /// Creates the resolver. `given` lists the plan's options that contain references.
-    pub fn new(config: &'a WorkerConfig, given: &'a [DeferredOptions]) -> ConnectorOptionResolver<'a> {
+    /// Creates the resolver. `deferred` lists the plan's options that contain references.
+    pub fn new(config: &'a WorkerConfig, deferred: &'a [DeferredOptions]) -> ConnectorOptionResolver<'a> {
         let WorkerConfig { site, labels, secrets, .. } = config;
-        ConnectorOptionResolver { site, labels, secrets, given, revealed: RefCell::default() }
+        ConnectorOptionResolver { site, labels, secrets, given: deferred, revealed: RefCell::default() }
     }
 
+    #[deprecated(note = "RENAME source resolve_source_options")]
     pub fn source<'s>(&self, id: OperatorId, source: &'s Source) -> Result<Cow<'s, Source>> {
-        let Some(given) = self.of(id) else { return Ok(Cow::Borrowed(source)) };
-        let (connector, mut format) =
-            given.source(&source.connector, &|named| self.value(named), connector::parse_source).map_err(wrong)?;
+        let Some(deferred) = self.of(id) else { return Ok(Cow::Borrowed(source)) };
+        let (connector, mut format) = deferred
+            .source(&source.connector, &|reference| self.value(reference), connector::parse_source)
+            .map_err(wrong)?;
         if let Some(parsed) = &mut format {
             parsed.set_keyed(source.format.as_ref().is_some_and(TableFormat::is_keyed));
         }
         Ok(Cow::Owned(Source { connector, format, ..source.clone() }))
     }
 
+    #[deprecated(note = "RENAME sink resolve_sink_options")]
     pub fn sink<'s>(&self, id: OperatorId, sink: &'s Sink) -> Result<Cow<'s, Sink>> {
-        let Some(given) = self.of(id) else { return Ok(Cow::Borrowed(sink)) };
+        let Some(deferred) = self.of(id) else { return Ok(Cow::Borrowed(sink)) };
         let (connector, format) =
-            given.sink(&sink.connector, &|named| self.value(named), connector::parse_sink).map_err(wrong)?;
+            deferred.sink(&sink.connector, &|reference| self.value(reference), connector::parse_sink).map_err(wrong)?;
         Ok(Cow::Owned(Sink { connector, format, ..sink.clone() }))
     }
 
+    #[deprecated(note = "RENAME lookup resolve_lookup_options")]
     pub fn lookup<'s>(&self, id: OperatorId, join: &'s LookupJoin) -> Result<Cow<'s, LookupJoin>> {
-        let Some(given) = self.of(id) else { return Ok(Cow::Borrowed(join)) };
+        let Some(deferred) = self.of(id) else { return Ok(Cow::Borrowed(join)) };
         let planned = (&join.connector, &join.options);
         let (connector, format, options) =
-            given.lookup(planned, &|named| self.value(named), connector::parse_lookup).map_err(wrong)?;
+            deferred.lookup(planned, &|reference| self.value(reference), connector::parse_lookup).map_err(wrong)?;
         Ok(Cow::Owned(LookupJoin { connector, format, options, ..join.clone() }))
     }
 
     /// Returns the secrets substituted so far, for redacting error messages.
+    #[deprecated(note = "RENAME hidden secrets_to_redact")]
     pub fn hidden(&self) -> HiddenSecrets {
         HiddenSecrets::new(self.revealed.borrow().iter().cloned())
     }
 
+    #[deprecated(note = "RENAME of find_deferred_options")]
     fn of(&self, id: OperatorId) -> Option<&'a DeferredOptions> {
-        self.given.iter().find(|given| given.operator == id)
+        self.given.iter().find(|deferred| deferred.operator == id)
     }
 
-    fn value(&self, named: TemplateReference<'_>) -> std::result::Result<String, String> {
-        match named {
+    #[deprecated(note = "RENAME value resolve_reference")]
+    fn value(&self, reference: TemplateReference<'_>) -> std::result::Result<String, String> {
+        match reference {
             TemplateReference::Secret(name) => {
                 let value = self.secrets.value(name).map_err(|error| error.message)?;
                 self.revealed.borrow_mut().push(value.clone());
@@ -82,6 +91,7 @@ impl<'a> ConnectorOptionResolver<'a> {
     }
 }
 
+#[deprecated(note = "RENAME wrong invalid_option_error")]
 fn wrong(error: OptionError) -> Error {
     Error::invalid(error.message)
 }

@@ -23,6 +23,7 @@ pub struct WorkerDataDir {
     /// Directory for the local copies of checkpoint files. Created on first use. None: no copies are kept.
     pub state_copies: Option<PathBuf>,
     /// The free-space budget of the disk that holds this worker's work directories and durable connector data.
+    #[deprecated(note = "RENAME room disk_budget")]
     pub room: DiskBudget,
     /// The directory lock, held for the lifetime of the process.
     _lock: Option<FileLock>,
@@ -31,14 +32,14 @@ pub struct WorkerDataDir {
 impl WorkerDataDir {
     /// Opens the directory, creating it if needed, and empties `work/`.
     pub fn open(directory: &Path) -> Result<WorkerDataDir> {
-        let shown = directory.display();
-        let failed = || format!("cannot use the data directory `{shown}`");
-        create_directory(directory).unavailable(failed)?;
+        let display_path = directory.display();
+        let error_context = || format!("cannot use the data directory `{display_path}`");
+        create_directory(directory).unavailable(error_context)?;
         let path = directory.join("lock");
 
-        let lock = FileLock::take_at_start(&path).unavailable(failed)?.ok_or_else(|| {
+        let lock = FileLock::take_at_start(&path).unavailable(error_context)?.ok_or_else(|| {
             let message = format!(
-                "another worker uses the data directory `{shown}`: `{}` is locked; give each worker its own \
+                "another worker uses the data directory `{display_path}`: `{}` is locked; give each worker its own \
                  --data-dir",
                 path.display()
             );
@@ -47,13 +48,13 @@ impl WorkerDataDir {
 
         let work = directory.join("work");
         match std::fs::remove_dir_all(&work) {
-            Err(e) if e.kind() != ErrorKind::NotFound => return Err(e).unavailable(failed),
+            Err(e) if e.kind() != ErrorKind::NotFound => return Err(e).unavailable(error_context),
             _ => {}
         }
 
-        create_directory(&work).unavailable(failed)?;
+        create_directory(&work).unavailable(error_context)?;
         let durable = Some(directory.join("durable"));
-        let room = DiskBudget::on(directory, None);
+        let disk_budget = DiskBudget::on(directory, None);
         let state_copies = Some(directory.join("state-copies"));
 
         Ok(WorkerDataDir {
@@ -61,37 +62,42 @@ impl WorkerDataDir {
             work,
             durable,
             state_copies,
-            room,
+            room: disk_budget,
             _lock: Some(lock),
         })
     }
 
     /// Creates a data directory without a lock or a stored id, for an embedded worker that lives only as long as its
     /// coordinator. No other process may use the directories.
+    #[deprecated(note = "RENAME passing without_persistence")]
     pub fn passing(work: PathBuf, durable: Option<PathBuf>) -> WorkerDataDir {
-        let room = DiskBudget::on(&work, None);
-        WorkerDataDir { directory: None, work, durable, state_copies: None, room, _lock: None }
+        let disk_budget = DiskBudget::on(&work, None);
+        WorkerDataDir { directory: None, work, durable, state_copies: None, room: disk_budget, _lock: None }
     }
 
     /// Returns the worker's id, which is generated at its first start.
+    #[deprecated(note = "RENAME id load_or_generate_id")]
     pub fn id(&self) -> Result<WorkerId> {
         self.id_or(None)
     }
 
     /// Returns the worker's stored id. If there is none yet, stores and returns `proposed`, or else a generated id.
+    #[deprecated(note = "RENAME id_or load_or_store_id")]
     pub fn id_or(&self, proposed: Option<String>) -> Result<WorkerId> {
         if let Some(id) = self.read("id")? {
             check_id(&id)
                 .map_err(|e| Error::corrupt(format!("the file `id` of the data directory is invalid: {e}")))?;
             return Ok(WorkerId(id));
         }
-        // The generated id differs between processes, because `nonce` uses the standard library's randomly keyed hasher.
+        // The generated id differs between processes, because `random_nonce` uses the standard library's randomly keyed
+        // hasher.
         let id = proposed.unwrap_or_else(|| format!("worker-{:012x}", nonce() >> 16));
         self.write("id", &id)?;
         Ok(WorkerId(id))
     }
 
     /// The highest leader election term that this worker has stored, or 0 if none is stored.
+    #[deprecated(note = "RENAME term load_term")]
     pub fn term(&self) -> Result<u64> {
         let Some(text) = self.read("term")? else { return Ok(0) };
         text.parse().map_err(|_| {
@@ -102,11 +108,13 @@ impl WorkerDataDir {
     }
 
     /// Stores the coordinator's election term durably: on return it survives a crash and a power loss.
+    #[deprecated(note = "RENAME keep_term persist_term")]
     pub fn keep_term(&self, term: u64) -> Result<()> {
         self.write("term", &term.to_string())
     }
 
     /// Returns the file's trimmed contents, or None if it does not exist.
+    #[deprecated(note = "RENAME read read_file")]
     fn read(&self, name: &str) -> Result<Option<String>> {
         let Some(directory) = &self.directory else { return Ok(None) };
         let path = directory.join(name);
@@ -118,6 +126,7 @@ impl WorkerDataDir {
     }
 
     /// Replaces the file's contents atomically and durably.
+    #[deprecated(note = "RENAME write write_file_atomically")]
     fn write(&self, name: &str, text: &str) -> Result<()> {
         let Some(directory) = &self.directory else { return Ok(()) };
         let path = directory.join(name);
@@ -134,14 +143,16 @@ impl WorkerDataDir {
 }
 
 /// Returns a random number that differs for each process.
+#[deprecated(note = "RENAME nonce random_nonce")]
 pub fn nonce() -> u64 {
     RandomState::new().hash_one(std::process::id())
 }
 
 /// Checks that a worker id is safe to use in messages, paths and tables.
+#[deprecated(note = "RENAME check_id validate_worker_id")]
 pub fn check_id(id: &str) -> std::result::Result<(), String> {
-    let fits = |c: char| c.is_ascii_alphanumeric() || matches!(c, '-' | '_' | '.');
-    if id.is_empty() || id.len() > 128 || !id.chars().all(fits) {
+    let is_allowed = |c: char| c.is_ascii_alphanumeric() || matches!(c, '-' | '_' | '.');
+    if id.is_empty() || id.len() > 128 || !id.chars().all(is_allowed) {
         return Err(format!("`{id}` is not a worker id: up to 128 letters, digits, `-`, `_` and `.` are accepted"));
     }
     Ok(())

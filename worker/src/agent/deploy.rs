@@ -48,11 +48,12 @@ pub(super) struct DeploymentContext {
     pub bridges: BridgeRegistry,
     pub events: TaskEventSender,
     /// Set if the job will never resume after these tasks end; see `SubtaskContext::last`.
+    #[deprecated(note = "RENAME last is_final_run")]
     pub last: Arc<AtomicBool>,
 }
 
-/// Resources that a job's tasks on this worker share. Each task drops its reference before it drops its event sender, so all
-/// resources are released by the time the event channel closes.
+/// Resources that a job's tasks on this worker share. Each task drops its reference before it drops its event sender,
+/// so all resources are released by the time the event channel closes.
 struct DeploymentResources {
     scratch: tempdir::OwnedTempDir,
     _registration: Option<GateRegistration>,
@@ -75,73 +76,92 @@ pub(super) type OperatorFailure = (OperatorId, Error);
 
 /// Starts all tasks of the job that are placed on this worker. If one cannot start, none runs. `root` holds the job's
 /// checkpoints, and `local_copies` are this worker's copies of their files.
+#[deprecated(note = "RENAME deploy restore_and_start_tasks")]
 pub(super) async fn deploy(
-    with: DeploymentContext,
-    mut command: DeployRequest,
+    context: DeploymentContext,
+    mut request: DeployRequest,
     root: StoreRoot,
     local_copies: Option<JobStateCopies>,
 ) -> std::result::Result<(Vec<StartedTask>, Vec<LabelledMetrics>, Option<DeploymentModels>), OperatorFailure> {
-    let nowhere = |e: Error| (OperatorId(0), e);
-    let plan = Plan::decode(&command.plan).map_err(nowhere)?;
-    if let (None, Some(what)) = (&command.restore, full_disk_notice::startup_notice(&plan)) {
-        tracing::info!("{what}");
+    let plan = Plan::decode(&request.plan).map_err(failure_without_operator)?;
+    if request.restore.is_none()
+        && let Some(notice) = full_disk_notice::startup_notice(&plan)
+    {
+        tracing::info!("{notice}");
     }
 
     // Register the input channels before downloading state, because other workers may connect to them long before the
     // download ends.
-    let (wiring, registration) = TaskWiring::new(&with, &plan, command.placement.clone()).map_err(nowhere)?;
+    let (wiring, registration) =
+        TaskWiring::new(&context, &plan, request.placement.clone()).map_err(failure_without_operator)?;
+
     let modules = plan.modules.clone();
-    let modules = tokio::task::spawn_blocking(move || LoadedModules::load(&modules)).await;
-    let modules = modules.map_err(|e| nowhere(Error::new(ErrorCode::Internal, format!("deployment: {e}"))))?;
-    let scratch = scratch(&with.config.work_dir, &with.id);
+    let loaded_modules =
+        tokio::task::spawn_blocking(move || LoadedModules::load(&modules)).await.map_err(failure_from_join_error)?;
+    let scratch_dir = scratch(&context.config.work_dir, &context.id);
 
     let models = match plan.operators.iter().find(|op| op.kind.uses_registry()) {
         Some(op) if !Feature::Learning.is_built() => return Err((op.id, Feature::Learning.missing())),
-        Some(op) => Some(
-            DeploymentModels::start(&command, &plan, |subtask| wiring.is_here(subtask))
-                .await
-                .map_err(|e| (op.id, e))?,
-        ),
+        Some(op) => {
+            let loading = DeploymentModels::start(&request, &plan, |subtask| wiring.is_here(subtask));
+            Some(loading.await.map_err(|e| (op.id, e))?)
+        }
         None => None,
     };
 
-    let held = DeploymentResources {
-        scratch,
+    let resources = Arc::new(DeploymentResources {
+        scratch: scratch_dir,
         _registration: registration,
-        _modules: modules.map_err(nowhere)?,
+        _modules: loaded_modules.map_err(failure_without_operator)?,
         models: models.clone(),
-    };
+    });
 
-    let held = Arc::new(held);
-    let transfer = assign_states(command.restore.as_mut(), &plan);
+    let transfer = assign_states(request.restore.as_mut(), &plan);
     let mut restored: HashMap<SubtaskId, Vec<DownloadedState>> = HashMap::new();
-    let copies = local_copies.clone().zip(command.restore.as_ref().map(|manifest| manifest.epoch));
-
-    for (subtask, old) in to_download(&command, &plan, &wiring) {
-        let name = format!("restore-{}-{}-{}", subtask.operator, subtask.index, old.index);
-        let part = download_boxed(root.clone(), old, held.scratch.path().join(name), copies.clone()).await;
-        restored
-            .entry(subtask)
-            .or_default()
-            .push(part.map_err(|e| (subtask.operator, e.or_kind(ErrorKind::StateStore)))?);
+    let copies = local_copies.clone().zip(request.restore.as_ref().map(|manifest| manifest.epoch));
+    for (subtask, state) in to_download(&request, &plan, &wiring) {
+        let name = format!("restore-{}-{}-{}", subtask.operator, subtask.index, state.index);
+        let downloaded = download_boxed(root.clone(), state, resources.scratch.path().join(name), copies.clone())
+            .await
+            .map_err(|e| (subtask.operator, e.or_kind(ErrorKind::StateStore)))?;
+        restored.entry(subtask).or_default().push(downloaded);
     }
 
-    local_copies.iter().for_each(|copies| copies.pin(&[]));
+    // The prefetched files have been restored, and need no more protection.
+    if let Some(copies) = &local_copies {
+        copies.pin(&[]);
+    }
+
     // Opening stores and reading model files blocks, so keep it off the async runtime's threads.
-    let build = move || Builder::new(&with, &command, &plan, wiring, held, restored, transfer)?.start_threads();
-    let built = tokio::task::spawn_blocking(build).await;
-    let (started, metered) =
-        built.map_err(|e| nowhere(Error::new(ErrorCode::Internal, format!("deployment: {e}"))))??;
-    Ok((started, metered, models))
+    let building = tokio::task::spawn_blocking(move || {
+        TaskBuilder::new(&context, &request, &plan, wiring, resources, restored, transfer)?.start_threads()
+    });
+    let (started, metrics) = building.await.map_err(failure_from_join_error)??;
+    Ok((started, metrics, models))
 }
 
-struct Builder<'a> {
+/// A failure of the whole deployment, for which no operator is to blame.
+pub(super) fn failure_without_operator(error: Error) -> OperatorFailure {
+    (OperatorId(0), error)
+}
+
+pub(super) fn failure_from_join_error(error: tokio::task::JoinError) -> OperatorFailure {
+    failure_without_operator(Error::new(ErrorCode::Internal, format!("deployment: {error}")))
+}
+
+/// Builds the tasks of one deployment from its plan and its downloaded state.
+struct TaskBuilder<'a> {
+    #[deprecated(note = "RENAME with context")]
     with: &'a DeploymentContext,
+    #[deprecated(note = "RENAME command request")]
     command: &'a DeployRequest,
     plan: &'a Plan,
+    #[deprecated(note = "RENAME values option_resolver")]
     values: ConnectorOptionResolver<'a>,
     wiring: TaskWiring,
+    #[deprecated(note = "RENAME held resources")]
     held: Arc<DeploymentResources>,
+    #[deprecated(note = "RENAME restored downloaded_states")]
     restored: HashMap<SubtaskId, Vec<DownloadedState>>,
 
     transfer: StateTransfer,
@@ -151,12 +171,15 @@ struct Builder<'a> {
     in_flight: crate::task::InFlightBatches,
     priority: JobPriority,
     /// The number of completed checkpoints that the job retains.
+    #[deprecated(note = "RENAME retained retained_checkpoints")]
     retained: usize,
+    #[deprecated(note = "RENAME metered subtask_metrics")]
     metered: Vec<LabelledMetrics>,
     /// For each subtask, the list in which its connector reports why it makes no progress. It is held here until the
     /// subtask's metrics are created.
     stall_reasons: HashMap<SubtaskId, StallReasons>,
     /// The remote output channels of the task that is being built.
+    #[deprecated(note = "RENAME outlets send_queues")]
     outlets: Vec<Arc<RemoteSendQueue>>,
 }
 
@@ -173,32 +196,33 @@ enum Task {
     Gated(Box<InputGateTask>),
 }
 
-impl<'a> Builder<'a> {
+impl<'a> TaskBuilder<'a> {
     fn new(
-        with: &'a DeploymentContext,
-        command: &'a DeployRequest,
+        context: &'a DeploymentContext,
+        request: &'a DeployRequest,
         plan: &'a Plan,
         wiring: TaskWiring,
-        held: Arc<DeploymentResources>,
+        resources: Arc<DeploymentResources>,
         restored: HashMap<SubtaskId, Vec<DownloadedState>>,
         transfer: StateTransfer,
-    ) -> std::result::Result<Builder<'a>, OperatorFailure> {
-        let backend = config::backend(&plan.config).map_err(|e| (OperatorId(0), e))?;
-        let memory_bytes = share(with.config.memory_bytes, command.slots, with.config.slots);
-        let stores = StateStoreFactory::open(backend, held.scratch.path(), memory_bytes, with.id.incarnation);
+    ) -> std::result::Result<TaskBuilder<'a>, OperatorFailure> {
+        let backend = config::backend(&plan.config).map_err(failure_without_operator)?;
+        let memory_bytes = share(context.config.memory_bytes, request.slots, context.config.slots);
+        let stores = StateStoreFactory::open(backend, resources.scratch.path(), memory_bytes, context.id.incarnation);
         let memory_share =
             stores.hot_bytes(memory_bytes) as usize / keyed_here(plan, |subtask| wiring.is_here(subtask)).max(1);
-        let (metered, stall_reasons, outlets) = Default::default();
-        let options = JobConfig::parse(&plan.config).map_err(|e| (OperatorId(0), Error::invalid(e.to_string())))?;
+
+        let options =
+            JobConfig::parse(&plan.config).map_err(|e| failure_without_operator(Error::invalid(e.to_string())))?;
         let retained = options.checkpoints.config(None).retained;
 
-        Ok(Builder {
-            with,
-            command,
+        Ok(TaskBuilder {
+            with: context,
+            command: request,
             plan,
-            values: ConnectorOptionResolver::new(&with.config, &plan.given),
+            values: ConnectorOptionResolver::new(&context.config, &plan.given),
             wiring,
-            held,
+            held: resources,
             restored,
             transfer,
             stores,
@@ -207,21 +231,23 @@ impl<'a> Builder<'a> {
             in_flight: Default::default(),
             priority: options.scheduling.priority,
             retained,
-            metered,
-            stall_reasons,
-            outlets,
+            metered: Vec::new(),
+            stall_reasons: HashMap::new(),
+            outlets: Vec::new(),
         })
     }
 
     fn build_tasks(&mut self) -> std::result::Result<Vec<BuiltTask>, OperatorFailure> {
         let mut tasks = Vec::new();
         for root in self.wiring.roots() {
-            let task = self.task(root);
-            let hide = |e: Error| (root.operator, e.with_message(self.values.hidden().hide(&e.message)));
-            let (control, task, subtasks) = task.map_err(hide)?;
+            let (control, task, subtasks) = self.task(root).map_err(|error| {
+                let redacted_message = self.values.hidden().hide(&error.message);
+                (root.operator, error.with_message(redacted_message))
+            })?;
             tasks.push((root, control, task, subtasks));
         }
 
+        // Sources and sinks can be linked only now that the metrics of all subtasks exist.
         let mut built = Vec::new();
         self.link_published_tables();
         for (root, control, task, subtasks) in tasks {
@@ -237,6 +263,7 @@ impl<'a> Builder<'a> {
         Ok(built)
     }
 
+    #[deprecated(note = "RENAME task build_task")]
     fn task(&mut self, root: SubtaskId) -> Result<(TaskControlHandle, Task, Vec<SubtaskId>)> {
         let op = operator(self.plan, root.operator)?;
         let mut subtasks = Vec::new();
@@ -247,7 +274,7 @@ impl<'a> Builder<'a> {
             let (gate, inputs) = self.wiring.take_gate(root);
 
             let mut layout = input_layout::describe_inputs(self.plan, op, root.index, inputs)?;
-            if ef_proto::features::Feature::Joins.is_built() && self.awaits_table_load(op) {
+            if Feature::Joins.is_built() && self.awaits_table_load(op) {
                 layout.table_end = crate::task::TableEnd::Barrier;
             }
             Task::Gated(Box::new(InputGateTask::new(node, gate, layout, self.with.events.clone())))
@@ -257,17 +284,22 @@ impl<'a> Builder<'a> {
         Ok((handle, task, subtasks))
     }
 
+    #[deprecated(note = "RENAME restored_state find_restored_state")]
     fn restored_state(&self, id: OperatorId) -> Option<&'a OperatorState> {
         self.command.restore.as_ref().and_then(|manifest: &Manifest| manifest.operators.iter().find(|op| op.id == id))
     }
 
+    #[deprecated(note = "RENAME blobs list_restored_blobs")]
     fn blobs(&self, id: OperatorId) -> Vec<Vec<u8>> {
-        self.restored_state(id).map(|state| state.subtasks.iter().map(|s| s.blob.clone()).collect()).unwrap_or_default()
+        let Some(state) = self.restored_state(id) else { return Vec::new() };
+        state.subtasks.iter().map(|subtask| subtask.blob.clone()).collect()
     }
 
+    #[deprecated(note = "RENAME place create_subtask_context")]
     fn place(&mut self, table: &str, op: &PlanOperator, index: u32) -> SubtaskContext {
         let stall_reasons = self.no_stall_reasons();
         self.stall_reasons.insert(SubtaskId { operator: op.id, index }, stall_reasons.clone());
+
         SubtaskContext {
             debloat_target_ms: self.wiring.debloat_target_ms,
             table: table.to_string(),
@@ -293,22 +325,28 @@ impl<'a> Builder<'a> {
     }
 
     /// Creates an empty list of stall reasons, in which a subtask later records why it makes no progress.
+    #[deprecated(note = "RENAME no_stall_reasons create_empty_stall_reasons")]
     fn no_stall_reasons(&self) -> StallReasons {
         StallReasons::new(self.with.clock.clone(), self.values.hidden())
     }
 }
 
 /// Counts the stateful subtasks on this worker, so that memory can be divided before they are built.
-fn keyed_here(plan: &Plan, is_here: impl Fn(SubtaskId) -> bool) -> usize {
-    let keyed = plan.operators.iter().filter(|op| op.kind.has_state());
-    let subtasks = keyed.flat_map(|op| (0..op.parallelism).map(|index| SubtaskId { operator: op.id, index }));
-    subtasks.filter(|subtask| is_here(*subtask)).count()
+#[deprecated(note = "RENAME keyed_here count_local_stateful_subtasks")]
+fn keyed_here(plan: &Plan, is_local: impl Fn(SubtaskId) -> bool) -> usize {
+    plan.operators
+        .iter()
+        .filter(|op| op.kind.has_state())
+        .flat_map(|op| (0..op.parallelism).map(|index| SubtaskId { operator: op.id, index }))
+        .filter(|subtask| is_local(*subtask))
+        .count()
 }
 
-/// The share of `memory_bytes` for a job that uses `slots` task slots, on a worker that has `of` slots in total.
-fn share(memory_bytes: u64, slots: u32, of: u32) -> u64 {
-    let of = of.max(1);
-    (u128::from(memory_bytes) * u128::from(slots.clamp(1, of)) / u128::from(of)) as u64
+/// The share of `memory_bytes` for a job that uses `job_slots` of the worker's task slots.
+#[deprecated(note = "RENAME share compute_memory_share")]
+fn share(memory_bytes: u64, job_slots: u32, worker_slots: u32) -> u64 {
+    let worker_slots = worker_slots.max(1);
+    (u128::from(memory_bytes) * u128::from(job_slots.clamp(1, worker_slots)) / u128::from(worker_slots)) as u64
 }
 
 #[cfg(test)]

@@ -1,26 +1,29 @@
-//! Describes at startup what a job at an edge site will do when the disk buffer for its rows to the cloud is full. The notice is
-//! logged in advance, because it would be too late to act on once the buffer is full.
+//! Describes at startup what a job at an edge site will do when the disk buffer for its rows to the cloud is full. The
+//! notice is logged in advance, because it would be too late to act on once the buffer is full.
 
 use ef_proto::connector::SinkConnector;
 use ef_proto::plan::{OperatorKind, Plan, Sink};
 
 /// Returns the startup notice that a full disk buffer will block the job. None if that cannot happen to any sink at
 /// this edge site.
+#[deprecated(note = "RENAME startup_notice describe_full_disk_behavior")]
 pub fn startup_notice(plan: &Plan) -> Option<String> {
-    let sinks = plan.operators.iter().filter_map(|op| match &op.kind {
-        OperatorKind::Sink(sink) => Some(sink),
-        _ => None,
-    });
-    let (up, here): (Vec<&Sink>, Vec<&Sink>) =
-        sinks.partition(|sink| matches!(sink.connector, SinkConnector::Bridge(_)));
-    let waits = |sink: &&&Sink| matches!(&sink.connector, SinkConnector::Bridge(bridge) if !bridge.drops_oldest);
-    let up = up.iter().find(waits)?;
-    let here = here.first()?;
+    let blocking_bridge = list_sinks(plan)
+        .find(|sink| matches!(&sink.connector, SinkConnector::Bridge(bridge) if !bridge.drops_oldest))?;
+    let local_sink = list_sinks(plan).find(|sink| !matches!(sink.connector, SinkConnector::Bridge(_)))?;
+
     Some(format!(
         "when the disk has no space for more rows of `{}`, the job waits and also stops writing to table \
          `{}`; 'offline.on-full' = 'drop-oldest' lets the job continue",
-        up.table, here.table
+        blocking_bridge.table, local_sink.table
     ))
+}
+
+fn list_sinks(plan: &Plan) -> impl Iterator<Item = &Sink> {
+    plan.operators.iter().filter_map(|op| match &op.kind {
+        OperatorKind::Sink(sink) => Some(sink),
+        _ => None,
+    })
 }
 
 #[cfg(test)]

@@ -24,10 +24,11 @@ use crate::error::{Error, ErrorCode, Result};
 use crate::exchange::NetworkExchange;
 use crate::metrics::LabelledMetrics;
 use crate::secrets::SecretResolver;
-use crate::{resources, task};
+use crate::task;
 use ef_proto::features::CLUSTER;
 use ef_proto::ids::{DeploymentId, JobId};
 use ef_proto::rpc::{self, AgentCommand, WorkerHello, WorkerMessage};
+use heartbeat::CpuSample;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::io::ErrorKind;
 use std::path::PathBuf;
@@ -39,10 +40,13 @@ use tokio::time::{Instant, sleep_until, timeout};
 
 /// Capacity of the queue that carries events from all running jobs to the worker's main loop. Commands to each job have
 /// their own queue.
+#[deprecated(note = "RENAME EVENTS EVENT_QUEUE_CAPACITY")]
 const EVENTS: usize = 1024;
 
 /// How long tasks get to stop on shutdown, and how long sending the final reports may take.
-const LEAVE: Duration = Duration::from_millis(session::LEAVE_MS);
+#[deprecated(note = "RENAME LEAVE TASK_EXIT_TIMEOUT")]
+const LEAVE: Duration = Duration::from_millis(session::TASK_EXIT_TIMEOUT_MS);
+#[deprecated(note = "RENAME GOODBYE FINAL_REPORTS_TIMEOUT")]
 const GOODBYE: Duration = Duration::from_millis(300);
 
 /// Lower bound on the heartbeat interval that a coordinator may request, because heartbeats cost CPU time.
@@ -54,6 +58,7 @@ const LOGGED_ERRORS_MAX: usize = 64;
 
 /// A worker's identity and resources, from which its main loop is started.
 pub struct WorkerHost {
+    #[deprecated(note = "RENAME home data_dir")]
     pub home: WorkerDataDir,
     /// The message with which the worker registers at the coordinator. Its fields for the election term and the running
     /// jobs are filled in when it is sent.
@@ -69,7 +74,9 @@ pub struct WorkerHost {
     pub bridges: BridgeRegistry,
     /// Whether checkpoints outlive this process.
     pub resumable: bool,
-    /// Where the tasks' metrics are shared, if this process displays them itself instead of only sending them to the coordinator.
+    /// Where the tasks' metrics are shared, if this process displays them itself instead of only sending them to the
+    /// coordinator.
+    #[deprecated(note = "RENAME seen shared_metrics")]
     pub seen: Option<SharedTaskMetrics>,
     pub bugs: PlantedWorkerBugs,
 }
@@ -81,62 +88,67 @@ pub type SharedTaskMetrics = Arc<Mutex<BTreeMap<(JobId, u32), Arc<Mutex<Vec<Labe
 static HAS_STUCK_TASKS: AtomicBool = AtomicBool::new(false);
 
 impl WorkerHost {
-    /// Whether a worker in this process has ended while threads of its tasks were still running. The process must then skip
-    /// its exit handlers, which destroy the locks that these threads use in RocksDB.
+    /// Whether a worker in this process has ended while threads of its tasks were still running. The process must then
+    /// skip its exit handlers, which destroy the locks that these threads use in RocksDB.
     pub fn has_stuck_tasks() -> bool {
         HAS_STUCK_TASKS.load(Ordering::Relaxed)
     }
 
-    /// Runs the worker until `shutdown`, calling `ready` when the coordinator first accepts it. `shutdown` yields how long
-    /// the coordinator may take to move the tasks. Returns the number of deployments whose tasks did not stop in time.
+    /// Runs the worker until `shutdown`, calling `on_ready` when the coordinator first accepts it. `shutdown` yields
+    /// how long the coordinator may take to move the tasks. Returns the number of deployments whose tasks did not stop
+    /// in time.
     pub async fn run(
         mut self,
-        ready: &mut (dyn FnMut() + Send),
+        on_ready: &mut (dyn FnMut() + Send),
         shutdown: impl Future<Output = Duration> + Send,
     ) -> Result<usize> {
         self.identity.term = self.home.term()?;
         let boot = self.identity.boot;
-        let (events, mut agents) = mpsc::channel(EVENTS);
-        let (mut run, coordinator) = HostLoop::new(self, events, ready);
+        let (events, mut agent_events) = mpsc::channel(EVENTS);
+        let (mut host_loop, coordinator) = HostLoop::new(self, events, on_ready);
         let mut link = link::dial(coordinator, boot);
         let mut shutdown = std::pin::pin!(shutdown);
         let mut is_draining = false;
-        let mut leave_by = None;
+        let mut exit_deadline = None;
 
-        while leave_by.is_none() || run.session.agents() > 0 {
-            let reports = run.waiting_reports();
-            let wake_at = run.wake_at();
+        while exit_deadline.is_none() || host_loop.session.agents() > 0 {
+            let reports = host_loop.waiting_reports();
+            let wake_at = host_loop.wake_at();
             tokio::select! {
-                within = &mut shutdown, if !is_draining => {
+                drain_timeout = &mut shutdown, if !is_draining => {
                     is_draining = true;
-                    run.step(session::Event::Drain { within_ms: within.as_millis() as u64 }).await;
+                    host_loop.step(session::Event::Drain { within_ms: drain_timeout.as_millis() as u64 }).await;
                 }
-                (job, epoch) = run.recovery.prefetched() => run.step(session::Event::Prefetched { job, epoch }).await,
-                () = at(leave_by) => break,
-                Some(event) = link.recv() => run.link(event).await,
-                Some(event) = agents.recv() => run.agent(event).await,
-                permit = reserve_report(reports) => run.report(permit).await,
-                () = at(wake_at) => run.wake().await,
+                (job, epoch) = host_loop.recovery.prefetched() => {
+                    host_loop.step(session::Event::Prefetched { job, epoch }).await;
+                }
+                () = at(exit_deadline) => break,
+                Some(event) = link.recv() => host_loop.link(event).await,
+                Some(event) = agent_events.recv() => host_loop.agent(event).await,
+                permit = reserve_report(reports) => host_loop.report(permit).await,
+                () = at(wake_at) => host_loop.wake().await,
             }
 
-            if run.session.is_shut_down() {
-                leave_by.get_or_insert_with(|| Instant::now() + LEAVE);
+            if host_loop.session.is_shut_down() {
+                exit_deadline.get_or_insert_with(|| Instant::now() + LEAVE);
             }
         }
 
-        let left = run.session.agents();
-        HAS_STUCK_TASKS.fetch_or(left > 0, Ordering::Relaxed);
-        run.goodbye(&mut link).await;
-        Ok(left)
+        let stuck_deployments = host_loop.session.agents();
+        HAS_STUCK_TASKS.fetch_or(stuck_deployments > 0, Ordering::Relaxed);
+        host_loop.goodbye(&mut link).await;
+        Ok(stuck_deployments)
     }
 }
 
-/// Deletes the connector data of these jobs and waits for that to finish: the next command may start a job with the same id.
-async fn delete_jobs(durable: Option<PathBuf>, jobs: Vec<String>) {
-    let Some(durable) = durable else { return };
-    let delete = move || {
+/// Deletes the connector data of these jobs and waits for that to finish: the next command may start a job with the
+/// same id.
+#[deprecated(note = "RENAME delete_jobs delete_job_directories")]
+async fn delete_jobs(durable_dir: Option<PathBuf>, jobs: Vec<String>) {
+    let Some(durable_dir) = durable_dir else { return };
+    let deletion = tokio::task::spawn_blocking(move || {
         for job in jobs {
-            let path = durable.join(job_name(&job));
+            let path = durable_dir.join(job_name(&job));
             match std::fs::remove_dir_all(&path) {
                 Ok(()) => tracing::info!(job, "the job was cancelled: `{}` is deleted", path.display()),
                 Err(error) if error.kind() == ErrorKind::NotFound => {}
@@ -145,13 +157,14 @@ async fn delete_jobs(durable: Option<PathBuf>, jobs: Vec<String>) {
                 }
             }
         }
-    };
+    });
 
-    if let Err(error) = tokio::task::spawn_blocking(delete).await {
+    if let Err(error) = deletion.await {
         tracing::error!(%error, "the data of cancelled jobs could not be deleted");
     }
 }
 
+#[deprecated(note = "RENAME at sleep_until_or_forever")]
 async fn at(instant: Option<Instant>) {
     match instant {
         Some(instant) => sleep_until(instant).await,
@@ -164,6 +177,7 @@ type ReportPermit = OwnedPermit<WorkerMessage>;
 
 /// Reserves capacity for one report in the stream to the coordinator; None if the stream is closed. Never resolves if
 /// `reports` is None.
+#[deprecated(note = "RENAME reserve_report reserve_report_slot")]
 async fn reserve_report(reports: Option<Reports>) -> Option<ReportPermit> {
     match reports {
         Some(reports) => reports.reserve_owned().await.ok(),
@@ -173,18 +187,27 @@ async fn reserve_report(reports: Option<Reports>) -> Option<ReportPermit> {
 
 /// The main loop's handle to an agent, the async task that controls one job's tasks on this worker.
 struct RunningAgent {
-    /// A sequence number that distinguishes this controller of a job's tasks from earlier ones that had the same `DeploymentId`.
+    /// A sequence number that distinguishes this controller of a job's tasks from earlier ones that had the same
+    /// `DeploymentId`.
     number: u64,
     commands: mpsc::Sender<AgentCommand>,
+    #[deprecated(note = "RENAME metered subtask_metrics")]
     metered: Arc<Mutex<Vec<LabelledMetrics>>>,
     clock: Arc<DeploymentClock>,
 }
 
-/// An event that the controller (agent) of a job's tasks sends to the worker's main loop. The first two fields identify
-/// the sender. The third is its report, or None if it has ended.
-type AgentEvent = (u64, DeploymentId, Option<rpc::DeploymentReport>);
+/// An event that the controller (agent) of a job's tasks sends to the worker's main loop.
+struct AgentEvent {
+    /// See [`RunningAgent::number`].
+    agent_number: u64,
+    deployment: DeploymentId,
+    /// None if the agent has ended.
+    report: Option<rpc::DeploymentReport>,
+}
 
+/// The state of the worker's main loop.
 struct HostLoop<'a> {
+    #[deprecated(note = "RENAME home data_dir")]
     home: Arc<WorkerDataDir>,
     /// The configuration and shared resources for running a job's tasks on this worker.
     agent_context: AgentContext,
@@ -194,18 +217,23 @@ struct HostLoop<'a> {
     agents: BTreeMap<DeploymentId, RunningAgent>,
     recovery: LocalRecovery,
     /// The number of agents (controllers of one job's tasks) started so far.
+    #[deprecated(note = "RENAME started started_agent_count")]
     started: u64,
     events: mpsc::Sender<AgentEvent>,
+    #[deprecated(note = "RENAME line report_stream")]
     line: Option<ReportStream>,
     /// Whether this worker itself closed the stream to the coordinator, and so has already logged the reason.
+    #[deprecated(note = "RENAME hung_up has_closed_stream")]
     hung_up: bool,
+    #[deprecated(note = "RENAME heartbeat heartbeat_interval")]
     heartbeat: Duration,
     /// When the next heartbeat is due. None until the coordinator has sent its `Welcome`.
     heartbeat_at: Option<Instant>,
-    /// The CPU seconds that the process had used at the last measurement, and the time of that measurement.
-    used: (f64, u64),
+    last_cpu_sample: CpuSample,
     logged_errors: BTreeSet<String>,
+    #[deprecated(note = "RENAME seen shared_metrics")]
     seen: Option<SharedTaskMetrics>,
+    #[deprecated(note = "RENAME ready on_ready")]
     ready: Option<&'a mut (dyn FnMut() + Send)>,
 }
 
@@ -213,7 +241,7 @@ impl<'a> HostLoop<'a> {
     fn new(
         host: WorkerHost,
         events: mpsc::Sender<AgentEvent>,
-        ready: &'a mut (dyn FnMut() + Send),
+        on_ready: &'a mut (dyn FnMut() + Send),
     ) -> (HostLoop<'a>, CoordinatorEndpoint) {
         let config = WorkerConfig {
             memory_bytes: host.identity.memory_bytes,
@@ -228,7 +256,7 @@ impl<'a> HostLoop<'a> {
             bugs: host.bugs,
         };
 
-        let run = HostLoop {
+        let host_loop = HostLoop {
             recovery: LocalRecovery::new(
                 host.home.state_copies.clone(),
                 host.home.work.clone(),
@@ -243,7 +271,7 @@ impl<'a> HostLoop<'a> {
                 copies: None,
             },
             session: CoordinatorSession::new(host.identity),
-            used: (resources::usage().cpu_seconds, host.clock.steady_ms()),
+            last_cpu_sample: CpuSample::measure(&host.clock),
             clock: host.clock,
             logs: host.logs,
             agents: BTreeMap::new(),
@@ -255,66 +283,55 @@ impl<'a> HostLoop<'a> {
             heartbeat_at: None,
             logged_errors: BTreeSet::new(),
             seen: host.seen,
-            ready: Some(ready),
+            ready: Some(on_ready),
         };
-        (run, host.coordinator)
+        (host_loop, host.coordinator)
     }
 
     /// Passes an event to the state machine of the coordinator protocol and executes the resulting actions in order.
     async fn step(&mut self, event: session::Event) {
         let mut actions = VecDeque::from(self.session.step(event, self.clock.steady_ms()));
         while let Some(action) = actions.pop_front() {
-            let consequence = match action {
-                Action::KeepTerm(term) => Some(self.keep_term(term).await),
-                Action::Welcomed { heartbeat_interval_ms } => {
-                    self.welcomed(heartbeat_interval_ms);
-                    None
-                }
-                Action::Sites { deleted, connected } => {
-                    self.agent_context.bridges.hear_of_sites(deleted, connected);
-                    None
-                }
-                Action::DeleteJobs(jobs) => {
-                    delete_jobs(self.home.durable.clone(), jobs).await;
-                    None
-                }
-                Action::Hangup(reason) => {
-                    self.log_connection_error(reason);
-                    Some(self.hang_up())
-                }
-                Action::StartAgent { deployment, deploy } => self.start(deployment, deploy),
-                Action::Command { deployment, command } => self.command(deployment, command),
-                Action::Prefetch(request) => {
-                    if CLUSTER {
-                        self.recovery.prefetch(*request, self.clock.steady_ms());
-                    }
-                    None
-                }
-                Action::DropAgent(deployment) => {
-                    self.drop_agent(&deployment);
-                    None
-                }
-                Action::Warn { job: Some(job), message } => {
-                    tracing::warn!(%job, "{message}");
-                    None
-                }
-                Action::Warn { job: None, message } => {
-                    tracing::warn!("{message}");
-                    None
-                }
-            };
-
-            if let Some(event) = consequence {
-                actions.extend(self.session.step(event, self.clock.steady_ms()));
+            if let Some(outcome) = self.execute_action(action).await {
+                actions.extend(self.session.step(outcome, self.clock.steady_ms()));
             }
         }
     }
 
+    /// Returns the action's outcome, if the state machine must know it.
+    async fn execute_action(&mut self, action: Action) -> Option<session::Event> {
+        match action {
+            Action::KeepTerm(term) => return Some(self.keep_term(term).await),
+            Action::Hangup(reason) => {
+                self.log_connection_error(reason);
+                return Some(self.hang_up());
+            }
+            Action::StartAgent { deployment, deploy } => return self.start(deployment, deploy),
+            Action::Command { deployment, command } => return self.command(deployment, command),
+
+            Action::Welcomed { heartbeat_interval_ms } => self.welcomed(heartbeat_interval_ms),
+            Action::Sites { deleted, connected } => self.agent_context.bridges.hear_of_sites(deleted, connected),
+            Action::DeleteJobs(jobs) => delete_jobs(self.home.durable.clone(), jobs).await,
+            Action::Prefetch(request) => {
+                if CLUSTER {
+                    self.recovery.prefetch(*request, self.clock.steady_ms());
+                }
+            }
+            Action::DropAgent(deployment) => self.drop_agent(&deployment),
+            Action::Warn { job: Some(job), message } => tracing::warn!(%job, "{message}"),
+            Action::Warn { job: None, message } => tracing::warn!("{message}"),
+        }
+        None
+    }
+
+    #[deprecated(note = "RENAME keep_term persist_term")]
     async fn keep_term(&mut self, term: u64) -> session::Event {
-        let home = self.home.clone();
-        let kept = tokio::task::spawn_blocking(move || home.keep_term(term)).await;
-        let kept = kept.unwrap_or_else(|e| Err(Error::new(ErrorCode::Internal, e.to_string())));
-        match kept {
+        let data_dir = self.home.clone();
+        let result = tokio::task::spawn_blocking(move || data_dir.keep_term(term))
+            .await
+            .unwrap_or_else(|e| Err(Error::new(ErrorCode::Internal, e.to_string())));
+
+        match result {
             Ok(()) => session::Event::TermKept,
             Err(error) => {
                 self.log_connection_error(format!("the coordinator's term {term} cannot be stored: {error}"));
@@ -323,6 +340,7 @@ impl<'a> HostLoop<'a> {
         }
     }
 
+    #[deprecated(note = "RENAME welcomed on_coordinator_welcome")]
     fn welcomed(&mut self, heartbeat_interval_ms: u64) {
         if self.heartbeat_at.is_none() {
             tracing::info!("the coordinator has accepted this worker");
@@ -330,44 +348,48 @@ impl<'a> HostLoop<'a> {
         self.logged_errors.clear();
         self.heartbeat = Duration::from_millis(heartbeat_interval_ms.max(HEARTBEAT_MIN_MS));
         self.heartbeat_at = Some(Instant::now());
-        if let Some(line) = &self.line {
-            line.welcomed.store(true, Ordering::Relaxed);
+
+        if let Some(stream) = &self.line {
+            stream.welcomed.store(true, Ordering::Relaxed);
         }
-        if let Some(ready) = self.ready.take() {
-            ready();
+        if let Some(on_ready) = self.ready.take() {
+            on_ready();
         }
     }
 
     /// Logs a connection error, unless it was already logged.
-    fn log_connection_error(&mut self, what: String) {
+    fn log_connection_error(&mut self, message: String) {
         if self.logged_errors.len() >= LOGGED_ERRORS_MAX {
             self.logged_errors.clear();
         }
-        if !self.logged_errors.contains(&what) {
-            tracing::warn!("{what}; retrying");
-            self.logged_errors.insert(what);
+        if !self.logged_errors.contains(&message) {
+            tracing::warn!("{message}; retrying");
+            self.logged_errors.insert(message);
         }
     }
 
+    #[deprecated(note = "RENAME hang_up close_coordinator_stream")]
     fn hang_up(&mut self) -> session::Event {
         self.hung_up = true;
         self.disconnected()
     }
 
+    #[deprecated(note = "RENAME disconnected mark_disconnected")]
     fn disconnected(&mut self) -> session::Event {
         self.line = None;
         self.heartbeat_at = None;
         session::Event::Disconnected
     }
 
+    #[deprecated(note = "RENAME link handle_link_event")]
     async fn link(&mut self, event: link::CoordinatorLinkEvent) {
         match event {
-            link::CoordinatorLinkEvent::Open(line) => {
-                self.line = Some(line);
+            link::CoordinatorLinkEvent::Open(stream) => {
+                self.line = Some(stream);
                 self.hung_up = false;
                 self.step(session::Event::Connected).await;
             }
-            link::CoordinatorLinkEvent::Order(order) => self.step(session::Event::Order(order)).await,
+            link::CoordinatorLinkEvent::Order(message) => self.step(session::Event::Order(message)).await,
             link::CoordinatorLinkEvent::Renewed => {
                 tracing::info!("restarting the session with the coordinator to use the new certificate");
                 let event = self.disconnected();
@@ -375,10 +397,11 @@ impl<'a> HostLoop<'a> {
             }
             link::CoordinatorLinkEvent::Down { url, reason } => {
                 if !self.hung_up {
-                    let was_there = self.heartbeat_at.is_some();
-                    let what = if was_there { "the connection to the coordinator" } else { "no connection to" };
-                    self.log_connection_error(format!("{what} {url}: {reason}"));
+                    let was_connected = self.heartbeat_at.is_some();
+                    let subject = if was_connected { "the connection to the coordinator" } else { "no connection to" };
+                    self.log_connection_error(format!("{subject} {url}: {reason}"));
                 }
+
                 let event = self.disconnected();
                 self.step(event).await;
             }
@@ -386,10 +409,13 @@ impl<'a> HostLoop<'a> {
     }
 
     /// Returns the sender of the stream to the coordinator, if reports are pending and the stream is open.
+    #[deprecated(note = "RENAME waiting_reports sender_if_reports_pending")]
     fn waiting_reports(&self) -> Option<Reports> {
-        self.line.as_ref().filter(|_| self.session.has_reports()).map(|line| line.reports.clone())
+        let stream = self.line.as_ref()?;
+        if self.session.has_reports() { Some(stream.reports.clone()) } else { None }
     }
 
+    #[deprecated(note = "RENAME report send_next_report")]
     async fn report(&mut self, permit: Option<ReportPermit>) {
         match permit {
             Some(permit) => {
@@ -405,15 +431,19 @@ impl<'a> HostLoop<'a> {
         }
     }
 
+    #[deprecated(note = "RENAME wake_at next_timer_deadline")]
     fn wake_at(&self) -> Option<Instant> {
-        let passed = |at_ms: u64| Duration::from_millis(at_ms.saturating_sub(self.clock.steady_ms()));
-        let tick = self.session.wake_at().map(|at_ms| Instant::now() + passed(at_ms));
-        tick.into_iter().chain(self.heartbeat_at).min()
+        let tick_at = self
+            .session
+            .wake_at()
+            .map(|tick_ms| Instant::now() + Duration::from_millis(tick_ms.saturating_sub(self.clock.steady_ms())));
+        tick_at.into_iter().chain(self.heartbeat_at).min()
     }
 
+    #[deprecated(note = "RENAME wake handle_timer")]
     async fn wake(&mut self) {
         let now = Instant::now();
-        if self.heartbeat_at.is_some_and(|at| at <= now) {
+        if self.heartbeat_at.is_some_and(|due_at| due_at <= now) {
             self.heartbeat_at = Some(now + self.heartbeat);
             self.heartbeat();
             self.recovery.expire(self.clock.steady_ms());
@@ -422,9 +452,10 @@ impl<'a> HostLoop<'a> {
     }
 
     /// Sends the pending reports and closes the worker's side of the stream.
+    #[deprecated(note = "RENAME goodbye flush_reports_and_disconnect")]
     async fn goodbye(mut self, link: &mut mpsc::Receiver<link::CoordinatorLinkEvent>) {
         let Some(ReportStream { reports, hangup, .. }) = self.line.take() else { return };
-        let words = async {
+        let flush_reports = async {
             while let Some(report) = self.session.pull() {
                 if reports.send(report).await.is_err() {
                     return;
@@ -440,7 +471,7 @@ impl<'a> HostLoop<'a> {
         };
 
         // A timeout is ignored: the coordinator then detects the shutdown by the missing heartbeats.
-        let _ = timeout(GOODBYE, words).await;
+        let _ = timeout(GOODBYE, flush_reports).await;
         drop(hangup);
     }
 }

@@ -23,37 +23,46 @@ use tokio::sync::{mpsc, oneshot, watch};
 use tokio::time::timeout;
 use tokio_stream::StreamExt;
 use tokio_stream::wrappers::ReceiverStream;
-use tonic::Status;
 use tonic::transport::Endpoint;
+use tonic::{Response, Status};
 
+#[deprecated(note = "RENAME CONNECT CONNECT_TIMEOUT")]
 const CONNECT: Duration = Duration::from_secs(2);
 /// The keepalive interval. On a network link saturated with rows, the response may take seconds. Interval plus timeout
 /// are just below the coordinator's default heartbeat timeout, after which the worker counts as lost anyway.
 const KEEPALIVE_EVERY: Duration = Duration::from_secs(2);
+#[deprecated(note = "RENAME KEEPALIVE_ANSWER KEEPALIVE_TIMEOUT")]
 const KEEPALIVE_ANSWER: Duration = Duration::from_secs(7);
 
 /// After this long without a byte from its coordinator, which is one unanswered keepalive, the worker tries the others.
+#[deprecated(note = "RENAME SILENCE SILENCE_TIMEOUT")]
 const SILENCE: Duration = Duration::from_secs(3);
 
 /// How long the worker waits for the coordinator's first response after sending its `Hello`. This is longer than a
 /// coordinator needs to find out that it is not the leader.
+#[deprecated(note = "RENAME WELCOME WELCOME_TIMEOUT")]
 const WELCOME: Duration = Duration::from_secs(10);
 
 const BACKOFF_MIN: Duration = Duration::from_millis(50);
 const BACKOFF_MAX: Duration = Duration::from_secs(2);
 
-/// Capacity of the queue of reports to the coordinator. Reports that do not fit wait in the worker's protocol state machine.
+/// Capacity of the queue of reports to the coordinator. Reports that do not fit wait in the worker's protocol state
+/// machine.
+#[deprecated(note = "RENAME REPORTS REPORT_QUEUE_CAPACITY")]
 const REPORTS: usize = 32;
 
 /// Capacity of the queue of coordinator commands for the worker's main loop.
+#[deprecated(note = "RENAME ORDERS COMMAND_QUEUE_CAPACITY")]
 const ORDERS: usize = 32;
 
 /// Capacity of the command queue from a coordinator in the same process. The coordinator never waits for free space in
 /// it, so it is larger than one worker's jobs ever need.
+#[deprecated(note = "RENAME ORDERS_HERE IN_PROCESS_COMMAND_CAPACITY")]
 const ORDERS_HERE: usize = 1024;
 
 /// The size limit of a command from the coordinator. It is large because a deploy command contains a plan and a
 /// checkpoint manifest.
+#[deprecated(note = "RENAME ORDER_BYTES_MAX COMMAND_BYTES_MAX")]
 const ORDER_BYTES_MAX: usize = 256 << 20;
 
 /// How the worker reaches the coordinator.
@@ -77,14 +86,12 @@ pub struct InProcessSession {
 pub(super) enum CoordinatorLinkEvent {
     /// A stream to the coordinator was opened. The first report on it must be a `Hello`.
     Open(ReportStream),
+    #[deprecated(note = "RENAME Order Message")]
     Order(CoordinatorMessage),
     /// The worker closed its stream to the coordinator to reopen it with a new certificate.
     Renewed,
     /// The stream to the coordinator has ended or could not be opened.
-    Down {
-        url: String,
-        reason: String,
-    },
+    Down { url: String, reason: String },
 }
 
 /// The worker's end of the stream on which it sends reports to the coordinator. Dropping it closes the stream.
@@ -96,6 +103,7 @@ pub(super) struct ReportStream {
 }
 
 /// Connects and reconnects to the coordinator in the background, until the returned receiver is dropped.
+#[deprecated(note = "RENAME dial spawn_connection_loop")]
 pub(super) fn dial(coordinator: CoordinatorEndpoint, seed: u64) -> mpsc::Receiver<CoordinatorLinkEvent> {
     let (events, receiver) = mpsc::channel(ORDERS);
     match coordinator {
@@ -112,45 +120,50 @@ pub(super) fn dial(coordinator: CoordinatorEndpoint, seed: u64) -> mpsc::Receive
 }
 
 /// Runs sessions with the in-process coordinator until the worker or the coordinator stops.
-async fn here(connections: mpsc::Sender<InProcessSession>, events: mpsc::Sender<CoordinatorLinkEvent>) {
+#[deprecated(note = "RENAME here run_in_process_sessions")]
+async fn here(sessions: mpsc::Sender<InProcessSession>, events: mpsc::Sender<CoordinatorLinkEvent>) {
     loop {
         let (reports, reports_rx) = mpsc::channel(REPORTS);
-        let (orders, mut orders_rx) = mpsc::channel(ORDERS_HERE);
+        let (commands, mut commands_rx) = mpsc::channel(ORDERS_HERE);
         let (hangup, mut hung_up) = oneshot::channel();
-        if connections.send(InProcessSession { reports: reports_rx, orders }).await.is_err()
-            || events
-                .send(CoordinatorLinkEvent::Open(ReportStream { reports, welcomed: Arc::default(), hangup }))
-                .await
-                .is_err()
-        {
+        if sessions.send(InProcessSession { reports: reports_rx, orders: commands }).await.is_err() {
             return;
         }
 
-        loop {
-            let event = tokio::select! {
-                order = orders_rx.recv() => order.map(CoordinatorLinkEvent::Order),
+        let stream = ReportStream { reports, welcomed: Arc::default(), hangup };
+        if events.send(CoordinatorLinkEvent::Open(stream)).await.is_err() {
+            return;
+        }
+
+        let mut is_open = true;
+        while is_open {
+            let command = tokio::select! {
+                command = commands_rx.recv() => command,
                 _ = &mut hung_up => None,
             };
-            let ends = event.is_none();
-            let down = || CoordinatorLinkEvent::Down {
-                url: "in this process".into(),
-                reason: "the session with the coordinator was closed".into(),
+            is_open = command.is_some();
+
+            let event = match command {
+                Some(command) => CoordinatorLinkEvent::Order(command),
+                None => CoordinatorLinkEvent::Down {
+                    url: "in this process".into(),
+                    reason: "the session with the coordinator was closed".into(),
+                },
             };
-            if events.send(event.unwrap_or_else(down)).await.is_err() {
+            if events.send(event).await.is_err() {
                 return;
             }
-            if ends {
-                break;
-            }
         }
+
         tokio::time::sleep(BACKOFF_MIN).await;
     }
 }
 
+#[deprecated(note = "RENAME run run_reconnect_loop")]
 async fn run(
     coordinators: CoordinatorList,
     member: Option<MemberHandle>,
-    mut random: SmallRng,
+    mut rng: SmallRng,
     events: mpsc::Sender<CoordinatorLinkEvent>,
 ) {
     let mut backoff = Backoff::default();
@@ -178,17 +191,20 @@ async fn run(
         }
 
         let urls = coordinators.urls();
-        let next = urls.iter().position(|other| *other == url).map_or(0, |at| (at + 1) % urls.len());
+        let next = urls.iter().position(|other| *other == url).map_or(0, |index| (index + 1) % urls.len());
         url = alternative.unwrap_or_else(|| urls[next].clone());
-        let pause = backoff.next(urls.len());
+        let delay = backoff.next(urls.len());
 
         // Add jitter: many workers lose their coordinator at once and should not all reconnect at once.
-        tokio::time::sleep(pause.mul_f64(random.random_range(0.5..=1.0))).await;
+        tokio::time::sleep(delay.mul_f64(rng.random_range(0.5..=1.0))).await;
     }
 }
 
+/// Why a stream to the coordinator has ended.
 enum StreamEndReason {
+    /// The worker's main loop has stopped.
     HostGone,
+    /// The worker has a new certificate.
     Renewed,
     /// The coordinator is silent, and the one at the URL `other` is not.
     Silent {
@@ -208,6 +224,7 @@ impl From<Status> for StreamEndReason {
     }
 }
 
+#[deprecated(note = "RENAME session run_remote_session")]
 async fn session(
     url: &str,
     coordinators: &CoordinatorList,
@@ -227,56 +244,79 @@ async fn session(
     let way = member.map_or(ClientTransport::Plain, MemberHandle::way);
     let (channel, heard) = way.connect_heard(&endpoint, KEEPALIVE_EVERY + KEEPALIVE_ANSWER).await.map_err(broken)?;
     let mut client = AgentsClient::new(channel).max_decoding_message_size(ORDER_BYTES_MAX);
+
     let (reports, reports_rx) = mpsc::channel(REPORTS);
     let (hangup, mut hung_up) = oneshot::channel();
-    let line = ReportStream { reports, welcomed: welcomed.clone(), hangup };
-    events.send(CoordinatorLinkEvent::Open(line)).await.map_err(|_| StreamEndReason::HostGone)?;
+    let stream = ReportStream { reports, welcomed: welcomed.clone(), hangup };
+    events.send(CoordinatorLinkEvent::Open(stream)).await.map_err(|_| StreamEndReason::HostGone)?;
 
-    let silent = |_| StreamEndReason::Broken(format!("the coordinator did not respond for {} s", WELCOME.as_secs()));
     tokio::select! {
         _ = &mut hung_up => Ok(()),
         () = replaced(&mut changes) => Err(StreamEndReason::Renewed),
         other = coordinators.alternative(url, &way, &heard, SILENCE) => Err(StreamEndReason::Silent { other }),
-        end = async {
-            let opened = timeout(WELCOME, client.session(ReceiverStream::new(reports_rx).map(|report| wire::Report::from(&report)))).await.map_err(silent)?;
-            if let Some(member) = member {
-                match &opened {
-                    Ok(answer) => member.was_answered(answer.metadata().get(ROOT_KEY).and_then(|root| root.to_str().ok())),
-                    // A gRPC status with a source error was created locally, not sent by the peer: the connection broke
-                    // after the peer had seen this worker's certificate.
-                    Err(status) if std::error::Error::source(status).is_some() => member.was_refused(),
-                    Err(_) => {}
-                }
-            }
-            let mut orders = match opened {
-                Ok(answer) => {
-                    coordinators.learn(answer.metadata());
-                    answer.into_inner()
-                }
-                Err(status) => {
-                    let error = Error::from_status(&status);
-                    if error.code == ErrorCode::Denied {
-                        // Present this connection error as a refusal message from the coordinator, so that the worker
-                        // handles both in the same way.
-                        let refused = CoordinatorMessage { term: 0, body: CoordinatorMessageBody::Refused(error.clone()) };
-                        events.send(CoordinatorLinkEvent::Order(refused)).await.map_err(|_| StreamEndReason::HostGone)?;
-                    }
-                    return Err(StreamEndReason::from(status));
-                }
-            };
-            let mut first = timeout(WELCOME, orders.message()).await.map_err(silent)??;
-            while let Some(order) = first {
-                let order = CoordinatorMessage::try_from(order).map_err(|fault| {
-                    StreamEndReason::Broken(format!("the coordinator sent a message that this worker does not understand: {fault}"))
-                })?;
-                events.send(CoordinatorLinkEvent::Order(order)).await.map_err(|_| StreamEndReason::HostGone)?;
-                first = orders.message().await?;
-            }
-            Ok(())
-        } => end,
+        result = exchange_messages(&mut client, reports_rx, coordinators, member, events) => result,
     }
 }
 
+/// Opens the stream that carries `reports`, and passes the coordinator's commands to `events` until it ends.
+async fn exchange_messages(
+    client: &mut AgentsClient<tonic::transport::Channel>,
+    reports: mpsc::Receiver<WorkerMessage>,
+    coordinators: &CoordinatorList,
+    member: Option<&MemberHandle>,
+    events: &mpsc::Sender<CoordinatorLinkEvent>,
+) -> Result<(), StreamEndReason> {
+    let encoded_reports = ReceiverStream::new(reports).map(|report| wire::Report::from(&report));
+    let response = timeout(WELCOME, client.session(encoded_reports)).await.map_err(|_| welcome_timeout_error())?;
+    if let Some(member) = member {
+        record_certificate_outcome(member, &response);
+    }
+
+    let mut commands = match response {
+        Ok(response) => {
+            coordinators.learn(response.metadata());
+            response.into_inner()
+        }
+        Err(status) => {
+            let error = Error::from_status(&status);
+            if error.code == ErrorCode::Denied {
+                // Present this connection error as a refusal message from the coordinator, so that the worker
+                // handles both in the same way.
+                let refusal = CoordinatorMessage { term: 0, body: CoordinatorMessageBody::Refused(error) };
+                events.send(CoordinatorLinkEvent::Order(refusal)).await.map_err(|_| StreamEndReason::HostGone)?;
+            }
+            return Err(StreamEndReason::from(status));
+        }
+    };
+
+    let mut next_message = timeout(WELCOME, commands.message()).await.map_err(|_| welcome_timeout_error())??;
+    while let Some(message) = next_message {
+        let command = CoordinatorMessage::try_from(message).map_err(|fault| {
+            let reason = format!("the coordinator sent a message that this worker does not understand: {fault}");
+            StreamEndReason::Broken(reason)
+        })?;
+        events.send(CoordinatorLinkEvent::Order(command)).await.map_err(|_| StreamEndReason::HostGone)?;
+        next_message = commands.message().await?;
+    }
+    Ok(())
+}
+
+/// Records whether the coordinator has accepted this worker's certificate.
+fn record_certificate_outcome<T>(member: &MemberHandle, response: &Result<Response<T>, Status>) {
+    match response {
+        Ok(response) => member.was_answered(response.metadata().get(ROOT_KEY).and_then(|root| root.to_str().ok())),
+        // A gRPC status with a source error was created locally, not sent by the peer: the connection broke
+        // after the peer had seen this worker's certificate.
+        Err(status) if std::error::Error::source(status).is_some() => member.was_refused(),
+        Err(_) => {}
+    }
+}
+
+fn welcome_timeout_error() -> StreamEndReason {
+    StreamEndReason::Broken(format!("the coordinator did not respond for {} s", WELCOME.as_secs()))
+}
+
+#[deprecated(note = "RENAME replaced wait_for_new_certificate")]
 async fn replaced(changes: &mut Option<watch::Receiver<Arc<ActiveTlsConfig>>>) {
     let changed = match changes {
         Some(changes) => changes.changed().await.is_ok(),
@@ -294,8 +334,9 @@ struct Backoff {
 }
 
 impl Backoff {
-    fn next(&mut self, addresses: usize) -> Duration {
-        let rounds = (self.attempts / addresses.max(1)).min(16);
+    #[deprecated(note = "RENAME next next_delay")]
+    fn next(&mut self, address_count: usize) -> Duration {
+        let rounds = (self.attempts / address_count.max(1)).min(16);
         self.attempts += 1;
         BACKOFF_MAX.min(BACKOFF_MIN * (1 << rounds))
     }

@@ -16,7 +16,8 @@ use tracing_subscriber::Layer;
 use tracing_subscriber::layer::Context;
 use tracing_subscriber::registry::LookupSpan;
 
-/// The maximum number of buffered log lines: enough for a few minutes of a failing worker, and far below the message size limit.
+/// The maximum number of buffered log lines: enough for a few minutes of a failing worker, and far below the message
+/// size limit.
 const LINES_MAX: usize = 1_000;
 const BYTES_MAX: usize = 256 << 10;
 /// The size limit of one buffered log message; longer ones are truncated.
@@ -41,6 +42,7 @@ impl Buffer {
     }
 }
 
+#[deprecated(note = "RENAME bytes line_size_bytes")]
 fn bytes(line: &LogLine) -> usize {
     line.message.len() + line.job.as_ref().map_or(0, String::len) + line.level.len() + size_of::<LogLine>()
 }
@@ -61,19 +63,19 @@ impl LogBufferLayer {
     pub fn take(&self) -> Option<(Vec<LogLine>, u64)> {
         let mut buffer = lock(&self.buffer);
         let Buffer { lines, lost, .. } = std::mem::take(&mut *buffer);
-        (lost > 0 || !lines.is_empty()).then(|| (lines.into(), lost))
+        if lost == 0 && lines.is_empty() { None } else { Some((lines.into(), lost)) }
     }
 }
 
 /// The id of the job that a tracing span belongs to.
-struct JobOf(String);
+struct SpanJobId(String);
 
 impl<S: Subscriber + for<'a> LookupSpan<'a>> Layer<S> for LogBufferLayer {
     fn on_new_span(&self, attributes: &Attributes<'_>, id: &Id, context: Context<'_, S>) {
-        let mut text = LogLineVisitor::default();
-        attributes.record(&mut text);
-        if let (Some(job), Some(span)) = (text.job, context.span(id)) {
-            span.extensions_mut().insert(JobOf(job));
+        let mut visitor = LogLineVisitor::default();
+        attributes.record(&mut visitor);
+        if let (Some(job), Some(span)) = (visitor.job, context.span(id)) {
+            span.extensions_mut().insert(SpanJobId(job));
         }
     }
 
@@ -83,18 +85,17 @@ impl<S: Subscriber + for<'a> LookupSpan<'a>> Layer<S> for LogBufferLayer {
             return;
         }
 
-        let mut text = LogLineVisitor::default();
-        event.record(&mut text);
-        let of_span = || {
+        let mut visitor = LogLineVisitor::default();
+        event.record(&mut visitor);
+        let job = visitor.job.take().or_else(|| {
             let mut spans = context.event_scope(event)?;
-            spans.find_map(|span| span.extensions().get::<JobOf>().map(|job| job.0.clone()))
-        };
-        let job = text.job.take().or_else(of_span);
+            spans.find_map(|span| span.extensions().get::<SpanJobId>().map(|SpanJobId(job)| job.clone()))
+        });
         if level > Level::WARN && job.is_none() {
             return;
         }
 
-        let line = LogLine { at_ms: self.clock.wall_ms(), level: level.to_string(), job, message: text.finish() };
+        let line = LogLine { at_ms: self.clock.wall_ms(), level: level.to_string(), job, message: visitor.finish() };
         lock(&self.buffer).push(line);
     }
 }
@@ -108,6 +109,7 @@ struct LogLineVisitor {
 }
 
 impl LogLineVisitor {
+    #[deprecated(note = "RENAME finish into_truncated_message")]
     fn finish(self) -> String {
         let mut text = self.message + &self.fields;
         if text.len() > LINE_BYTES_MAX {

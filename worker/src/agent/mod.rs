@@ -22,7 +22,7 @@ mod wiring;
 
 /// The state machine of the worker's coordinator protocol, exported for the simulation tests.
 pub mod rules {
-    pub use super::session::{Action, CoordinatorSession, Event, LEAVE_MS};
+    pub use super::session::{Action, CoordinatorSession, Event, TASK_EXIT_TIMEOUT_MS};
 }
 
 pub use data_directory::{WorkerDataDir, check_id, nonce};

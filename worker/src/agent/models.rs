@@ -39,25 +39,29 @@ impl DeploymentModels {
     }
 
     /// Opens the registry and loads the initial model versions.
+    #[deprecated(note = "RENAME start open_and_load_initial_models")]
     pub fn start(
-        command: &DeployRequest,
+        request: &DeployRequest,
         plan: &Plan,
-        is_here: impl Fn(SubtaskId) -> bool,
+        is_local: impl Fn(SubtaskId) -> bool,
     ) -> Loading<DeploymentModels> {
-        let runs_here =
-            |op: &&plan::PlanOperator| (0..op.parallelism).any(|index| is_here(SubtaskId { operator: op.id, index }));
-        let operators = plan.operators.iter().filter(|op| op.kind.about().reference().is_some()).filter(runs_here);
-        let operators = operators.map(|op| (op.id, op.kind.clone())).collect();
+        let operators = plan
+            .operators
+            .iter()
+            .filter(|op| op.kind.about().reference().is_some())
+            .filter(|op| (0..op.parallelism).any(|index| is_local(SubtaskId { operator: op.id, index })))
+            .map(|op| (op.id, op.kind.clone()))
+            .collect();
 
         // The job's object store options are meant for its checkpoint location, so use them only if the model registry
         // lies inside that location.
-        let options = if command.registry.starts_with(&command.state) {
+        let options = if request.registry.starts_with(&request.state) {
             StoreOptions::parse(&plan.config)
         } else {
             Ok(StoreOptions::default())
         };
-        let location = command.registry.clone();
-        let assignment = command.models.clone();
+        let location = request.registry.clone();
+        let assignment = request.models.clone();
 
         Box::pin(async move {
             let models = DeploymentModels {
@@ -70,39 +74,49 @@ impl DeploymentModels {
         })
     }
 
+    #[deprecated(note = "RENAME load load_assigned_models")]
     pub fn load(&self, assignment: ModelAssignment) -> Loading<ModelGeneration> {
         let DeploymentModels { registry, operators, .. } = self.clone();
         Box::pin(async move { ModelGeneration::load(&registry, &operators, &assignment).await })
     }
 
+    #[deprecated(note = "RENAME offer offer_to_operators")]
     pub fn offer(&self, generation: ModelGeneration) {
         self.offered.offer(generation);
     }
 
-    /// Creates the subtask of an operator that uses the model registry. `switches_at_once` injects a bug for the tests to find.
+    /// Creates the subtask of an operator that uses the model registry. `switches_at_once` injects a bug for the tests
+    /// to find.
+    #[deprecated(note = "RENAME operator create_model_operator")]
     pub fn operator(
         &self,
         (plan, job): (&Plan, &JobId),
         (op, index): (&plan::PlanOperator, u32),
         input: &Schema,
-        (server, bridges): (StallReporter, &BridgeRegistry),
+        (stall_reporter, bridges): (StallReporter, &BridgeRegistry),
         switches_at_once: bool,
     ) -> Result<Box<dyn StreamOperator>> {
-        let versions = || self.offered.versions(op.id);
+        let find_versions = || self.offered.versions(op.id);
+
         Ok(match &op.kind {
             OperatorKind::Score(spec) => {
-                Box::new(RegistryPredictOperator::new(spec, versions()?, index, &op.schema, switches_at_once))
+                Box::new(RegistryPredictOperator::new(spec, find_versions()?, index, &op.schema, switches_at_once))
             }
-            OperatorKind::Bins(spec) => Box::new(DriftBinsOperator::new(spec, versions()?, &op.schema)),
-            OperatorKind::Guard(spec) => Box::new(ModelGuardOperator::new(spec, versions()?, index)),
+            OperatorKind::Bins(spec) => Box::new(DriftBinsOperator::new(spec, find_versions()?, &op.schema)),
+            OperatorKind::Guard(spec) => Box::new(ModelGuardOperator::new(spec, find_versions()?, index)),
             #[cfg(feature = "vision")]
             OperatorKind::Learn(spec @ plan::Learn { publish: Some(publish), .. })
                 if spec.learner.algorithm == plan::LearningAlgorithm::PatchMemory =>
             {
                 use crate::operator::learn::PatchMemoryOperator;
 
-                let publisher =
-                    ModelVersionPublisher::new(self.registry.clone(), spec, publish, (&plan.name, job, op.id), server);
+                let publisher = ModelVersionPublisher::new(
+                    self.registry.clone(),
+                    spec,
+                    publish,
+                    (&plan.name, job, op.id),
+                    stall_reporter,
+                );
                 PatchMemoryOperator::create(spec, publisher, bridges, &op.schema, plan.max_parallelism)?
             }
             #[cfg(not(feature = "vision"))]
@@ -110,11 +124,16 @@ impl DeploymentModels {
                 return Err(Error::not_built("'patch-memory' (cargo feature `vision`)"));
             }
             OperatorKind::Learn(spec) if let Some(federation) = spec.at_sites() => {
-                Box::new(SiteSumsOperator::new(spec, federation, versions()?, plan.max_parallelism)?)
+                Box::new(SiteSumsOperator::new(spec, federation, find_versions()?, plan.max_parallelism)?)
             }
             OperatorKind::Learn(spec @ plan::Learn { publish: Some(publish), .. }) => {
-                let publisher =
-                    ModelVersionPublisher::new(self.registry.clone(), spec, publish, (&plan.name, job, op.id), server);
+                let publisher = ModelVersionPublisher::new(
+                    self.registry.clone(),
+                    spec,
+                    publish,
+                    (&plan.name, job, op.id),
+                    stall_reporter,
+                );
                 if spec.federation.is_some() {
                     return Ok(Box::new(SiteMergeOperator::new(
                         spec,

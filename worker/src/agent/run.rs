@@ -8,7 +8,9 @@
 mod tests;
 mod uploads;
 
-use super::deploy::{DeploymentContext, OperatorFailure, StartedTask, deploy};
+use super::deploy::{
+    DeploymentContext, OperatorFailure, StartedTask, deploy, failure_from_join_error, failure_without_operator,
+};
 use super::models::DeploymentModels;
 use crate::config::WorkerConfig;
 use crate::connector::BridgeRegistry;
@@ -33,13 +35,16 @@ use tokio::task::{AbortHandle, JoinHandle};
 use tracing::Instrument;
 
 /// Capacity of the command and event queues. The messages are small; rows do not pass through here.
+#[deprecated(note = "RENAME MAILBOX QUEUE_CAPACITY")]
 const MAILBOX: usize = 1024;
 
 /// The channels for sending commands to one job's tasks on this worker and for receiving their reports.
 pub struct AgentHandle {
     pub commands: mpsc::Sender<AgentCommand>,
+    #[deprecated(note = "RENAME events reports")]
     pub events: mpsc::Receiver<DeploymentReport>,
     /// The deployed job's metrics; empty until it is deployed.
+    #[deprecated(note = "RENAME metered subtask_metrics")]
     pub metered: Arc<Mutex<Vec<LabelledMetrics>>>,
 }
 
@@ -55,24 +60,32 @@ pub struct AgentContext {
     pub copies: Option<JobStateCopies>,
 }
 
-/// Controls one run of a job's tasks on this worker: starts and cancels them, relays checkpoint messages and uploads snapshots.
+/// Controls one run of a job's tasks on this worker: starts and cancels them, relays checkpoint messages and uploads
+/// snapshots.
 pub struct DeploymentAgent {
     id: DeploymentId,
     agent_context: AgentContext,
+    #[deprecated(note = "RENAME events reports")]
     events: mpsc::Sender<DeploymentReport>,
     /// The sender for task events. It is moved to the job's tasks, so the channel closes when the last task has exited.
+    #[deprecated(note = "RENAME tasks task_event_sender")]
     tasks: Option<mpsc::Sender<TaskToAgentEvent>>,
+    #[deprecated(note = "RENAME metered subtask_metrics")]
     metered: Arc<Mutex<Vec<LabelledMetrics>>>,
     /// Set if the job will never resume after these tasks end; see `SubtaskContext::last`.
+    #[deprecated(note = "RENAME last is_final_run")]
     last: Arc<AtomicBool>,
     stage: AgentStage,
     /// The job's next set of model versions, while it is being loaded in the background.
-    preparing: Option<Preparing>,
+    #[deprecated(note = "RENAME preparing pending_model_load")]
+    preparing: Option<PendingModelLoad>,
     /// Whether the tasks have already failed or been cancelled. Later errors are only consequences of that.
+    #[deprecated(note = "RENAME leaving is_stopping")]
     leaving: bool,
 }
 
-type Preparing = (u32, Pin<Box<dyn Future<Output = Result<ModelGeneration>> + Send>>);
+/// The generation number of a set of model versions, and the future that loads them.
+type PendingModelLoad = (u32, Pin<Box<dyn Future<Output = Result<ModelGeneration>> + Send>>);
 
 enum AgentStage {
     Idle,
@@ -89,7 +102,9 @@ enum AgentStage {
 
 struct DeployedTasks {
     root: StoreRoot,
+    #[deprecated(note = "RENAME started tasks")]
     started: Vec<StartedTask>,
+    #[deprecated(note = "RENAME metered subtask_metrics")]
     metered: Vec<LabelledMetrics>,
     models: Option<Box<DeploymentModels>>,
 }
@@ -98,37 +113,36 @@ impl DeploymentAgent {
     /// Spawns, on the current tokio runtime, the controller (agent) for one run of a job's tasks on this worker.
     pub fn start(id: DeploymentId, agent_context: AgentContext) -> AgentHandle {
         let (commands, commands_rx) = mpsc::channel(MAILBOX);
-        let (events, events_rx) = mpsc::channel(MAILBOX);
-        let (tasks, tasks_rx) = mpsc::channel(MAILBOX);
-        let metered = Arc::new(Mutex::new(Vec::new()));
+        let (reports, reports_rx) = mpsc::channel(MAILBOX);
+        let (task_events, task_events_rx) = mpsc::channel(MAILBOX);
+        let metrics = Arc::new(Mutex::new(Vec::new()));
         let span = tracing::info_span!("deployment", job = %id.job, region = id.region, incarnation = %id.incarnation);
-        let counters = metered.clone();
-        let last = Arc::new(AtomicBool::new(!agent_context.config.resumable));
-        let tasks = Some(tasks);
-        let stage = AgentStage::Idle;
-        let leaving = false;
 
         let agent = DeploymentAgent {
             id,
+            last: Arc::new(AtomicBool::new(!agent_context.config.resumable)),
             agent_context,
-            events,
-            tasks,
-            metered: counters,
-            last,
-            stage,
+            events: reports,
+            tasks: Some(task_events),
+            metered: metrics.clone(),
+            stage: AgentStage::Idle,
             preparing: None,
-            leaving,
+            leaving: false,
         };
 
-        tokio::spawn(agent.run(commands_rx, tasks_rx).instrument(span));
-        AgentHandle { commands, events: events_rx, metered }
+        tokio::spawn(agent.run(commands_rx, task_events_rx).instrument(span));
+        AgentHandle { commands, events: reports_rx, metered: metrics }
     }
 
-    async fn run(mut self, mut commands: mpsc::Receiver<AgentCommand>, mut tasks: mpsc::Receiver<TaskToAgentEvent>) {
-        let mut stopped = false;
+    async fn run(
+        mut self,
+        mut commands: mpsc::Receiver<AgentCommand>,
+        mut task_events: mpsc::Receiver<TaskToAgentEvent>,
+    ) {
+        let mut has_stopped = false;
         loop {
-            let heard = self.hears_tasks() && !stopped;
-            let out = tokio::select! {
+            let accepts_events = self.hears_tasks() && !has_stopped;
+            let reports = tokio::select! {
                 command = commands.recv() => match command {
                     Some(command) => self.command(command),
                     // The sender of commands (the coordinator or the worker's main loop) is gone, and an in-process
@@ -137,18 +151,18 @@ impl DeploymentAgent {
                 },
                 deployed = starting(&mut self.stage) => self.deployed(deployed),
                 (generation, loaded) = preparing(&mut self.preparing) => self.prepared(generation, loaded),
-                event = tasks.recv(), if heard => match event {
+                event = task_events.recv(), if accepts_events => match event {
                     Some(event) => self.task_event(event),
                     None => {
-                        stopped = true;
+                        has_stopped = true;
                         self.stage = AgentStage::Gone;
                         vec![DeploymentReport::Stopped]
                     }
                 },
             };
 
-            for event in out {
-                if self.events.send(event).await.is_err() {
+            for report in reports {
+                if self.events.send(report).await.is_err() {
                     break;
                 }
             }
@@ -156,17 +170,21 @@ impl DeploymentAgent {
         self.cancel();
     }
 
-    /// Whether task events are handled now. They are handled once all tasks run or have ended, but not while tasks are starting.
+    /// Whether task events are handled now. They are handled once all tasks run or have ended, but not while tasks are
+    /// starting.
+    #[deprecated(note = "RENAME hears_tasks accepts_task_events")]
     fn hears_tasks(&self) -> bool {
         matches!(self.stage, AgentStage::Deployed { .. } | AgentStage::Gone)
     }
 
+    #[deprecated(note = "RENAME control send_to_all_tasks")]
     fn control(&self, message: &TaskControlMessage) {
         if let AgentStage::Deployed { job, .. } = &self.stage {
             job.started.iter().for_each(|started| started.control.control(message.clone()));
         }
     }
 
+    #[deprecated(note = "RENAME command handle_command")]
     fn command(&mut self, command: AgentCommand) -> Vec<DeploymentReport> {
         match command {
             AgentCommand::Deploy(deploy) => self.deploy(*deploy),
@@ -188,8 +206,10 @@ impl DeploymentAgent {
                 self.control(&TaskControlMessage::Abort(epoch));
             }
             AgentCommand::Sample { operator, rows } if CLUSTER => {
-                let metered = lock(&self.metered);
-                metered.iter().filter(|of| of.subtask.operator == operator).for_each(|of| of.metrics.tap.open(rows));
+                let metrics = lock(&self.metered);
+                for labelled in metrics.iter().filter(|labelled| labelled.subtask.operator == operator) {
+                    labelled.metrics.tap.open(rows);
+                }
             }
             AgentCommand::Sample { .. } => {}
             AgentCommand::Stop { drain } => self.control(&TaskControlMessage::Stop { drain }),
@@ -200,15 +220,18 @@ impl DeploymentAgent {
                 self.cancel();
             }
         }
+
         Vec::new()
     }
 
     /// The local copies of the job's state files, if the job can have any.
+    #[deprecated(note = "RENAME copies local_state_copies")]
     fn copies(&self) -> Option<JobStateCopies> {
-        self.agent_context.copies.clone().filter(|_| cfg!(feature = "rocksdb"))
+        if cfg!(feature = "rocksdb") { self.agent_context.copies.clone() } else { None }
     }
 
     /// Deletes obsolete local copies of state files, in the background because that can block.
+    #[deprecated(note = "RENAME prune prune_local_copies")]
     fn prune(&self, delete: impl FnOnce(&JobStateCopies) + Send + 'static) {
         if let Some(copies) = self.copies().filter(|copies| !copies.is_empty()) {
             tokio::task::spawn_blocking(move || delete(&copies));
@@ -217,6 +240,7 @@ impl DeploymentAgent {
 
     /// Starts loading the ML model versions that the coordinator has newly assigned to the job, replacing any other
     /// load in progress.
+    #[deprecated(note = "RENAME prepare start_loading_models")]
     fn prepare(&mut self, assignment: ModelAssignment) {
         let AgentStage::Deployed { job: DeployedTasks { models: Some(models), .. }, .. } = &self.stage else { return };
         let is_repeated = self.preparing.as_ref().is_some_and(|(generation, _)| *generation == assignment.generation);
@@ -225,19 +249,31 @@ impl DeploymentAgent {
         }
     }
 
+    #[deprecated(note = "RENAME prepared on_models_loaded")]
     fn prepared(&mut self, generation: u32, loaded: Result<ModelGeneration>) -> Vec<DeploymentReport> {
         self.preparing = None;
         let AgentStage::Deployed { job: DeployedTasks { models: Some(models), .. }, .. } = &self.stage else {
             return Vec::new();
         };
-        vec![DeploymentReport::Prepared { generation, refusal: loaded.map(|loaded| models.offer(loaded)).err() }]
+
+        let refusal = match loaded {
+            Ok(versions) => {
+                models.offer(versions);
+                None
+            }
+            Err(error) => Some(error),
+        };
+        vec![DeploymentReport::Prepared { generation, refusal }]
     }
 
     /// Cancels all tasks and uploads.
+    #[deprecated(note = "RENAME cancel cancel_tasks_and_uploads")]
     fn cancel(&mut self) {
-        (self.leaving, self.preparing) = (true, None);
+        self.leaving = true;
+        self.preparing = None;
         // Drop the event sender that new tasks would need, so that a `DeployRequest` that arrives later starts nothing.
         self.tasks = None;
+
         match std::mem::replace(&mut self.stage, AgentStage::Gone) {
             // Aborting stops a state download. If the tasks are already being built on a blocking thread, that
             // completes, but they are cancelled at once because the result is dropped: see `Drop for StartedTask`.
@@ -251,22 +287,35 @@ impl DeploymentAgent {
         }
     }
 
-    fn deploy(&mut self, command: DeployRequest) {
+    #[deprecated(note = "RENAME deploy start_deploying")]
+    fn deploy(&mut self, request: DeployRequest) {
         // A duplicate `DeployRequest` is ignored.
-        let Some(tasks) = self.tasks.take() else { return };
+        let Some(task_events) = self.tasks.take() else { return };
         let id = self.id.clone();
-        let last = self.last.clone();
+        let is_final_run = self.last.clone();
         let AgentContext { config, clock, exchange, bridges, .. } = self.agent_context.clone();
         let copies = self.copies();
+
         self.stage = AgentStage::Starting(tokio::spawn(async move {
-            let root = open_job_root(command.plan.clone(), command.state.clone(), &id.job).await;
-            let root = root.map_err(|error| (OperatorId(0), error.or_kind(ErrorKind::StateStore)))?;
-            let with = DeploymentContext { id, config, clock, stand_ins: None, exchange, bridges, events: tasks, last };
-            let (started, metered, models) = deploy(with, command, root.clone(), copies).await?;
-            Ok(DeployedTasks { root, started, metered, models: models.map(Box::new) })
+            let root = open_job_root(request.plan.clone(), request.state.clone(), &id.job)
+                .await
+                .map_err(|error| failure_without_operator(error.or_kind(ErrorKind::StateStore)))?;
+            let context = DeploymentContext {
+                id,
+                config,
+                clock,
+                stand_ins: None,
+                exchange,
+                bridges,
+                events: task_events,
+                last: is_final_run,
+            };
+            let (started, metrics, models) = deploy(context, request, root.clone(), copies).await?;
+            Ok(DeployedTasks { root, started, metered: metrics, models: models.map(Box::new) })
         }));
     }
 
+    #[deprecated(note = "RENAME deployed on_deploy_finished")]
     fn deployed(&mut self, deployed: std::result::Result<DeployedTasks, OperatorFailure>) -> Vec<DeploymentReport> {
         match deployed {
             Ok(job) => {
@@ -282,22 +331,24 @@ impl DeploymentAgent {
         }
     }
 
+    #[deprecated(note = "RENAME task_event handle_task_event")]
     fn task_event(&mut self, event: TaskToAgentEvent) -> Vec<DeploymentReport> {
         match event {
             TaskToAgentEvent::Failed { operator, error } => {
-                let first = !self.leaving;
+                let is_consequence = self.leaving;
                 self.cancel();
-                // Report which operator caused the failure. If a network channel between workers broke, no operator is to blame.
-                let operator = if error.kind == Some(ErrorKind::BrokenChannel) { OperatorId(0) } else { operator };
-                if first {
-                    vec![DeploymentReport::Failed { operator, error: error.or_kind(ErrorKind::Other) }]
-                } else {
-                    Vec::new()
+                if is_consequence {
+                    return Vec::new();
                 }
+
+                // Report which operator caused the failure. If a network channel between workers broke, no operator is
+                // to blame.
+                let operator = if error.kind == Some(ErrorKind::BrokenChannel) { OperatorId(0) } else { operator };
+                vec![DeploymentReport::Failed { operator, error: error.or_kind(ErrorKind::Other) }]
             }
             _ if self.leaving => Vec::new(),
             TaskToAgentEvent::Snapshot { epoch, nodes } => {
-                nodes.into_iter().filter_map(|node| self.acknowledge(epoch, node)).collect()
+                nodes.into_iter().filter_map(|snapshot| self.acknowledge(epoch, snapshot)).collect()
             }
             TaskToAgentEvent::Committed { epoch, subtask } => vec![DeploymentReport::Committed { epoch, subtask }],
             TaskToAgentEvent::CheckpointWanted => vec![DeploymentReport::CheckpointWanted],
@@ -309,31 +360,31 @@ impl DeploymentAgent {
 }
 
 /// Opens the job's checkpoint location, as given by the coordinator.
-pub(super) async fn open_job_root(plan: Vec<u8>, state: String, job: &JobId) -> Result<StoreRoot> {
-    let shown = state.clone();
+#[deprecated(note = "RENAME open_job_root open_job_checkpoint_store")]
+pub(super) async fn open_job_root(encoded_plan: Vec<u8>, location: String, job: &JobId) -> Result<StoreRoot> {
+    let location_for_error = location.clone();
     let job = job.0.clone();
     // Opening a directory on a network file system can block.
     let opening = tokio::task::spawn_blocking(move || {
-        let options = StoreOptions::parse(&Plan::decode(&plan)?.config)?;
-        Ok(StoreRoot::open(&StoreLocation::parse(&state)?, &options, RetryBudget::Full)?.below("jobs").below(&job))
+        let options = StoreOptions::parse(&Plan::decode(&encoded_plan)?.config)?;
+        Ok(StoreRoot::open(&StoreLocation::parse(&location)?, &options, RetryBudget::Full)?.below("jobs").below(&job))
     });
-    opening.await.map_err(|e| Error::new(ErrorCode::Internal, format!("opening `{shown}`: {e}")))?
+    opening.await.map_err(|e| Error::new(ErrorCode::Internal, format!("opening `{location_for_error}`: {e}")))?
 }
 
 /// Waits until the tasks have started or failed to start. Never resolves in any other stage.
+#[deprecated(note = "RENAME starting wait_for_tasks_to_start")]
 async fn starting(stage: &mut AgentStage) -> std::result::Result<DeployedTasks, OperatorFailure> {
     match stage {
-        AgentStage::Starting(starting) => match starting.await {
-            Ok(deployed) => deployed,
-            Err(e) => Err((OperatorId(0), Error::new(ErrorCode::Internal, format!("deployment: {e}")))),
-        },
+        AgentStage::Starting(starting) => starting.await.map_err(failure_from_join_error)?,
         _ => std::future::pending().await,
     }
 }
 
 /// Waits until the job's next set of model versions is loaded. Never resolves if none is being loaded.
-async fn preparing(preparing: &mut Option<Preparing>) -> (u32, Result<ModelGeneration>) {
-    match preparing {
+#[deprecated(note = "RENAME preparing wait_for_model_load")]
+async fn preparing(pending_load: &mut Option<PendingModelLoad>) -> (u32, Result<ModelGeneration>) {
+    match pending_load {
         Some((generation, loading)) => (*generation, loading.await),
         None => std::future::pending().await,
     }
@@ -344,14 +395,4 @@ impl Drop for StartedTask {
     fn drop(&mut self) {
         self.control.cancel();
     }
-}
-
-/// Converts a task's panic, which is a bug in EdgeFlow, to an error that fails the job.
-pub(super) fn panicked(payload: &(dyn std::any::Any + Send)) -> Error {
-    let text = payload
-        .downcast_ref::<String>()
-        .map(String::as_str)
-        .or_else(|| payload.downcast_ref::<&str>().copied())
-        .unwrap_or("no message");
-    Error::new(ErrorCode::Internal, format!("a task panicked: {text}"))
 }

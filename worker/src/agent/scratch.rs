@@ -7,25 +7,32 @@ use std::path::Path;
 /// The maximum number of characters of a job's name that are used in the directory name.
 const NAME_CHARS_MAX: usize = 80;
 
-/// Returns the work directory of one run of a job, `<work_dir>/<job>-<region>-<incarnation>`. It is created on first write and
-/// removed when the value is dropped.
+/// Returns the work directory of one run of a job, `<work_dir>/<job>-<region>-<incarnation>`. It is created on first
+/// write and removed when the value is dropped.
+#[deprecated(note = "RENAME scratch deployment_scratch_dir")]
 pub(super) fn scratch(work_dir: &Path, id: &DeploymentId) -> tempdir::OwnedTempDir {
     tempdir::OwnedTempDir::new(work_dir.join(name(id)))
 }
 
+#[deprecated(note = "RENAME name deployment_directory_name")]
 fn name(id: &DeploymentId) -> String {
     format!("{}-{}-{}", job_name(&id.job.0), id.region, id.incarnation)
 }
 
 /// Converts a job's id to a safe path component.
+#[deprecated(note = "RENAME job_name job_directory_name")]
 pub(super) fn job_name(job: &str) -> String {
-    let harmless = |c: char| c.is_ascii_alphanumeric() || c == '_' || c == '-';
-    let mut name: String = job.chars().take(NAME_CHARS_MAX).map(|c| if harmless(c) { c } else { '_' }).collect();
-    if name != job {
-        // Append a hash, so that different ids stay different after sanitizing.
-        name = format!("{name}-{:08x}", crc32fast::hash(job.as_bytes()));
+    let sanitized: String = job
+        .chars()
+        .take(NAME_CHARS_MAX)
+        .map(|c| if c.is_ascii_alphanumeric() || c == '_' || c == '-' { c } else { '_' })
+        .collect();
+    if sanitized == job {
+        return sanitized;
     }
-    name
+
+    // Append a hash, so that different ids stay different after sanitizing.
+    format!("{sanitized}-{:08x}", crc32fast::hash(job.as_bytes()))
 }
 
 #[cfg(test)]

@@ -5,11 +5,11 @@
 //! - A command with an older term than the highest seen, or for an older incarnation of a region than the current one,
 //!   has no effect. A command with a new term has no effect until the term is persisted.
 //! - Events are retained as state until the coordinator no longer needs them. Reports are pulled from that state
-//!   ([`CoordinatorSession::pull`]) and all are resent on every new stream, so neither a lost nor a stuck stream loses an ack.
-//!   Memory is thus bounded by the tracked deployments. Only the `Stopped` of an untracked deployment is not retained;
-//!   the coordinator asks for it again.
+//!   ([`CoordinatorSession::take_next_report`]) and all are resent on every new stream, so neither a lost nor a stuck
+//!   stream loses an ack. Memory is thus bounded by the tracked deployments. Only the `Stopped` of an untracked
+//!   deployment is not retained; the coordinator asks for it again.
 //! - A region has one agent. A higher incarnation first cancels the older one. It starts when all cancelled tasks of
-//!   the job have exited, or after [`LEAVE_MS`], because a task that hangs in a system call may never exit.
+//!   the job have exited, or after [`TASK_EXIT_TIMEOUT_MS`], because a task that hangs in a system call may never exit.
 //! - A deployment is forgotten only once it was cancelled and its tasks have exited: a failure is resent until the
 //!   coordinator has cancelled the deployment.
 //! - A draining worker shuts down as soon as it has no deployments, or nothing can move them: the coordinator is
@@ -30,7 +30,7 @@ use ef_proto::rpc::{
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 /// How long tasks may take to exit after they are cancelled.
-pub const LEAVE_MS: u64 = 1_000;
+pub const TASK_EXIT_TIMEOUT_MS: u64 = 1_000;
 
 /// An input to the state machine of the worker's coordinator protocol: a connection event, a command, a report from a
 /// job's tasks, or a timer.
@@ -39,8 +39,10 @@ pub enum Event {
     /// A stream to the coordinator was opened. The first report to send on it is the `WorkerHello`.
     Connected,
     Disconnected,
+    #[deprecated(note = "RENAME Order Message")]
     Order(CoordinatorMessage),
-    /// The coordinator's election term has been written to disk, as `Action::KeepTerm` requested.
+    /// The coordinator's election term has been written to disk, as `Action::PersistTerm` requested.
+    #[deprecated(note = "RENAME TermKept TermPersisted")]
     TermKept,
     Agent {
         deployment: DeploymentId,
@@ -59,15 +61,16 @@ pub enum Event {
     },
     /// The process is shutting down: all tasks are cancelled and further commands are ignored.
     Shutdown,
-    /// Timer event; must be delivered at [`CoordinatorSession::wake_at`].
+    /// Timer event; must be delivered at [`CoordinatorSession::next_tick_ms`].
     Tick,
 }
 
 /// An I/O action that the state machine of the worker's coordinator protocol asks the main loop to carry out.
 #[derive(Clone, Debug, PartialEq)]
 pub enum Action {
-    /// Write the coordinator's election term to disk, then respond with `Event::TermKept`, or `Event::Disconnected` if
-    /// that fails.
+    /// Write the coordinator's election term to disk, then respond with `Event::TermPersisted`, or
+    /// `Event::Disconnected` if that fails.
+    #[deprecated(note = "RENAME KeepTerm PersistTerm")]
     KeepTerm(u64),
     /// The coordinator has accepted this worker.
     Welcomed {
@@ -101,13 +104,15 @@ pub enum Action {
     },
 }
 
-/// A report that is queued for the coordinator. It only identifies the report, whose content is looked up when it is sent.
+/// A report that is queued for the coordinator. It only identifies the report, whose content is looked up when it is
+/// sent.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 enum QueuedReport {
     Running(DeploymentId),
     Ended(DeploymentId, SubtaskId),
     Committed(DeploymentId, SubtaskId),
     /// A subtask's ack or decline of a checkpoint.
+    #[deprecated(note = "RENAME Answer CheckpointResponse")]
     Answer(DeploymentId, Epoch, SubtaskId),
     Failed(DeploymentId),
     Stopped(DeploymentId),
@@ -127,6 +132,7 @@ enum HandshakeState {
     /// The `WorkerHello` has not been sent yet.
     Open,
     /// The `WorkerHello` was sent; nothing else is sent before the `Welcome`.
+    #[deprecated(note = "RENAME Greeted HelloSent")]
     Greeted,
     Welcomed,
 }
@@ -139,8 +145,10 @@ pub struct CoordinatorSession {
     identity: WorkerHello,
     /// The highest leader election term that this worker has seen and persisted.
     term: u64,
+    #[deprecated(note = "RENAME stream handshake")]
     stream: HandshakeState,
     /// A command from a coordinator with a new election term. It is held back until that term is persisted.
+    #[deprecated(note = "RENAME waiting message_awaiting_term")]
     waiting: Option<CoordinatorMessage>,
     deployments: BTreeMap<DeploymentId, TrackedDeployment>,
     outbox: VecDeque<QueuedReport>,
@@ -148,10 +156,13 @@ pub struct CoordinatorSession {
     /// Whether the coordinator moves the tasks of a worker that is shutting down.
     coordinator_drains: bool,
     /// While the worker is draining: when it shuts down at the latest.
+    #[deprecated(note = "RENAME drain_by_ms drain_deadline_ms")]
     drain_by_ms: Option<u64>,
+    #[deprecated(note = "RENAME shutdown is_shut_down")]
     shutdown: bool,
-    /// The names of the deleted edge sites, and whether any edge site is connected.
-    sites: (Vec<String>, bool),
+    /// The names of the deleted edge sites.
+    deleted_sites: Vec<String>,
+    is_any_site_connected: bool,
 }
 
 impl CoordinatorSession {
@@ -168,29 +179,30 @@ impl CoordinatorSession {
             coordinator_drains: false,
             drain_by_ms: None,
             shutdown: false,
-            sites: (Vec::new(), false),
+            deleted_sites: Vec::new(),
+            is_any_site_connected: false,
         }
     }
 
     /// Processes one event. The returned actions must be executed in order.
     pub fn step(&mut self, event: Event, now_ms: u64) -> Vec<Action> {
-        let mut out = Vec::new();
+        let mut actions = Vec::new();
         match event {
             Event::Connected => self.open(HandshakeState::Open),
             Event::Disconnected => self.open(HandshakeState::Down),
             // Ignore late commands from a closed stream: the coordinator resends them on the next stream.
             Event::Order(_) if self.stream == HandshakeState::Down || self.shutdown => {}
-            Event::Order(order) => self.order(order, now_ms, &mut out),
+            Event::Order(message) => self.order(message, now_ms, &mut actions),
             Event::TermKept => {
                 // Execute the command that waited for its term to be persisted, unless it was discarded because the
                 // stream broke meanwhile.
-                if let Some(order) = self.waiting.take() {
-                    self.term = order.term;
-                    self.obey(order.body, now_ms, &mut out);
+                if let Some(message) = self.waiting.take() {
+                    self.term = message.term;
+                    self.obey(message.body, now_ms, &mut actions);
                 }
             }
-            Event::Agent { deployment, event } => self.agent(&deployment, event, now_ms, &mut out),
-            Event::AgentLost(deployment) => self.agent_lost(&deployment, now_ms, &mut out),
+            Event::Agent { deployment, event } => self.agent(&deployment, event, now_ms, &mut actions),
+            Event::AgentLost(deployment) => self.agent_lost(&deployment, now_ms, &mut actions),
             Event::Prefetched { job, epoch } => self.queue_report(QueuedReport::Prefetched(job, epoch)),
             Event::Drain { within_ms } => {
                 self.drain_by_ms = Some(now_ms.saturating_add(within_ms));
@@ -198,15 +210,18 @@ impl CoordinatorSession {
                     self.queue_report(QueuedReport::ShuttingDown { within_ms });
                 }
             }
-            Event::Shutdown => self.shut_down(now_ms, &mut out),
-            Event::Tick => self.tick(now_ms, &mut out),
+            Event::Shutdown => self.shut_down(now_ms, &mut actions),
+            Event::Tick => self.tick(now_ms, &mut actions),
         }
 
-        let can_move = self.coordinator_drains && self.stream == HandshakeState::Welcomed;
-        if self.drain_by_ms.is_some_and(|by_ms| self.deployments.is_empty() || !can_move || now_ms >= by_ms) {
-            self.shut_down(now_ms, &mut out);
+        let can_move_tasks = self.coordinator_drains && self.stream == HandshakeState::Welcomed;
+        if self
+            .drain_by_ms
+            .is_some_and(|deadline_ms| self.deployments.is_empty() || !can_move_tasks || now_ms >= deadline_ms)
+        {
+            self.shut_down(now_ms, &mut actions);
         }
-        out
+        actions
     }
 
     /// Whether all tasks have been cancelled for good. The process may exit once they have stopped.
@@ -215,64 +230,70 @@ impl CoordinatorSession {
     }
 
     /// When a `Tick` is needed next.
+    #[deprecated(note = "RENAME wake_at next_tick_ms")]
     pub fn wake_at(&self) -> Option<u64> {
         self.deployments.values().filter_map(TrackedDeployment::late_at).chain(self.drain_by_ms).min()
     }
 
     /// The number of deployed jobs (or parts of jobs) whose tasks have not exited yet.
+    #[deprecated(note = "RENAME agents count_live_agents")]
     pub fn agents(&self) -> usize {
-        self.deployments.values().filter(|held| held.has_agent()).count()
+        self.deployments.values().filter(|tracked| tracked.has_agent()).count()
     }
 
-    fn open(&mut self, stream: HandshakeState) {
-        self.stream = stream;
+    #[deprecated(note = "RENAME open reset_stream_state")]
+    fn open(&mut self, handshake: HandshakeState) {
+        self.stream = handshake;
         self.waiting = None;
         self.outbox.clear();
         self.queued.clear();
     }
 
-    fn order(&mut self, order: CoordinatorMessage, now_ms: u64, out: &mut Vec<Action>) {
+    #[deprecated(note = "RENAME order check_term_and_handle_message")]
+    fn order(&mut self, message: CoordinatorMessage, now_ms: u64, actions: &mut Vec<Action>) {
         assert!(self.waiting.is_none(), "the host persists a term before it accepts the next command");
-        if let CoordinatorMessageBody::Refused(error) = order.body {
-            return self.refused(error, now_ms, out);
+        if let CoordinatorMessageBody::Refused(error) = message.body {
+            return self.refused(error, now_ms, actions);
         }
 
-        if order.term < self.term {
-            let message = format!(
+        if message.term < self.term {
+            let reason = format!(
                 "a command from coordinator term {} is refused, because this worker has seen the newer term {}",
-                order.term, self.term
+                message.term, self.term
             );
-            return out.push(match order.body {
-                CoordinatorMessageBody::Welcome { .. } => Action::Hangup(message),
+            return actions.push(match message.body {
+                CoordinatorMessageBody::Welcome { .. } => Action::Hangup(reason),
                 CoordinatorMessageBody::Command { deployment, .. } => {
-                    Action::Warn { job: Some(deployment.job), message }
+                    Action::Warn { job: Some(deployment.job), message: reason }
                 }
-                CoordinatorMessageBody::Prefetch(request) => Action::Warn { job: Some(request.job), message },
+                CoordinatorMessageBody::Prefetch(request) => Action::Warn { job: Some(request.job), message: reason },
                 CoordinatorMessageBody::Refused(_) => unreachable!("handled above"),
             });
         }
 
-        if order.term > self.term {
-            out.push(Action::KeepTerm(order.term));
-            self.waiting = Some(order);
+        if message.term > self.term {
+            actions.push(Action::KeepTerm(message.term));
+            self.waiting = Some(message);
             return;
         }
-        self.obey(order.body, now_ms, out);
+        self.obey(message.body, now_ms, actions);
     }
 
     /// Handles a refusal by the coordinator: closes the stream. If access was denied, the worker also cancels its
     /// tasks, which other workers take over.
-    fn refused(&mut self, error: Error, now_ms: u64, out: &mut Vec<Action>) {
+    #[deprecated(note = "RENAME refused handle_refusal")]
+    fn refused(&mut self, error: Error, now_ms: u64, actions: &mut Vec<Action>) {
         if error.code == ErrorCode::Denied {
-            let held: Vec<DeploymentId> = self.deployments.keys().cloned().collect();
-            for deployment in held {
-                self.cancel_by(AgentCommand::Cancel, &deployment, now_ms, out);
+            let deployments: Vec<DeploymentId> = self.deployments.keys().cloned().collect();
+            for deployment in deployments {
+                self.cancel_by(AgentCommand::Cancel, &deployment, now_ms, actions);
             }
         }
-        out.push(Action::Hangup(error.message));
+        actions.push(Action::Hangup(error.message));
     }
 
-    fn obey(&mut self, body: CoordinatorMessageBody, now_ms: u64, out: &mut Vec<Action>) {
+    #[deprecated(note = "RENAME obey execute_message")]
+    fn obey(&mut self, body: CoordinatorMessageBody, now_ms: u64, actions: &mut Vec<Action>) {
         match body {
             CoordinatorMessageBody::Welcome {
                 heartbeat_interval_ms,
@@ -285,30 +306,30 @@ impl CoordinatorSession {
                 self.coordinator_drains = drains;
                 self.stream = HandshakeState::Welcomed;
                 self.queue_all_reports();
-                out.push(Action::Welcomed { heartbeat_interval_ms });
+                actions.push(Action::Welcomed { heartbeat_interval_ms });
 
-                let sites = (deleted_sites, site_connected);
-                if self.sites != sites {
-                    self.sites = sites.clone();
-                    out.push(Action::Sites { deleted: sites.0, connected: sites.1 });
+                if self.deleted_sites != deleted_sites || self.is_any_site_connected != site_connected {
+                    self.deleted_sites = deleted_sites.clone();
+                    self.is_any_site_connected = site_connected;
+                    actions.push(Action::Sites { deleted: deleted_sites, connected: site_connected });
                 }
 
                 // Do not delete the data of jobs whose tasks are still stopping; the coordinator sends a separate `End`
                 // command for them.
-                ended_jobs.retain(|job| !self.deployments.keys().any(|held| held.job.0 == *job));
+                ended_jobs.retain(|job| !self.deployments.keys().any(|id| id.job.0 == *job));
                 if !ended_jobs.is_empty() {
-                    out.push(Action::DeleteJobs(ended_jobs));
+                    actions.push(Action::DeleteJobs(ended_jobs));
                 }
             }
-            CoordinatorMessageBody::Refused(error) => self.refused(error, now_ms, out),
-            CoordinatorMessageBody::Prefetch(request) => out.push(Action::Prefetch(request)),
+            CoordinatorMessageBody::Refused(error) => self.refused(error, now_ms, actions),
+            CoordinatorMessageBody::Prefetch(request) => actions.push(Action::Prefetch(request)),
             CoordinatorMessageBody::Command { deployment, command } => match command {
-                AgentCommand::Deploy(deploy) => self.deploy(deployment, deploy, now_ms, out),
-                AgentCommand::Cancel | AgentCommand::End => self.cancel_by(command, &deployment, now_ms, out),
+                AgentCommand::Deploy(deploy) => self.deploy(deployment, deploy, now_ms, actions),
+                AgentCommand::Cancel | AgentCommand::End => self.cancel_by(command, &deployment, now_ms, actions),
                 command => {
-                    let Some(held) = self.deployments.get_mut(&deployment) else { return };
-                    if let Some(command) = held.command(command) {
-                        out.push(Action::Command { deployment, command });
+                    let Some(tracked) = self.deployments.get_mut(&deployment) else { return };
+                    if let Some(command) = tracked.command(command) {
+                        actions.push(Action::Command { deployment, command });
                     }
                 }
             },

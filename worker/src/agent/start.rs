@@ -44,6 +44,7 @@ pub struct WorkerStartFlags {
 
 /// Everything that a worker needs to run, resolved from its command-line flags and its data directory.
 pub struct ResolvedWorkerSetup {
+    #[deprecated(note = "RENAME home data_dir")]
     pub home: WorkerDataDir,
     pub worker: WorkerId,
     pub tier: Tier,
@@ -54,25 +55,18 @@ pub struct ResolvedWorkerSetup {
 }
 
 impl WorkerStartFlags {
-    /// Validates and resolves the flags. Invalid flags fail at once; an unavailable network or coordinator is waited for.
+    /// Validates and resolves the flags. Invalid flags fail at once; an unavailable network or coordinator is waited
+    /// for.
+    #[deprecated(note = "RENAME settle resolve_setup")]
     pub async fn settle(self, clock: &Arc<ForwardOnlyClock>) -> Result<ResolvedWorkerSetup> {
         let directory = match &self.data_dir {
             Some(directory) => directory.clone(),
             // SAFETY: `geteuid` has no preconditions and only reads the user id.
             None => config::data_dir(unsafe { libc::geteuid() } == 0, |name| std::env::var_os(name))?,
         };
-        let mut kept = StoredIdentity::load(&directory)?;
+        let mut identity = StoredIdentity::load(&directory)?;
 
-        let reach = CoordinatorFlags {
-            role: MemberRole::Worker,
-            flag: "--coordinator",
-            coordinators: &self.coordinator,
-            join: self.join.as_deref(),
-            files: self.files.is_some(),
-            insecure: self.insecure,
-        };
-
-        let (urls, token) = reach.check(&kept)?;
+        let (urls, token) = self.coordinator_flags().check(&identity)?;
         if urls.is_empty() {
             return Err(Error::invalid(
                 "no coordinator address is known; join a cluster with `ef-worker --join TOKEN HOST:PORT`, \
@@ -82,112 +76,134 @@ impl WorkerStartFlags {
 
         let coordinators = member::CoordinatorList::open(&directory, urls.clone());
         if urls[0].starts_with("http:") {
-            let listen = self.data_listen.unwrap_or(SocketAddr::from(([127, 0, 0, 1], 0)));
-            config::check_data_listen(listen, self.insecure)?;
-            let home = WorkerDataDir::open(&directory)?;
-            let exchange = NetworkExchange::start(listen)?;
-            let worker = self.id.clone().map_or_else(|| home.id(), |id| Ok(WorkerId(id)))?;
-            let tier = self.tier.unwrap_or(Tier::Cloud);
-            let site = self.site.unwrap_or_default();
-
-            return Ok(ResolvedWorkerSetup {
-                home,
-                worker,
-                tier,
-                site,
-                coordinator: CoordinatorEndpoint::At(coordinators),
-                urls,
-                exchange,
-            });
+            return self.resolve_without_tls(&directory, coordinators, urls);
         }
 
-        let home = WorkerDataDir::open(&directory)?;
-        let wall = clock.clone();
-        let steady = clock.clone();
-        let clocks = RenewalClocks {
-            wall: Arc::new(move || wall.wall_ms().max(0) as u64),
-            steady: Arc::new(move || steady.steady_ms()),
+        let data_dir = WorkerDataDir::open(&directory)?;
+        let member = if let Some(files) = self.files.clone() {
+            // The certificate comes from files, so discard the settings stored from an earlier join token.
+            identity = StoredIdentity::default();
+            self.load_and_watch_certificate(files)?
+        } else {
+            let clocks = create_renewal_clocks(clock);
+            // A worker with a shared secret joins at each start, because it may have been deleted when its pool shrank.
+            if let Some(token) = token
+                && (!identity.is_member() || token.id != identity.token || token.is_shared())
+            {
+                self.join(&data_dir, &directory, &mut identity, &urls, &token, &clocks).await?;
+            } else if identity.coordinator != urls {
+                identity.coordinator.clone_from(&urls);
+                identity.save(&directory)?;
+            }
+            self.start_certificate_renewal(directory, &identity, clocks)?
         };
 
-        let member = match self.files.clone() {
-            Some(files) => {
-                let current = ReloadableCredentials::new(files.read()?)?;
-                self.check_name(&member::identity(&current, MemberRole::Worker)?.name)?;
-                tokio::spawn(files.follow(current.clone(), member::is_same, Arc::default()));
-                // The certificate comes from files, so discard the settings stored from an earlier join token.
-                kept = StoredIdentity::default();
-                MemberHandle::new(current)
-            }
-            None => {
-                // A worker with a shared secret joins at each start, because it may have been deleted when its pool shrank.
-                match token.filter(|token| !kept.is_member() || token.id != kept.token || token.is_shared()) {
-                    Some(token) => self.join(&home, &directory, &mut kept, &urls, &token, &clocks).await?,
-                    None if kept.coordinator != urls => {
-                        kept.coordinator.clone_from(&urls);
-                        kept.save(&directory)?;
-                    }
-                    None => {}
-                }
-
-                let member = MemberHandle::new(ReloadableCredentials::new(kept.credentials.clone())?);
-                let role = MemberRole::Worker;
-                let name = member::identity(member.current(), MemberRole::Worker)?.name;
-                self.check_name(&name)?;
-                tokio::spawn(
-                    CertificateRenewer { directory, kept: kept.clone(), role, name, member: member.clone(), clocks }
-                        .run(),
-                );
-                member
-            }
-        };
-
-        let (tier, site) = self.place(&kept)?;
+        let (tier, site) = self.place(&identity)?;
         let listen = match self.data_listen {
             Some(listen) => listen,
             None => SocketAddr::new(own_address(&coordinators.urls()).await, 0),
         };
         let exchange =
             NetworkExchange::start_with(listen, ExchangeTimeouts::default(), Some(member.current().clone()))?;
+
         let worker = WorkerId(member::identity(member.current(), MemberRole::Worker)?.name);
+        let coordinator = CoordinatorEndpoint::Known(coordinators, member);
+        Ok(ResolvedWorkerSetup { home: data_dir, worker, tier, site, coordinator, urls, exchange })
+    }
+
+    fn coordinator_flags(&self) -> CoordinatorFlags<'_> {
+        CoordinatorFlags {
+            role: MemberRole::Worker,
+            flag: "--coordinator",
+            coordinators: &self.coordinator,
+            join: self.join.as_deref(),
+            files: self.files.is_some(),
+            insecure: self.insecure,
+        }
+    }
+
+    fn resolve_without_tls(
+        self,
+        directory: &Path,
+        coordinators: member::CoordinatorList,
+        urls: Vec<String>,
+    ) -> Result<ResolvedWorkerSetup> {
+        let listen = self.data_listen.unwrap_or(SocketAddr::from(([127, 0, 0, 1], 0)));
+        config::check_data_listen(listen, self.insecure)?;
+
+        let data_dir = WorkerDataDir::open(directory)?;
+        let exchange = NetworkExchange::start(listen)?;
+        let worker = match self.id {
+            Some(id) => WorkerId(id),
+            None => data_dir.id()?,
+        };
 
         Ok(ResolvedWorkerSetup {
-            home,
+            home: data_dir,
             worker,
-            tier,
-            site,
-            coordinator: CoordinatorEndpoint::Known(coordinators, member),
+            tier: self.tier.unwrap_or(Tier::Cloud),
+            site: self.site.unwrap_or_default(),
+            coordinator: CoordinatorEndpoint::At(coordinators),
             urls,
             exchange,
         })
     }
 
+    /// Uses the certificate in the user's files, and reloads it in the background when they change.
+    fn load_and_watch_certificate(&self, files: TlsFiles) -> Result<MemberHandle> {
+        let credentials = ReloadableCredentials::new(files.read()?)?;
+        self.check_name(&member::identity(&credentials, MemberRole::Worker)?.name)?;
+
+        tokio::spawn(files.follow(credentials.clone(), member::is_same, Arc::default()));
+        Ok(MemberHandle::new(credentials))
+    }
+
+    /// Uses the certificate that the cluster has issued, and renews it in the background.
+    fn start_certificate_renewal(
+        &self,
+        directory: PathBuf,
+        identity: &StoredIdentity,
+        clocks: RenewalClocks,
+    ) -> Result<MemberHandle> {
+        let member = MemberHandle::new(ReloadableCredentials::new(identity.credentials.clone())?);
+        let name = member::identity(member.current(), MemberRole::Worker)?.name;
+        self.check_name(&name)?;
+
+        let role = MemberRole::Worker;
+        let renewer =
+            CertificateRenewer { directory, kept: identity.clone(), role, name, member: member.clone(), clocks };
+        tokio::spawn(renewer.run());
+        Ok(member)
+    }
+
+    #[deprecated(note = "RENAME join join_cluster")]
     async fn join(
         &self,
-        home: &WorkerDataDir,
+        data_dir: &WorkerDataDir,
         directory: &Path,
-        kept: &mut StoredIdentity,
+        identity: &mut StoredIdentity,
         urls: &[String],
         token: &AccessToken,
         clocks: &RenewalClocks,
     ) -> Result<()> {
-        let before = kept.identity(MemberRole::Worker).ok();
-        let name = match (&self.id, &before) {
+        let previous_identity = identity.identity(MemberRole::Worker).ok();
+        let name = match (&self.id, &previous_identity) {
             (Some(id), _) => id.clone(),
-            (None, Some(before)) => before.name.clone(),
-            (None, None) => home.id_or(resources::host_name().filter(|name| check_id(name).is_ok()))?.0,
+            (None, Some(previous_identity)) => previous_identity.name.clone(),
+            (None, None) => data_dir.id_or(resources::host_name().filter(|name| check_id(name).is_ok()))?.0,
         };
 
-        // Reset the stored leader election term: terms are per cluster, and the worker may just have joined a different cluster.
-        if token.id != kept.token {
-            home.keep_term(0)?;
+        // Reset the stored leader election term: terms are per cluster, and the worker may just have joined a different
+        // cluster.
+        if token.id != identity.token {
+            data_dir.keep_term(0)?;
         }
 
-        let newcomer = Enrolment { directory, role: MemberRole::Worker, name: &name, urls, token };
-        match newcomer.join(kept, clocks).await {
+        let enrolment = Enrolment { directory, role: MemberRole::Worker, name: &name, urls, token };
+        match enrolment.join(identity, clocks).await {
             // Joining the cluster with the token failed, but the existing certificate may still be valid, so continue
-            // with it. If it is not valid,
-            // connecting will report the error.
-            Err(error) if before.is_some() && error.code != ErrorCode::Invalid => {
+            // with it. If it is not valid, connecting will report the error.
+            Err(error) if previous_identity.is_some() && error.code != ErrorCode::Invalid => {
                 tracing::warn!("the new token is not used: {error}; the worker continues with its current certificate");
                 Ok(())
             }
@@ -196,6 +212,7 @@ impl WorkerStartFlags {
     }
 
     /// Checks that `--id` matches the worker name in the certificate.
+    #[deprecated(note = "RENAME check_name check_id_matches_certificate")]
     fn check_name(&self, name: &str) -> Result<()> {
         match &self.id {
             Some(id) if id != name => Err(Error::invalid(format!(
@@ -208,14 +225,15 @@ impl WorkerStartFlags {
 
     /// Returns the worker's tier (device, gateway, regional or cloud) and site: from its join token, or else from the
     /// command-line flags.
-    fn place(&self, kept: &StoredIdentity) -> Result<(Tier, String)> {
-        let tier = kept.tier(MemberRole::Worker, self.tier)?;
-        let sites = kept.site.as_str();
-        let exact = if sites.contains('*') { "" } else { sites };
-        let site = self.site.clone().unwrap_or_else(|| exact.into());
-        if !sites.is_empty() && !fits(sites, &site) {
+    #[deprecated(note = "RENAME place resolve_tier_and_site")]
+    fn place(&self, identity: &StoredIdentity) -> Result<(Tier, String)> {
+        let tier = identity.tier(MemberRole::Worker, self.tier)?;
+        let site_pattern = identity.site.as_str();
+        let default_site = if site_pattern.contains('*') { "" } else { site_pattern };
+        let site = self.site.clone().unwrap_or_else(|| default_site.into());
+        if !site_pattern.is_empty() && !fits(site_pattern, &site) {
             return Err(Error::invalid(format!(
-                "--site {site:?}: the token with which this worker joined is for `{sites}`; set a matching \
+                "--site {site:?}: the token with which this worker joined is for `{site_pattern}`; set a matching \
                  site with --site"
             )));
         }
@@ -223,33 +241,45 @@ impl WorkerStartFlags {
     }
 }
 
+fn create_renewal_clocks(clock: &Arc<ForwardOnlyClock>) -> RenewalClocks {
+    let wall_clock = clock.clone();
+    let steady_clock = clock.clone();
+    RenewalClocks {
+        wall: Arc::new(move || wall_clock.wall_ms().max(0) as u64),
+        steady: Arc::new(move || steady_clock.steady_ms()),
+    }
+}
+
 /// Returns this machine's local address on the route to the coordinator. No packet is sent.
+#[deprecated(note = "RENAME own_address wait_for_local_address")]
 async fn own_address(urls: &[String]) -> IpAddr {
-    let mut warned = false;
+    let mut has_warned = false;
     loop {
         for url in urls {
             match route(url).await {
                 Ok(address) => return address,
-                Err(e) if !warned => tracing::warn!("there is no route to {url} yet: {e}; retrying"),
+                Err(e) if !has_warned => tracing::warn!("there is no route to {url} yet: {e}; retrying"),
                 Err(_) => {}
             }
         }
-        warned = true;
+        has_warned = true;
         tokio::time::sleep(ROUTE_RETRY_INTERVAL).await;
     }
 }
 
+#[deprecated(note = "RENAME route find_local_address_towards")]
 async fn route(url: &str) -> std::io::Result<IpAddr> {
     let uri: Uri = url.parse().map_err(std::io::Error::other)?;
     let host = uri.host().unwrap_or_default().trim_start_matches('[').trim_end_matches(']');
-    let mut last = std::io::Error::other("the host name resolves to no address");
-    for to in lookup_host((host, uri.port_u16().unwrap_or_default())).await? {
-        let any: IpAddr = if to.is_ipv4() { Ipv4Addr::UNSPECIFIED.into() } else { Ipv6Addr::UNSPECIFIED.into() };
-        let socket = UdpSocket::bind((any, 0)).await?;
-        match socket.connect(to).await {
+    let mut last_error = std::io::Error::other("the host name resolves to no address");
+    for remote_address in lookup_host((host, uri.port_u16().unwrap_or_default())).await? {
+        let wildcard: IpAddr =
+            if remote_address.is_ipv4() { Ipv4Addr::UNSPECIFIED.into() } else { Ipv6Addr::UNSPECIFIED.into() };
+        let socket = UdpSocket::bind((wildcard, 0)).await?;
+        match socket.connect(remote_address).await {
             Ok(()) => return Ok(socket.local_addr()?.ip()),
-            Err(e) => last = e,
+            Err(e) => last_error = e,
         }
     }
-    Err(last)
+    Err(last_error)
 }

@@ -1,7 +1,7 @@
 //! Creates the input gates of this worker's tasks and the channels between tasks, local or remote.
 //!
-//! A placement maps each subtask of each task to a worker. Gates are created and registered with the network exchange before
-//! any state is downloaded, so that a worker that is ready earlier can connect to them.
+//! A placement maps each subtask of each task to a worker. Gates are created and registered with the network exchange
+//! before any state is downloaded, so that a worker that is ready earlier can connect to them.
 
 use super::deploy::DeploymentContext;
 use crate::config::CHANNEL_CREDIT_BYTES;
@@ -21,7 +21,8 @@ use std::collections::{BTreeMap, HashMap};
 use std::ops::Range;
 use std::sync::{Arc, Mutex};
 
-/// A task's input gate, and a list that maps each of the gate's channels to an input number of the task's first operator.
+/// A task's input gate, and a list that maps each of the gate's channels to an input number of the task's first
+/// operator.
 type TaskGate = (InputGate<TaskControlMessage>, Vec<usize>);
 
 /// The input gates and channels that connect a job's tasks on this worker to each other and to other workers.
@@ -36,14 +37,17 @@ pub(super) struct TaskWiring {
     pub debloat_target_ms: u64,
 }
 
-/// A handle for sending control messages to a task and cancelling it, even while it is blocked on a channel to another worker.
+/// A handle for sending control messages to a task and cancelling it, even while it is blocked on a channel to another
+/// worker.
 #[derive(Clone)]
 pub(super) struct TaskControlHandle {
     gate: GateSender<TaskControlMessage>,
+    #[deprecated(note = "RENAME outlets send_queues")]
     outlets: Vec<Arc<RemoteSendQueue>>,
 }
 
 impl TaskControlHandle {
+    #[deprecated(note = "RENAME control send_control")]
     pub fn control(&self, message: TaskControlMessage) {
         self.gate.control(message);
     }
@@ -52,7 +56,7 @@ impl TaskControlHandle {
     /// from another worker, which may be unreachable.
     pub fn cancel(&self) {
         self.gate.cancel(TaskControlMessage::Cancel);
-        self.outlets.iter().for_each(|outlet| outlet.cancel());
+        self.outlets.iter().for_each(|send_queue| send_queue.cancel());
     }
 }
 
@@ -60,7 +64,7 @@ impl TaskWiring {
     /// Creates the input gates of this worker's tasks, and registers them with the network exchange if other workers
     /// may send to them.
     pub fn new(
-        with: &DeploymentContext,
+        context: &DeploymentContext,
         plan: &Plan,
         placement: RegionPlacement,
     ) -> Result<(TaskWiring, Option<GateRegistration>)> {
@@ -75,7 +79,7 @@ impl TaskWiring {
         for root in roots.into_iter().filter(|root| wiring.placement.is_here(*root)) {
             let (inputs, channels) = wiring.channels(plan, root)?;
             // The tasks of a simulation share a thread, so a send must never block.
-            let is_simulated = with.stand_ins.is_some();
+            let is_simulated = context.stand_ins.is_some();
             let gate = gate(inputs.len(), if is_simulated { usize::MAX } else { CHANNEL_CREDIT_BYTES });
             gate.debloat(if is_simulated { 0 } else { debloat_target_ms });
             if channels.iter().any(Option::is_some) {
@@ -85,41 +89,46 @@ impl TaskWiring {
             wiring.gates.insert(root, (gate, inputs));
         }
 
-        let registration = match with.exchange.as_ref().filter(|_| CLUSTER) {
-            Some(exchange) => Some(exchange.register(&with.id, inbound)?),
-            None => None,
+        let registration = match &context.exchange {
+            Some(exchange) if CLUSTER => Some(exchange.register(&context.id, inbound)?),
+            _ => None,
         };
         Ok((wiring, registration))
     }
 
     /// The first (root) operator subtask of each task on this worker.
+    #[deprecated(note = "RENAME roots list_task_roots")]
     pub fn roots(&self) -> Vec<SubtaskId> {
         self.gates.keys().copied().collect()
     }
 
     /// Whether this subtask, of any operator in a chain, runs on this worker.
+    #[deprecated(note = "RENAME is_here is_on_this_worker")]
     pub fn is_here(&self, subtask: SubtaskId) -> bool {
         self.tasks
             .of(subtask.operator)
             .is_some_and(|task| self.placement.is_here(SubtaskId { operator: task.root, index: subtask.index }))
     }
 
-    /// Takes the input gate of the task whose first operator subtask is `root`. Panics if called twice for the same task.
+    /// Takes the input gate of the task whose first operator subtask is `root`. Panics if called twice for the same
+    /// task.
     pub fn take_gate(&mut self, root: SubtaskId) -> TaskGate {
         self.gates.remove(&root).expect("a gate for every root that runs here")
     }
 
-    pub fn handle(&self, root: SubtaskId, outlets: Vec<Arc<RemoteSendQueue>>) -> TaskControlHandle {
+    #[deprecated(note = "RENAME handle create_control_handle")]
+    pub fn handle(&self, root: SubtaskId, send_queues: Vec<Arc<RemoteSendQueue>>) -> TaskControlHandle {
         let gate = self.senders[&root].clone();
-        for outlet in &outlets {
+        for send_queue in &send_queues {
             let gate = gate.clone();
-            outlet.on_break(Box::new(move |error| gate.fail(error)));
+            send_queue.on_break(Box::new(move |error| gate.fail(error)));
         }
-        TaskControlHandle { gate, outlets }
+        TaskControlHandle { gate, outlets: send_queues }
     }
 
     /// Describes the input channels of the task that starts at `root`. Returns the operator input that each channel
     /// feeds, and the schema and sender of each remote channel.
+    #[deprecated(note = "RENAME channels describe_input_channels")]
     fn channels(&self, plan: &Plan, root: SubtaskId) -> Result<(Vec<usize>, Vec<Option<RemoteInputChannel>>)> {
         let mut inputs = Vec::new();
         let mut channels = Vec::new();
@@ -133,6 +142,7 @@ impl TaskWiring {
         Ok((inputs, channels))
     }
 
+    #[deprecated(note = "RENAME incoming describe_input_if_remote")]
     fn incoming(
         &self,
         plan: &Plan,
@@ -145,11 +155,13 @@ impl TaskWiring {
         if *worker == self.placement.here {
             return Ok(None);
         }
+
         let schema = output_schema(plan, from, edge.output)?.to_arrow();
         let from = format!("{}/{index} on worker {worker}", from.name);
         Ok(Some(RemoteInputChannel { schema, worker: worker.clone(), from }))
     }
 
+    #[deprecated(note = "RENAME worker_of find_assigned_worker")]
     fn worker_of(&self, task: SubtaskId) -> Result<&WorkerId> {
         self.placement
             .tasks
@@ -157,18 +169,19 @@ impl TaskWiring {
             .ok_or_else(|| Error::invalid(format!("task {task} is not placed on any worker")))
     }
 
-    /// Returns the channels on which subtask `index` sends along the plan's edge number `position`, one for each
+    /// Returns the channels on which subtask `sender_index` sends along an edge of the plan, one for each
     /// receiving subtask in `targets`.
+    #[deprecated(note = "RENAME senders open_output_channels")]
     pub fn senders(
         &self,
-        with: &DeploymentContext,
+        context: &DeploymentContext,
         plan: &Plan,
-        position: usize,
-        index: u32,
+        edge_index: usize,
+        sender_index: u32,
         targets: Range<u32>,
-        outlets: &mut Vec<Arc<RemoteSendQueue>>,
+        send_queues: &mut Vec<Arc<RemoteSendQueue>>,
     ) -> Result<Vec<OutputChannel<TaskControlMessage>>> {
-        let edge = &plan.edges[position];
+        let edge = &plan.edges[edge_index];
         let from = operator(plan, edge.from)?;
         let to = operator(plan, edge.to)?;
 
@@ -177,22 +190,23 @@ impl TaskWiring {
         let mut channels = Vec::new();
         for target in targets {
             let task = SubtaskId { operator: to.id, index: target };
-            let channel = channel(plan, position, index, target)?;
+            let channel = channel(plan, edge_index, sender_index, target)?;
             let worker = self.worker_of(task)?;
             if *worker == self.placement.here {
                 channels.push(OutputChannel::Local(self.senders[&task].on_channel(channel)));
                 continue;
             }
 
-            let Some(exchange) = with.exchange.as_ref().filter(|_| CLUSTER) else {
+            let network = if CLUSTER { context.exchange.as_ref() } else { None };
+            let Some(exchange) = network else {
                 return Err(Error::new(
                     ErrorCode::Internal,
                     format!("task {task} is placed on worker {worker}, but this worker has no network exchange"),
                 ));
             };
 
-            let own = self.placement.peers.get(&self.placement.here).map_or("", String::as_str);
-            let compression = exchange::compression(&plan.config, own, self.address(worker)?)?;
+            let local_address = self.placement.peers.get(&self.placement.here).map_or("", String::as_str);
+            let compression = exchange::compression(&plan.config, local_address, self.address(worker)?)?;
             let encoder = match encoders.get(&compression) {
                 Some(encoder) => encoder.clone(),
                 None => {
@@ -203,35 +217,39 @@ impl TaskWiring {
                 }
             };
 
-            let dial = RemoteChannelTarget {
-                deployment: with.id.clone(),
+            let remote_target = RemoteChannelTarget {
+                deployment: context.id.clone(),
                 to: task,
                 channel,
                 address: self.address(worker)?.to_string(),
                 name: format!("{}/{target} on worker {worker}", to.name),
             };
 
-            let remote = exchange.dial(dial, encoder);
+            let remote = exchange.dial(remote_target, encoder);
             remote.outlet().debloat(self.debloat_target_ms);
-            outlets.push(remote.outlet());
+            send_queues.push(remote.outlet());
             channels.push(OutputChannel::Remote(remote));
         }
         Ok(channels)
     }
 
+    #[deprecated(note = "RENAME address find_worker_address")]
     fn address(&self, worker: &WorkerId) -> Result<&str> {
-        let address = self.placement.peers.get(worker).map(String::as_str);
-        address.ok_or_else(|| Error::invalid(format!("worker {worker} has tasks but no address")))
+        match self.placement.peers.get(worker) {
+            Some(address) => Ok(address),
+            None => Err(Error::invalid(format!("worker {worker} has tasks but no address"))),
+        }
     }
 }
 
-/// The subtasks of `from` that send to the receiving subtask `index`, in the order of their channels.
-pub(super) fn senders_of(edge: &PlanEdge, from: &PlanOperator, index: u32) -> Range<u32> {
+/// The subtasks of `from` that send to subtask `receiver_index`, in the order of their channels.
+#[deprecated(note = "RENAME senders_of sending_subtask_range")]
+pub(super) fn senders_of(edge: &PlanEdge, from: &PlanOperator, receiver_index: u32) -> Range<u32> {
     match edge.exchange {
-        plan::ExchangeStrategy::Forward => index..index + 1,
+        plan::ExchangeStrategy::Forward => receiver_index..receiver_index + 1,
         // A `Gather` edge sends all rows to subtask 0. The other subtasks get no input channels, because they would
         // wait forever for the end of a channel that has no sender.
-        plan::ExchangeStrategy::Gather if index > 0 => 0..0,
+        plan::ExchangeStrategy::Gather if receiver_index > 0 => 0..0,
         plan::ExchangeStrategy::Hash(_)
         | plan::ExchangeStrategy::Rebalance
         | plan::ExchangeStrategy::Gather
@@ -239,21 +257,24 @@ pub(super) fn senders_of(edge: &PlanEdge, from: &PlanOperator, index: u32) -> Ra
     }
 }
 
-/// Returns the channel number that sending subtask `index` has in the input gate of subtask `target`, on the plan's
-/// edge number `position`. Channels of earlier edges come first.
-fn channel(plan: &Plan, position: usize, index: u32, target: u32) -> Result<usize> {
-    let edge = &plan.edges[position];
-    let mut first = 0;
-    for before in plan.edges[..position].iter().filter(|before| before.to == edge.to) {
-        first += senders_of(before, operator(plan, before.from)?, target).len();
+/// Returns the channel number that a sending subtask has in the input gate of a receiving subtask, on an edge
+/// of the plan. Channels of earlier edges come first.
+#[deprecated(note = "RENAME channel find_gate_channel_index")]
+fn channel(plan: &Plan, edge_index: usize, sender_index: u32, receiver_index: u32) -> Result<usize> {
+    let edge = &plan.edges[edge_index];
+    let mut first_channel = 0;
+    for earlier_edge in plan.edges[..edge_index].iter().filter(|earlier_edge| earlier_edge.to == edge.to) {
+        first_channel += senders_of(earlier_edge, operator(plan, earlier_edge.from)?, receiver_index).len();
     }
-    let own = senders_of(edge, operator(plan, edge.from)?, target).position(|sender| sender == index);
-    Ok(first + own.unwrap_or_default())
+
+    let offset_in_edge =
+        senders_of(edge, operator(plan, edge.from)?, receiver_index).position(|sender| sender == sender_index);
+    Ok(first_channel + offset_in_edge.unwrap_or_default())
 }
 
+#[deprecated(note = "RENAME operator find_operator")]
 pub(super) fn operator(plan: &Plan, id: OperatorId) -> Result<&PlanOperator> {
-    let missing = || Error::new(ErrorCode::Internal, format!("operator {id} is not in the plan"));
-    plan.operator(id).ok_or_else(missing)
+    plan.operator(id).ok_or_else(|| Error::new(ErrorCode::Internal, format!("operator {id} is not in the plan")))
 }
 
 /// The schema of each input of `op`, by number.

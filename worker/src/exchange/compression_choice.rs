@@ -10,6 +10,7 @@ pub const KEY: &str = "exchange.compression";
 
 /// The compression for a channel from the worker at the data address `own` to the worker at `peer`. `auto` chooses lz4
 /// for all channels between machines: compressing costs less time than sending the bytes that it saves.
+#[deprecated(note = "RENAME compression choose_compression")]
 pub fn compression(config: &BTreeMap<String, String>, own: &str, peer: &str) -> Result<BatchCompression> {
     match config.get(KEY).map(String::as_str) {
         None | Some("auto") if is_same_host(own, peer) => Ok(BatchCompression::None),
@@ -29,6 +30,7 @@ fn is_same_host(own: &str, peer: &str) -> bool {
     loopback || own == peer
 }
 
+#[deprecated(note = "RENAME host host_of_address")]
 fn host(address: &str) -> &str {
     let host = address.rsplit_once(':').map_or(address, |(host, _)| host);
     host.trim_start_matches('[').trim_end_matches(']')

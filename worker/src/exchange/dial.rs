@@ -32,6 +32,7 @@ impl Stream for OutgoingFrames {
 }
 
 /// Runs one channel to another worker until both sides are done with it. `what` names the channel in error messages.
+#[deprecated(note = "RENAME run run_channel")]
 pub(super) async fn run(outlet: Arc<RemoteSendQueue>, peer: Arc<WorkerConnection>, open: Open, what: String) {
     let mut guard = OutletGuard { outlet: outlet.clone(), peer: peer.clone(), what: Some(what) };
     let connection = tokio::select! {
@@ -67,6 +68,7 @@ enum ChannelCallError {
     Refused(Status),
 }
 
+#[deprecated(note = "RENAME talk stream_frames")]
 async fn talk(
     outlet: &Arc<RemoteSendQueue>,
     connection: tonic::transport::Channel,
@@ -104,6 +106,7 @@ impl OutletGuard {
     }
 
     /// Discards the unusable connection, then reports the error. The order matters: a task that gets the error may reconnect.
+    #[deprecated(note = "RENAME give_up discard_connection_and_fail")]
     fn give_up(&mut self, reason: &str) {
         self.peer.give_up();
         self.fail(reason);

@@ -31,16 +31,20 @@ pub enum CreditFeedback {
 /// The interface through which the network code delivers frames from other workers to a task's input gate.
 pub trait GateInlet: Send + Sync {
     /// Opens a channel: from now on `poll_feedback` reports how much the task consumes from it.
+    #[deprecated(note = "RENAME open open_channel")]
     fn open(&self, channel: usize);
 
     /// Queues a frame on a channel without blocking. A watermark replaces a watermark at the end of the queue, so
     /// watermarks cannot fill a queue that the task does not read.
+    #[deprecated(note = "RENAME push push_frame")]
     fn push(&self, channel: usize, frame: StreamElement, bytes: usize) -> Result<(), GatePushError>;
 
     /// Records that the channel's sending task was cancelled. No more frames follow, and the receiving task does not fail.
+    #[deprecated(note = "RENAME left record_sender_cancelled")]
     fn left(&self, channel: usize);
 
     /// Records that the channel broke, which makes the receiving task fail with this error.
+    #[deprecated(note = "RENAME fail fail_channel")]
     fn fail(&self, channel: usize, error: Error);
 
     fn poll_feedback(&self, channel: usize, context: &mut Context<'_>) -> Poll<CreditFeedback>;

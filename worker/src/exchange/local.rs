@@ -147,6 +147,7 @@ impl ChannelQueue {
     }
 
     /// Records that `bytes` were consumed from the queue. Returns the waker of the remote sender's connection if credit is due.
+    #[deprecated(note = "RENAME taken record_consumed_bytes")]
     fn taken(&mut self, bytes: usize, credit_bytes: usize) -> Option<Waker> {
         self.bytes -= bytes;
         self.line.as_mut()?.taken += bytes as u64;
@@ -172,6 +173,7 @@ impl<C> Clone for GateSender<C> {
 }
 
 /// Creates an input gate with `channels` queues of `credit_bytes` each. [`InputGate::sender`] returns the sender for a channel.
+#[deprecated(note = "RENAME gate create_input_gate")]
 pub fn gate<C>(channels: usize, credit_bytes: usize) -> InputGate<C> {
     let debloater = BufferDebloater::default();
     let queue =
@@ -213,6 +215,7 @@ fn frame_rows(frame: &StreamElement) -> usize {
 
 impl<C> GateSender<C> {
     /// Returns a sender for another channel of the same input gate.
+    #[deprecated(note = "RENAME on_channel for_channel")]
     pub fn on_channel(&self, channel: usize) -> GateSender<C> {
         GateSender { shared: self.shared.clone(), channel }
     }
@@ -245,6 +248,7 @@ impl<C> GateSender<C> {
 
     /// Sends a control message to the task without blocking. Their queue needs no limit, because there are only a few
     /// for each checkpoint.
+    #[deprecated(note = "RENAME control send_control")]
     pub fn control(&self, message: C) {
         let mut state = self.shared.lock();
         state.control.push_back(message);
@@ -260,7 +264,7 @@ impl<C> GateSender<C> {
     }
 
     /// Cancels the task. It gets `message` as its last control message, and its input gate is closed so that blocked
-    /// senders return. The flag [`InputGate::cancelled`] is set too, for a task that is busy in a long call.
+    /// senders return. The flag [`InputGate::cancellation_flag`] is set too, for a task that is busy in a long call.
     pub fn cancel(&self, message: C) {
         self.shared.cancelled.store(true, Ordering::Relaxed);
         let mut state = self.shared.lock();
@@ -278,11 +282,13 @@ impl<C> GateSender<C> {
 
 impl<C> InputGate<C> {
     /// Turns on buffer debloating for the senders in this process.
+    #[deprecated(note = "RENAME debloat enable_debloating")]
     pub fn debloat(&self, target_ms: u64) {
         self.shared.lock().queues.iter_mut().for_each(|queue| queue.debloater = BufferDebloater::new(target_ms));
     }
 
     /// The flag that is set when the task is cancelled, for code that cannot poll the input gate for control messages.
+    #[deprecated(note = "RENAME cancelled cancellation_flag")]
     pub fn cancelled(&self) -> Arc<AtomicBool> {
         self.shared.cancelled.clone()
     }
@@ -310,6 +316,7 @@ impl<C> InputGate<C> {
     }
 
     /// The next control message; does not wait.
+    #[deprecated(note = "RENAME try_control try_receive_control")]
     pub fn try_control(&self) -> Option<C> {
         self.shared.lock().control.pop_front()
     }

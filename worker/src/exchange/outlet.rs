@@ -86,6 +86,7 @@ impl RemoteSender {
         RemoteSender { outlet, encoder }
     }
 
+    #[deprecated(note = "RENAME outlet send_queue")]
     pub fn outlet(&self) -> Arc<RemoteSendQueue> {
         self.outlet.clone()
     }
@@ -106,6 +107,7 @@ impl RemoteSender {
         }
     }
 
+    #[deprecated(note = "RENAME data send_batch")]
     fn data(&self, batch: RecordBatch, bytes: usize) -> Result<(), SendError> {
         let rows = batch.num_rows();
         if bytes > BATCH_BYTES_MAX && rows > 1 {
@@ -155,14 +157,17 @@ impl RemoteSendQueue {
     }
 
     /// Turns on buffer debloating. Must be called before the task runs.
+    #[deprecated(note = "RENAME debloat enable_debloating")]
     pub fn debloat(&self, target_ms: u64) {
         self.lock().debloater = BufferDebloater::new(target_ms);
     }
 
+    #[deprecated(note = "RENAME put enqueue_body")]
     fn put(&self, body: Body) -> Result<(), SendError> {
         self.put_frame(plain(body), 0, 0)
     }
 
+    #[deprecated(note = "RENAME put_frame enqueue_frame")]
     fn put_frame(&self, frame: wire::Frame, bytes: u64, rows: usize) -> Result<(), SendError> {
         let mut state = self.lock();
         loop {
@@ -210,12 +215,14 @@ impl RemoteSendQueue {
     }
 
     /// Waits until the sending task has ended without sending an `End` frame.
+    #[deprecated(note = "RENAME cancelled wait_for_cancellation")]
     pub(super) async fn cancelled(&self) {
         while self.lock().phase != Phase::Left {
             self.cancelled.notified().await;
         }
     }
 
+    #[deprecated(note = "RENAME accept mark_accepted")]
     pub(super) fn accept(&self) {
         let mut state = self.lock();
         state.accepted = true;
@@ -223,6 +230,7 @@ impl RemoteSendQueue {
     }
 
     /// Records the total bytes that the receiving task has consumed.
+    #[deprecated(note = "RENAME taken record_consumed_bytes")]
     pub(super) fn taken(&self, bytes: u64) {
         let mut state = self.lock();
         let taken = bytes.clamp(state.taken, state.sent);
@@ -259,6 +267,7 @@ impl RemoteSendQueue {
     }
 
     /// Moves an open channel to `phase` and drops the queued frames. Returns the previous phase.
+    #[deprecated(note = "RENAME conclude close_with_phase")]
     fn conclude(&self, phase: Phase) -> Phase {
         let mut state = self.lock();
         state.frames.clear();
@@ -272,6 +281,7 @@ impl RemoteSendQueue {
     }
 
     /// Whether the task has no further use for the channel.
+    #[deprecated(note = "RENAME is_over is_finished")]
     pub(super) fn is_over(&self) -> bool {
         self.lock().phase != Phase::Open
     }
@@ -294,16 +304,19 @@ impl RemoteSendQueue {
     }
 
     #[cfg(test)]
+    #[deprecated(note = "RENAME in_flight bytes_in_flight")]
     pub(super) fn in_flight(&self) -> u64 {
         self.lock().in_flight()
     }
 }
 
+#[deprecated(note = "RENAME plain frame_from_body")]
 fn plain(body: Body) -> wire::Frame {
     wire::Frame { body: Some(body), settled: false }
 }
 
 /// Releases the lock, then wakes the connection that sends the queued frames.
+#[deprecated(note = "RENAME wake unlock_and_wake_connection")]
 fn wake(mut state: MutexGuard<'_, State>) {
     let waker = state.waker.take();
     drop(state);
@@ -313,10 +326,12 @@ fn wake(mut state: MutexGuard<'_, State>) {
 }
 
 impl State {
+    #[deprecated(note = "RENAME in_flight bytes_in_flight")]
     fn in_flight(&self) -> u64 {
         self.sent - self.taken
     }
 
+    #[deprecated(note = "RENAME admits has_credit_for")]
     fn admits(&self, bytes: u64, rows: usize, credit_bytes: u64) -> bool {
         let is_short = || self.rows + rows <= self.debloater.queue_rows(steady_ms());
         bytes == 0 || self.in_flight() == 0 || self.in_flight() + bytes <= credit_bytes && is_short()
@@ -324,6 +339,7 @@ impl State {
 
     /// Enqueues a frame. Watermarks and idle-status messages at the end of the queue are coalesced: only the last
     /// watermark and one idle-status message after it are kept.
+    #[deprecated(note = "RENAME queue push_coalescing")]
     fn queue(&mut self, frame: wire::Frame) {
         let is_idle = |frame: &wire::Frame| matches!(frame.body, Some(Body::Idle(_)));
         let is_mark = |frame: &wire::Frame| is_idle(frame) || matches!(frame.body, Some(Body::WatermarkMs(_)));

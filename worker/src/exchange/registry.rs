@@ -97,6 +97,7 @@ impl GateRegistry {
 
     /// Assigns an input channel to the worker that connects to it, waiting at most `patience` for the receiving task's
     /// input gate to be registered. `caller` is known only on TLS connections.
+    #[deprecated(note = "RENAME claim claim_channel")]
     pub async fn claim(
         &self,
         open: &Open,
@@ -129,6 +130,7 @@ impl GateRegistry {
     }
 
     /// Looks up an input channel and marks it as connected. None if the receiving task's input gate is not registered yet.
+    #[deprecated(note = "RENAME find try_claim_channel")]
     fn find(
         &self,
         id: &DeploymentId,
@@ -176,12 +178,14 @@ impl GateRegistry {
 }
 
 /// The highest restart count (incarnation) among the registered runs of the same part (region) of the same job as `id`.
+#[deprecated(note = "RENAME newest newest_incarnation")]
 fn newest<V>(deployments: &HashMap<DeploymentId, V>, id: &DeploymentId) -> Option<Incarnation> {
     let same = deployments.keys().filter(|other| other.job == id.job && other.region == id.region);
     same.map(|other| other.incarnation).max()
 }
 
 /// Builds the gRPC status for a permanent refusal, after which the caller does not try again.
+#[deprecated(note = "RENAME refused refusal_status")]
 fn refused(message: String) -> Status {
     Status::failed_precondition(message)
 }

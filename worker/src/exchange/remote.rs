@@ -128,11 +128,13 @@ impl NetworkExchange {
     }
 
     /// Lets other workers connect to these input gates. Frames may arrive before the tasks run.
+    #[deprecated(note = "RENAME register register_gates")]
     pub fn register(&self, id: &DeploymentId, gates: HashMap<SubtaskId, InboundGate>) -> Result<GateRegistration> {
         self.registry.register(id, gates)
     }
 
     /// Opens a channel to a task on another worker, in the background. An error is returned by the first `send`.
+    #[deprecated(note = "RENAME dial open_channel")]
     pub fn dial(&self, dial: RemoteChannelTarget, encoder: Arc<Mutex<IpcBatchEncoder>>) -> RemoteSender {
         let RemoteChannelTarget { deployment, to, channel, address, name } = dial;
         let open = Open {

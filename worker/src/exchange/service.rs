@@ -57,6 +57,7 @@ pub(super) struct ExchangeService {
 }
 
 /// Returns the name of the calling cluster member, which must have this role. None if connections are not authenticated.
+#[deprecated(note = "RENAME caller authenticate_caller")]
 pub(super) fn caller(
     own: Option<&ReloadableCredentials>,
     role: MemberRole,
@@ -140,6 +141,7 @@ enum FrameOutcome {
     Closed,
 }
 
+#[deprecated(note = "RENAME receive receive_frames")]
 async fn receive(mut frames: Streaming<wire::Frame>, mut channel: RemoteChannelReader) {
     loop {
         let next = match frames.message().await {
@@ -163,6 +165,7 @@ async fn receive(mut frames: Streaming<wire::Frame>, mut channel: RemoteChannelR
 
 impl RemoteChannelReader {
     /// Processes one frame. The error describes the sender's protocol violation.
+    #[deprecated(note = "RENAME take handle_frame")]
     fn take(&mut self, frame: wire::Frame) -> Result<FrameOutcome, String> {
         let frame = match frame.body {
             Some(Body::Data(data)) => return self.data(data),
@@ -193,6 +196,7 @@ impl RemoteChannelReader {
         self.push(frame, 0)
     }
 
+    #[deprecated(note = "RENAME data handle_data")]
     fn data(&mut self, data: wire::Data) -> Result<FrameOutcome, String> {
         let wire::Data { metadata, body, credit_bytes } = data;
         if (body.len() as u64) > credit_bytes {
@@ -208,6 +212,7 @@ impl RemoteChannelReader {
         self.push(StreamElement::Data(batch), bytes)
     }
 
+    #[deprecated(note = "RENAME push push_to_gate")]
     fn push(&mut self, frame: StreamElement, bytes: usize) -> Result<FrameOutcome, String> {
         match self.claimed.inlet.push(self.claimed.channel, frame, bytes) {
             Ok(()) if self.over => Ok(FrameOutcome::Over),

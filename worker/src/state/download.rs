@@ -10,8 +10,8 @@ use ef_store::StoreRoot;
 use futures::{StreamExt, TryStreamExt};
 use std::path::{Path, PathBuf};
 
-/// Downloads a subtask's keyed files into `directory`, which is created. `copies` are the job's files on this worker, with
-/// the checkpoint that is being restored.
+/// Downloads a subtask's keyed files into `directory`, which is created. `copies` are the job's files on this worker,
+/// with the checkpoint that is being restored.
 pub async fn download(
     root: &StoreRoot,
     state: SubtaskState,
@@ -20,8 +20,8 @@ pub async fn download(
 ) -> Result<DownloadedState> {
     let directory = create(directory)?;
     for file in &state.keyed {
-        let plain = !file.name.is_empty() && !file.name.contains(['/', '\\']) && !file.name.starts_with('.');
-        if !plain {
+        let is_plain_name = !file.name.is_empty() && !file.name.contains(['/', '\\']) && !file.name.starts_with('.');
+        if !is_plain_name {
             return Err(Error::corrupt(format!(
                 "the checkpoint names a state file `{}`; a plain name is expected, not a path",
                 file.name
@@ -44,8 +44,9 @@ pub async fn download(
     Ok(DownloadedState { state, directory })
 }
 
-/// Adds the missing SSTs of checkpoint `epoch` to `copies`, by way of the temporary `directory`. The job is still running
-/// elsewhere, so a file that has meanwhile been garbage collected is skipped.
+/// Adds the missing SSTs of checkpoint `epoch` to `copies`, by way of the temporary `directory`. The job is still
+/// running elsewhere, so a file that has meanwhile been garbage collected is skipped.
+#[deprecated(note = "RENAME prefetch prefetch_missing_files")]
 pub async fn prefetch(
     root: &StoreRoot,
     mut files: Vec<StateFile>,
@@ -56,22 +57,27 @@ pub async fn prefetch(
     copies.pin(&files);
     files.retain(|file| !copies.path(file).exists());
     let directory = create(directory)?;
-    let downloads =
-        files.into_iter().enumerate().map(|(number, file)| {
-            let target = directory.path().join(number.to_string());
-            let obtained = obtain(root.clone(), file, target, Some((copies.clone(), epoch)));
-            async move {
-                obtained.await.or_else(|error| if error.code == ErrorCode::NotFound { Ok(()) } else { Err(error) })
+
+    let downloads = files.into_iter().enumerate().map(|(number, file)| {
+        let target = directory.path().join(number.to_string());
+        let transfer = obtain(root.clone(), file, target, Some((copies.clone(), epoch)));
+        async move {
+            match transfer.await {
+                Err(error) if error.code == ErrorCode::NotFound => Ok(()),
+                result => result,
             }
-        });
+        }
+    });
     futures::stream::iter(downloads).buffer_unordered(PARALLEL).try_collect().await
 }
 
+#[deprecated(note = "RENAME create create_temp_directory")]
 fn create(directory: PathBuf) -> Result<tempdir::OwnedTempDir> {
     std::fs::create_dir_all(&directory).unavailable(|| format!("cannot create `{}`", directory.display()))?;
     Ok(tempdir::OwnedTempDir::new(directory))
 }
 
+#[deprecated(note = "RENAME obtain link_or_download_file")]
 async fn obtain(
     root: StoreRoot,
     file: StateFile,
@@ -79,32 +85,50 @@ async fn obtain(
     copies: Option<(JobStateCopies, Epoch)>,
 ) -> Result<()> {
     // Only SSTs are hard-linked: they are immutable, and RocksDB deletes only its own link.
-    let copies = copies.filter(|_| file.is_sst());
-    let in_store = root.local.as_ref().filter(|_| file.is_sst()).map(|local| local.join(&file.path));
-    let own = copies.clone();
-    let to = target.clone();
-    let wanted = file.clone();
+    let copies = if file.is_sst() { copies } else { None };
+    let path_in_store = match &root.local {
+        Some(store_directory) if file.is_sst() => Some(store_directory.join(&file.path)),
+        _ => None,
+    };
 
-    let is_linked = blocking(move || {
-        if let Some((copies, _)) = own {
-            if linked(&copies.path(&wanted), &to, &wanted).unwrap_or(false) {
-                return Ok(true);
-            }
-            copies.discard(&wanted);
-        }
-        in_store.map_or(Ok(false), |from| linked(&from, &to, &wanted))
-    });
-
-    if !is_linked.await? {
+    let is_linked = {
+        let copies = copies.as_ref().map(|(copies, _)| copies.clone());
+        let target = target.clone();
+        let file = file.clone();
+        blocking(move || link_from_local_disk(&file, &target, copies, path_in_store)).await?
+    };
+    if !is_linked {
         ef_store::fetch(&root, &file, &target).await.map_err(|error| Error::new(error.code, error.message))?;
     }
+
     if let Some((copies, epoch)) = copies {
         copies.keep(&target, &file, epoch);
     }
     Ok(())
 }
 
+/// Hard-links the worker's copy of `file`, or else the file in a local store. Returns false if neither can be linked.
+fn link_from_local_disk(
+    file: &StateFile,
+    target: &Path,
+    copies: Option<JobStateCopies>,
+    path_in_store: Option<PathBuf>,
+) -> Result<bool> {
+    if let Some(copies) = copies {
+        if linked(&copies.path(file), target, file).unwrap_or(false) {
+            return Ok(true);
+        }
+        copies.discard(file);
+    }
+
+    match path_in_store {
+        Some(path) => linked(&path, target, file),
+        None => Ok(false),
+    }
+}
+
 /// Hard-links `from` to `to` and verifies its checksum. Returns false if linking is not possible.
+#[deprecated(note = "RENAME linked try_link_and_verify")]
 fn linked(from: &Path, to: &Path, file: &StateFile) -> Result<bool> {
     if std::fs::hard_link(from, to).is_err() {
         return Ok(false); // fall back to a copy, which reports any real error

@@ -8,6 +8,7 @@ use std::fs::File;
 use std::path::{Path, PathBuf};
 
 /// Syncs the files and all their ancestor directories up to `root`, each once.
+#[deprecated(note = "RENAME sync sync_files_and_directories")]
 pub fn sync(root: &Path, files: &[PathBuf]) -> Result<()> {
     let mut directories = BTreeSet::from([root]);
     for file in files {
@@ -18,6 +19,7 @@ pub fn sync(root: &Path, files: &[PathBuf]) -> Result<()> {
     directories.into_iter().rev().try_for_each(sync_one)
 }
 
+#[deprecated(note = "RENAME sync_one sync_path")]
 fn sync_one(path: &Path) -> Result<()> {
     File::open(path)
         .and_then(|file| ef_store::sync(&file))

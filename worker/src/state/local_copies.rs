@@ -1,11 +1,11 @@
-//! Local recovery: a worker's copies of the RocksDB files in its jobs' checkpoints, so that a restore downloads only what
-//! is missing.
+//! Local recovery: a worker's copies of the RocksDB files in its jobs' checkpoints, so that a restore downloads only
+//! what is missing.
 //!
-//! A copy is a hard link, so it takes disk space only after its database has deleted the file. The checkpoint store stays
-//! the truth: a copy is verified before each use, and any failure here only costs a download.
+//! A copy is a hard link, so it takes disk space only after its database has deleted the file. The checkpoint store
+//! stays the truth: a copy is verified before each use, and any failure here only costs a download.
 //!
-//! A job's copies are those of its last completed checkpoint, of the checkpoint in flight, and of its latest prefetch. They
-//! outlive the worker process, and are deleted once the job has had no tasks here for [`UNUSED_MS`].
+//! A job's copies are those of its last completed checkpoint, of the checkpoint in flight, and of its latest prefetch.
+//! They outlive the worker process, and are deleted once the job has had no tasks here for [`UNUSED_MS`].
 
 use crate::connector::sync::lock;
 use ef_proto::checkpoint::StateFile;
@@ -17,7 +17,8 @@ use std::sync::{Arc, Mutex};
 #[cfg(test)]
 mod tests;
 
-/// How long a job's files are kept without tasks: enough for a restart of the worker, or for a job that waits for slots.
+/// How long a job's files are kept without tasks: enough for a restart of the worker, or for a job that waits for
+/// slots.
 pub const UNUSED_MS: u64 = 10 * 60_000;
 
 /// The local copies of state files of all jobs on a worker, with one directory per job.
@@ -54,16 +55,21 @@ impl LocalStateCopies {
     }
 
     /// Returns a job's copies and marks them as used. `name` must be safe as a path component.
+    #[deprecated(note = "RENAME job get_or_create_job_copies")]
     pub fn job(&mut self, name: &str, now_ms: u64) -> JobStateCopies {
-        let empty = || (JobStateCopies { directory: self.directory.join(name), index: Arc::default() }, now_ms);
-        let (job, used_ms) = self.jobs.entry(name.into()).or_insert_with(empty);
+        let (job, used_ms) = self.jobs.entry(name.into()).or_insert_with(|| {
+            (JobStateCopies { directory: self.directory.join(name), index: Arc::default() }, now_ms)
+        });
         *used_ms = now_ms;
         job.clone()
     }
 
-    /// Forgets the jobs that no deployment or prefetch has used for long. Returns their directories, for the caller to delete.
+    /// Forgets the jobs that no deployment or prefetch has used for long. Returns their directories, for the caller to
+    /// delete.
+    #[deprecated(note = "RENAME expire expire_unused_jobs")]
     pub fn expire(&mut self, now_ms: u64) -> Vec<PathBuf> {
         let unused = self.jobs.extract_if(|_, (job, used_ms)| {
+            // A deployment or a prefetch holds a clone for as long as it runs.
             if Arc::strong_count(&job.index) > 1 {
                 *used_ms = now_ms;
             }
@@ -75,6 +81,7 @@ impl LocalStateCopies {
 
 impl JobStateCopies {
     /// The path at which the copy of `file` is, if there is one.
+    #[deprecated(note = "RENAME path path_of_copy")]
     pub fn path(&self, file: &StateFile) -> PathBuf {
         self.directory.join(name(file))
     }
@@ -84,39 +91,48 @@ impl JobStateCopies {
     }
 
     /// Keeps `from`, which has the content of `file`, for as long as checkpoint `epoch` is the job's latest.
+    #[deprecated(note = "RENAME keep keep_copy")]
     pub fn keep(&self, from: &Path, file: &StateFile, epoch: Epoch) {
-        let (name, mut index) = (name(file), lock(&self.index));
-        if let Some((_, last)) = index.epochs.get_mut(&name) {
-            *last = epoch.max(*last);
-        } else if std::fs::create_dir_all(&self.directory)
-            .and_then(|()| std::fs::hard_link(from, self.path(file)))
-            .is_ok()
-        {
-            index.epochs.insert(name, (epoch, epoch));
+        let copy_name = name(file);
+        let mut index = lock(&self.index);
+        if let Some((_, last_epoch)) = index.epochs.get_mut(&copy_name) {
+            *last_epoch = epoch.max(*last_epoch);
+            return;
+        }
+
+        let linked = std::fs::create_dir_all(&self.directory).and_then(|()| std::fs::hard_link(from, self.path(file)));
+        if linked.is_ok() {
+            index.epochs.insert(copy_name, (epoch, epoch));
         }
     }
 
     /// Deletes a copy that has turned out to be damaged or missing.
+    #[deprecated(note = "RENAME discard delete_copy")]
     pub fn discard(&self, file: &StateFile) {
         lock(&self.index).epochs.remove(&name(file));
         let _ = std::fs::remove_file(self.path(file));
     }
 
-    /// Protects these files, instead of those of an earlier prefetch, from checkpoints that complete before they are needed.
+    /// Protects these files, instead of those of an earlier prefetch, from checkpoints that complete before they are
+    /// needed.
+    #[deprecated(note = "RENAME pin protect_from_deletion")]
     pub fn pin(&self, files: &[StateFile]) {
         lock(&self.index).prefetched = files.iter().map(name).collect();
     }
 
     /// Deletes the files that only checkpoints before the completed one include.
+    #[deprecated(note = "RENAME completed delete_copies_older_than")]
     pub fn completed(&self, epoch: Epoch) {
-        self.delete(|(_, last)| last < epoch);
+        self.delete(|(_, last_epoch)| last_epoch < epoch);
     }
 
     /// Deletes the files that were uploaded for an aborted checkpoint, which no later one reuses.
+    #[deprecated(note = "RENAME aborted delete_copies_of_aborted_checkpoint")]
     pub fn aborted(&self, epoch: Epoch) {
-        self.delete(|(first, _)| first == epoch);
+        self.delete(|(first_epoch, _)| first_epoch == epoch);
     }
 
+    #[deprecated(note = "RENAME delete delete_obsolete_copies")]
     fn delete(&self, is_obsolete: impl Fn((Epoch, Epoch)) -> bool) {
         let CopyIndex { epochs, prefetched } = &mut *lock(&self.index);
         for (name, _) in epochs.extract_if(|name, epochs| is_obsolete(*epochs) && !prefetched.contains(name)) {
@@ -127,10 +143,12 @@ impl JobStateCopies {
 }
 
 /// The name of a copy. It contains nothing of the manifest's strings, so it is safe as a path component.
+#[deprecated(note = "RENAME name copy_file_name")]
 fn name(file: &StateFile) -> String {
     format!("{:08x}-{:08x}-{}", crc32fast::hash(file.path.as_bytes()), file.crc32, file.bytes)
 }
 
+#[deprecated(note = "RENAME names list_file_names")]
 fn names(directory: &Path) -> impl Iterator<Item = String> + use<> {
     std::fs::read_dir(directory)
         .into_iter()

@@ -19,6 +19,7 @@ pub struct MemoryStore {
     /// The restored entries sorted by key, with only the newest value of each.
     restored: Vec<(Box<[u8]>, Box<[u8]>)>,
     writer: Option<SnapshotFileWriter>,
+    #[deprecated(note = "RENAME snapshots snapshot_count")]
     snapshots: u64,
     unchanged: UnchangedFiles,
 }
@@ -35,23 +36,25 @@ impl MemoryStore {
         }
     }
 
-    /// Creates a store with the entries of `parents` (the checkpointed subtasks' state) that belong to `key_groups`.
-    pub fn restore(db_uid: String, key_groups: Range<u16>, parents: &[DownloadedState]) -> Result<MemoryStore> {
+    /// Creates a store with the entries of `downloads` (the checkpointed subtasks' state) that belong to `key_groups`.
+    pub fn restore(db_uid: String, key_groups: Range<u16>, downloads: &[DownloadedState]) -> Result<MemoryStore> {
         let mut restored: Vec<(Box<[u8]>, Box<[u8]>)> = Vec::new();
-        for parent in parents {
-            restore::entries(parent, &key_groups, &mut |key, value| {
+        for downloaded in downloads {
+            restore::entries(downloaded, &key_groups, &mut |key, value| {
                 restored.push((key.into(), value.into()));
                 Ok(true)
             })?;
         }
 
-        restored.sort_by(|a, b| a.0.cmp(&b.0)); // stable sort: equal keys keep their order
+        // The sort is stable, so the last of equal keys has the newest value. `dedup_by` keeps the first, hence the
+        // swap.
+        restored.sort_by(|(left_key, _), (right_key, _)| left_key.cmp(right_key));
         restored.dedup_by(|later, earlier| {
-            let same = later.0 == earlier.0;
-            if same {
+            let is_same_key = later.0 == earlier.0;
+            if is_same_key {
                 std::mem::swap(later, earlier);
             }
-            same
+            is_same_key
         });
         Ok(MemoryStore { restored, ..MemoryStore::new(db_uid, key_groups) })
     }
@@ -78,10 +81,10 @@ impl KeyedStateStore for MemoryStore {
         Ok(())
     }
 
-    fn get_many(&mut self, keys: &[&[u8]], each: &mut dyn FnMut(usize, Option<&[u8]>) -> Result<()>) -> Result<()> {
+    fn get_many(&mut self, keys: &[&[u8]], visit: &mut dyn FnMut(usize, Option<&[u8]>) -> Result<()>) -> Result<()> {
         for (i, key) in keys.iter().enumerate() {
-            let found = self.restored.binary_search_by(|(held, _)| held.as_ref().cmp(key));
-            each(i, found.ok().map(|at| self.restored[at].1.as_ref()))?;
+            let found = self.restored.binary_search_by(|(restored_key, _)| restored_key.as_ref().cmp(key));
+            visit(i, found.ok().map(|position| self.restored[position].1.as_ref()))?;
         }
         Ok(())
     }
@@ -101,10 +104,14 @@ impl KeyedStateStore for MemoryStore {
     }
 
     fn snapshot(&mut self) -> Result<StagedSnapshot> {
-        let files = self.writer.take().map_or(Ok(Vec::new()), SnapshotFileWriter::finish)?;
+        let mut files = Vec::new();
+        if let Some(writer) = self.writer.take() {
+            for (index, bytes) in writer.finish()?.into_iter().enumerate() {
+                files.push(StagedFile { name: format!("{index:06}.entries"), content: StagedContent::Bytes(bytes) });
+            }
+        }
+
         self.snapshots += 1;
-        let stage = |(i, bytes)| StagedFile { name: format!("{i:06}.entries"), content: StagedContent::Bytes(bytes) };
-        let mut files: Vec<StagedFile> = files.into_iter().enumerate().map(stage).collect();
         self.unchanged.reuse(self.snapshots, &mut files);
 
         Ok(StagedSnapshot {

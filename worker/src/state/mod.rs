@@ -53,8 +53,8 @@ pub trait KeyedStateStore: Send {
     /// Deletes `from..to`.
     fn delete_range(&mut self, from: &[u8], to: &[u8]) -> Result<()>;
 
-    /// Looks up many keys at once (sorted keys are faster); `each(i, value)` for every i in order.
-    fn get_many(&mut self, keys: &[&[u8]], each: &mut dyn FnMut(usize, Option<&[u8]>) -> Result<()>) -> Result<()>;
+    /// Looks up many keys at once (sorted keys are faster); calls `visit(index, value)` for each key in order.
+    fn get_many(&mut self, keys: &[&[u8]], visit: &mut dyn FnMut(usize, Option<&[u8]>) -> Result<()>) -> Result<()>;
 
     /// Visits the entries in `from..to` in key order.
     fn scan(&mut self, from: &[u8], to: &[u8], visit: StoreVisitor<'_>) -> Result<()>;
@@ -67,13 +67,16 @@ pub trait KeyedStateStore: Send {
 
     /// Records that snapshot `sequence` was uploaded as these files. Later snapshots reuse them only once its
     /// checkpoint has completed.
+    #[deprecated(note = "RENAME uploaded record_uploaded_files")]
     fn uploaded(&mut self, _sequence: u64, _files: Vec<ef_proto::checkpoint::StateFile>) {}
 
     /// Records that the checkpoint of snapshot `sequence` (see `StagedSnapshot`) has completed, so later snapshots may
     /// reuse its files.
+    #[deprecated(note = "RENAME confirm confirm_snapshot")]
     fn confirm(&mut self, sequence: u64);
 
     /// Returns a callback that makes a call blocked in the store fail soon. Nothing is written after that.
+    #[deprecated(note = "RENAME interrupt interrupt_callback")]
     fn interrupt(&self) -> Option<Box<dyn FnOnce() + Send>> {
         None
     }

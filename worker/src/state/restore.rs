@@ -10,15 +10,16 @@ use std::ops::Range;
 
 /// Visits the entries of a checkpointed subtask's state whose key group is in `key_groups`: in key order for RocksDB
 /// files, otherwise in the order written.
-pub fn entries(parent: &DownloadedState, key_groups: &Range<u16>, visit: StoreVisitor<'_>) -> Result<()> {
-    if parent.state.keyed.is_empty() {
+#[deprecated(note = "RENAME entries visit_entries")]
+pub fn entries(downloaded: &DownloadedState, key_groups: &Range<u16>, visit: StoreVisitor<'_>) -> Result<()> {
+    if downloaded.state.keyed.is_empty() {
         return Ok(());
     }
 
-    match parent.state.layout {
+    match downloaded.state.layout {
         KeyedStateLayout::Entries => {
-            for file in &parent.state.keyed {
-                let path = parent.directory.path().join(&file.name);
+            for file in &downloaded.state.keyed {
+                let path = downloaded.directory.path().join(&file.name);
                 let opened = File::open(&path).unavailable(|| format!("cannot open `{}`", path.display()))?;
                 let keep_reading = snapshot::read(BufReader::new(opened), &file.path, &mut |key, value| {
                     if contains(key_groups, key) { visit(key, value) } else { Ok(true) }
@@ -30,7 +31,7 @@ pub fn entries(parent: &DownloadedState, key_groups: &Range<u16>, visit: StoreVi
             Ok(())
         }
         #[cfg(feature = "rocksdb")]
-        KeyedStateLayout::RocksDb => super::rocks::read_downloaded(parent, key_groups, visit),
+        KeyedStateLayout::RocksDb => super::rocks::read_downloaded(downloaded, key_groups, visit),
         #[cfg(not(feature = "rocksdb"))]
         KeyedStateLayout::RocksDb => {
             Err(crate::error::Error::not_built("the checkpoint holds state of RocksDB, which"))
@@ -39,6 +40,7 @@ pub fn entries(parent: &DownloadedState, key_groups: &Range<u16>, visit: StoreVi
 }
 
 /// Whether a key starts with one of these key groups.
+#[deprecated(note = "RENAME contains is_in_key_groups")]
 pub(super) fn contains(key_groups: &Range<u16>, key: &[u8]) -> bool {
     key.first_chunk().is_some_and(|group| key_groups.contains(&u16::from_be_bytes(*group)))
 }

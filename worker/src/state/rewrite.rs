@@ -1,4 +1,5 @@
-//! Rewrites the entries of downloaded state, so that an operator can restore state written before the job's SQL was changed.
+//! Rewrites the entries of downloaded state, so that an operator can restore state written before the job's SQL was
+//! changed.
 
 use super::snapshot::SnapshotFileWriter;
 use super::{DownloadedState, restore, tempdir};
@@ -13,46 +14,56 @@ const BUFFERED_BYTES: usize = 16 << 20;
 /// A callback that migrates one state entry: it gets the old key and value, and two empty buffers for the new ones.
 type EntryRewriter<'a> = &'a mut dyn FnMut(&[u8], &[u8], &mut Vec<u8>, &mut Vec<u8>) -> Result<()>;
 
-/// Rewrites the entries of `old` with `change`, and writes those that then belong to `key_groups` into files in `directory`.
+/// Rewrites the entries of `old`, and writes those that then belong to `key_groups` into files in `directory`.
+#[deprecated(note = "RENAME rewrite rewrite_entries")]
 pub fn rewrite(
     old: DownloadedState,
     key_groups: &Range<u16>,
     directory: PathBuf,
-    change: EntryRewriter<'_>,
+    rewrite_entry: EntryRewriter<'_>,
 ) -> Result<DownloadedState> {
     if old.state.keyed.is_empty() {
         return Ok(old);
     }
-    let failed = |directory: &Path| format!("cannot write restored state to `{}`", directory.display());
-    std::fs::create_dir_all(&directory).unavailable(|| failed(&directory))?;
-    let directory = tempdir::OwnedTempDir::new(directory);
-    let mut files: Vec<StateFile> = Vec::new();
-    let mut end = |writer: SnapshotFileWriter| -> Result<()> {
-        for bytes in writer.finish()? {
-            let name = format!("{:06}.entries", files.len());
-            std::fs::write(directory.path().join(&name), &bytes).unavailable(|| failed(directory.path()))?;
-            // No checksum or object path is needed: the file is only read locally by name.
-            files.push(StateFile { path: name.clone(), name, bytes: bytes.len() as u64, crc32: 0 });
-        }
-        Ok(())
-    };
 
+    std::fs::create_dir_all(&directory).unavailable(|| describe_write_failure(&directory))?;
+    let directory = tempdir::OwnedTempDir::new(directory);
+
+    let mut files = Vec::new();
     let mut writer = SnapshotFileWriter::new()?;
     let mut new_key = Vec::new();
     let mut new_value = Vec::new();
     restore::entries(&old, &old.state.key_groups, &mut |key, value| {
         new_key.clear();
         new_value.clear();
-        change(key, value, &mut new_key, &mut new_value)?;
+        rewrite_entry(key, value, &mut new_key, &mut new_value)?;
         if restore::contains(key_groups, &new_key) {
             writer.put(&new_key, &new_value)?;
         }
+
         if writer.bytes() >= BUFFERED_BYTES {
-            end(std::mem::replace(&mut writer, SnapshotFileWriter::new()?))?;
+            let full_writer = std::mem::replace(&mut writer, SnapshotFileWriter::new()?);
+            write_entry_files(full_writer, directory.path(), &mut files)?;
         }
         Ok(true)
     })?;
-    end(writer)?;
+    write_entry_files(writer, directory.path(), &mut files)?;
+
     let state = SubtaskState { layout: KeyedStateLayout::Entries, keyed: files, ..old.state.clone() };
     Ok(DownloadedState { state, directory })
+}
+
+/// Writes the buffered entries into `directory`, and appends the new files to `files`.
+fn write_entry_files(writer: SnapshotFileWriter, directory: &Path, files: &mut Vec<StateFile>) -> Result<()> {
+    for bytes in writer.finish()? {
+        let name = format!("{:06}.entries", files.len());
+        std::fs::write(directory.join(&name), &bytes).unavailable(|| describe_write_failure(directory))?;
+        // No checksum or object path is needed: the file is only read locally by name.
+        files.push(StateFile { path: name.clone(), name, bytes: bytes.len() as u64, crc32: 0 });
+    }
+    Ok(())
+}
+
+fn describe_write_failure(directory: &Path) -> String {
+    format!("cannot write restored state to `{}`", directory.display())
 }

@@ -28,6 +28,7 @@ use options::options;
 /// The size at which a write batch is passed to RocksDB.
 const BATCH_BYTES: usize = 1 << 20;
 /// The number of keys per multi-get, which bounds the number of pinned blocks.
+#[deprecated(note = "RENAME LOOKUPS KEYS_PER_LOOKUP")]
 const LOOKUPS: usize = 512;
 
 /// One subtask's keyed state in its own RocksDB database.
@@ -37,14 +38,20 @@ pub struct RocksStore {
     directory: tempdir::OwnedTempDir,
     db_uid: String,
     key_groups: Range<u16>,
+    #[deprecated(note = "RENAME shared shared_memory")]
     shared: Arc<RocksSharedMemory>,
     batch: WriteBatch,
+    #[deprecated(note = "RENAME unlogged write_options")]
     unlogged: WriteOptions,
+    #[deprecated(note = "RENAME snapshots snapshot_count")]
     snapshots: u64,
     /// The SST files of the last snapshot whose checkpoint completed, by name. Later snapshots reuse them.
+    #[deprecated(note = "RENAME confirmed confirmed_ssts")]
     confirmed: HashMap<String, StateFile>,
     /// The SST files of uploaded snapshots whose checkpoints have not completed yet, by snapshot sequence number.
+    #[deprecated(note = "RENAME unconfirmed unconfirmed_files")]
     unconfirmed: BTreeMap<u64, Vec<StateFile>>,
+    #[deprecated(note = "RENAME synced sync_status")]
     synced: DiskSyncStatus,
 }
 
@@ -55,29 +62,32 @@ impl RocksStore {
         directory: PathBuf,
         db_uid: String,
         key_groups: Range<u16>,
-        shared: Arc<RocksSharedMemory>,
+        shared_memory: Arc<RocksSharedMemory>,
     ) -> Result<RocksStore> {
         std::fs::create_dir_all(&directory)
             .unavailable(|| format!("cannot create the state directory `{}`", directory.display()))?;
         let directory = tempdir::OwnedTempDir::new(directory);
-        let failed = || format!("cannot open RocksDB in `{}`", directory.path().display());
+        let error_context = || format!("cannot open RocksDB in `{}`", directory.path().display());
 
         // A store that is dropped is never read again: closing it need not flush.
-        let options = options(&shared).get_options_from_string("avoid_flush_during_shutdown=true").internal(failed)?;
+        let options = options(&shared_memory)
+            .get_options_from_string("avoid_flush_during_shutdown=true")
+            .internal(error_context)?;
         // Open the default column family by name, which is the only way to get its handle for batched lookups.
         let column_family = [(rocksdb::DEFAULT_COLUMN_FAMILY_NAME, options.clone())];
-        let db = DB::open_cf_with_opts(&options, directory.path().join("db"), column_family).unavailable(failed)?;
-        let mut unlogged = WriteOptions::default();
-        unlogged.disable_wal(true);
+        let db =
+            DB::open_cf_with_opts(&options, directory.path().join("db"), column_family).unavailable(error_context)?;
+        let mut write_options = WriteOptions::default();
+        write_options.disable_wal(true);
 
         Ok(RocksStore {
             db: Arc::new(db),
             directory,
             db_uid,
             key_groups,
-            shared,
+            shared: shared_memory,
             batch: WriteBatch::default(),
-            unlogged,
+            unlogged: write_options,
             snapshots: 0,
             confirmed: HashMap::new(),
             unconfirmed: BTreeMap::new(),
@@ -93,6 +103,7 @@ impl RocksStore {
         self.db.write_opt(batch, &self.unlogged).unavailable(|| "cannot write state to RocksDB".into())
     }
 
+    #[deprecated(note = "RENAME flush_full_batch flush_batch_if_full")]
     fn flush_full_batch(&mut self) -> Result<()> {
         if self.batch.size_in_bytes() >= BATCH_BYTES { self.flush_batch() } else { Ok(()) }
     }
@@ -120,18 +131,19 @@ impl KeyedStateStore for RocksStore {
         self.flush_full_batch()
     }
 
-    fn get_many(&mut self, keys: &[&[u8]], each: &mut dyn FnMut(usize, Option<&[u8]>) -> Result<()>) -> Result<()> {
+    fn get_many(&mut self, keys: &[&[u8]], visit: &mut dyn FnMut(usize, Option<&[u8]>) -> Result<()>) -> Result<()> {
         self.flush_batch()?;
-        let failed = || "cannot read state from RocksDB".to_string();
-        let cf = self.db.cf_handle(rocksdb::DEFAULT_COLUMN_FAMILY_NAME);
-        let cf = cf.ok_or_else(|| {
-            Error::new(crate::error::ErrorCode::Internal, "RocksDB lacks the column family for the state")
-        })?;
+        let Some(column_family) = self.db.cf_handle(rocksdb::DEFAULT_COLUMN_FAMILY_NAME) else {
+            return Err(Error::new(crate::error::ErrorCode::Internal, "RocksDB lacks the column family for the state"));
+        };
+
         let options = ReadOptions::default();
-        for (chunk, keys) in keys.chunks(LOOKUPS).enumerate() {
-            let found = self.db.batched_multi_get_cf_opt(&cf, keys.iter().copied(), keys.is_sorted(), &options);
-            for (i, value) in found.into_iter().enumerate() {
-                each(chunk * LOOKUPS + i, value.unavailable(failed)?.as_deref())?;
+        for (chunk_index, chunk) in keys.chunks(LOOKUPS).enumerate() {
+            let results =
+                self.db.batched_multi_get_cf_opt(&column_family, chunk.iter().copied(), chunk.is_sorted(), &options);
+            for (offset, result) in results.into_iter().enumerate() {
+                let value = result.unavailable(|| "cannot read state from RocksDB".to_string())?;
+                visit(chunk_index * LOOKUPS + offset, value.as_deref())?;
             }
         }
         Ok(())
@@ -148,17 +160,18 @@ impl KeyedStateStore for RocksStore {
     fn snapshot(&mut self) -> Result<StagedSnapshot> {
         self.synced.check()?;
         self.flush_batch()?;
+
         self.snapshots += 1;
         let sequence = self.snapshots;
         let path = self.directory.path().join(format!("chk-{sequence}"));
-        let failed = || format!("cannot snapshot RocksDB to `{}`", path.display());
+        let error_context = || format!("cannot snapshot RocksDB to `{}`", path.display());
         let directory = tempdir::OwnedTempDir::new(path.clone());
 
         // Creating a checkpoint always flushes, because there is no write-ahead log.
-        Checkpoint::new(&*self.db).and_then(|db| db.create_checkpoint(&path)).unavailable(failed)?;
+        Checkpoint::new(&*self.db).and_then(|db| db.create_checkpoint(&path)).unavailable(error_context)?;
         let mut files = Vec::new();
-        for entry in std::fs::read_dir(&path).unavailable(failed)? {
-            let entry = entry.unavailable(failed)?;
+        for entry in std::fs::read_dir(&path).unavailable(error_context)? {
+            let entry = entry.unavailable(error_context)?;
             let name = entry.file_name().to_string_lossy().into_owned();
             let content = match self.confirmed.get(&name) {
                 Some(file) => StagedContent::Reused(file.clone()),
@@ -187,11 +200,11 @@ impl KeyedStateStore for RocksStore {
 
     fn confirm(&mut self, sequence: u64) {
         // Forget the files of earlier snapshots: their checkpoints never completed.
-        let later = self.unconfirmed.split_off(&(sequence + 1));
+        let later_snapshots = self.unconfirmed.split_off(&(sequence + 1));
         if let Some(files) = self.unconfirmed.remove(&sequence) {
             self.confirmed = by_name(files);
         }
-        self.unconfirmed = later;
+        self.unconfirmed = later_snapshots;
     }
 
     /// Returns a callback that cancels compactions, which releases a writer that is blocked in a RocksDB write stall.
@@ -206,22 +219,24 @@ impl KeyedStateStore for RocksStore {
 }
 
 /// Indexes the reusable files by name. Only SSTs are immutable; MANIFEST and CURRENT keep changing.
+#[deprecated(note = "RENAME by_name index_ssts_by_name")]
 fn by_name(files: Vec<StateFile>) -> HashMap<String, StateFile> {
-    let ssts = files.into_iter().filter(StateFile::is_sst);
-    ssts.map(|file| (file.name.clone(), file)).collect()
+    files.into_iter().filter(StateFile::is_sst).map(|file| (file.name.clone(), file)).collect()
 }
 
 /// Visits the entries of a downloaded RocksDB that belong to `key_groups`, in key order.
+#[deprecated(note = "RENAME read_downloaded scan_downloaded_database")]
 pub(super) fn read_downloaded(
-    parent: &DownloadedState,
+    downloaded: &DownloadedState,
     key_groups: &Range<u16>,
     visit: StoreVisitor<'_>,
 ) -> Result<()> {
-    let db = DB::open_for_read_only(&Options::default(), parent.directory.path(), false)
-        .corrupt(|| format!("cannot open the restored state of subtask {}", parent.state.index))?;
+    let db = DB::open_for_read_only(&Options::default(), downloaded.directory.path(), false)
+        .corrupt(|| format!("cannot open the restored state of subtask {}", downloaded.state.index))?;
     scan(&db, &key_groups.start.to_be_bytes(), &key_groups.end.to_be_bytes(), visit)
 }
 
+#[deprecated(note = "RENAME scan scan_range")]
 fn scan(db: &DB, from: &[u8], to: &[u8], visit: StoreVisitor<'_>) -> Result<()> {
     let mut options = ReadOptions::default();
     options.set_iterate_upper_bound(to);

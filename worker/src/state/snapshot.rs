@@ -72,6 +72,7 @@ impl SnapshotFileWriter {
     }
 
     /// Bytes of memory held.
+    #[deprecated(note = "RENAME bytes memory_bytes")]
     pub fn bytes(&self) -> usize {
         self.files.iter().map(Bytes::len).sum::<usize>() + self.file.capacity() + self.block.capacity()
     }
@@ -100,9 +101,11 @@ impl SnapshotFileWriter {
         if self.file.is_empty() {
             self.file.extend_from_slice(MAGIC);
         }
+
         let stored = self.compressor.compress(&self.block).internal(|| "cannot compress a block of state".into())?;
         let header = header(self.block.len() as u32, stored.len() as u32, entries);
         let crc = crc(&header, &stored);
+
         self.file.extend_from_slice(&header);
         self.file.extend_from_slice(&crc.to_le_bytes());
         self.file.extend_from_slice(&stored);
@@ -111,14 +114,16 @@ impl SnapshotFileWriter {
     }
 }
 
-fn header(raw: u32, stored: u32, entries: u32) -> [u8; 12] {
+#[deprecated(note = "RENAME header encode_block_header")]
+fn header(raw_bytes: u32, stored_bytes: u32, entries: u32) -> [u8; 12] {
     let mut header = [0; 12];
-    header[..4].copy_from_slice(&raw.to_le_bytes());
-    header[4..8].copy_from_slice(&stored.to_le_bytes());
+    header[..4].copy_from_slice(&raw_bytes.to_le_bytes());
+    header[4..8].copy_from_slice(&stored_bytes.to_le_bytes());
     header[8..].copy_from_slice(&entries.to_le_bytes());
     header
 }
 
+#[deprecated(note = "RENAME crc compute_block_crc32")]
 fn crc(header: &[u8], stored: &[u8]) -> u32 {
     let mut crc = crc32fast::Hasher::new();
     crc.update(header);
@@ -127,69 +132,88 @@ fn crc(header: &[u8], stored: &[u8]) -> u32 {
 }
 
 /// Reads one file entry by entry, and returns false if the visitor stopped early. `name` is used in error messages.
+#[deprecated(note = "RENAME read read_entries")]
 pub fn read(mut file: impl Read, name: &str, visit: StoreVisitor<'_>) -> Result<bool> {
-    let damaged = |what: String| Error::corrupt(format!("state file `{name}` is damaged: {what}"));
-    let fill = |file: &mut dyn Read, buffer: &mut [u8]| {
-        file.read_exact(buffer).map_err(|e| match e.kind() {
-            ErrorKind::UnexpectedEof => damaged("the file is cut short".into()),
-            _ => Error::new(crate::error::ErrorCode::Unavailable, format!("cannot read state file `{name}`: {e}")),
-        })
-    };
-
     let mut magic = [0; MAGIC.len()];
-    fill(&mut file, &mut magic)?;
+    read_exact(&mut file, name, &mut magic)?;
     if &magic != MAGIC {
-        return Err(damaged("the file does not start with `EFST` and version 1".into()));
+        return Err(damaged_file_error(name, "the file does not start with `EFST` and version 1"));
     }
 
-    let mut stored = Vec::new();
-    let mut raw = Vec::new();
-    let mut total = 0u64;
+    let mut compressed = Vec::new();
+    let mut block = Vec::new();
+    let mut entries_read = 0u64;
     loop {
-        let mut head = [0; HEADER_BYTES];
-        fill(&mut file, &mut head)?;
-        let [raw_bytes, stored_bytes, entries, checksum] =
-            [0, 4, 8, 12].map(|at| u32::from_le_bytes([head[at], head[at + 1], head[at + 2], head[at + 3]]));
-        let most = ENTRY_BYTES_MAX + 2 * BLOCK_BYTES;
-        if raw_bytes as usize > most || stored_bytes as usize > most {
-            return Err(damaged(format!(
-                "a block's header declares {raw_bytes} bytes, more than a valid block can have"
-            )));
+        let entry_count = read_block(&mut file, name, entries_read, &mut compressed, &mut block)?;
+        if entry_count == 0 {
+            // The last block holds the number of entries that were written.
+            if block == entries_read.to_le_bytes() {
+                return Ok(true);
+            }
+            let reason =
+                format!("the file holds {entries_read} entries, which differs from the number that was written");
+            return Err(damaged_file_error(name, &reason));
         }
 
-        stored.resize(stored_bytes as usize, 0);
-        fill(&mut file, &mut stored)?;
-        if crc(&head[..12], &stored) != checksum {
-            return Err(damaged(format!("the crc32 of the block after entry {total} does not match")));
-        }
-
-        raw.clear();
-        raw.reserve(raw_bytes as usize);
-        zstd::bulk::Decompressor::new()
-            .and_then(|mut zstd| zstd.decompress_to_buffer(&stored, &mut raw))
-            .map_err(|e| damaged(e.to_string()))?;
-
-        if entries == 0 {
-            return match raw.as_slice().try_into().map(u64::from_le_bytes) {
-                Ok(written) if written == total => Ok(true),
-                _ => Err(damaged(format!(
-                    "the file holds {total} entries, which differs from the number that was written"
-                ))),
+        let mut rest = block.as_slice();
+        for _ in 0..entry_count {
+            let Some((key, value)) = split_entry(&mut rest) else {
+                return Err(damaged_file_error(name, "a key-value entry is cut short"));
             };
-        }
-
-        let mut rest = raw.as_slice();
-        for _ in 0..entries {
-            let (key, value) =
-                split_entry(&mut rest).ok_or_else(|| damaged("a key-value entry is cut short".into()))?;
             if !visit(key, value)? {
                 return Ok(false);
             }
         }
-        total += u64::from(entries);
+        entries_read += u64::from(entry_count);
     }
 }
 
+/// Reads and verifies the next block, and decompresses it into `block`. Returns the number of its entries.
+fn read_block(
+    file: &mut dyn Read,
+    name: &str,
+    entries_read: u64,
+    compressed: &mut Vec<u8>,
+    block: &mut Vec<u8>,
+) -> Result<u32> {
+    const BLOCK_BYTES_MAX: usize = ENTRY_BYTES_MAX + 2 * BLOCK_BYTES;
+
+    let mut header = [0; HEADER_BYTES];
+    read_exact(file, name, &mut header)?;
+    let [raw_bytes, stored_bytes, entry_count, checksum] = [0, 4, 8, 12]
+        .map(|start| u32::from_le_bytes([header[start], header[start + 1], header[start + 2], header[start + 3]]));
+    if raw_bytes as usize > BLOCK_BYTES_MAX || stored_bytes as usize > BLOCK_BYTES_MAX {
+        let reason = format!("a block's header declares {raw_bytes} bytes, more than a valid block can have");
+        return Err(damaged_file_error(name, &reason));
+    }
+
+    compressed.resize(stored_bytes as usize, 0);
+    read_exact(file, name, compressed)?;
+    if crc(&header[..12], compressed) != checksum {
+        let reason = format!("the crc32 of the block after entry {entries_read} does not match");
+        return Err(damaged_file_error(name, &reason));
+    }
+
+    block.clear();
+    block.reserve(raw_bytes as usize);
+    zstd::bulk::Decompressor::new()
+        .and_then(|mut zstd| zstd.decompress_to_buffer(compressed, block))
+        .map_err(|e| damaged_file_error(name, &e.to_string()))?;
+    Ok(entry_count)
+}
+
+fn read_exact(file: &mut dyn Read, name: &str, buffer: &mut [u8]) -> Result<()> {
+    file.read_exact(buffer).map_err(|e| match e.kind() {
+        ErrorKind::UnexpectedEof => damaged_file_error(name, "the file is cut short"),
+        _ => Error::new(crate::error::ErrorCode::Unavailable, format!("cannot read state file `{name}`: {e}")),
+    })
+}
+
+fn damaged_file_error(name: &str, reason: &str) -> Error {
+    Error::corrupt(format!("state file `{name}` is damaged: {reason}"))
+}
+
+#[deprecated(note = "RENAME split_entry split_off_key_and_value")]
 fn split_entry<'a>(rest: &mut &'a [u8]) -> Option<(&'a [u8], &'a [u8])> {
     let (key_bytes, tail) = rest.split_first_chunk()?;
     let (value_bytes, tail) = tail.split_first_chunk()?;

@@ -4,8 +4,8 @@ use super::{StagedContent, StagedFile};
 use ef_proto::checkpoint::StateFile;
 use ef_proto::keys::hash_bytes;
 
-/// The files of the previous snapshot. Only these can be reused, and only if its checkpoint has completed: the objects of any
-/// other may be deleted.
+/// The files of the previous snapshot. Only these can be reused, and only if its checkpoint has completed: the objects
+/// of any other may be deleted.
 #[derive(Default)]
 pub struct UnchangedFiles {
     sequence: u64,
@@ -17,17 +17,18 @@ pub struct UnchangedFiles {
 
 impl UnchangedFiles {
     /// Replaces the content of each unchanged file of snapshot `sequence` by its object.
+    #[deprecated(note = "RENAME reuse reuse_unchanged_files")]
     pub fn reuse(&mut self, sequence: u64, files: &mut [StagedFile]) {
         let previous = std::mem::replace(self, UnchangedFiles { sequence, ..UnchangedFiles::default() });
         for (index, file) in files.iter_mut().enumerate() {
             let StagedContent::Bytes(bytes) = &file.content else { return };
-            let before = previous.digests.get(index).filter(|(length, _)| *length == bytes.len());
-            let digest = (bytes.len(), before.map(|_| hash_bytes(bytes)));
+            let previous_digest = previous.digests.get(index).filter(|(length, _)| *length == bytes.len());
+            let digest = (bytes.len(), previous_digest.map(|_| hash_bytes(bytes)));
             self.digests.push(digest);
 
             if let Some(object) = previous.objects.get(index)
                 && previous.is_confirmed
-                && before == Some(&digest)
+                && previous_digest == Some(&digest)
                 && object.crc32 == crc32fast::hash(bytes)
             {
                 file.content = StagedContent::Reused(object.clone());
@@ -41,6 +42,7 @@ impl UnchangedFiles {
         }
     }
 
+    #[deprecated(note = "RENAME confirm confirm_snapshot")]
     pub fn confirm(&mut self, sequence: u64) {
         self.is_confirmed |= sequence == self.sequence;
     }

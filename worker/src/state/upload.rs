@@ -18,15 +18,24 @@ use std::path::{Path, PathBuf};
 mod tests;
 
 /// The number of a subtask's files in flight at once: enough to keep a link busy with small files.
+#[deprecated(note = "RENAME PARALLEL PARALLEL_TRANSFERS")]
 pub(super) const PARALLEL: usize = 4;
 
-/// The subtask and checkpoint that uploaded state files belong to, which become part of their paths in the object store.
+/// The subtask and checkpoint that uploaded state files belong to, which become part of their paths in the object
+/// store.
 #[derive(Clone, Copy, Debug)]
 pub struct UploadOrigin {
     pub operator: OperatorId,
     pub subtask: u32,
     pub incarnation: Incarnation,
     pub epoch: Epoch,
+}
+
+/// A state file that is in the object store.
+struct UploadedFile {
+    file: StateFile,
+    /// Whether the object is a new hard link, which is not durable yet.
+    needs_sync: bool,
 }
 
 /// Uploads the new files of a snapshot. The caller must add the operator's non-keyed state to the result, and notify
@@ -37,9 +46,10 @@ pub async fn upload(
     origin: UploadOrigin,
     copies: Option<JobStateCopies>,
 ) -> Result<SubtaskState> {
-    let copies = copies.filter(|_| staged.layout == KeyedStateLayout::RocksDb);
+    let copies = if staged.layout == KeyedStateLayout::RocksDb { copies } else { None };
     let directory = staged.directory.take();
     let state = upload_with(root, staged, origin, durable::sync).await?;
+
     let (Some(copies), Some(directory)) = (copies, directory) else { return Ok(state) };
     blocking(move || {
         for file in state.keyed.iter().filter(|file| file.is_sst()) {
@@ -50,6 +60,7 @@ pub async fn upload(
     .await
 }
 
+#[deprecated(note = "RENAME upload_with upload_and_sync")]
 async fn upload_with(
     root: &StoreRoot,
     staged: StagedSnapshot,
@@ -58,56 +69,57 @@ async fn upload_with(
 ) -> Result<SubtaskState> {
     let StagedSnapshot { db_uid, layout, key_groups, files, directory, synced, .. } = staged;
     let uploads = files.into_iter().map(|file| upload_one(root, file, &db_uid, origin));
-    let done: Vec<(StateFile, bool)> = futures::stream::iter(uploads).buffered(PARALLEL).try_collect().await?;
-    if let Some(local) = root.local.clone() {
-        let linked: Vec<PathBuf> =
-            done.iter().filter(|(_, linked)| *linked).map(|(file, _)| local.join(&file.path)).collect();
-        if !linked.is_empty() {
+    let uploaded: Vec<UploadedFile> = futures::stream::iter(uploads).buffered(PARALLEL).try_collect().await?;
+
+    if let Some(store_directory) = root.local.clone() {
+        let linked_paths: Vec<PathBuf> = uploaded
+            .iter()
+            .filter(|upload| upload.needs_sync)
+            .map(|upload| store_directory.join(&upload.file.path))
+            .collect();
+        if !linked_paths.is_empty() {
             // Remember a failed disk sync, because the next checkpoint would reuse the same hard-linked files, which
             // may not be durable.
-            blocking(move || sync(&local, &linked)).await.inspect_err(|_| synced.fail())?;
+            blocking(move || sync(&store_directory, &linked_paths)).await.inspect_err(|_| synced.fail())?;
         }
     }
 
     drop(directory); // Remove the snapshot's directory only now, because the upload reads its files from there.
-    let keyed = done.into_iter().map(|(file, _)| file).collect();
+    let keyed = uploaded.into_iter().map(|upload| upload.file).collect();
     Ok(SubtaskState { index: origin.subtask, key_groups, layout, keyed, ..SubtaskState::default() })
 }
 
-/// Uploads one file. Returns its object, and whether it is a hard link that still needs syncing.
-async fn upload_one(
-    root: &StoreRoot,
-    file: StagedFile,
-    db_uid: &str,
-    origin: UploadOrigin,
-) -> Result<(StateFile, bool)> {
+/// Uploads one file, or hard-links it if the store is a local directory.
+#[deprecated(note = "RENAME upload_one upload_file")]
+async fn upload_one(root: &StoreRoot, file: StagedFile, db_uid: &str, origin: UploadOrigin) -> Result<UploadedFile> {
     let StagedFile { name, content } = file;
     let path = path::state_file(origin.operator, origin.subtask, db_uid, origin.incarnation, origin.epoch, &name);
-    let (file, created) = match content {
-        StagedContent::Reused(file) => return Ok((file, false)),
+    let (file, outcome) = match content {
+        StagedContent::Reused(file) => return Ok(UploadedFile { file, needs_sync: false }),
         StagedContent::Bytes(bytes) => {
             let file = StateFile { path, name, bytes: bytes.len() as u64, crc32: crc32fast::hash(&bytes) };
-            let created = root.create(&file.path, bytes).await?;
-            (file, created)
+            let outcome = root.create(&file.path, bytes).await?;
+            (file, outcome)
         }
         StagedContent::File(source) => {
-            if let Some(local) = &root.local {
-                let target = local.join(&path);
+            if let Some(store_directory) = &root.local {
+                let target = store_directory.join(&path);
                 let from = source.clone();
                 if let Some((bytes, crc32)) = blocking(move || link(&from, &target)).await? {
-                    return Ok((StateFile { path, name, bytes, crc32 }, true));
+                    return Ok(UploadedFile { file: StateFile { path, name, bytes, crc32 }, needs_sync: true });
                 }
             }
+
             let from = source.clone();
             let (bytes, crc32) = blocking(move || checksum(&from)).await?;
             let file = StateFile { path, name, bytes, crc32 };
-            let created = ef_store::send(&source, root, &file).await?;
-            (file, created)
+            let outcome = ef_store::send(&source, root, &file).await?;
+            (file, outcome)
         }
     };
 
-    match created {
-        CreateOutcome::Ours => Ok((file, false)),
+    match outcome {
+        CreateOutcome::Ours => Ok(UploadedFile { file, needs_sync: false }),
         CreateOutcome::Theirs => {
             let object = root.object(&file.path);
             Err(Error::new(ErrorCode::Conflict, format!("object `{object}` exists already with another content")))
@@ -117,10 +129,11 @@ async fn upload_one(
 
 /// Hard-links `from` to `target`, which is create-only like a put but needs no copy. Returns its length and CRC32, or
 /// None if linking is not possible.
+#[deprecated(note = "RENAME link try_link_and_checksum")]
 fn link(from: &Path, target: &Path) -> Result<Option<(u64, u32)>> {
-    let failed = || format!("cannot write `{}`", target.display());
+    let error_context = || format!("cannot write `{}`", target.display());
     if let Some(directory) = target.parent() {
-        std::fs::create_dir_all(directory).unavailable(failed)?;
+        std::fs::create_dir_all(directory).unavailable(error_context)?;
     }
 
     // Hard-linking is safe because the file never changes: SSTs are immutable, and a snapshot holds its own copies of
@@ -128,9 +141,7 @@ fn link(from: &Path, target: &Path) -> Result<Option<(u64, u32)>> {
     match std::fs::hard_link(from, target) {
         Ok(()) => {}
         Err(e) if e.kind() == ErrorKind::AlreadyExists => {
-            let ours = checksum(from)?;
-            let theirs = checksum(target)?;
-            if ours != theirs {
+            if checksum(from)? != checksum(target)? {
                 let message = format!("`{}` exists already with another content", target.display());
                 return Err(Error::new(ErrorCode::Conflict, message));
             }
@@ -141,24 +152,26 @@ fn link(from: &Path, target: &Path) -> Result<Option<(u64, u32)>> {
 }
 
 /// Length and crc32 of a file.
+#[deprecated(note = "RENAME checksum compute_length_and_crc32")]
 pub(super) fn checksum(path: &Path) -> Result<(u64, u32)> {
-    let failed = || format!("cannot read `{}`", path.display());
-    let mut file = File::open(path).unavailable(failed)?;
+    let error_context = || format!("cannot read `{}`", path.display());
+    let mut file = File::open(path).unavailable(error_context)?;
     let mut crc = crc32fast::Hasher::new();
     let mut length = 0;
     let mut buffer = vec![0; 256 << 10];
 
     loop {
-        match file.read(&mut buffer).unavailable(failed)? {
+        match file.read(&mut buffer).unavailable(error_context)? {
             0 => return Ok((length, crc.finalize())),
-            read => {
-                crc.update(&buffer[..read]);
-                length += read as u64;
+            bytes_read => {
+                crc.update(&buffer[..bytes_read]);
+                length += bytes_read as u64;
             }
         }
     }
 }
 
+#[deprecated(note = "RENAME blocking run_blocking")]
 pub(super) async fn blocking<T: Send + 'static>(work: impl FnOnce() -> Result<T> + Send + 'static) -> Result<T> {
     tokio::task::spawn_blocking(work)
         .await

@@ -20,22 +20,25 @@ pub(super) enum FinishedTaskEvent {
 }
 
 /// How often a task whose inputs have ended checks whether its sinks have finished committing their rows.
+#[deprecated(note = "RENAME LINGER COMMIT_POLL_INTERVAL")]
 const LINGER: Duration = Duration::from_millis(50);
 
 /// Handles a clock tick for one operator of a task whose inputs have ended.
+#[deprecated(note = "RENAME tick_after_end tick_after_input_end")]
 pub(super) fn tick_after_end(node: &mut TaskNode, now_ms: i64, events: &TaskEventSender) -> TaskResult {
     if !node.has_ended() {
         node.on_clock(now_ms)?;
     }
     report_published(node, events)?;
-    report_ended(events, vec![], |each| each(node))
+    report_ended(events, vec![], |visit| visit(node))
 }
 
 /// One step of a task whose inputs have ended. No more barriers arrive, so a trigger causes a snapshot directly.
+#[deprecated(note = "RENAME step_after_end step_finished_task")]
 pub(super) fn step_after_end(
     input: TaskInput,
     checkpoints: &mut TaskCheckpointProgress,
-    handle: &mut dyn FnMut(FinishedTaskEvent) -> TaskResult,
+    handle_event: &mut dyn FnMut(FinishedTaskEvent) -> TaskResult,
 ) -> TaskResult<Duration> {
     match input {
         GateInput::Control(TaskControlMessage::Cancel) => return Err(TaskExit::Cancelled),
@@ -44,20 +47,24 @@ pub(super) fn step_after_end(
         }
         GateInput::Control(TaskControlMessage::Abort(epoch)) => {
             checkpoints.aborted(epoch);
-            handle(FinishedTaskEvent::Control(TaskControlMessage::Abort(epoch)))?;
+            handle_event(FinishedTaskEvent::Control(TaskControlMessage::Abort(epoch)))?;
         }
-        GateInput::Control(message) => handle(FinishedTaskEvent::Control(message))?,
+        GateInput::Control(message) => handle_event(FinishedTaskEvent::Control(message))?,
         // A channel can still fail after all inputs have ended, because the tasks downstream may not have received
         // this task's last frames.
-        GateInput::Failed(error) => handle(FinishedTaskEvent::Failed(error))?,
-        GateInput::Timeout => handle(FinishedTaskEvent::Clock)?,
+        GateInput::Failed(error) => handle_event(FinishedTaskEvent::Failed(error))?,
+        GateInput::Timeout => handle_event(FinishedTaskEvent::Clock)?,
         GateInput::Frame(..) => {}
     }
 
     let (epoch, generation) = checkpoints.triggered;
     if epoch > checkpoints.snapshotted {
         checkpoints.snapshotted = epoch;
-        handle(FinishedTaskEvent::Snapshot(CheckpointBarrier { epoch, completed: checkpoints.completed, generation }))?;
+        handle_event(FinishedTaskEvent::Snapshot(CheckpointBarrier {
+            epoch,
+            completed: checkpoints.completed,
+            generation,
+        }))?;
     }
     Ok(LINGER)
 }

@@ -1,8 +1,8 @@
 //! Makes a task read a broadcast table before the stream that is joined with it, so that the first rows' results do not
 //! depend on which channel is faster.
 //!
-//! The stream normally waits in its channels. If that backpressure could reach the table's sources, it waits in a buffer. The
-//! buffer is never part of a checkpoint, because those sources take none before their end.
+//! The stream normally waits in its channels. If that backpressure could reach the table's sources, it waits in a
+//! buffer. The buffer is never part of a checkpoint, because those sources take none before their end.
 
 use crate::error::{Error, Result};
 use crate::frame::{END_OF_TIME, StreamElement};
@@ -23,8 +23,8 @@ pub enum TableEnd {
     /// The table is unbounded.
     #[default]
     Silence,
-    /// The table is unbounded, and is read from its beginning. Without rows, only the barrier after its [`TableLoad`] shows
-    /// that it is empty and not unreachable.
+    /// The table is unbounded, and is read from its beginning. Without rows, only the barrier after its [`TableLoad`]
+    /// shows that it is empty and not unreachable.
     Barrier,
     /// The table is bounded.
     End,
@@ -32,8 +32,8 @@ pub enum TableEnd {
     SharedEnd,
 }
 
-/// Decides when the source of an unbounded broadcast table has read the existing rows. It holds its first barrier back until
-/// then, because a barrier ends the join's wait.
+/// Decides when the source of an unbounded broadcast table has read the existing rows. It holds its first barrier back
+/// until then, because a barrier ends the join's wait.
 pub struct TableLoad {
     clock_ms: Option<i64>,
     /// What remains of the longest wait, which a table that is never silent gets too.
@@ -52,11 +52,13 @@ impl TableLoad {
     }
 
     /// Time does not count while the source is disconnected.
+    #[deprecated(note = "RENAME pause skip_elapsed_time")]
     pub fn pause(&mut self, now_ms: i64) {
         self.clock_ms = Some(now_ms);
     }
 
     /// Returns whether the table counts as loaded.
+    #[deprecated(note = "RENAME advance_clock advance_clock_and_check_loaded")]
     pub fn advance_clock(&mut self, now_ms: i64) -> bool {
         let elapsed_ms = measure_interval(&mut self.clock_ms, now_ms);
         self.remaining_ms -= elapsed_ms;
@@ -66,30 +68,37 @@ impl TableLoad {
     }
 }
 
-/// The time since the previous call, which `clock_ms` remembers.
-fn measure_interval(clock_ms: &mut Option<i64>, now_ms: i64) -> i64 {
-    (now_ms - clock_ms.replace(now_ms).unwrap_or(now_ms)).clamp(0, INTERVAL_MS_MAX)
+/// The time since the previous call, which `last_call_ms` remembers.
+#[deprecated(note = "RENAME measure_interval take_elapsed_ms")]
+fn measure_interval(last_call_ms: &mut Option<i64>, now_ms: i64) -> i64 {
+    let previous_ms = last_call_ms.replace(now_ms).unwrap_or(now_ms);
+    (now_ms - previous_ms).clamp(0, INTERVAL_MS_MAX)
 }
 
 /// Blocks a task's other input channels until the broadcast table is loaded.
 pub struct BroadcastPreload {
     /// For each channel, whether it carries the broadcast table and more of its rows may follow.
+    #[deprecated(note = "RENAME reading loading_channels")]
     reading: Vec<bool>,
+    #[deprecated(note = "RENAME end table_end")]
     end: TableEnd,
     clock_ms: Option<i64>,
     silent_ms: i64,
     has_rows: bool,
     /// For each channel, its buffered frames with their numbers in the order of arrival.
+    #[deprecated(note = "RENAME buffered buffered_frames")]
     buffered: Vec<VecDeque<(u64, StreamElement)>>,
+    #[deprecated(note = "RENAME next_number next_frame_number")]
     next_number: u64,
+    #[deprecated(note = "RENAME free_bytes free_buffer_bytes")]
     free_bytes: usize,
 }
 
 impl BroadcastPreload {
-    /// Creates the state. `shared` marks the channels that carry the broadcast table.
-    pub fn new(shared: Vec<bool>, end: TableEnd, buffer_bytes: usize) -> BroadcastPreload {
+    /// Creates the state. `table_channels` marks the channels that carry the broadcast table.
+    pub fn new(table_channels: Vec<bool>, end: TableEnd, buffer_bytes: usize) -> BroadcastPreload {
         BroadcastPreload {
-            reading: shared,
+            reading: table_channels,
             end,
             clock_ms: None,
             silent_ms: 0,
@@ -100,16 +109,19 @@ impl BroadcastPreload {
         }
     }
 
+    #[deprecated(note = "RENAME is_over is_table_loaded")]
     pub fn is_over(&self) -> bool {
         !self.reading.contains(&true)
     }
 
     /// Whether the frames of this channel must not reach the join yet.
+    #[deprecated(note = "RENAME must_wait must_wait_for_table")]
     pub fn must_wait(&self, channel: usize) -> bool {
         !self.is_over() && !self.reading[channel]
     }
 
     /// Whether the task must not read from this channel yet.
+    #[deprecated(note = "RENAME holds is_channel_blocked")]
     pub fn holds(&self, channel: usize) -> bool {
         self.must_wait(channel) && self.free_bytes == 0
     }
@@ -126,10 +138,11 @@ impl BroadcastPreload {
     }
 
     /// Once the table is loaded, takes the oldest buffered frame of a channel that is not blocked.
+    #[deprecated(note = "RENAME take_buffered take_buffered_frame")]
     pub fn take_buffered(&mut self, is_blocked: impl Fn(usize) -> bool) -> Option<(usize, StreamElement)> {
         let channel = (0..self.buffered.len())
             .filter(|channel| !self.buffered[*channel].is_empty() && self.is_over() && !is_blocked(*channel))
-            .min_by_key(|channel| self.buffered[*channel][0].0)?;
+            .min_by_key(|channel| self.buffered[*channel].front().map(|(number, _)| *number))?;
         self.buffered[channel].pop_front().map(|(_, frame)| (channel, frame))
     }
 
@@ -144,11 +157,13 @@ impl BroadcastPreload {
                 self.has_rows = true;
             }
             StreamElement::Watermark(END_OF_TIME) | StreamElement::End => self.reading[channel] = false,
-            // Only a generator with a rate limit sends a barrier before its end. Its later rows are changes of the table.
+            // Only a generator with a rate limit sends a barrier before its end. Its later rows are changes of the
+            // table.
             StreamElement::Barrier(_) if matches!(self.end, TableEnd::End | TableEnd::SharedEnd) => {
                 self.reading[channel] = false
             }
-            // Stop waiting for the broadcast table, because a barrier can only be aligned if the other channels are read.
+            // Stop waiting for the broadcast table, because a barrier can only be aligned if the other channels are
+            // read.
             StreamElement::Barrier(_) => self.reading.fill(false),
             StreamElement::Watermark(_) | StreamElement::Settled(_) | StreamElement::Idle(_) => {}
         }
@@ -166,9 +181,9 @@ impl BroadcastPreload {
 
         self.silent_ms += measure_interval(&mut self.clock_ms, now_ms);
 
-        let enough_ms = if self.has_rows { SILENT_MS } else { EMPTY_MS };
-        let trusts_silence = self.end == TableEnd::Silence || self.end == TableEnd::Barrier && self.has_rows;
-        if trusts_silence && self.silent_ms >= enough_ms {
+        let required_silence_ms = if self.has_rows { SILENT_MS } else { EMPTY_MS };
+        let silence_means_loaded = self.end == TableEnd::Silence || self.end == TableEnd::Barrier && self.has_rows;
+        if silence_means_loaded && self.silent_ms >= required_silence_ms {
             self.reading.fill(false);
         }
 

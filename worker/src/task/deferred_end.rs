@@ -16,6 +16,7 @@ const REQUEST_INTERVAL_MS: u64 = 1_000;
 #[derive(Debug, Default)]
 pub(super) struct DeferredEnd {
     /// The first checkpoint after the end of input. It covers all rows, and so does every later one.
+    #[deprecated(note = "RENAME covering covering_epoch")]
     covering: Option<Epoch>,
     is_complete: bool,
     requested_at_ms: Option<i64>,
@@ -26,6 +27,7 @@ impl DeferredEnd {
         self.covering.get_or_insert(epoch);
     }
 
+    #[deprecated(note = "RENAME on_complete on_checkpoint_complete")]
     pub fn on_complete(&mut self, epoch: Epoch) {
         self.is_complete |= self.covers_all_rows(epoch);
     }
@@ -37,7 +39,8 @@ impl DeferredEnd {
 
     /// Whether to request a checkpoint now.
     pub fn wants_checkpoint(&mut self, now_ms: i64) -> bool {
-        let is_due = self.requested_at_ms.is_none_or(|then| now_ms.abs_diff(then) >= REQUEST_INTERVAL_MS);
+        let is_due =
+            self.requested_at_ms.is_none_or(|requested_at_ms| now_ms.abs_diff(requested_at_ms) >= REQUEST_INTERVAL_MS);
         if self.is_complete || !is_due {
             return false;
         }

@@ -13,8 +13,8 @@ pub trait SteppedTask: Send {
     /// Prepares the operators. Called once, before the first step.
     fn start(&mut self, now_ms: i64) -> TaskResult;
 
-    /// Takes the next input that the task accepts, from a channel that is not `delayed`. Only this call waits for input.
-    fn receive(&self, timeout: Duration, delayed: &dyn Fn(usize) -> bool) -> TaskInput;
+    /// Takes the next input that the task accepts, from a channel that is not delayed. Only this call waits for input.
+    fn receive(&self, timeout: Duration, is_delayed: &dyn Fn(usize) -> bool) -> TaskInput;
 
     /// Handles one input, and returns how long the driver may wait for the next.
     fn step(&mut self, input: TaskInput, now_ms: i64) -> TaskResult<Duration>;
@@ -22,13 +22,13 @@ pub trait SteppedTask: Send {
 
 /// Runs a task until it is cancelled or fails. After its inputs have ended, it still takes part in checkpoints.
 pub fn run_on_thread(mut task: Box<dyn SteppedTask>, clock: &ProcessingTimeClock) -> TaskExit {
-    let mut next = task.start(clock()).map(|()| Duration::ZERO);
+    let mut next_timeout = task.start(clock()).map(|()| Duration::ZERO);
 
     loop {
-        match next {
+        match next_timeout {
             Ok(timeout) => {
                 let input = task.receive(timeout, &|_| false);
-                next = task.step(input, clock());
+                next_timeout = task.step(input, clock());
             }
             Err(exit) => return exit,
         }

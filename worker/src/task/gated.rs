@@ -25,10 +25,12 @@ pub struct InputLayout {
     /// For each channel, the index of the root operator's input that it feeds.
     pub inputs: Vec<usize>,
     /// The index of an input that does not contribute to the watermark, such as the small table of a broadcast join.
+    #[deprecated(note = "RENAME timeless broadcast_input")]
     pub timeless: Option<usize>,
     /// Whether all upstream sources are bounded. If so, the task reads no row until every input channel has sent
     /// something. Otherwise an empty channel would hold back the watermark until its end arrived, and which rows are
     /// late would depend on timing.
+    #[deprecated(note = "RENAME waits waits_for_first_frames")]
     pub waits: bool,
     /// What completes the input that does not contribute to the watermark.
     pub table_end: TableEnd,
@@ -51,8 +53,10 @@ pub struct InputGateTask {
     idle_times: ChannelIdleTimes,
     first_frames: FirstFrameTracker,
     /// For each channel that has not sent its final watermark, the input that it feeds.
+    #[deprecated(note = "RENAME unfinished unfinished_inputs")]
     unfinished: Vec<Option<usize>>,
     checkpoints: TaskCheckpointProgress,
+    #[deprecated(note = "RENAME pace tick_pace")]
     pace: TickPace,
     has_ended: bool,
 }
@@ -66,12 +70,8 @@ impl SteppedTask for InputGateTask {
         })
     }
 
-    fn receive(&self, timeout: Duration, delayed: &dyn Fn(usize) -> bool) -> TaskInput {
-        let is_held = |channel| {
-            if self.preload.is_over() { self.first_frames.holds(channel) } else { self.preload.holds(channel) }
-        };
-        self.gate
-            .receive(&|channel| self.alignment.is_blocked(channel) || is_held(channel) || delayed(channel), timeout)
+    fn receive(&self, timeout: Duration, is_delayed: &dyn Fn(usize) -> bool) -> TaskInput {
+        self.gate.receive(&|channel| self.is_channel_blocked(channel) || is_delayed(channel), timeout)
     }
 
     fn step(&mut self, input: TaskInput, now_ms: i64) -> TaskResult<Duration> {
@@ -93,7 +93,7 @@ impl SteppedTask for InputGateTask {
 
         self.has_ended = true;
         self.root.on_end(now_ms)?;
-        report_ended(&self.events, vec![], |each| self.root.visit(each))?;
+        report_ended(&self.events, vec![], |visitor| self.root.visit(visitor))?;
         Ok(Duration::ZERO)
     }
 }
@@ -106,11 +106,12 @@ impl InputGateTask {
         events: TaskEventSender,
     ) -> InputGateTask {
         let channels = layout.inputs.len();
-        let timeless: Vec<bool> = layout.inputs.iter().map(|input| layout.timeless == Some(*input)).collect();
+        let is_broadcast_channel: Vec<bool> =
+            layout.inputs.iter().map(|input| layout.timeless == Some(*input)).collect();
         let mut watermarks = WatermarkMerger::new(channels);
         watermarks.set_leaders(std::mem::take(&mut layout.leaders));
         watermarks.set_groups(std::mem::take(&mut layout.groups));
-        for channel in (0..channels).filter(|channel| timeless[*channel]) {
+        for channel in (0..channels).filter(|channel| is_broadcast_channel[*channel]) {
             watermarks.close(channel);
         }
 
@@ -121,8 +122,8 @@ impl InputGateTask {
             events,
             alignment: BarrierAlignment::new(channels),
             watermarks,
-            preload: BroadcastPreload::new(timeless, layout.table_end, buffer_bytes),
-            idle_times: ChannelIdleTimes(vec![None; channels]),
+            preload: BroadcastPreload::new(is_broadcast_channel, layout.table_end, buffer_bytes),
+            idle_times: ChannelIdleTimes { idle_since_ms: vec![None; channels] },
             first_frames: FirstFrameTracker::new(if layout.waits { channels } else { 0 }),
             unfinished: layout.inputs.iter().copied().map(Some).collect(),
             checkpoints: TaskCheckpointProgress::default(),
@@ -130,6 +131,15 @@ impl InputGateTask {
             has_ended: false,
             layout,
         }
+    }
+
+    /// Whether the channel must wait: for barrier alignment, a broadcast table, or the first frames of other channels.
+    #[inline]
+    fn is_channel_blocked(&self, channel: usize) -> bool {
+        if self.alignment.is_blocked(channel) {
+            return true;
+        }
+        if self.preload.is_over() { self.first_frames.holds(channel) } else { self.preload.holds(channel) }
     }
 
     fn handle_input(&mut self, input: TaskInput, now_ms: i64) -> TaskResult {
@@ -156,39 +166,50 @@ impl InputGateTask {
             GateInput::Frame(channel, frame) if self.preload.must_wait(channel) => {
                 self.preload.buffer_frame(channel, frame)
             }
-            GateInput::Frame(channel, frame) => {
-                self.preload.record_frame(channel, &frame);
-                if self.first_frames.record_frame(channel, &frame) {
-                    self.root.outputs.announce()?;
-                }
-
-                let is_final = matches!(frame, StreamElement::Watermark(END_OF_TIME));
-                // The subtasks of an operator end together. Idle ones must not make this task idle just before its last results.
-                let mut siblings = self.layout.siblings.get(channel).cloned().unwrap_or_default();
-                let is_ending = |siblings: Range<usize>| self.unfinished[siblings].contains(&None);
-                if matches!(frame, StreamElement::Idle(_)) && is_ending(siblings.clone()) {
-                    return Ok(());
-                }
-                if is_final && !is_ending(siblings.clone()) {
-                    siblings.try_for_each(|sibling| {
-                        self.handle_frame(sibling, StreamElement::Watermark(i64::MIN), now_ms)
-                    })?;
-                }
-                self.handle_frame(channel, frame, now_ms)?;
-
-                // An input counts as ended only after the final watermark. A stopped task does not send that,
-                // because the job will resume with more rows.
-                if is_final
-                    && let Some(input) = self.unfinished[channel].take()
-                    && !self.unfinished.contains(&Some(input))
-                {
-                    self.root.on_input_end(input, now_ms);
-                }
-            }
+            GateInput::Frame(channel, frame) => self.track_and_handle_frame(channel, frame, now_ms)?,
         }
         Ok(())
     }
 
+    /// Handles a frame, and keeps track of which channels and inputs have begun and finished.
+    fn track_and_handle_frame(&mut self, channel: usize, frame: StreamElement, now_ms: i64) -> TaskResult {
+        self.preload.record_frame(channel, &frame);
+        if self.first_frames.record_frame(channel, &frame) {
+            self.root.outputs.announce_upcoming_rows()?;
+        }
+
+        // The subtasks of an operator end together. Idle ones must not make this task idle just before its last
+        // results.
+        let siblings = self.layout.siblings.get(channel).cloned().unwrap_or_default();
+        if matches!(frame, StreamElement::Idle(_)) && self.is_any_channel_finished(siblings.clone()) {
+            return Ok(());
+        }
+        let is_final_watermark = matches!(frame, StreamElement::Watermark(END_OF_TIME));
+        if is_final_watermark && !self.is_any_channel_finished(siblings.clone()) {
+            for sibling in siblings {
+                self.handle_frame(sibling, StreamElement::Watermark(i64::MIN), now_ms)?;
+            }
+        }
+
+        self.handle_frame(channel, frame, now_ms)?;
+
+        // An input counts as ended only after the final watermark. A stopped task does not send that, because the job
+        // will resume with more rows.
+        if is_final_watermark
+            && let Some(input) = self.unfinished[channel].take()
+            && !self.unfinished.contains(&Some(input))
+        {
+            self.root.on_input_end(input, now_ms);
+        }
+        Ok(())
+    }
+
+    /// Whether one of these channels has sent its final watermark.
+    fn is_any_channel_finished(&self, channels: Range<usize>) -> bool {
+        self.unfinished[channels].contains(&None)
+    }
+
+    #[deprecated(note = "RENAME step_after_end step_after_input_end")]
     fn step_after_end(&mut self, input: TaskInput, now_ms: i64) -> TaskResult<Duration> {
         let InputGateTask { root, events, checkpoints, .. } = self;
         step_after_end(input, checkpoints, &mut |event| match event {
@@ -196,20 +217,21 @@ impl InputGateTask {
             FinishedTaskEvent::Failed(error) => Err(failed(root.subtask, &root.name, error)),
             FinishedTaskEvent::Clock => root.visit(&mut |node| tick_after_end(node, now_ms, events)),
             FinishedTaskEvent::Snapshot(barrier) => {
-                let mut nodes = Vec::new();
-                root.on_trigger(barrier, now_ms, &mut nodes)?;
-                send(events, TaskToAgentEvent::Snapshot { epoch: barrier.epoch, nodes })
+                let mut snapshots = Vec::new();
+                root.snapshot_after_input_end(barrier, now_ms, &mut snapshots)?;
+                send(events, TaskToAgentEvent::Snapshot { epoch: barrier.epoch, nodes: snapshots })
             }
         })
     }
 
+    #[deprecated(note = "RENAME control forward_control_message")]
     fn control(&mut self, message: &TaskControlMessage) -> TaskResult {
         let events = &self.events;
         self.root.visit(&mut |node| control(node, message, events))
     }
 
     fn handle_frame(&mut self, channel: usize, frame: StreamElement, now_ms: i64) -> TaskResult {
-        let lead = self.watermarks.lead();
+        let leading_watermark = self.watermarks.lead();
         let change = match frame {
             StreamElement::Data(batch) => {
                 self.watermarks.stir(channel);
@@ -223,7 +245,7 @@ impl InputGateTask {
             StreamElement::Watermark(watermark) => self.watermarks.advance(channel, watermark),
             StreamElement::Settled(watermark) => self.watermarks.settle(channel, watermark),
             StreamElement::Idle(silent_ms) => {
-                self.idle_times.0[channel] = silent_ms.map(|silent| now_ms.saturating_sub_unsigned(silent));
+                self.idle_times.idle_since_ms[channel] = silent_ms.map(|silent| now_ms.saturating_sub_unsigned(silent));
                 self.watermarks.idle(channel)
             }
             StreamElement::Barrier(barrier) => {
@@ -242,37 +264,61 @@ impl InputGateTask {
             }
         };
 
+        self.apply_watermark_change(change, leading_watermark, now_ms)
+    }
+
+    /// `leading_watermark` is that of the fastest channel before the change, if it was ahead of the merged one.
+    fn apply_watermark_change(
+        &mut self,
+        change: WatermarkChange,
+        leading_watermark: Option<i64>,
+        now_ms: i64,
+    ) -> TaskResult {
         match change {
             WatermarkChange::None => {}
             // A watermark of `i64::MIN` only announces that rows will follow: forward it downstream without calling the
             // operators.
-            WatermarkChange::Advanced(i64::MIN) => return self.root.outputs.announce(),
-            // Before the final watermark, send the highest watermark that any input has reached, whichever of them ends first.
+            WatermarkChange::Advanced(i64::MIN) => return self.root.outputs.announce_upcoming_rows(),
+            // Before the final watermark, send the highest watermark that any input has reached, whichever of them ends
+            // first.
             WatermarkChange::Advanced(END_OF_TIME) => {
-                lead.into_iter().chain([END_OF_TIME]).try_for_each(|time| self.root.on_watermark(time, now_ms))?
+                if let Some(watermark) = leading_watermark {
+                    self.root.on_watermark(watermark, now_ms)?;
+                }
+                self.root.on_watermark(END_OF_TIME, now_ms)?;
             }
             WatermarkChange::Advanced(watermark) => self.root.on_watermark(watermark, now_ms)?,
-            WatermarkChange::Idle(reached) => {
-                reached.map_or(Ok(()), |watermark| self.root.on_watermark(watermark, now_ms))?;
+            WatermarkChange::Idle(last_watermark) => {
+                if let Some(watermark) = last_watermark {
+                    self.root.on_watermark(watermark, now_ms)?;
+                }
                 return self.root.on_idle(self.idle_times.ms(now_ms), now_ms);
             }
         }
-        self.watermarks.settled().map_or(Ok(()), |watermark| self.root.on_settled(watermark, now_ms))
+
+        if let Some(watermark) = self.watermarks.settled() {
+            self.root.on_settled(watermark, now_ms)?;
+        }
+        Ok(())
     }
 
+    #[deprecated(note = "RENAME aligned snapshot_if_aligned")]
     fn aligned(&mut self, step: AlignmentStep, now_ms: i64) -> TaskResult {
         let AlignmentStep::Snapshot(epoch) = step else { return Ok(()) };
         checkpoint_passed(epoch.0, Counter::Alignment);
-        let mut nodes = Vec::new();
+
         // A newer barrier supersedes older ones, so the aligned barrier is the newest that has arrived.
-        let barrier =
-            CheckpointBarrier { epoch, completed: self.checkpoints.completed, generation: self.checkpoints.arrived.1 };
-        self.root.on_barrier(barrier, now_ms, &mut nodes)?;
+        let (_, generation) = self.checkpoints.arrived;
+        let barrier = CheckpointBarrier { epoch, completed: self.checkpoints.completed, generation };
+        let mut snapshots = Vec::new();
+        self.root.on_barrier(barrier, now_ms, &mut snapshots)?;
+
         checkpoint_passed(epoch.0, Counter::Snapshot);
         self.checkpoints.snapshotted = epoch;
-        send(&self.events, TaskToAgentEvent::Snapshot { epoch, nodes })
+        send(&self.events, TaskToAgentEvent::Snapshot { epoch, nodes: snapshots })
     }
 
+    #[deprecated(note = "RENAME tick tick_if_due")]
     fn tick(&mut self, now_ms: i64) -> TaskResult {
         if !self.pace.ticks(now_ms) {
             return Ok(());
@@ -288,13 +334,16 @@ impl InputGateTask {
 
 /// The processing time at which each of a task's input channels became idle. None if it never was idle or the time does
 /// not matter.
-struct ChannelIdleTimes(Vec<Option<i64>>);
+struct ChannelIdleTimes {
+    idle_since_ms: Vec<Option<i64>>,
+}
 
 impl ChannelIdleTimes {
     /// The time since the most recent channel became idle.
+    #[deprecated(note = "RENAME ms shortest_idle_ms")]
     fn ms(&self, now_ms: i64) -> Option<u64> {
-        let last = self.0.iter().flatten().max()?;
-        Some(now_ms.saturating_sub(*last).max(0) as u64)
+        let latest_ms = self.idle_since_ms.iter().flatten().max()?;
+        Some(now_ms.saturating_sub(*latest_ms).max(0) as u64)
     }
 }
 

@@ -1,7 +1,8 @@
 //! What an operator that sorts by time does with its buffered rows while its input is idle. No clock and no I/O.
 //!
 //! Windows downstream fire by the clock then, so the operator releases its rows by the same clock. If its output meets
-//! another input, it reports being idle only after that, because the other input would advance event time past the rows.
+//! another input, it reports being idle only after that, because the other input would advance event time past the
+//! rows.
 //!
 //! A site's windows wait in the same way, because their results meet those of other sites. Meanwhile, each window that
 //! fires advances the watermark, so the other sites do not wait for the last one.
@@ -14,6 +15,7 @@ const AHEAD_MS_MAX: i64 = 86_400_000;
 /// Decides when an idle operator releases rows, and when it reports that it is idle.
 #[derive(Clone, Copy)]
 pub struct IdleRelease {
+    #[deprecated(note = "RENAME time idle_time")]
     time: IdleEventTime,
     meets_other_input: bool,
     /// Since when the input is silent, until that is reported downstream.
@@ -38,11 +40,13 @@ impl IdleRelease {
     }
 
     /// The event time before which rows are released.
+    #[deprecated(note = "RENAME reached extrapolate_event_time")]
     pub(super) fn reached(&self, watermark: i64, now_ms: i64) -> Option<i64> {
         self.time.reached(watermark, now_ms)
     }
 
     /// Records that windows are closed up to this time. Returns whether that advances the watermark downstream.
+    #[deprecated(note = "RENAME close_windows record_closed_windows")]
     pub(super) fn close_windows(&mut self, watermark: i64, until_ms: i64) -> bool {
         let advances = self.unreported_since_ms.is_some() && until_ms > self.raise_watermark(watermark);
         if advances {
@@ -51,20 +55,25 @@ impl IdleRelease {
         advances
     }
 
-    /// The input's watermark, or the later one of [`IdleRelease::close_windows`].
+    /// The input's watermark, or the later one of [`IdleRelease::record_closed_windows`].
     pub(super) fn raise_watermark(&self, watermark: i64) -> i64 {
         watermark.max(self.closed_until_ms)
     }
 
     /// Returns the duration of the silence once, when it is to be reported.
+    #[deprecated(note = "RENAME take_report take_idle_duration_to_report")]
     pub(super) fn take_report(&mut self, watermark: i64, oldest_buffered_ms: Option<i64>, now_ms: i64) -> Option<u64> {
-        let raised = self.raise_watermark(watermark);
-        let waits = self.meets_other_input
+        let raised_watermark = self.raise_watermark(watermark);
+        let must_release_rows_first = self.meets_other_input
             && watermark > i64::MIN
-            && oldest_buffered_ms.is_some_and(|time| time.saturating_sub(raised) < AHEAD_MS_MAX);
-        let since_ms = self.unreported_since_ms.take_if(|_| !waits)?;
+            && oldest_buffered_ms.is_some_and(|time| time.saturating_sub(raised_watermark) < AHEAD_MS_MAX);
+        if must_release_rows_first {
+            return None;
+        }
 
         // Clocks downstream start from the raised watermark, which includes a part of the silence.
-        Some(now_ms.saturating_sub(since_ms).saturating_sub(raised.saturating_sub(watermark)).max(0) as u64)
+        let silent_ms = now_ms.saturating_sub(self.unreported_since_ms.take()?);
+        let included_ms = raised_watermark.saturating_sub(watermark);
+        Some(silent_ms.saturating_sub(included_ms).max(0) as u64)
     }
 }

@@ -1,5 +1,5 @@
-//! Counts the large batches that all tasks of a deployment are emitting at one time against the job's memory. Each may be
-//! within the budget for one batch, and together they would still exhaust the worker's memory.
+//! Counts the large batches that all tasks of a deployment are emitting at one time against the job's memory. Each may
+//! be within the budget for one batch, and together they would still exhaust the worker's memory.
 
 use crate::error::{Error, ErrorCode, Result};
 use std::cell::Cell;
@@ -7,32 +7,41 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
 /// Smaller batches are not counted: they are the ordinary ones, whose number flow control limits.
+#[deprecated(note = "RENAME LARGE_BYTES LARGE_BATCH_BYTES")]
 const LARGE_BYTES: usize = 16 << 20;
 
 thread_local! {
-    /// The bytes that this task has counted. Chained operators mostly share their columns, so only the largest batch counts.
-    static COUNTED: Cell<usize> = const { Cell::new(0) };
+    /// The bytes that this task has counted. Chained operators mostly share their columns, so only the largest batch
+    /// counts.
+    static TASK_BYTES: Cell<usize> = const { Cell::new(0) };
 }
 
 /// The bytes of a deployment's large batches in flight. Clones share them.
 #[derive(Clone, Debug, Default)]
-pub struct InFlightBatches(Arc<AtomicUsize>);
+pub struct InFlightBatches {
+    total_bytes: Arc<AtomicUsize>,
+}
 
 /// Counts a batch until it is dropped.
-pub struct InFlightBatch<'a>(&'a AtomicUsize, usize);
+pub struct InFlightBatch<'a> {
+    total_bytes: &'a AtomicUsize,
+    /// The bytes that this batch has added to the total.
+    added_bytes: usize,
+}
 
 impl InFlightBatches {
     /// Counts a batch. Fails if the total exceeds twice the `budget` of one batch, which lets a sender and its receiver
     /// each hold one.
+    #[deprecated(note = "RENAME admit reserve_batch_memory")]
     pub fn admit(&self, bytes: usize, budget: usize) -> Result<Option<InFlightBatch<'_>>> {
         if bytes < LARGE_BYTES {
             return Ok(None);
         }
 
-        let added = bytes.saturating_sub(COUNTED.get());
-        COUNTED.set(COUNTED.get() + added);
-        let total = self.0.fetch_add(added, Ordering::Relaxed) + added;
-        let batch = InFlightBatch(&self.0, added);
+        let added = bytes.saturating_sub(TASK_BYTES.get());
+        TASK_BYTES.set(TASK_BYTES.get() + added);
+        let total = self.total_bytes.fetch_add(added, Ordering::Relaxed) + added;
+        let batch = InFlightBatch { total_bytes: &self.total_bytes, added_bytes: added };
         if total <= budget.saturating_mul(2) {
             return Ok(Some(batch));
         }
@@ -48,8 +57,8 @@ impl InFlightBatches {
 
 impl Drop for InFlightBatch<'_> {
     fn drop(&mut self) {
-        COUNTED.set(COUNTED.get() - self.1);
-        self.0.fetch_sub(self.1, Ordering::Relaxed);
+        TASK_BYTES.set(TASK_BYTES.get() - self.added_bytes);
+        self.total_bytes.fetch_sub(self.added_bytes, Ordering::Relaxed);
     }
 }
 

@@ -1,8 +1,8 @@
 //! A task: a tree of fused operators, from a source or an input gate to sinks and exchanges.
 //!
 //! It reads input, aligns barriers, runs the operators and sends their rows. At a barrier it takes a snapshot and
-//! forwards the barrier. A task is driven by frames and [`TaskControlMessage`] messages, and reports [`TaskToAgentEvent`]s.
-//! It has no access to the network or the object store.
+//! forwards the barrier. A task is driven by frames and [`TaskControlMessage`] messages, and reports
+//! [`TaskToAgentEvent`]s. It has no access to the network or the object store.
 
 mod after_end;
 mod broadcast_preload;

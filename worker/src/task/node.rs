@@ -51,16 +51,20 @@ pub struct TaskNode {
     /// Bytes that new rows may add to the state before it is measured again.
     growth_allowance: usize,
     /// Whether the operator has keyed state in `store` ([`ef_proto::plan::OperatorKind::has_state`]).
+    #[deprecated(note = "RENAME keyed has_keyed_state")]
     keyed: bool,
     /// Whether the operator has not been called yet.
     is_new: bool,
     /// Whether all inputs have sent their final watermark and ended, so that the state is no longer needed.
+    #[deprecated(note = "RENAME over is_input_complete")]
     over: bool,
     /// Set when the task is cancelled.
     cancelled: Arc<AtomicBool>,
     /// For a sink: the checkpoint epoch up to which it must commit its rows. Cleared once it has reported that it did.
+    #[deprecated(note = "RENAME to_publish epoch_to_publish")]
     to_publish: Option<Epoch>,
     /// Snapshots of unfinished checkpoints: the epoch, and the store's sequence number.
+    #[deprecated(note = "RENAME unconfirmed unconfirmed_snapshots")]
     unconfirmed: VecDeque<(Epoch, u64)>,
     phase: NodePhase,
 }
@@ -107,13 +111,15 @@ impl TaskNode {
         }
     }
 
-    pub fn keyed(mut self, keyed: bool) -> TaskNode {
-        self.keyed = keyed;
+    #[deprecated(note = "RENAME keyed with_keyed_state")]
+    pub fn keyed(mut self, has_keyed_state: bool) -> TaskNode {
+        self.keyed = has_keyed_state;
         self
     }
 
     /// Sets the checkpoint from which a sink was restored. The sink must still commit that checkpoint's rows, which can
     /// take long if the target is remote.
+    #[deprecated(note = "RENAME restored with_restored_epoch")]
     pub fn restored(mut self, epoch: Option<Epoch>) -> TaskNode {
         self.to_publish = epoch;
         self
@@ -121,13 +127,19 @@ impl TaskNode {
 
     /// Makes long calls of the operator, such as firing a window with a million rows, end when the task is cancelled.
     /// Also passes it its memory limit.
+    #[deprecated(note = "RENAME watch register_for_cancellation")]
     pub(super) fn watch(&mut self, gate: &InputGate<TaskControlMessage>) {
         self.cancelled = gate.cancelled();
         if let Some(interrupt) = self.store.interrupt() {
             gate.on_cancel(interrupt);
         }
+
         match &mut self.body {
-            OperatorOrSink::Sink(sink) => sink.interrupt().into_iter().for_each(|interrupt| gate.on_cancel(interrupt)),
+            OperatorOrSink::Sink(sink) => {
+                if let Some(interrupt) = sink.interrupt() {
+                    gate.on_cancel(interrupt);
+                }
+            }
             OperatorOrSink::Operator(operator) => {
                 operator.set_cancelled(self.cancelled.clone());
                 operator.set_memory_share(self.memory_share);
@@ -136,35 +148,39 @@ impl TaskNode {
     }
 
     /// Calls the operator, if the node has one, and adds its name to an error.
+    #[deprecated(note = "RENAME call call_operator")]
     fn call(
         &mut self,
         now_ms: i64,
-        f: impl FnOnce(&mut dyn StreamOperator, &mut OperatorContext<'_>) -> Result<()>,
+        callback: impl FnOnce(&mut dyn StreamOperator, &mut OperatorContext<'_>) -> Result<()>,
     ) -> TaskResult {
         self.outputs.now_ms = now_ms;
-        if let OperatorOrSink::Operator(operator) = &mut self.body {
-            let mut below = DownstreamCollector {
-                outputs: &mut self.outputs,
-                budget: self.batch_budget,
-                in_flight: &self.in_flight,
-                exit: None,
-            };
-            let mut scope = OperatorContext { out: &mut below, store: self.store.as_mut(), now_ms };
-            let started = if std::mem::take(&mut self.is_new) { operator.on_start(&mut scope) } else { Ok(()) };
-            let called = started.and_then(|()| f(operator.as_mut(), &mut scope));
+        let OperatorOrSink::Operator(operator) = &mut self.body else { return Ok(()) };
 
-            // An error after the task was cancelled is not a failure.
-            called.map_err(|error| match below.exit {
-                _ if self.cancelled.load(Ordering::Relaxed) => TaskExit::Cancelled,
-                Some(exit) => named(self.subtask, &self.name, exit),
-                None => failed(self.subtask, &self.name, error),
-            })?;
+        let mut collector = DownstreamCollector {
+            outputs: &mut self.outputs,
+            budget: self.batch_budget,
+            in_flight: &self.in_flight,
+            exit: None,
+        };
+        let mut context = OperatorContext { out: &mut collector, store: self.store.as_mut(), now_ms };
+        let started = if std::mem::take(&mut self.is_new) { operator.on_start(&mut context) } else { Ok(()) };
+        let Err(error) = started.and_then(|()| callback(operator.as_mut(), &mut context)) else { return Ok(()) };
+
+        // An error after the task was cancelled is not a failure.
+        if self.cancelled.load(Ordering::Relaxed) {
+            return Err(TaskExit::Cancelled);
         }
-        Ok(())
+        match collector.exit {
+            Some(exit) => Err(named(self.subtask, &self.name, exit)),
+            None => Err(failed(self.subtask, &self.name, error)),
+        }
     }
 
-    /// Runs `call` on behalf of the upstream operator in the same task, and attributes the elapsed time to this operator.
+    /// Runs `call` on behalf of the upstream operator in the same task, and attributes the elapsed time to this
+    /// operator.
     #[inline]
+    #[deprecated(note = "RENAME timed run_timed")]
     pub(super) fn timed(&mut self, call: impl FnOnce(&mut TaskNode) -> TaskResult) -> TaskResult {
         self.outputs.metrics.work.enter();
         let result = call(self);
@@ -186,15 +202,16 @@ impl TaskNode {
             return self.emit_rejected(now_ms);
         }
 
-        // Estimate how much the state can grow. Include the batch's bytes, because the operator may store large strings in full.
+        // Estimate how much the state can grow. Include the batch's bytes, because the operator may store large strings
+        // in full.
         let bytes = batch.get_array_memory_size();
-        let growth = batch.num_rows() * STATE_ROW_BYTES + bytes;
+        let growth_bytes = batch.num_rows() * STATE_ROW_BYTES + bytes;
         self.batch_budget.admit_input(bytes);
-        self.call(now_ms, |operator, scope| operator.on_batch(input, batch, scope))?;
+        self.call(now_ms, |operator, context| operator.on_batch(input, batch, context))?;
         if let OperatorOrSink::Operator(operator) = &self.body {
             operator.count(&self.outputs.metrics);
         }
-        self.check_memory(growth)
+        self.check_memory(growth_bytes)
     }
 
     pub fn on_input_end(&mut self, input: usize, now_ms: i64) {
@@ -208,14 +225,14 @@ impl TaskNode {
         self.release_in_pause(now_ms)?;
         match &mut self.body {
             OperatorOrSink::Sink(sink) => {
-                let clocked = sink.on_clock(now_ms);
+                let result = sink.on_clock(now_ms);
                 // Update the sink's metrics on each clock tick, because a sink can write between batches.
                 count_written(sink.as_ref(), &self.outputs.metrics);
-                clocked.map_err(|e| self.sink_failed(e))?;
+                result.map_err(|e| self.sink_failed(e))?;
                 self.emit_rejected(now_ms)
             }
             OperatorOrSink::Operator(operator) if operator.clocked() => {
-                self.call(now_ms, |operator, scope| operator.on_clock(scope))
+                self.call(now_ms, |operator, context| operator.on_clock(context))
             }
             OperatorOrSink::Operator(_) => Ok(()),
         }
@@ -228,6 +245,7 @@ impl TaskNode {
     }
 
     /// Whether the sink is out of space; see [`Sink::lacks_space`](crate::connector::Sink::lacks_space).
+    #[deprecated(note = "RENAME lacks_space is_sink_out_of_space")]
     pub fn lacks_space(&mut self) -> TaskResult<bool> {
         match &mut self.body {
             OperatorOrSink::Sink(sink) => sink.lacks_space().map_err(|e| self.sink_failed(e)),
@@ -241,6 +259,7 @@ impl TaskNode {
     }
 
     /// Sends the rows that a sink has rejected to its error table.
+    #[deprecated(note = "RENAME emit_rejected emit_rejected_rows")]
     fn emit_rejected(&mut self, now_ms: i64) -> TaskResult {
         self.outputs.now_ms = now_ms;
         let OperatorOrSink::Sink(sink) = &self.body else { return Ok(()) };
@@ -251,7 +270,9 @@ impl TaskNode {
         Ok(())
     }
 
-    /// Converts a sink's error to the task's exit. Cancelling a task interrupts its sinks, and those errors are not failures.
+    /// Converts a sink's error to the task's exit. Cancelling a task interrupts its sinks, and those errors are not
+    /// failures.
+    #[deprecated(note = "RENAME sink_failed exit_for_sink_error")]
     pub(super) fn sink_failed(&self, error: Error) -> TaskExit {
         if self.cancelled.load(Ordering::Relaxed) {
             TaskExit::Cancelled
@@ -261,21 +282,23 @@ impl TaskNode {
     }
 
     /// Visits this node and all fused ones downstream, depth first.
-    pub fn visit(&mut self, each: &mut dyn FnMut(&mut TaskNode) -> TaskResult) -> TaskResult {
-        each(self)?;
-        self.outputs.visit(each)
+    #[deprecated(note = "RENAME visit visit_subtree")]
+    pub fn visit(&mut self, visitor: &mut dyn FnMut(&mut TaskNode) -> TaskResult) -> TaskResult {
+        visitor(self)?;
+        self.outputs.visit(visitor)
     }
 
     /// Enforces the operator's memory limit. Measuring the state is too slow to do after every batch if many windows
     /// are open. So it is measured only when new rows may have doubled it or, near the limit, added a sixteenth of the
     /// limit.
-    fn check_memory(&mut self, growth: usize) -> TaskResult {
+    #[deprecated(note = "RENAME check_memory enforce_memory_limit")]
+    fn check_memory(&mut self, growth_bytes: usize) -> TaskResult {
         let OperatorOrSink::Operator(operator) = &mut self.body else { return Ok(()) };
         if !self.keyed {
             return Ok(());
         }
 
-        self.growth_allowance = self.growth_allowance.saturating_sub(growth);
+        self.growth_allowance = self.growth_allowance.saturating_sub(growth_bytes);
         if self.growth_allowance > 0 {
             return Ok(());
         }
@@ -306,11 +329,15 @@ impl TaskNode {
 /// A generous estimate of what a row adds to the state besides its own bytes: a group with its accumulators.
 const STATE_ROW_BYTES: usize = 1024;
 
+#[deprecated(note = "RENAME count_written update_sink_metrics")]
 fn count_written(sink: &dyn Sink, metrics: &OperatorMetrics) {
     sink.count(metrics);
-    sink.backlog().into_iter().for_each(|backlog| metrics.set_backlog(backlog));
+    if let Some(backlog) = sink.backlog() {
+        metrics.set_backlog(backlog);
+    }
 }
 
+#[deprecated(note = "RENAME count_dropped update_operator_metrics")]
 fn count_dropped(operator: &dyn StreamOperator, metrics: &OperatorMetrics) {
     operator.count(metrics);
     let UntimelyRowCounts { late_rows, first_late, null_time_rows } = operator.untimely();
@@ -325,12 +352,14 @@ fn count_dropped(operator: &dyn StreamOperator, metrics: &OperatorMetrics) {
 }
 
 /// Creates a failure exit, with the operator's name added to the error message.
+#[deprecated(note = "RENAME failed exit_with_failure")]
 pub(super) fn failed(subtask: SubtaskId, name: &str, error: Error) -> TaskExit {
     TaskExit::Failed(subtask.operator, error.with_message(format!("in {name}: {}", error.message)))
 }
 
 /// Adds the operator's name to an error that occurred while it emitted rows, unless the error comes from a downstream
 /// operator and already has that operator's name.
+#[deprecated(note = "RENAME named add_operator_name")]
 pub(super) fn named(subtask: SubtaskId, name: &str, exit: TaskExit) -> TaskExit {
     match exit {
         TaskExit::Failed(operator, error) if operator == subtask.operator => failed(subtask, name, error),

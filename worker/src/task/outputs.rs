@@ -50,6 +50,7 @@ pub struct OutputEdge {
 pub struct OperatorOutputs {
     /// The operator that these outputs belong to.
     pub operator: OperatorId,
+    #[deprecated(note = "RENAME outs edges")]
     pub outs: Vec<OutputEdge>,
     pub metrics: Arc<OperatorMetrics>,
     /// The processing time of the batch being handled.
@@ -57,19 +58,19 @@ pub struct OperatorOutputs {
 }
 
 impl ExchangeOutput {
+    #[deprecated(note = "RENAME send send_batch")]
     fn send(&mut self, batch: RecordBatch) -> std::result::Result<(), SendError> {
         match self {
             ExchangeOutput::One(channel) => channel.send(StreamElement::Data(batch)),
             ExchangeOutput::Hash(partitioner, channels) => {
-                let mut refused = None;
-                let split = partitioner.split(&batch, &mut |subtask, rows| {
-                    let sent = channels[subtask].send(StreamElement::Data(rows));
-                    sent.map_err(|error| {
-                        refused = Some(error);
+                let mut send_error = None;
+                let result = partitioner.split(&batch, &mut |subtask, rows| {
+                    channels[subtask].send(StreamElement::Data(rows)).map_err(|error| {
+                        send_error = Some(error);
                         ended()
                     })
                 });
-                split.map_err(|error| refused.unwrap_or(SendError::Failed(error)))
+                result.map_err(|error| send_error.unwrap_or(SendError::Failed(error)))
             }
             ExchangeOutput::Rebalance { next, channels } => {
                 *next = (*next + 1) % channels.len();
@@ -81,6 +82,7 @@ impl ExchangeOutput {
         }
     }
 
+    #[deprecated(note = "RENAME broadcast broadcast_frame")]
     fn broadcast(&self, frame: &StreamElement) -> std::result::Result<(), SendError> {
         match self {
             ExchangeOutput::One(channel) => channel.send(frame.clone()),
@@ -92,6 +94,7 @@ impl ExchangeOutput {
 }
 
 /// A placeholder error for code that cannot return a [`TaskExit`]. The real exit reason is stored separately.
+#[deprecated(note = "RENAME ended downstream_closed_error")]
 fn ended() -> Error {
     Error::new(ErrorCode::Unavailable, "the downstream tasks accept no more rows")
 }
@@ -109,7 +112,7 @@ impl OutputCollector for DownstreamCollector<'_> {
     fn emit_to(&mut self, output: EdgeOutput, batch: RecordBatch) -> Result<()> {
         let bytes = batch.get_array_memory_size();
         self.budget.check(bytes)?;
-        let _counted = self.in_flight.admit(bytes, self.budget.bytes())?;
+        let _reservation = self.in_flight.admit(bytes, self.budget.bytes())?;
         self.outputs.send(output, batch).map_err(|exit| {
             self.exit = Some(exit);
             ended()
@@ -122,7 +125,9 @@ impl OutputCollector for DownstreamCollector<'_> {
 }
 
 impl TaskExit {
-    /// Converts a send error to an exit. A closed channel means that the receiver was cancelled, which is not a failure.
+    /// Converts a send error to an exit. A closed channel means that the receiver was cancelled, which is not a
+    /// failure.
+    #[deprecated(note = "RENAME of from_send_error")]
     fn of(operator: OperatorId, error: SendError) -> TaskExit {
         match error {
             SendError::Closed => TaskExit::Cancelled,
@@ -133,10 +138,11 @@ impl TaskExit {
 
 impl OperatorOutputs {
     /// Sends the rows and watermarks of a source.
-    pub fn follow(&mut self, steps: impl Iterator<Item = SourceEmission>) -> TaskResult {
-        for step in steps {
-            match step {
-                SourceEmission::Announce => self.announce()?,
+    #[deprecated(note = "RENAME follow send_source_emissions")]
+    pub fn follow(&mut self, emissions: impl Iterator<Item = SourceEmission>) -> TaskResult {
+        for emission in emissions {
+            match emission {
+                SourceEmission::Announce => self.announce_upcoming_rows()?,
                 SourceEmission::Rows(rows) => self.send(EdgeOutput::Main, rows)?,
                 SourceEmission::Watermark(watermark) => {
                     self.metrics.watermark_ms.store(watermark, Ordering::Relaxed);
@@ -149,6 +155,7 @@ impl OperatorOutputs {
         Ok(())
     }
 
+    #[deprecated(note = "RENAME send send_batch")]
     pub fn send(&mut self, output: EdgeOutput, batch: RecordBatch) -> TaskResult {
         if batch.num_rows() == 0 {
             return Ok(());
@@ -162,8 +169,8 @@ impl OperatorOutputs {
         let mut targets = self
             .outs
             .iter_mut()
-            .filter(|out| out.output == output && !out.is_muted)
-            .map(|out| &mut out.target)
+            .filter(|edge| edge.output == output && !edge.is_muted)
+            .map(|edge| &mut edge.target)
             .peekable();
 
         let mut batch = Some(batch);
@@ -179,23 +186,30 @@ impl OperatorOutputs {
         Ok(())
     }
 
-    fn each(&mut self, frame: &StreamElement, node: &mut dyn FnMut(&mut TaskNode) -> TaskResult) -> TaskResult {
+    /// Sends `frame` through every exchange. Fused operators get it through `deliver_to_node`.
+    #[deprecated(note = "RENAME each broadcast_frame")]
+    fn each(
+        &mut self,
+        frame: &StreamElement,
+        deliver_to_node: &mut dyn FnMut(&mut TaskNode) -> TaskResult,
+    ) -> TaskResult {
         let operator = self.operator;
-        for out in &mut self.outs {
-            match &mut out.target {
-                OutputTarget::Node(child) => child.timed(&mut *node)?,
+        for edge in &mut self.outs {
+            match &mut edge.target {
+                OutputTarget::Node(child) => child.timed(&mut *deliver_to_node)?,
                 OutputTarget::Exchange(exchange) => exchange.broadcast(frame).map_err(|e| TaskExit::of(operator, e))?,
             }
         }
         Ok(())
     }
 
-    /// Announces to downstream tasks that rows will follow; see `InputLayout::waits`.
-    pub fn announce(&mut self) -> TaskResult {
+    /// Announces to downstream tasks that rows will follow; see `InputLayout::waits_for_first_frames`.
+    pub fn announce_upcoming_rows(&mut self) -> TaskResult {
         self.metrics.is_idle.store(false, Ordering::Relaxed);
-        self.each(&StreamElement::Watermark(i64::MIN), &mut |child| child.outputs.announce())
+        self.each(&StreamElement::Watermark(i64::MIN), &mut |child| child.outputs.announce_upcoming_rows())
     }
 
+    #[deprecated(note = "RENAME watermark send_watermark")]
     pub fn watermark(&mut self, watermark: i64) -> TaskResult {
         self.metrics.is_idle.store(false, Ordering::Relaxed);
         let now_ms = self.now_ms;
@@ -203,38 +217,44 @@ impl OperatorOutputs {
     }
 
     /// Notifies downstream that the sources have no more rows for now; see [`StreamElement::Settled`].
+    #[deprecated(note = "RENAME settled send_settled")]
     pub fn settled(&mut self, watermark: i64) -> TaskResult {
         let now_ms = self.now_ms;
         self.each(&StreamElement::Settled(watermark), &mut |child| child.on_settled(watermark, now_ms))
     }
 
     /// Notifies downstream that this output is idle. For `silent_ms` see [`StreamElement::Idle`].
+    #[deprecated(note = "RENAME idle send_idle")]
     pub fn idle(&mut self, silent_ms: Option<u64>) -> TaskResult {
         self.metrics.is_idle.store(true, Ordering::Relaxed);
         let now_ms = self.now_ms;
         self.each(&StreamElement::Idle(silent_ms), &mut |child| child.on_idle(silent_ms, now_ms))
     }
 
-    pub fn barrier(&mut self, barrier: CheckpointBarrier, into: &mut Vec<SubtaskSnapshot>) -> TaskResult {
+    #[deprecated(note = "RENAME barrier send_barrier")]
+    pub fn barrier(&mut self, barrier: CheckpointBarrier, snapshots: &mut Vec<SubtaskSnapshot>) -> TaskResult {
         let now_ms = self.now_ms;
-        self.each(&StreamElement::Barrier(barrier), &mut |child| child.on_barrier(barrier, now_ms, into))
+        self.each(&StreamElement::Barrier(barrier), &mut |child| child.on_barrier(barrier, now_ms, snapshots))
     }
 
+    #[deprecated(note = "RENAME end send_end")]
     pub fn end(&mut self) -> TaskResult {
         let now_ms = self.now_ms;
         self.each(&StreamElement::End, &mut |child| child.on_end(now_ms))
     }
 
     /// Visits the fused operators, depth first.
-    pub fn visit(&mut self, each: &mut dyn FnMut(&mut TaskNode) -> TaskResult) -> TaskResult {
-        self.fused(&mut |child| child.visit(each))
+    #[deprecated(note = "RENAME visit visit_downstream_nodes")]
+    pub fn visit(&mut self, visitor: &mut dyn FnMut(&mut TaskNode) -> TaskResult) -> TaskResult {
+        self.fused(&mut |child| child.visit(visitor))
     }
 
-    /// Calls `each` with the fused operators that read these outputs directly.
-    pub fn fused(&mut self, each: &mut dyn FnMut(&mut TaskNode) -> TaskResult) -> TaskResult {
-        for out in &mut self.outs {
-            if let OutputTarget::Node(child) = &mut out.target {
-                child.timed(&mut *each)?;
+    /// Calls `visitor` with the fused operators that read these outputs directly.
+    #[deprecated(note = "RENAME fused visit_child_nodes")]
+    pub fn fused(&mut self, visitor: &mut dyn FnMut(&mut TaskNode) -> TaskResult) -> TaskResult {
+        for edge in &mut self.outs {
+            if let OutputTarget::Node(child) = &mut edge.target {
+                child.timed(&mut *visitor)?;
             }
         }
         Ok(())

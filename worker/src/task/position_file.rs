@@ -6,9 +6,11 @@ use crate::state::{DownloadedState, StagedContent, StagedFile, StagedSnapshot, U
 use ef_proto::checkpoint::KeyedStateLayout;
 use ef_proto::ids::Epoch;
 
+#[deprecated(note = "RENAME NAME POSITION_FILE_NAME")]
 const NAME: &str = "position";
 
 /// Moves the snapshot's blob to a file. The epoch serves as the snapshot's sequence number.
+#[deprecated(note = "RENAME stage_position move_position_to_file")]
 pub(super) fn stage_position(snapshot: &mut SubtaskSnapshot, epoch: Epoch, unchanged: &mut UnchangedFiles) {
     let content = StagedContent::Bytes(std::mem::take(&mut snapshot.blob).into());
     let mut files = vec![StagedFile { name: NAME.into(), content }];
@@ -25,7 +27,8 @@ pub(super) fn stage_position(snapshot: &mut SubtaskSnapshot, epoch: Epoch, uncha
     });
 }
 
+/// Reads a source's position from the file of a restored checkpoint.
 pub fn read_position(state: &DownloadedState) -> Result<Vec<u8>> {
-    let position = std::fs::read(state.directory.path().join(NAME));
-    position.map_err(|error| Error::corrupt(format!("cannot read the restored position of a source: {error}")))
+    std::fs::read(state.directory.path().join(NAME))
+        .map_err(|error| Error::corrupt(format!("cannot read the restored position of a source: {error}")))
 }

@@ -33,6 +33,7 @@ pub struct SourceTask {
     pub source: Box<dyn Source>,
     /// Set only by tests, to inject a bug: the source remembers its read position and does not rewind to the checkpoint
     /// after a restart.
+    #[deprecated(note = "RENAME bug skip_replay_bug")]
     pub bug: Option<(ReachedPositions, JobId)>,
     pub project: CompiledCalc,
     pub event_time: SourceEventTime,
@@ -42,16 +43,20 @@ pub struct SourceTask {
     pub events: TaskEventSender,
     /// Set if the job was restarted while it was being stopped, in which case the source reads nothing. True means stop
     /// with drain: the open windows fire.
+    #[deprecated(note = "RENAME stop stop_at_start")]
     pub stop: Option<bool>,
     /// Sizes the batches by the pace at which the outputs accept rows.
     pub debloater: BufferDebloater,
     /// The sources whose copies of broadcast tables must be in use before this one reads.
+    #[deprecated(note = "RENAME awaited_copies awaited_table_copies")]
     pub awaited_copies: Vec<Arc<OperatorMetrics>>,
-    /// The source feeds a broadcast table, which sites need for as long as the job runs. So the task outlasts its input.
+    /// The source feeds a broadcast table, which sites need for as long as the job runs. So the task outlasts its
+    /// input.
     pub outlasts_input: bool,
     /// The source reads all of its bounded input before it takes a checkpoint or stops.
     pub defers_checkpoints: bool,
-    /// Set while the source reads the existing rows of an unbounded broadcast table. A checkpoint or a stop waits for that too.
+    /// Set while the source reads the existing rows of an unbounded broadcast table. A checkpoint or a stop waits for
+    /// that too.
     pub table_load: Option<TableLoad>,
     /// The fused sinks that send the source's rows to the parent site together with their positions.
     pub position_readers: Vec<OperatorId>,
@@ -62,40 +67,58 @@ pub struct SourceTask {
 #[derive(Default)]
 pub struct SourceTaskState {
     checkpoints: TaskCheckpointProgress,
+    #[deprecated(note = "RENAME pace tick_pace")]
     pace: TickPace,
     /// Whether the source wakes the task for all new rows.
     wakes_task: bool,
     is_prescanning: bool,
     /// Whether a sink of this task is out of space.
+    #[deprecated(note = "RENAME is_full is_sink_full")]
     is_full: bool,
     /// Whether the source has read all of its input.
     is_exhausted: bool,
     /// Whether the outputs have ended.
     has_ended: bool,
     /// When the task started waiting because the source had nothing to read.
+    #[deprecated(note = "RENAME dry_since_ms waiting_since_ms")]
     dry_since_ms: Option<i64>,
-    /// Set once the job is being stopped: whether open windows must fire (drain), and the time by which the source must
-    /// stop reading.
-    stopping: Option<(bool, i64)>,
+    /// Set once the job is being stopped.
+    stopping: Option<StopRequest>,
     /// The last trigger and stop request, while checkpoints are deferred.
     deferred_trigger: Option<TaskControlMessage>,
     deferred_stop: Option<TaskControlMessage>,
     position_file: UnchangedFiles,
     /// When the source's warnings were last copied into the metrics.
+    #[deprecated(note = "RENAME warned_ms warnings_updated_ms")]
     warned_ms: i64,
 }
 
 /// How often a paused source checks whether its sinks have buffer space again.
+#[deprecated(note = "RENAME HOLD PAUSE_POLL_INTERVAL")]
 const HOLD: Duration = Duration::from_millis(10);
 
 /// How long a stopping source may keep reading rows that it has already received and that would otherwise be lost.
+#[deprecated(note = "RENAME READ_OUT_MS STOP_GRACE_MS")]
 const READ_OUT_MS: i64 = 5_000;
 const WARNING_INTERVAL_MS: u64 = 1_000;
 
+/// A request to stop that waits for the source to emit the rows that it has already received.
+struct StopRequest {
+    /// Whether the open windows must fire.
+    drain: bool,
+    /// The time by which the source must stop reading.
+    deadline_ms: i64,
+}
+
+/// What a source task does after an attempt to read.
 enum SourceLoopStep {
+    /// Read again at once.
+    #[deprecated(note = "RENAME Go Continue")]
     Go,
+    /// The source has nothing to read, and suggests waiting this many milliseconds.
     Wait(u64),
     /// Reading is paused, as when a downstream sink is out of space.
+    #[deprecated(note = "RENAME Hold Paused")]
     Hold,
     Ended,
 }
@@ -119,13 +142,13 @@ impl SteppedTask for SourceTask {
         self.outputs.follow(self.event_time.start())
     }
 
-    fn receive(&self, timeout: Duration, _delayed: &dyn Fn(usize) -> bool) -> TaskInput {
+    fn receive(&self, timeout: Duration, _is_delayed: &dyn Fn(usize) -> bool) -> TaskInput {
         if timeout.is_zero() {
             return self.gate.try_control().map_or(GateInput::Timeout, GateInput::Control);
         }
 
-        let waits_as = if self.state.is_full && !self.state.has_ended { Counter::Blocked } else { Counter::Idle };
-        metrics::waits(waits_as, || self.gate.receive(&|_| true, timeout))
+        let wait_counter = if self.state.is_full && !self.state.has_ended { Counter::Blocked } else { Counter::Idle };
+        metrics::waits(wait_counter, || self.gate.receive(&|_| true, timeout))
     }
 
     fn step(&mut self, input: TaskInput, now_ms: i64) -> TaskResult<Duration> {
@@ -134,26 +157,27 @@ impl SteppedTask for SourceTask {
         }
 
         self.outputs.now_ms = now_ms;
-        if let Some(then) = self.state.dry_since_ms.take() {
-            self.event_time.dry(since(then, now_ms));
+        if let Some(wait_start_ms) = self.state.dry_since_ms.take() {
+            self.event_time.dry(since(wait_start_ms, now_ms));
         }
 
         if Feature::Joins.is_built() && self.table_load.is_some() {
             self.advance_table_load(now_ms)?;
         }
-        let defers = (self.defers_checkpoints || self.table_load.is_some()) && !self.state.is_exhausted;
+
+        let must_defer = (self.defers_checkpoints || self.table_load.is_some()) && !self.state.is_exhausted;
         self.state.pace.is_urgent |= matches!(input, GateInput::Control(_));
         match input {
             GateInput::Control(TaskControlMessage::Cancel) => return Err(TaskExit::Cancelled),
-            GateInput::Control(trigger @ TaskControlMessage::Trigger(..)) if defers => {
+            GateInput::Control(trigger @ TaskControlMessage::Trigger(..)) if must_defer => {
                 self.state.deferred_trigger = Some(trigger)
             }
-            GateInput::Control(stop @ TaskControlMessage::Stop { .. }) if defers => {
+            GateInput::Control(stop @ TaskControlMessage::Stop { .. }) if must_defer => {
                 self.state.deferred_stop = Some(stop)
             }
             GateInput::Control(TaskControlMessage::Stop { drain }) => {
                 self.source.stop();
-                self.state.stopping = Some((drain, now_ms + READ_OUT_MS));
+                self.state.stopping = Some(StopRequest { drain, deadline_ms: now_ms + READ_OUT_MS });
             }
             // Control messages come first: a checkpoint must not wait for rows.
             GateInput::Control(message) => return self.control(message).map(|()| Duration::ZERO),
@@ -162,7 +186,7 @@ impl SteppedTask for SourceTask {
         }
 
         match self.state.stopping {
-            Some((drain, by_ms)) if now_ms >= by_ms || self.source.is_dry() => {
+            Some(StopRequest { drain, deadline_ms }) if now_ms >= deadline_ms || self.source.is_dry() => {
                 self.end(drain && !self.state.is_exhausted)
             }
             _ => self.read(now_ms),
@@ -172,62 +196,75 @@ impl SteppedTask for SourceTask {
 
 impl SourceTask {
     /// Reads from the source once, unless reading is paused. Returns how long to wait before the next step.
+    #[deprecated(note = "RENAME read read_source_once")]
     fn read(&mut self, now_ms: i64) -> TaskResult<Duration> {
-        self.awaited_copies.retain(|source| !source.has_copy());
-        let next = if self.state.is_full || self.state.is_exhausted || !self.awaited_copies.is_empty() {
-            SourceLoopStep::Hold
-        } else if self.state.is_prescanning {
-            self.state.is_prescanning = !self.look_ahead(now_ms)?;
-            SourceLoopStep::Go
-        } else {
-            let mut next = self.poll_source(now_ms)?;
-            while self.source.is_inside_message() {
-                next = self.poll_source(now_ms)?;
-            }
-            next
-        };
-
+        let next_step = self.poll_unless_paused(now_ms)?;
         if self.state.pace.ticks(now_ms) {
             self.tick(now_ms)?;
         }
 
-        match next {
+        match next_step {
             SourceLoopStep::Go => {
                 self.state.pace.on_input(now_ms);
                 Ok(Duration::ZERO)
             }
             SourceLoopStep::Hold => Ok(HOLD),
-            SourceLoopStep::Wait(ms) => {
+            SourceLoopStep::Wait(wait_ms) => {
                 self.outputs.follow(self.event_time.wait(now_ms))?;
                 self.state.dry_since_ms = Some((self.clock)());
-                Ok(if self.state.wakes_task {
-                    self.state.pace.timeout(now_ms)
+                if self.state.wakes_task {
+                    Ok(self.state.pace.timeout(now_ms))
                 } else {
-                    Duration::from_millis(ms.clamp(1, 10))
-                })
+                    Ok(Duration::from_millis(wait_ms.clamp(1, 10)))
+                }
             }
-            SourceLoopStep::Ended => {
-                self.state.is_exhausted = true;
-                self.resend_deferred_stop();
+            SourceLoopStep::Ended => self.handle_end_of_input(now_ms),
+        }
+    }
 
-                // Operators emit their last rows at the final watermark, so the deferred checkpoint must follow it.
-                if self.outlasts_input {
-                    self.outputs.follow(self.event_time.end())?;
-                } else {
-                    self.end(true)?;
-                }
-                match self.state.deferred_trigger.take() {
-                    Some(trigger) => self.step(GateInput::Control(trigger), now_ms),
-                    None => Ok(Duration::ZERO),
-                }
-            }
+    fn poll_unless_paused(&mut self, now_ms: i64) -> TaskResult<SourceLoopStep> {
+        self.awaited_copies.retain(|source| !source.has_copy());
+        if self.state.is_full || self.state.is_exhausted || !self.awaited_copies.is_empty() {
+            return Ok(SourceLoopStep::Hold);
+        }
+
+        if self.state.is_prescanning {
+            let is_complete = self.event_time.look_ahead(self.source.as_mut(), now_ms).map_err(|e| self.fail(e))?;
+            self.state.is_prescanning = !is_complete;
+            return Ok(SourceLoopStep::Go);
+        }
+
+        let mut next_step = self.poll_source(now_ms)?;
+        while self.source.is_inside_message() {
+            next_step = self.poll_source(now_ms)?;
+        }
+        Ok(next_step)
+    }
+
+    fn handle_end_of_input(&mut self, now_ms: i64) -> TaskResult<Duration> {
+        self.state.is_exhausted = true;
+        self.resend_deferred_stop();
+
+        // Operators emit their last rows at the final watermark, so the deferred checkpoint must follow it.
+        if self.outlasts_input {
+            self.outputs.follow(self.event_time.end())?;
+        } else {
+            self.end(true)?;
+        }
+
+        match self.state.deferred_trigger.take() {
+            Some(trigger) => self.step(GateInput::Control(trigger), now_ms),
+            None => Ok(Duration::ZERO),
         }
     }
 
     /// Lets the first barrier pass once the existing rows of a broadcast table are read. It ends the join's wait.
+    #[deprecated(note = "RENAME advance_table_load advance_broadcast_table_load")]
     fn advance_table_load(&mut self, now_ms: i64) -> TaskResult {
         if !self.is_connected() {
-            self.table_load.iter_mut().for_each(|load| load.pause(now_ms));
+            if let Some(load) = &mut self.table_load {
+                load.pause(now_ms);
+            }
             if self.state.deferred_stop.is_some() && self.is_stalled() {
                 let reason = "the job is being stopped, and this broadcast table could never be read";
                 return Err(self.fail(crate::error::Error::invalid(reason)));
@@ -263,6 +300,7 @@ impl SourceTask {
             self.state.warned_ms = now_ms;
             self.outputs.metrics.set_warnings(self.source.list_warnings());
         }
+
         self.outputs.follow(self.event_time.on_clock(now_ms))?;
         if self.source.wants_checkpoint() {
             send(&self.events, TaskToAgentEvent::CheckpointWanted)?;
@@ -277,16 +315,13 @@ impl SourceTask {
         })
     }
 
+    #[deprecated(note = "RENAME fail exit_for_error")]
     fn fail(&self, error: crate::error::Error) -> TaskExit {
         failed(self.subtask, &self.name, error)
     }
 
-    /// Pre-scans part of the input, and returns true when the scan is complete.
-    fn look_ahead(&mut self, now_ms: i64) -> TaskResult<bool> {
-        self.event_time.look_ahead(self.source.as_mut(), now_ms).map_err(|e| self.fail(e))
-    }
-
     /// Copies the source's counters into the metrics.
+    #[deprecated(note = "RENAME count update_source_metrics")]
     fn count(&self) {
         let metrics = &self.outputs.metrics;
         self.source.count(metrics);
@@ -298,20 +333,23 @@ impl SourceTask {
     }
 
     /// Ends the outputs, and reports that to the worker. With `drain` all windows fire first.
+    #[deprecated(note = "RENAME end end_outputs")]
     fn end(&mut self, drain: bool) -> TaskResult<Duration> {
         self.state.has_ended = true;
         if drain {
             self.outputs.follow(self.event_time.end())?;
         }
+
         self.count();
         self.outputs.metrics.set_warnings(self.source.list_warnings());
         self.outputs.end()?;
-        report_ended(&self.events, vec![self.subtask], |each| self.outputs.visit(each))?;
+        report_ended(&self.events, vec![self.subtask], |visitor| self.outputs.visit(visitor))?;
         Ok(Duration::ZERO)
     }
 }
 
-/// Milliseconds from `then` to `now`; 0 if the clock was set back.
-fn since(then: i64, now: i64) -> u64 {
-    now.saturating_sub(then).max(0) as u64
+/// Milliseconds from `start_ms` to `now_ms`; 0 if the clock was set back.
+#[deprecated(note = "RENAME since elapsed_ms")]
+fn since(start_ms: i64, now_ms: i64) -> u64 {
+    now_ms.saturating_sub(start_ms).max(0) as u64
 }

@@ -12,7 +12,9 @@ const IDLE_TICK_MS: i64 = 500;
 /// The interval between a task's clock ticks, which grows while its input is silent.
 #[derive(Default)]
 pub struct TickPace {
+    #[deprecated(note = "RENAME active_ms last_input_ms")]
     active_ms: i64,
+    #[deprecated(note = "RENAME ticked_ms last_tick_ms")]
     ticked_ms: i64,
     /// Whether something waits for the next tick, such as a processing-time timer or a commit.
     pub is_urgent: bool,
@@ -24,21 +26,25 @@ impl TickPace {
     }
 
     /// Records that the task has input.
+    #[deprecated(note = "RENAME on_input record_input")]
     pub fn on_input(&mut self, now_ms: i64) {
         self.active_ms = now_ms;
     }
 
     /// Whether to tick now. If so, the caller must set `is_urgent` again if that still holds.
+    #[deprecated(note = "RENAME ticks start_tick_if_due")]
     pub fn ticks(&mut self, now_ms: i64) -> bool {
         // The clock may have been set back.
         let is_due = (now_ms - self.ticked_ms).abs() >= TICK_MS;
         if is_due {
-            (self.ticked_ms, self.is_urgent) = (now_ms, false);
+            self.ticked_ms = now_ms;
+            self.is_urgent = false;
         }
         is_due
     }
 
     /// How long to wait for input.
+    #[deprecated(note = "RENAME timeout input_timeout")]
     pub fn timeout(&self, now_ms: i64) -> Duration {
         let silent_ms = if self.is_urgent { 0 } else { now_ms - self.active_ms };
         Duration::from_millis((silent_ms / 8).clamp(TICK_MS, IDLE_TICK_MS) as u64)

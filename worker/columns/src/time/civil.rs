@@ -28,6 +28,7 @@ pub const fn ticks_per_day(unit: TimestampUnit) -> i64 {
 }
 
 /// The number of fractional digits of a second in this timestamp unit.
+#[deprecated(note = "RENAME digits fraction_digit_count")]
 pub const fn digits(unit: TimestampUnit) -> u8 {
     match unit {
         TimestampUnit::Milli => 3,
@@ -100,6 +101,7 @@ pub fn add_months(days: i64, months: i64) -> Option<i64> {
 
 /// Reads digits, at most `max` of them.
 #[inline]
+#[deprecated(note = "RENAME number parse_digits")]
 fn number(text: &[u8], at: &mut usize, max: usize) -> Option<u32> {
     let start = *at;
     let mut value = 0u32;
@@ -112,12 +114,14 @@ fn number(text: &[u8], at: &mut usize, max: usize) -> Option<u32> {
 
 /// Parses two digits at `at`. Returns a value over 99 if they are not digits.
 #[inline(always)]
+#[deprecated(note = "RENAME two parse_two_digits")]
 fn two(text: &[u8], at: usize) -> u32 {
     let tens = text[at].wrapping_sub(b'0');
     let ones = text[at + 1].wrapping_sub(b'0');
     if tens > 9 || ones > 9 { 255 } else { tens as u32 * 10 + ones as u32 }
 }
 
+#[deprecated(note = "RENAME skip expect_byte")]
 fn skip(text: &[u8], at: &mut usize, byte: u8) -> Option<()> {
     (text.get(*at) == Some(&byte)).then(|| *at += 1)
 }
@@ -125,6 +129,7 @@ fn skip(text: &[u8], at: &mut usize, byte: u8) -> Option<()> {
 /// Parses `yyyy-MM-dd` and advances `at` past it. Also accepts one-digit months and days, and years of four to nine
 /// digits, which may be negative.
 #[inline]
+#[deprecated(note = "RENAME date_at parse_date_at")]
 fn date_at(text: &[u8], at: &mut usize) -> Option<i64> {
     let (year, month, day);
     if text.len() >= *at + 10 && text[*at + 4] == b'-' && text[*at + 7] == b'-' {
@@ -161,6 +166,7 @@ pub(crate) fn checked_date(year: i64, month: u32, day: u32) -> Option<i64> {
 
 /// Parses `HH:mm[:ss[.fraction]]` into seconds of the day and nanoseconds, and advances `at` past it.
 #[inline]
+#[deprecated(note = "RENAME time_at parse_time_at")]
 fn time_at(text: &[u8], at: &mut usize) -> Option<(u32, u32)> {
     let (hour, minute, second);
     let here = *at;
@@ -191,6 +197,7 @@ fn time_at(text: &[u8], at: &mut usize) -> Option<(u32, u32)> {
 }
 
 /// Parses `Z`, `+hh:mm`, `-hhmm` or `+hh` into seconds east of UTC.
+#[deprecated(note = "RENAME offset_at parse_offset_at")]
 pub(super) fn offset_at(text: &[u8], at: &mut usize) -> Option<i64> {
     let sign = match text.get(*at)? {
         b'Z' | b'z' => {
@@ -252,6 +259,7 @@ pub fn parse_timestamp(text: &[u8], unit: TimestampUnit) -> Option<i64> {
 
 /// Converts seconds since the epoch and nanoseconds to a timestamp that is counted in `unit`, truncating.
 #[inline]
+#[deprecated(note = "RENAME ticks ticks_from_seconds")]
 pub fn ticks(seconds: i64, nanos: u32, unit: TimestampUnit) -> Option<i64> {
     let fraction = (nanos / (1_000_000 / unit.per_milli() as u32)) as i64;
     let wide = seconds as i128 * ticks_per_second(unit) as i128 + fraction as i128;
@@ -274,6 +282,7 @@ pub fn parse_time(text: &[u8]) -> Option<i32> {
 }
 
 #[inline(always)]
+#[deprecated(note = "RENAME put_two put_two_digits")]
 fn put_two(out: &mut [u8], at: usize, value: u32) {
     out[at] = b'0' + (value / 10) as u8;
     out[at + 1] = b'0' + (value % 10) as u8;
@@ -335,6 +344,7 @@ fn write_clock(out: &mut Vec<u8>, second_of_day: u32, nanos: u32, unit: Timestam
 
 /// Splits a timestamp that is counted in `unit` into seconds since the epoch (rounded down) and the remaining nanoseconds.
 #[inline]
+#[deprecated(note = "RENAME split split_ticks")]
 pub const fn split(ticks: i64, unit: TimestampUnit) -> (i64, u32) {
     // A division by a constant is several times faster.
     #[inline(always)]
@@ -350,6 +360,7 @@ pub const fn split(ticks: i64, unit: TimestampUnit) -> (i64, u32) {
 
 /// Converts a date, time or timestamp to seconds since the epoch and nanoseconds. A TIME is on 1970-01-01.
 #[inline]
+#[deprecated(note = "RENAME moment to_seconds_and_nanos")]
 pub fn moment(value: i64, ty: &DataType) -> (i64, u32) {
     match ty {
         DataType::Date => (value * SECONDS_PER_DAY, 0),

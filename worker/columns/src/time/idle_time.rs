@@ -30,25 +30,30 @@ impl IdleEventTime {
     }
 
     /// Whether stateful operators are downstream, which would count a result twice if it were emitted twice.
+    #[deprecated(note = "RENAME feeds feeds_stateful_operator")]
     pub fn feeds(&self) -> bool {
         self.feeds
     }
 
     /// Starts an idle period, in which event time advances with the clock. All inputs have been silent since
     /// `since_ms`; with `None`, event time does not advance.
+    #[deprecated(note = "RENAME begin begin_idle_period")]
     pub fn begin(&mut self, since_ms: Option<i64>) {
         self.since_ms = since_ms;
     }
 
+    #[deprecated(note = "RENAME end end_idle_period")]
     pub fn end(&mut self) {
         self.since_ms = None;
     }
 
+    #[deprecated(note = "RENAME is_on is_idle")]
     pub fn is_on(&self) -> bool {
         self.since_ms.is_some()
     }
 
     /// The event time extrapolated from the clock while inputs are idle. `None` unless it is beyond the watermark.
+    #[deprecated(note = "RENAME reached extrapolate_event_time")]
     pub fn reached(&self, watermark: i64, now_ms: i64) -> Option<i64> {
         let silent = now_ms.saturating_sub(self.since_ms?).saturating_sub(i64::from(self.levels) * LEVEL_MS);
         let counts = silent >= SILENCE_MS && !matches!(watermark, i64::MIN | END_OF_TIME);

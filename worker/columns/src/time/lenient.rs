@@ -112,6 +112,7 @@ impl Scan<'_> {
     }
 
     /// Skips any run of these bytes. Returns whether there was at least one.
+    #[deprecated(note = "RENAME skip skip_any_of")]
     fn skip(&mut self, bytes: &[u8]) -> bool {
         let start = self.at;
         while self.at < self.text.len() && bytes.contains(&self.text[self.at]) {
@@ -121,6 +122,7 @@ impl Scan<'_> {
     }
 
     /// A run of digits (at most 18) and its length.
+    #[deprecated(note = "RENAME number parse_number")]
     fn number(&mut self) -> Option<(i64, usize)> {
         let start = self.at;
         let mut value = 0;
@@ -135,10 +137,12 @@ impl Scan<'_> {
     }
 
     /// A number of one or two digits.
+    #[deprecated(note = "RENAME short parse_short_number")]
     fn short(&mut self) -> Option<u32> {
         self.number().filter(|(_, digits)| *digits <= 2).map(|(value, _)| value as u32)
     }
 
+    #[deprecated(note = "RENAME year parse_year")]
     fn year(&mut self) -> Option<i64> {
         match self.number()? {
             (year, 4) => Some(year),
@@ -148,6 +152,7 @@ impl Scan<'_> {
     }
 
     /// The word at the cursor in lower case, and its length in bytes. Every non-ASCII byte counts as a letter.
+    #[deprecated(note = "RENAME word peek_word")]
     fn word(&self) -> (String, usize) {
         let letter = |byte: &u8| byte.is_ascii_alphabetic() || *byte >= 0x80;
         let length = self.text[self.at..].iter().take(20).take_while(|byte| letter(byte)).count();
@@ -155,6 +160,7 @@ impl Scan<'_> {
     }
 
     /// Parses one of `names`, or a prefix of at least three letters. Returns its 1-based index.
+    #[deprecated(note = "RENAME named parse_name")]
     fn named(&mut self, names: &[&str]) -> Option<u32> {
         let (word, length) = self.word();
         let index = names.iter().position(|name| word.len() >= 3 && name.starts_with(&word))?;
@@ -162,12 +168,14 @@ impl Scan<'_> {
         Some(index as u32 + 1)
     }
 
+    #[deprecated(note = "RENAME weekday skip_weekday")]
     fn weekday(&mut self) {
         if self.named(&WEEKDAYS).is_some() {
             self.skip(b"., ");
         }
     }
 
+    #[deprecated(note = "RENAME month parse_month")]
     fn month(&mut self) -> Option<u32> {
         self.named(&MONTHS).or_else(|| {
             let (word, length) = self.word();
@@ -178,6 +186,7 @@ impl Scan<'_> {
     }
 
     /// Parses a date into year, month and day. The year is `None` if it follows the time.
+    #[deprecated(note = "RENAME date parse_date")]
     fn date(&mut self, order: Option<DateOrder>) -> Result<(Option<i64>, u32, u32), DateParseError> {
         const BETWEEN: &[u8] = b" .,-/";
         if let Some(month) = self.month() {
@@ -269,6 +278,7 @@ impl Scan<'_> {
     }
 
     /// Skips the ordinal suffix of a day: `st`, `nd`, `rd` or `th`.
+    #[deprecated(note = "RENAME ordinal skip_ordinal_suffix")]
     fn ordinal(&mut self) {
         let (word, length) = self.word();
         if matches!(word.as_str(), "st" | "nd" | "rd" | "th") {
@@ -277,11 +287,13 @@ impl Scan<'_> {
     }
 
     /// The two digits at `at`.
+    #[deprecated(note = "RENAME pair two_digits_at")]
     fn pair(&self, at: usize) -> u32 {
         (self.text[at] - b'0') as u32 * 10 + (self.text[at + 1] - b'0') as u32
     }
 
     /// Parses a time such as `7:05`, `07:05:09,5` or `7 PM`; after a date also `070509`.
+    #[deprecated(note = "RENAME clock parse_time_of_day")]
     fn clock(&mut self, behind_date: bool) -> Option<(u32, u32)> {
         self.skip(b" ");
         let start = self.at;
@@ -336,6 +348,7 @@ impl Scan<'_> {
     }
 
     /// Parses AM or PM. The cursor does not move if there is neither.
+    #[deprecated(note = "RENAME afternoon parse_am_pm")]
     fn afternoon(&mut self) -> Option<bool> {
         let start = self.at;
         self.skip(b" ");
@@ -358,6 +371,7 @@ impl Scan<'_> {
 
     /// Parses a zone such as `Z`, `UTC`, `+02:00` or `+0200[Europe/Berlin]`, with an optional leading space. The cursor
     /// does not move if there is none.
+    #[deprecated(note = "RENAME zone parse_zone_offset")]
     fn zone(&mut self) -> Option<i64> {
         let start = self.at;
         self.skip(b" ");
@@ -384,6 +398,7 @@ impl Scan<'_> {
     }
 }
 
+#[deprecated(note = "RENAME short_year expand_two_digit_year")]
 fn short_year(year: i64) -> i64 {
     if year < CENTURY_TURNS { 2000 + year } else { 1900 + year }
 }

@@ -89,6 +89,7 @@ impl WatermarkMerger {
     }
 
     /// The lowest watermark of the idle channels that follow one for which `is_leader` holds.
+    #[deprecated(note = "RENAME least_follower min_idle_follower_watermark")]
     fn least_follower(&self, is_leader: &dyn Fn(usize) -> bool) -> i64 {
         let followers = self
             .channels
@@ -103,12 +104,14 @@ impl WatermarkMerger {
     }
 
     /// The lowest watermark of the idle channels that are about to resume.
+    #[deprecated(note = "RENAME least_resuming min_resuming_watermark")]
     fn least_resuming(&self) -> i64 {
         self.least_follower(&|leader| !self.channels[leader].idle && self.channels[leader].watermark != END_OF_TIME)
     }
 
     /// Opens a channel, which holds back the merged watermark until it sends a watermark or becomes idle. Channels may be opened
     /// in any order. An idle task stays idle until a channel advances.
+    #[deprecated(note = "RENAME open open_channel")]
     pub fn open(&mut self, channel: usize) {
         if self.channels.len() <= channel {
             let closed = Channel { watermark: i64::MIN, idle: false, closed: true, settled: false };
@@ -119,6 +122,7 @@ impl WatermarkMerger {
     }
 
     /// Opens a channel whose watermark is already known. The merged watermark is updated when a channel next advances.
+    #[deprecated(note = "RENAME open_at open_channel_at")]
     pub fn open_at(&mut self, channel: usize, watermark: i64) {
         self.open(channel);
         self.channels[channel].watermark = watermark;
@@ -126,20 +130,24 @@ impl WatermarkMerger {
     }
 
     /// The merged watermark, once there is one.
+    #[deprecated(note = "RENAME current merged_watermark")]
     pub fn current(&self) -> Option<i64> {
         self.current
     }
 
     /// The greatest watermark that any channel has had, excluding `END_OF_TIME`.
+    #[deprecated(note = "RENAME greatest greatest_watermark")]
     pub fn greatest(&self) -> Option<i64> {
         self.greatest
     }
 
     /// The fastest channel's watermark, excluding `END_OF_TIME`, if it is ahead of the merged watermark.
+    #[deprecated(note = "RENAME lead leading_watermark")]
     pub fn lead(&self) -> Option<i64> {
         self.greatest.filter(|greatest| *greatest > self.current.unwrap_or(i64::MIN))
     }
 
+    #[deprecated(note = "RENAME advance advance_channel")]
     pub fn advance(&mut self, channel: usize, watermark: i64) -> WatermarkChange {
         self.greatest = self.greatest.max(Some(watermark).filter(|watermark| *watermark != END_OF_TIME));
         let c = &mut self.channels[channel];
@@ -162,6 +170,7 @@ impl WatermarkMerger {
     }
 
     /// Advances the input channel's watermark, and records that its sources have nothing more to read for now.
+    #[deprecated(note = "RENAME settle mark_channel_settled")]
     pub fn settle(&mut self, channel: usize, watermark: i64) -> WatermarkChange {
         let change = self.advance(channel, watermark);
         self.channels[channel].settled = true;
@@ -169,6 +178,7 @@ impl WatermarkMerger {
     }
 
     /// Records that the input channel has delivered rows, so that its sources no longer count as having nothing more to read.
+    #[deprecated(note = "RENAME stir record_rows")]
     pub fn stir(&mut self, channel: usize) {
         self.channels[channel].settled = false;
         self.settled = None;
@@ -176,6 +186,7 @@ impl WatermarkMerger {
 
     /// Returns the merged watermark if no input channel at that watermark has anything more to read for now. `None` if
     /// that was already reported downstream, or is implied because the task is idle.
+    #[deprecated(note = "RENAME settled take_settled_watermark")]
     pub fn settled(&mut self) -> Option<i64> {
         let current = self.current.filter(|at| !self.idle && *at != END_OF_TIME && self.settled != Some(*at))?;
         let waits = |c: &Channel| !c.closed && !c.idle && !c.settled && c.watermark <= current;
@@ -186,6 +197,7 @@ impl WatermarkMerger {
         self.settled
     }
 
+    #[deprecated(note = "RENAME idle mark_channel_idle")]
     pub fn idle(&mut self, channel: usize) -> WatermarkChange {
         self.channels[channel].idle = true;
         self.merged(channel)
@@ -193,6 +205,7 @@ impl WatermarkMerger {
 
     /// Closes a channel, which then holds nothing back. Closing the last one does not end event time: an unbounded
     /// source may open another.
+    #[deprecated(note = "RENAME close close_channel")]
     pub fn close(&mut self, channel: usize) -> WatermarkChange {
         self.channels[channel].closed = true;
         self.merged(channel)
@@ -200,11 +213,13 @@ impl WatermarkMerger {
 
     /// Marks the task idle until a channel advances. Used if no channel has been active for long enough, or if
     /// downstream operators should not wait for this task.
+    #[deprecated(note = "RENAME rest mark_task_idle")]
     pub fn rest(&mut self) -> WatermarkChange {
         if std::mem::replace(&mut self.idle, true) { WatermarkChange::None } else { WatermarkChange::Idle(None) }
     }
 
     /// Marks the task active again, without a new watermark.
+    #[deprecated(note = "RENAME resume mark_task_active")]
     pub fn resume(&mut self) -> WatermarkChange {
         if std::mem::take(&mut self.idle) {
             WatermarkChange::Advanced(self.current.unwrap_or(i64::MIN))
@@ -213,6 +228,7 @@ impl WatermarkMerger {
         }
     }
 
+    #[deprecated(note = "RENAME update_least update_minimum_tree")]
     fn update_least(&mut self, channel: usize) {
         let mut changed = channel..channel + 1;
         if self.least.len() < 2 * self.channels.len() {
@@ -232,6 +248,7 @@ impl WatermarkMerger {
     }
 
     /// Computes the merged watermark after this channel has changed.
+    #[deprecated(note = "RENAME merged recompute_watermark")]
     fn merged(&mut self, channel: usize) -> WatermarkChange {
         self.update_least(channel);
         if self.least[1] != END_OF_TIME {
@@ -256,6 +273,7 @@ impl WatermarkMerger {
     }
 
     /// Raises the merged watermark, whatever the channels have reached.
+    #[deprecated(note = "RENAME reach raise_watermark")]
     pub fn reach(&mut self, watermark: i64) -> WatermarkChange {
         if watermark <= self.current.unwrap_or(i64::MIN) {
             return WatermarkChange::None;

@@ -14,60 +14,83 @@ use std::ops::Range;
 struct TimeSource {
     id: OperatorId,
     /// Whether each subtask of the operator follows all subtasks of the source, and not only the one with its index.
+    #[deprecated(note = "RENAME is_whole covers_all_subtasks")]
     is_whole: bool,
+}
+
+/// The upstream subtask that sends on an input channel.
+struct ChannelSender {
+    subtask_index: u32,
+    time_sources: Vec<TimeSource>,
+}
+
+impl ChannelSender {
+    /// Whether `leader` has time sources, and all of them feed this sender too.
+    fn has_all_time_sources_of(&self, leader: &ChannelSender) -> bool {
+        let is_same_index = self.subtask_index == leader.subtask_index;
+
+        !leader.time_sources.is_empty()
+            && leader.time_sources.iter().all(|required| {
+                let is_same_subtask = !required.is_whole && is_same_index;
+                self.time_sources.iter().any(|source| source.id == required.id && (source.is_whole || is_same_subtask))
+            })
+    }
+
+    /// Whether all time sources of this sender feed the group, and it follows all subtasks of at least one.
+    fn is_leader_of_group(&self, group_sources: &[TimeSource]) -> bool {
+        self.time_sources.iter().any(|source| source.is_whole)
+            && self.time_sources.iter().all(|source| group_sources.iter().any(|other| other.id == source.id))
+    }
 }
 
 /// `inputs` has the input that each channel of subtask `index` feeds.
 pub(super) fn describe_inputs(plan: &Plan, op: &PlanOperator, index: u32, inputs: Vec<usize>) -> Result<InputLayout> {
     // The small table of a broadcast join does not contribute to the task's watermark.
-    let timeless = op.kind.shared_input();
+    let table_input = op.kind.shared_input();
 
-    let mut channels = Vec::new();
+    let mut senders = Vec::new();
     let mut siblings = Vec::new();
     for edge in plan.inputs_of(op.id) {
-        let sources = if timeless == Some(edge.input) { Vec::new() } else { list_time_sources(plan, edge.from) };
-        channels.extend(senders_of(edge, operator(plan, edge.from)?, index).map(|sender| (sender, sources.clone())));
-        siblings.resize(channels.len(), siblings.len()..channels.len());
+        let sources = if table_input == Some(edge.input) { Vec::new() } else { list_time_sources(plan, edge.from) };
+        let first_channel = senders.len();
+        for subtask_index in senders_of(edge, operator(plan, edge.from)?, index) {
+            senders.push(ChannelSender { subtask_index, time_sources: sources.clone() });
+        }
+        siblings.resize(senders.len(), first_channel..senders.len());
     }
-
-    let follows = |follower: usize, leader: usize| {
-        let is_same_index = channels[follower].0 == channels[leader].0;
-        let feeds_follower = |source: &TimeSource| {
-            channels[follower]
-                .1
-                .iter()
-                .any(|own| own.id == source.id && (own.is_whole || !source.is_whole && is_same_index))
-        };
-        follower != leader && !channels[leader].1.is_empty() && channels[leader].1.iter().all(feeds_follower)
-    };
-    let leaders =
-        (0..channels.len()).map(|follower| (0..channels.len()).filter(|leader| follows(follower, *leader)).collect());
 
     Ok(InputLayout {
         inputs,
-        timeless,
+        timeless: table_input,
         waits: plan.is_bounded(op.id),
         table_end: find_table_end(plan, op),
-        leaders: leaders.collect(),
-        groups: list_groups(&channels, &siblings),
+        leaders: (0..senders.len()).map(|channel| list_leader_channels(&senders, channel)).collect(),
+        groups: list_channel_groups(&senders, &siblings),
         siblings,
     })
 }
 
-/// `channels` has the index and the sources of each sender.
-fn list_groups(channels: &[(u32, Vec<TimeSource>)], siblings: &[Range<usize>]) -> Vec<ChannelGroup> {
-    let mut groups = Vec::new();
-    for (first, members) in
-        siblings.iter().enumerate().filter(|(first, members)| members.start == *first && members.len() > 1)
-    {
-        let sources = &channels[first].1;
-        let feeds_group = |other: &TimeSource| sources.iter().any(|source| source.id == other.id);
-        let is_leader = |channel: &usize| {
-            let others = &channels[*channel].1;
-            !members.contains(channel) && others.iter().any(|other| other.is_whole) && others.iter().all(feeds_group)
-        };
+/// The other channels whose time sources all feed the channel `follower` too. When one of these leaders resumes after
+/// being idle, the follower is about to resume as well, so the watermark must wait for it.
+fn list_leader_channels(senders: &[ChannelSender], follower: usize) -> Vec<usize> {
+    (0..senders.len())
+        .filter(|&leader| leader != follower && senders[follower].has_all_time_sources_of(&senders[leader]))
+        .collect()
+}
 
-        let leaders: Vec<usize> = (0..channels.len()).filter(is_leader).collect();
+/// Finds the sibling channels that each have only a part of their time sources, but together follow other channels.
+fn list_channel_groups(senders: &[ChannelSender], siblings: &[Range<usize>]) -> Vec<ChannelGroup> {
+    let mut groups = Vec::new();
+    for (channel, members) in siblings.iter().enumerate() {
+        let is_first_of_several = members.start == channel && members.len() > 1;
+        if !is_first_of_several {
+            continue;
+        }
+
+        let sources = &senders[channel].time_sources;
+        let leaders: Vec<usize> = (0..senders.len())
+            .filter(|other| !members.contains(other) && senders[*other].is_leader_of_group(sources))
+            .collect();
         if !leaders.is_empty() && sources.iter().any(|source| !source.is_whole) {
             groups.push(ChannelGroup { members: members.clone(), leaders });
         }
@@ -75,11 +98,16 @@ fn list_groups(channels: &[(u32, Vec<TimeSource>)], siblings: &[Range<usize>]) -
     groups
 }
 
+/// Whether the edge carries the table of a broadcast join into that join.
+pub(super) fn is_broadcast_table_edge(plan: &Plan, edge: &PlanEdge) -> bool {
+    plan.operator(edge.to).is_some_and(|receiver| receiver.kind.shared_input() == Some(edge.input))
+}
+
+/// Decides how the join's task detects that it has read its whole broadcast table.
+#[deprecated(note = "RENAME find_table_end choose_broadcast_table_end")]
 fn find_table_end(plan: &Plan, join: &PlanOperator) -> TableEnd {
-    let is_table =
-        |edge: &PlanEdge| plan.operator(edge.to).is_some_and(|to| to.kind.shared_input() == Some(edge.input));
     let mut upstream: Vec<OperatorId> =
-        plan.inputs_of(join.id).filter(|edge| is_table(edge)).map(|edge| edge.from).collect();
+        plan.inputs_of(join.id).filter(|edge| is_broadcast_table_edge(plan, edge)).map(|edge| edge.from).collect();
     if !upstream.iter().all(|id| plan.is_bounded(*id)) {
         return TableEnd::Silence;
     }
@@ -92,12 +120,13 @@ fn find_table_end(plan: &Plan, join: &PlanOperator) -> TableEnd {
 
     // An operator that reads only from the table's sources, such as a sink for its bad rows, never waits for the join.
     for op in &plan.operators {
-        if !plan.inputs_of(op.id).any(|edge| upstream.contains(&edge.from) && !is_table(edge)) {
+        if !plan.inputs_of(op.id).any(|edge| upstream.contains(&edge.from) && !is_broadcast_table_edge(plan, edge)) {
             continue;
         }
-        if op.kind.shared_input().is_some() && !upstream.contains(&op.id)
-            || plan.inputs_of(op.id).any(|edge| !upstream.contains(&edge.from))
-        {
+
+        let waits_for_a_table = op.kind.shared_input().is_some() && !upstream.contains(&op.id);
+        let has_other_input = plan.inputs_of(op.id).any(|edge| !upstream.contains(&edge.from));
+        if waits_for_a_table || has_other_input {
             return TableEnd::SharedEnd;
         }
         upstream.push(op.id);
@@ -105,11 +134,14 @@ fn find_table_end(plan: &Plan, join: &PlanOperator) -> TableEnd {
     TableEnd::End
 }
 
+/// Walks upstream from an operator, and collects the unbounded sources whose watermarks reach it.
 fn list_time_sources(plan: &Plan, id: OperatorId) -> Vec<TimeSource> {
-    let mut reached = vec![TimeSource { id, is_whole: false }];
+    let mut upstream = vec![TimeSource { id, is_whole: false }];
     let mut sources = Vec::new();
     for op in plan.operators.iter().rev() {
-        let Some(is_whole) = reached.iter().filter(|known| known.id == op.id).map(|known| known.is_whole).max() else {
+        let Some(covers_all_subtasks) =
+            upstream.iter().filter(|visited| visited.id == op.id).map(|visited| visited.is_whole).max()
+        else {
             continue;
         };
         if let OperatorKind::Source(source) = &op.kind
@@ -119,12 +151,14 @@ fn list_time_sources(plan: &Plan, id: OperatorId) -> Vec<TimeSource> {
                 SourceConnector::Bridge(bridge) if !bridge.time_sources.is_empty() => bridge.time_sources.as_slice(),
                 _ => std::slice::from_ref(&op.id),
             };
-            sources.extend(ids.iter().map(|id| TimeSource { id: *id, is_whole: is_whole || op.parallelism == 1 }));
+            sources.extend(
+                ids.iter().map(|id| TimeSource { id: *id, is_whole: covers_all_subtasks || op.parallelism == 1 }),
+            );
         }
 
         for edge in plan.inputs_of(op.id).filter(|edge| op.kind.shared_input() != Some(edge.input)) {
-            reached
-                .push(TimeSource { id: edge.from, is_whole: is_whole || edge.exchange != ExchangeStrategy::Forward });
+            let is_shuffled = edge.exchange != ExchangeStrategy::Forward;
+            upstream.push(TimeSource { id: edge.from, is_whole: covers_all_subtasks || is_shuffled });
         }
     }
     sources

@@ -1,13 +1,13 @@
 //! Builds the operators and sinks of a task, with their restored state.
 
-use super::Builder;
+use super::TaskBuilder;
 use super::plan_analysis::{announces_newest_result, describe_downstream, follows_clock, plan_idle_release};
 use crate::agent::wiring::input_schemas;
 use crate::connector::{self, CommitPermit, SinkRestore};
 use crate::error::{Error, ErrorCode, Result};
 use crate::operator::FailedRows;
 use crate::operator::top_n::{TopNOperator, ranks_only_rise};
-use crate::operator::{self, StateMigration, lookup_join::LookupJoinOperator};
+use crate::operator::{self, StateMigration, StreamOperator, lookup_join::LookupJoinOperator};
 use crate::state::{DownloadedState, KeyedStateStore, rewrite};
 use crate::task::{OperatorOrSink, TaskNode};
 use crate::time::IdleEventTime;
@@ -15,142 +15,215 @@ use ef_proto::clock::is_ahead;
 use ef_proto::features::Feature;
 use ef_proto::ids::SubtaskId;
 use ef_proto::keys::range_of;
-use ef_proto::plan::{EdgeOutput, OperatorKind, PlanOperator};
+use ef_proto::plan::{EdgeOutput, LookupJoin, OperatorKind, PlanOperator, Sink};
+use ef_proto::schema::Schema;
 use std::ops::Range;
 
-impl<'a> Builder<'a> {
+impl<'a> TaskBuilder<'a> {
+    /// Builds subtask `index` of an operator with the fused operators downstream, and appends their ids to `subtasks`.
+    #[deprecated(note = "RENAME node build_node")]
     pub(super) fn node(&mut self, op: &'a PlanOperator, index: u32, subtasks: &mut Vec<SubtaskId>) -> Result<TaskNode> {
         let subtask = SubtaskId { operator: op.id, index };
         subtasks.push(subtask);
-        let named = |e: Error| e.with_message(format!("in {}: {}", op.name, e.message));
         let blobs = self.blobs(op.id);
         let inputs = input_schemas(self.plan, op)?;
-        let key_groups = range_of(index, op.parallelism, self.plan.max_parallelism);
-        let mut store: Box<dyn KeyedStateStore> = self.stores.none();
+
+        let mut store = self.stores.none();
         let mut idle_release = None;
-
         let body = if let OperatorKind::Sink(sink) = &op.kind {
-            let permit = self.command.restore.as_ref().map(|manifest| CommitPermit::for_recorded(manifest.epoch));
-            let filled = self.values.sink(op.id, sink).map_err(named)?;
-            let place = self.place(&sink.table, op, index);
-
-            // Use the sink table's schema, because the upstream operator may name the columns differently.
-            let mut schema = op.schema.clone();
-            if sink.changelog {
-                // Drop the last column, the changelog marker `_op`: a sink receives it separately, as the row kind.
-                schema.fields.pop();
-            }
-
-            let enforcer = connector::SinkRequirements::of(&self.plan.config);
-            let files = self.restored.remove(&subtask).unwrap_or_default();
-            let projection = self.transfer.find_origin(op.id).and_then(|origin| origin.projections.first());
-            let restore = SinkRestore { blobs: &blobs, permit, files, projection };
-            let sink = match &self.with.stand_ins {
-                Some(stand_ins) => stand_ins.open_sink(&filled, &place, &blobs),
-                None => connector::sink(&filled, &schema, &place, restore, enforcer, &self.with.config.bugs),
-            };
-            OperatorOrSink::Sink(sink.map_err(named)?)
+            OperatorOrSink::Sink(self.open_sink(op, sink, subtask, &blobs).map_err(|e| prefix_operator_name(op, e))?)
         } else {
-            let operator = match &op.kind {
-                OperatorKind::LookupJoin(_) if !Feature::Joins.is_built() => Err(Feature::Joins.missing()),
-                OperatorKind::LookupJoin(spec) => {
-                    let filled = self.values.lookup(op.id, spec).map_err(named)?;
-                    let spec = filled.as_ref();
-                    let clock = self.with.clock.clone();
-                    let lookup = match &self.with.stand_ins {
-                        Some(stand_ins) => stand_ins.open_lookup(spec),
-                        None => connector::lookup(spec, &self.place(&spec.table, op, index), Box::new(move || clock())),
-                    };
-                    let input =
-                        inputs.first().ok_or_else(|| Error::new(ErrorCode::Internal, "a lookup join has no input"));
-                    let join =
-                        |lookup| LookupJoinOperator::new(spec, input?, &op.schema, lookup, self.plan.max_parallelism);
-                    lookup.and_then(join).map(|join| -> Box<dyn operator::StreamOperator> { Box::new(join) })
-                }
-                kind if Feature::Learning.is_built()
-                    && kind.uses_registry()
-                    && let Some(models) = &self.held.models =>
-                {
-                    let stall_reasons = self.no_stall_reasons();
-                    let job = (self.plan, &self.with.id.job);
-                    let bug = self.with.config.bugs.switch_at_once;
-                    let operator = models.operator(
-                        job,
-                        (op, index),
-                        &inputs[0],
-                        (stall_reasons.reporter(), &self.with.bridges),
-                        bug,
-                    );
-                    self.stall_reasons.insert(subtask, stall_reasons);
-                    operator
-                }
-                OperatorKind::TopN(spec) if Feature::Ranks.is_built() && ranks_only_rise(self.plan, op.id, spec) => {
-                    let top = TopNOperator::new(spec, &inputs[0], &op.schema, self.plan.max_parallelism);
-                    top.map(|top| -> Box<dyn operator::StreamOperator> { Box::new(top.with_rising_ranks()) })
-                }
-                kind => operator::build(kind, &inputs, &op.schema, self.plan.max_parallelism, key_groups.clone()),
-            };
-            let mut operator = operator.map_err(named)?;
+            let mut operator = self.create_operator(op, subtask, &inputs).map_err(|e| prefix_operator_name(op, e))?;
             let idle_time = IdleEventTime::new(self.plan.states_before(op.id), self.plan.feeds_state(op.id));
             operator.set_position(idle_time);
+            self.configure_operator(op, operator.as_mut(), !blobs.is_empty());
+
             if op.kind.has_state() {
-                for edge in
-                    self.plan.inputs_of(op.id).filter(|edge| !blobs.is_empty() && self.plan.is_bounded(edge.from))
-                {
-                    operator.set_input_bounded(edge.input);
-                }
                 idle_release = plan_idle_release(self.plan, op, idle_time);
+                store = self.restore_state_store(op, subtask, operator.as_mut())?;
             }
-            if op.kind.has_state() || matches!(op.kind, OperatorKind::WindowAssign(_)) {
-                operator.set_downstream(describe_downstream(self.plan, op));
-            }
-            operator
-                .set_percentile_fractions(&|column| operator::percentiles::fractions_read(self.plan, op.id, column));
 
             // Skip empty checkpoint blobs, which come from subtasks that had already finished.
             let blobs: Vec<Vec<u8>> = blobs.into_iter().filter(|blob| !blob.is_empty()).collect();
-            if op.kind.has_state() {
-                let restored = self.restored.remove(&subtask).unwrap_or_default();
-                let restored =
-                    self.migrate_state(op, subtask, &key_groups, restored, operator.as_mut()).map_err(named)?;
-                store = self.stores.create(subtask, key_groups, restored).map_err(named)?;
-                if let Some(stand_ins) = &self.with.stand_ins {
-                    store = stand_ins.wrap_store(store)?;
-                }
-            }
-            operator.restore(store.as_mut(), &blobs).map_err(named)?;
+            operator.restore(store.as_mut(), &blobs).map_err(|e| prefix_operator_name(op, e))?;
+            self.restore_operator_watermark(op, operator.as_mut());
 
-            let checkpointed = self.restored_state(op.id).into_iter().flat_map(|state| &state.subtasks);
-            let times = checkpointed.map(|subtask| subtask.watermark);
-            let restored = if matches!(op.kind, OperatorKind::SetEventTime(_)) { times.max() } else { times.min() };
-            let clock_ms = (op.kind.has_state() && follows_clock(self.plan, op)).then(|| (self.with.clock)());
-            if let Some(watermark) = restored.flatten().filter(|time| !clock_ms.is_some_and(|now| is_ahead(*time, now)))
-            {
-                operator.restore_watermark(watermark);
-            }
-            if let Some(now_ms) = clock_ms {
-                operator.rewind_to_clock(now_ms);
-            }
-
-            if self.plan.outputs_of(op.id).any(|edge| edge.output == EdgeOutput::Errors) {
-                let mut sources = self.plan.list_sources_of(op.id);
-                let diverting =
-                    sources.find(|(id, _)| self.plan.outputs_of(*id).any(|edge| edge.output == EdgeOutput::Errors));
-                operator.divert_failed_rows(FailedRows::new(
-                    diverting.map_or(&op.name, |(_, source)| &source.table),
-                    &inputs,
-                ));
-            }
+            self.route_failed_rows_to_error_table(op, operator.as_mut(), &inputs);
             OperatorOrSink::Operator(operator)
         };
 
         let outputs = self.outputs(op, subtask, subtasks)?;
-        let restored = self.command.restore.as_ref().map(|manifest| manifest.epoch);
         let mut node = TaskNode::new(subtask, op.name.clone(), body, store, outputs, self.memory_share);
-        (node.batch_budget, node.in_flight) = (self.batch_budget, self.in_flight.clone());
+        node.batch_budget = self.batch_budget;
+        node.in_flight = self.in_flight.clone();
         node.idle_release = idle_release;
         node.announces_newest_result = announces_newest_result(self.plan, op);
-        Ok(node.keyed(op.kind.has_state()).restored(restored))
+
+        let restored_epoch = self.command.restore.as_ref().map(|manifest| manifest.epoch);
+        Ok(node.keyed(op.kind.has_state()).restored(restored_epoch))
+    }
+
+    fn open_sink(
+        &mut self,
+        op: &PlanOperator,
+        sink: &Sink,
+        subtask: SubtaskId,
+        restored_blobs: &[Vec<u8>],
+    ) -> Result<Box<dyn connector::Sink>> {
+        let permit = self.command.restore.as_ref().map(|manifest| CommitPermit::for_recorded(manifest.epoch));
+        let resolved = self.values.sink(op.id, sink)?;
+        let subtask_context = self.place(&sink.table, op, subtask.index);
+
+        // Use the sink table's schema, because the upstream operator may name the columns differently.
+        let mut schema = op.schema.clone();
+        if sink.changelog {
+            // Drop the last column, the changelog marker `_op`: a sink receives it separately, as the row kind.
+            schema.fields.pop();
+        }
+
+        let requirements = connector::SinkRequirements::of(&self.plan.config);
+        let files = self.restored.remove(&subtask).unwrap_or_default();
+        let projection = self.transfer.find_origin(op.id).and_then(|origin| origin.projections.first());
+        let restore = SinkRestore { blobs: restored_blobs, permit, files, projection };
+
+        match &self.with.stand_ins {
+            Some(stand_ins) => stand_ins.open_sink(&resolved, &subtask_context, restored_blobs),
+            None => {
+                connector::sink(&resolved, &schema, &subtask_context, restore, requirements, &self.with.config.bugs)
+            }
+        }
+    }
+
+    fn create_operator(
+        &mut self,
+        op: &PlanOperator,
+        subtask: SubtaskId,
+        inputs: &[Schema],
+    ) -> Result<Box<dyn StreamOperator>> {
+        let max_parallelism = self.plan.max_parallelism;
+
+        match &op.kind {
+            OperatorKind::LookupJoin(_) if !Feature::Joins.is_built() => Err(Feature::Joins.missing()),
+            OperatorKind::LookupJoin(spec) => self.create_lookup_join(op, spec, subtask.index, inputs),
+            kind if Feature::Learning.is_built()
+                && kind.uses_registry()
+                && let Some(models) = &self.held.models =>
+            {
+                let stall_reasons = self.no_stall_reasons();
+                let operator = models.operator(
+                    (self.plan, &self.with.id.job),
+                    (op, subtask.index),
+                    &inputs[0],
+                    (stall_reasons.reporter(), &self.with.bridges),
+                    self.with.config.bugs.switch_at_once,
+                );
+                self.stall_reasons.insert(subtask, stall_reasons);
+                operator
+            }
+            OperatorKind::TopN(spec) if Feature::Ranks.is_built() && ranks_only_rise(self.plan, op.id, spec) => {
+                let top_n = TopNOperator::new(spec, &inputs[0], &op.schema, max_parallelism)?;
+                Ok(Box::new(top_n.with_rising_ranks()))
+            }
+            kind => {
+                let key_groups = range_of(subtask.index, op.parallelism, max_parallelism);
+                operator::build(kind, inputs, &op.schema, max_parallelism, key_groups)
+            }
+        }
+    }
+
+    fn create_lookup_join(
+        &mut self,
+        op: &PlanOperator,
+        spec: &LookupJoin,
+        subtask_index: u32,
+        inputs: &[Schema],
+    ) -> Result<Box<dyn StreamOperator>> {
+        let resolved = self.values.lookup(op.id, spec)?;
+        let table = match &self.with.stand_ins {
+            Some(stand_ins) => stand_ins.open_lookup(&resolved)?,
+            None => {
+                let clock = self.with.clock.clone();
+                let subtask_context = self.place(&resolved.table, op, subtask_index);
+                connector::lookup(&resolved, &subtask_context, Box::new(move || clock()))?
+            }
+        };
+
+        let input = inputs.first().ok_or_else(|| Error::new(ErrorCode::Internal, "a lookup join has no input"))?;
+        Ok(Box::new(LookupJoinOperator::new(&resolved, input, &op.schema, table, self.plan.max_parallelism)?))
+    }
+
+    /// Passes an operator what it must know about its inputs and about the operators downstream.
+    fn configure_operator(&self, op: &PlanOperator, operator: &mut dyn StreamOperator, is_restored: bool) {
+        if op.kind.has_state() && is_restored {
+            for edge in self.plan.inputs_of(op.id).filter(|edge| self.plan.is_bounded(edge.from)) {
+                operator.set_input_bounded(edge.input);
+            }
+        }
+
+        if op.kind.has_state() || matches!(op.kind, OperatorKind::WindowAssign(_)) {
+            operator.set_downstream(describe_downstream(self.plan, op));
+        }
+        operator.set_percentile_fractions(&|column| operator::percentiles::fractions_read(self.plan, op.id, column));
+    }
+
+    fn restore_state_store(
+        &mut self,
+        op: &PlanOperator,
+        subtask: SubtaskId,
+        operator: &mut dyn StreamOperator,
+    ) -> Result<Box<dyn KeyedStateStore>> {
+        let key_groups = range_of(subtask.index, op.parallelism, self.plan.max_parallelism);
+        let downloaded = self.restored.remove(&subtask).unwrap_or_default();
+        let migrated = self
+            .migrate_state(op, subtask, &key_groups, downloaded, operator)
+            .map_err(|e| prefix_operator_name(op, e))?;
+        let store = self.stores.create(subtask, key_groups, migrated).map_err(|e| prefix_operator_name(op, e))?;
+
+        match &self.with.stand_ins {
+            Some(stand_ins) => stand_ins.wrap_store(store),
+            None => Ok(store),
+        }
+    }
+
+    /// Restores the checkpointed watermark, unless it was read from a clock that has since been set back.
+    fn restore_operator_watermark(&self, op: &PlanOperator, operator: &mut dyn StreamOperator) {
+        let watermarks =
+            self.restored_state(op.id).into_iter().flat_map(|state| &state.subtasks).map(|subtask| subtask.watermark);
+        let restored =
+            if matches!(op.kind, OperatorKind::SetEventTime(_)) { watermarks.max() } else { watermarks.min() };
+        let clock_ms =
+            if op.kind.has_state() && follows_clock(self.plan, op) { Some((self.with.clock)()) } else { None };
+
+        if let Some(watermark) = restored.flatten()
+            && !clock_ms.is_some_and(|now_ms| is_ahead(watermark, now_ms))
+        {
+            operator.restore_watermark(watermark);
+        }
+        if let Some(now_ms) = clock_ms {
+            operator.rewind_to_clock(now_ms);
+        }
+    }
+
+    /// Does nothing unless the operator has an error output.
+    fn route_failed_rows_to_error_table(
+        &self,
+        op: &PlanOperator,
+        operator: &mut dyn StreamOperator,
+        inputs: &[Schema],
+    ) {
+        if !self.has_error_output(op.id) {
+            return;
+        }
+
+        let origin_name = match self.plan.list_sources_of(op.id).find(|(id, _)| self.has_error_output(*id)) {
+            Some((_, source)) => &source.table,
+            None => &op.name,
+        };
+        operator.divert_failed_rows(FailedRows::new(origin_name, inputs));
+    }
+
+    fn has_error_output(&self, id: OperatorId) -> bool {
+        self.plan.outputs_of(id).any(|edge| edge.output == EdgeOutput::Errors)
     }
 
     /// Converts the state that an operator inherits when its job's SQL is changed to the new operator's format.
@@ -160,7 +233,7 @@ impl<'a> Builder<'a> {
         subtask: SubtaskId,
         key_groups: &Range<u16>,
         restored: Vec<DownloadedState>,
-        operator: &mut dyn operator::StreamOperator,
+        operator: &mut dyn StreamOperator,
     ) -> Result<Vec<DownloadedState>> {
         let Some(origin) = self.transfer.find_origin(op.id) else { return Ok(restored) };
         let Some(mut migration) = StateMigration::new(op, origin, self.plan.max_parallelism)? else {
@@ -168,13 +241,18 @@ impl<'a> Builder<'a> {
         };
         operator.set_stored_key_order(&origin.key_order);
 
-        let rewritten = |old: DownloadedState| {
+        let mut migrated = Vec::new();
+        for old in restored {
             let name = format!("inherit-{}-{}-{}", subtask.operator, subtask.index, old.state.index);
             let directory = self.held.scratch.path().join(name);
-            rewrite(old, key_groups, directory, &mut |key, value, new_key, new_value| {
+            migrated.push(rewrite(old, key_groups, directory, &mut |key, value, new_key, new_value| {
                 migration.migrate_entry(key, value, new_key, new_value)
-            })
-        };
-        restored.into_iter().map(rewritten).collect()
+            })?);
+        }
+        Ok(migrated)
     }
+}
+
+fn prefix_operator_name(op: &PlanOperator, error: Error) -> Error {
+    error.with_message(format!("in {}: {}", op.name, error.message))
 }

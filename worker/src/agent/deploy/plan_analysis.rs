@@ -6,32 +6,40 @@ use crate::time::IdleEventTime;
 use ef_proto::plan::{AggregateFunction, OperatorKind, Plan, PlanOperator, TimeDomain};
 
 /// Whether an operator's time is read from the worker's clock.
+#[deprecated(note = "RENAME follows_clock takes_time_from_wall_clock")]
 pub(super) fn follows_clock(plan: &Plan, op: &PlanOperator) -> bool {
-    let mut timed = plan.list_sources_of(op.id).filter(|(_, source)| source.watermark.is_some()).peekable();
-    let sets_time = plan.operators.iter().any(|other| matches!(other.kind, OperatorKind::SetEventTime(_)));
-    op.kind.about().facts().time == Some(TimeDomain::Processing)
-        || !sets_time && timed.peek().is_some() && timed.all(|(_, source)| source.follows_clock())
+    if op.kind.about().facts().time == Some(TimeDomain::Processing) {
+        return true;
+    }
+    if plan.operators.iter().any(|other| matches!(other.kind, OperatorKind::SetEventTime(_))) {
+        return false;
+    }
+
+    let mut timed_sources = plan.list_sources_of(op.id).filter(|(_, source)| source.watermark.is_some()).peekable();
+    timed_sources.peek().is_some() && timed_sources.all(|(_, source)| source.follows_clock())
 }
 
 pub(super) fn describe_downstream(plan: &Plan, op: &PlanOperator) -> DownstreamState {
-    let expires =
-        |next: &&PlanOperator| !next.kind.is_materializer() && next.kind.ttl_ms(0).or(next.kind.ttl_ms(1)).is_some();
     let downstream = plan.downstream(op.id);
 
     // Without WITHIN, one silent key would stall event time for as long as the input lasts.
     let has_time_limit =
         matches!(&op.kind, OperatorKind::Match(pattern) if pattern.within_ms.is_some() || plan.is_bounded(op.id));
-    let may_read_time = |next: &&PlanOperator| next.kind.has_state() || next.kind.is_bridge();
 
     DownstreamState {
         exists: plan.feeds_state(op.id) || downstream.iter().any(|next| matches!(next.kind, OperatorKind::Guard(_))),
-        expires: downstream.iter().any(expires) && may_repeat_results(plan, op),
+        expires: downstream.iter().any(|next| has_expiring_state(&next.kind)) && may_repeat_results(plan, op),
         reads_order: downstream.iter().any(|next| reads_arrival_order(&next.kind)),
-        awaits_results: has_time_limit && downstream.iter().any(may_read_time),
+        awaits_results: has_time_limit && downstream.iter().any(|next| next.kind.has_state() || next.kind.is_bridge()),
     }
 }
 
-/// Whether the readers of an operator accept an update that changes nothing. Those of a `DISTINCT` may count on inserts only.
+fn has_expiring_state(kind: &OperatorKind) -> bool {
+    !kind.is_materializer() && (kind.ttl_ms(0).is_some() || kind.ttl_ms(1).is_some())
+}
+
+/// Whether the readers of an operator accept an update that changes nothing. Those of a `DISTINCT` may count on inserts
+/// only.
 fn may_repeat_results(plan: &Plan, op: &PlanOperator) -> bool {
     !plan.inserting().contains(&op.id)
         || matches!(op.kind, OperatorKind::GroupAggregate(_)) && feeds_only_retracting_aggregates(plan, op)
@@ -39,8 +47,11 @@ fn may_repeat_results(plan: &Plan, op: &PlanOperator) -> bool {
 
 fn feeds_only_retracting_aggregates(plan: &Plan, op: &PlanOperator) -> bool {
     plan.edges.iter().filter(|edge| edge.from == op.id).all(|edge| {
-        let reader = plan.operator(edge.to).filter(|_| edge.changelog);
-        reader.is_some_and(|reader| match &reader.kind {
+        if !edge.changelog {
+            return false;
+        }
+
+        plan.operator(edge.to).is_some_and(|reader| match &reader.kind {
             OperatorKind::GroupAggregate(group) => group.retracting && !group.aggregates.is_empty(),
             OperatorKind::Calc(_) => feeds_only_retracting_aggregates(plan, reader),
             _ => false,
@@ -48,7 +59,9 @@ fn feeds_only_retracting_aggregates(plan: &Plan, op: &PlanOperator) -> bool {
     })
 }
 
-/// Whether an operator's results depend on the order of a key's rows. Rows that leave the site may meet such an operator.
+/// Whether an operator's results depend on the order of a key's rows. Rows that leave the site may meet such an
+/// operator.
+#[deprecated(note = "RENAME reads_arrival_order depends_on_arrival_order")]
 fn reads_arrival_order(kind: &OperatorKind) -> bool {
     use AggregateFunction::{ArrayAgg, FirstValue, LastValue, Own};
 
@@ -58,38 +71,55 @@ fn reads_arrival_order(kind: &OperatorKind) -> bool {
         || calls.any(|call| matches!(call.function, FirstValue | LastValue | ArrayAgg | Own))
 }
 
-/// See [`TaskNode::announces_newest_result`].
+/// See [`crate::task::TaskNode::announces_newest_result`].
+#[deprecated(note = "RENAME announces_newest_result must_announce_newest_result_time")]
 pub(super) fn announces_newest_result(plan: &Plan, op: &PlanOperator) -> bool {
     let sets_time = matches!(op.kind, OperatorKind::SetEventTime(_));
-    let fills_gaps = |next: &&PlanOperator| next.kind.fills_gaps() || next.kind.bridge_readers().fill_gaps;
 
-    (sets_time || op.kind.has_state()) && plan.downstream(op.id).iter().any(fills_gaps)
+    (sets_time || op.kind.has_state())
+        && plan.downstream(op.id).iter().any(|next| next.kind.fills_gaps() || next.kind.bridge_readers().fill_gaps)
 }
 
-/// Returns None unless the operator buffers rows by event time, and event time downstream advances without it in a pause.
+/// Returns None unless the operator buffers rows by event time, and event time downstream advances without it in a
+/// pause.
 pub(super) fn plan_idle_release(plan: &Plan, op: &PlanOperator, time: IdleEventTime) -> Option<IdleRelease> {
-    let is_window =
-        |op: &PlanOperator| matches!(op.kind, OperatorKind::WindowAggregate(_) | OperatorKind::WindowJoin(_));
-    let fires_by_clock = |next: &&PlanOperator| is_window(next) || next.kind.fills_gaps();
-    let buffers = |op: &PlanOperator| match &op.kind {
+    let downstream = plan.downstream(op.id);
+    let meets_other_sites = downstream.iter().any(|next| next.kind.bridge_readers().keep_state);
+    let is_final_window = is_window_operator(op) && !op.kind.is_partial_window();
+    if meets_other_sites && (buffers_rows_by_time(op) || is_final_window) {
+        return Some(IdleRelease::new(time, true));
+    }
+    if !buffers_rows_by_time(op) {
+        return None;
+    }
+
+    // Only the operators from the first merge with another input onwards can meet that input.
+    let meets_other_input = downstream
+        .iter()
+        .skip_while(|next| plan.inputs_of(next.id).count() == 1 || next.kind.shared_input().is_some())
+        .any(|next| buffers_rows_by_time(next) || fires_by_clock_when_idle(next));
+
+    if meets_other_input || downstream.iter().any(|next| fires_by_clock_when_idle(next)) {
+        Some(IdleRelease::new(time, meets_other_input))
+    } else {
+        None
+    }
+}
+
+fn is_window_operator(op: &PlanOperator) -> bool {
+    matches!(op.kind, OperatorKind::WindowAggregate(_) | OperatorKind::WindowJoin(_))
+}
+
+fn fires_by_clock_when_idle(op: &PlanOperator) -> bool {
+    is_window_operator(op) || op.kind.fills_gaps()
+}
+
+fn buffers_rows_by_time(op: &PlanOperator) -> bool {
+    match &op.kind {
         OperatorKind::Over(_) => true,
         OperatorKind::TopN(top) => top.inserts || top.window_end.is_some(),
         OperatorKind::TemporalJoin(join) => join.shared.is_none(),
         OperatorKind::Join(join) => join.interval.is_some(),
         _ => false,
-    };
-
-    let downstream = plan.downstream(op.id);
-    let meets_other_sites = downstream.iter().any(|next| next.kind.bridge_readers().keep_state);
-    if meets_other_sites && (buffers(op) || is_window(op) && !op.kind.is_partial_window()) {
-        return Some(IdleRelease::new(time, true));
     }
-    if !buffers(op) {
-        return None;
-    }
-
-    let mut after_merge =
-        downstream.iter().skip_while(|next| plan.inputs_of(next.id).count() == 1 || next.kind.shared_input().is_some());
-    let meets_other_input = after_merge.any(|next| buffers(next) || fires_by_clock(next));
-    (meets_other_input || downstream.iter().any(fires_by_clock)).then(|| IdleRelease::new(time, meets_other_input))
 }

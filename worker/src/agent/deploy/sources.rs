@@ -1,13 +1,14 @@
 //! Builds source tasks: opens their connectors at the restored positions.
 
-use super::Builder;
+use super::TaskBuilder;
+use super::input_layout::is_broadcast_table_edge;
 use crate::agent::wiring::operator;
 use crate::connector::sync::lock;
-use crate::connector::{self};
+use crate::connector::{self, SubtaskContext};
 use crate::debloat::BufferDebloater;
 use crate::error::{Error, Result};
 use crate::expr::CompiledCalc;
-use crate::metrics::{LabelledMetrics, OperatorRole};
+use crate::metrics::OperatorRole;
 use crate::task::position_file::read_position;
 use crate::task::{ParkedLateRows, SourceEventTime, SourceTask, TableLoad};
 use ef_proto::clock::is_ahead;
@@ -16,33 +17,50 @@ use ef_proto::expr::{BinaryOp, Expr, ExprKind};
 use ef_proto::features::Feature;
 use ef_proto::ids::{OperatorId, SubtaskId};
 use ef_proto::job_config::JobConfig;
-use ef_proto::plan::{Calc, PlanEdge, PlanOperator, Source, TimeDomain};
+use ef_proto::plan::{Calc, PlanOperator, Source, TimeDomain};
 use ef_proto::plan::{EdgeOutput, ON_TRIAL, OperatorKind, Plan};
 
-impl<'a> Builder<'a> {
+impl<'a> TaskBuilder<'a> {
     /// Gives a source the metrics of the job's other sources in this process.
+    #[deprecated(note = "RENAME introduce link_source_to_other_sources")]
     pub(super) fn introduce(&self, root: SubtaskId, task: &mut SourceTask) -> Result<()> {
-        let is_copy = |id: OperatorId| self.plan.operator(id).is_some_and(|op| op.kind.copied_table().is_some());
-        let is_other = |of: &&LabelledMetrics| {
-            let id = of.subtask.operator;
-            id != root.operator && matches!(of.role, OperatorRole::Source { .. }) && !is_copy(id)
-        };
-        task.source.set_other_sources(self.metered.iter().filter(is_other).map(|of| of.metrics.clone()).collect());
-        for copy in self.plan.copies_joined_by(operator(self.plan, root.operator)?) {
-            let here = self.metered.iter().find(|of| of.subtask.operator == copy);
-            let apart = "a job that joins a copy of a table must run on one worker of its site; lower its parallelism";
-            task.awaited_copies.push(here.ok_or_else(|| Error::invalid(apart))?.metrics.clone());
+        let mut other_sources = Vec::new();
+        for labelled in &self.metered {
+            let id = labelled.subtask.operator;
+            if id != root.operator && matches!(labelled.role, OperatorRole::Source { .. }) && !self.reads_table_copy(id)
+            {
+                other_sources.push(labelled.metrics.clone());
+            }
+        }
+        task.source.set_other_sources(other_sources);
+
+        for copy_source in self.plan.copies_joined_by(operator(self.plan, root.operator)?) {
+            let Some(labelled) = self.metered.iter().find(|labelled| labelled.subtask.operator == copy_source) else {
+                return Err(Error::invalid(
+                    "a job that joins a copy of a table must run on one worker of its site; lower its parallelism",
+                ));
+            };
+            task.awaited_copies.push(labelled.metrics.clone());
         }
         Ok(())
     }
 
+    /// Whether the operator is the source of a site's copy of a broadcast table.
+    fn reads_table_copy(&self, id: OperatorId) -> bool {
+        self.plan.operator(id).is_some_and(|op| op.kind.copied_table().is_some())
+    }
+
     /// Gives each sink that publishes a table the sources in this process that feed it.
+    #[deprecated(note = "RENAME link_published_tables link_published_tables_to_sources")]
     pub(super) fn link_published_tables(&self) {
         for op in &self.plan.operators {
             let Some(stream) = op.kind.published_stream() else { continue };
-            let feeds =
-                |of: &&LabelledMetrics| self.plan.list_sources_of(op.id).any(|(id, _)| id == of.subtask.operator);
-            let sources = self.metered.iter().filter(feeds).map(|of| of.metrics.clone()).collect();
+            let sources = self
+                .metered
+                .iter()
+                .filter(|labelled| self.plan.list_sources_of(op.id).any(|(id, _)| id == labelled.subtask.operator))
+                .map(|labelled| labelled.metrics.clone())
+                .collect();
             let interval_ms =
                 JobConfig::parse(&self.plan.config).ok().and_then(|config| config.checkpoints.interval_ms);
             self.with.bridges.set_table_inputs(stream, sources, interval_ms);
@@ -50,25 +68,32 @@ impl<'a> Builder<'a> {
     }
 
     /// The positions from which the subtasks of a source resume.
+    #[deprecated(note = "RENAME positions list_restored_positions")]
     fn positions(&self, id: OperatorId) -> Vec<Vec<u8>> {
         // A new broadcast table needs all rows of its source, including those that an earlier revision has read.
-        let is_new = |op: &&PlanOperator| {
-            let is_stateless = !op.kind.has_state() && op.kind.published_stream().is_none();
-            is_stateless || self.restored_state(op.id).is_none()
-        };
-        if self.plan.feeds_only_broadcasts(id) && self.plan.downstream(id).iter().all(is_new) {
+        if self.plan.feeds_only_broadcasts(id)
+            && self.plan.downstream(id).iter().all(|op| self.starts_without_state(op))
+        {
             return Vec::new();
         }
 
         let mut blobs = self.blobs(id);
+        // A bug that tests inject: the source does not rewind to the checkpoint.
         if let Some(positions) = &self.with.config.bugs.skip_replay {
             let positions = lock(positions);
             for (index, blob) in (0..).zip(&mut blobs) {
-                let known = positions.get(&(self.with.id.job.clone(), SubtaskId { operator: id, index }));
-                *blob = known.unwrap_or(blob).clone();
+                let key = (self.with.id.job.clone(), SubtaskId { operator: id, index });
+                if let Some(position) = positions.get(&key) {
+                    *blob = position.clone();
+                }
             }
         }
         blobs
+    }
+
+    fn starts_without_state(&self, op: &PlanOperator) -> bool {
+        let is_stateless = !op.kind.has_state() && op.kind.published_stream().is_none();
+        is_stateless || self.restored_state(op.id).is_none()
     }
 
     /// The greatest watermark that a source subtask had reached. After a rescale, it may have any partition.
@@ -78,8 +103,9 @@ impl<'a> Builder<'a> {
         state.subtasks.iter().filter(|old| is_rescaled || old.index == index).filter_map(|old| old.watermark).max()
     }
 
-    /// Whether an operator downstream of a source continues with state by event time. A new time column resets these, and the
-    /// old column's watermark would make its rows late.
+    /// Whether an operator downstream of a source continues with state by event time. A new time column resets these,
+    /// and the old column's watermark would make its rows late.
+    #[deprecated(note = "RENAME keeps_event_time has_restored_event_time_state_downstream")]
     fn keeps_event_time(&self, source: OperatorId) -> bool {
         self.plan.downstream(source).iter().any(|operator| {
             operator.kind.has_state()
@@ -88,15 +114,17 @@ impl<'a> Builder<'a> {
         })
     }
 
-    /// Whether a source must read its whole table before it takes a checkpoint. A barrier would end a broadcast join's wait for
-    /// the table. And a checkpoint does not record which operators have the rows of a table that is read again.
+    /// Whether a source must read its whole table before it takes a checkpoint. A barrier would end a broadcast join's
+    /// wait for the table. And a checkpoint does not record which operators have the rows of a table that is read
+    /// again.
+    #[deprecated(note = "RENAME must_finish_first must_finish_before_checkpoint")]
     fn must_finish_first(&self, id: OperatorId, source: &Source) -> bool {
-        let is_instant = match &source.connector {
+        let is_unthrottled = match &source.connector {
             SourceConnector::Datagen(rows) => rows.rows_per_second.is_none(),
             _ => true,
         };
         source.connector.is_bounded()
-            && (self.transfer.rebuild.sources.contains(&id) || is_instant && is_broadcast_table(self.plan, id))
+            && (self.transfer.rebuild.sources.contains(&id) || is_unthrottled && is_broadcast_table(self.plan, id))
     }
 
     /// None unless the source reads an unbounded broadcast table from its beginning.
@@ -111,17 +139,25 @@ impl<'a> Builder<'a> {
 
     /// Whether the operator is a broadcast join whose table has a source with a [`TableLoad`].
     pub(super) fn awaits_table_load(&self, join: &PlanOperator) -> bool {
-        let mut table_edges = self.plan.inputs_of(join.id).filter(|edge| join.kind.shared_input() == Some(edge.input));
+        if join.kind.joins_copy() {
+            return false;
+        }
 
-        !join.kind.joins_copy()
-            && table_edges.any(|edge| {
-                let upstream = self.plan.list_sources_of(edge.from).map(|(id, _)| id).chain([edge.from]);
-                upstream.filter_map(|id| self.plan.operator(id)).any(
-                |op| matches!(&op.kind, OperatorKind::Source(source) if self.begin_table_load(op, source).is_some()),
-            )
-            })
+        for table_edge in self.plan.inputs_of(join.id).filter(|edge| join.kind.shared_input() == Some(edge.input)) {
+            for id in self.plan.list_sources_of(table_edge.from).map(|(id, _)| id).chain([table_edge.from]) {
+                if let Some(op) = self.plan.operator(id)
+                    && let OperatorKind::Source(source) = &op.kind
+                    && self.begin_table_load(op, source).is_some()
+                {
+                    return true;
+                }
+            }
+        }
+        false
     }
 
+    /// Builds a source subtask with the fused operators downstream, and appends their ids to `subtasks`.
+    #[deprecated(note = "RENAME source build_source_task")]
     pub(super) fn source(
         &mut self,
         op: &'a PlanOperator,
@@ -130,52 +166,31 @@ impl<'a> Builder<'a> {
         subtasks: &mut Vec<SubtaskId>,
     ) -> Result<SourceTask> {
         subtasks.push(subtask);
-        let clock = self.with.clock.clone();
-        let clock: connector::ProcessingClock = Box::new(move || clock());
         let mut positions = self.positions(op.id);
-        if let Some(files) = self.restored.remove(&subtask).filter(|_| Feature::Site.is_built()) {
+        if let Some(files) = self.restored.remove(&subtask)
+            && Feature::Site.is_built()
+        {
             positions = files.iter().map(read_position).collect::<Result<_>>()?;
         }
-        let mut parked = ParkedLateRows::default();
-        let mut others = ParkedLateRows::default();
-        for blob in &mut positions {
-            // A source's checkpoint can contain late rows that it has read but not emitted yet ("parked" rows). Subtask
-            // 0 takes over all of them.
-            let into = if subtask.index == 0 { &mut parked } else { &mut others };
-            into.take(blob, &op.schema.to_arrow())?;
-        }
-        let filled = self.values.source(op.id, source)?;
-        let source = filled.as_ref();
-        let place = self.place(&source.table, op, subtask.index);
-        let mut reader = match &self.with.stand_ins {
-            Some(stand_ins) => stand_ins.open_source(source, &place, &positions)?,
-            None => connector::source(source, &place, &positions, clock)?,
-        };
-        if self.plan.config.contains_key(ON_TRIAL) {
-            reader.check_ready()?;
-        }
-        if cfg!(feature = "parquet") {
-            reader.set_filters(list_filters(self.plan, op.id, source));
-        }
+        let parked = extract_parked_rows(op, subtask.index, &mut positions)?;
+
+        let resolved = self.values.source(op.id, source)?;
+        let source = resolved.as_ref();
+        let subtask_context = self.place(&source.table, op, subtask.index);
+        let mut reader = self.open_source_reader(op.id, source, &subtask_context, &positions)?;
         let position_readers = list_position_readers(self.plan, op, source);
         if !position_readers.is_empty() {
             reader.track_spans();
         }
 
+        // Ignore a watermark that was read from a clock that has since been set back.
+        let watermark = self
+            .find_restored_watermark(op, subtask.index)
+            .filter(|time| !(source.follows_clock() && is_ahead(*time, subtask_context.now_ms)));
+        let mut event_time = SourceEventTime::new(self.plan, op.id, source, reader.as_mut(), parked)?;
+        self.restore_event_time(op.id, &mut event_time, watermark);
+
         let calc = Calc { filter: None, project: source.project.clone() };
-        let mut event_time = SourceEventTime::new((self.plan, op.id), source, reader.as_mut(), parked)?;
-
-        let is_from_wrong_clock = |time: &i64| source.follows_clock() && is_ahead(*time, place.now_ms);
-        let watermark = self.find_restored_watermark(op, subtask.index).filter(|time| !is_from_wrong_clock(time));
-        if watermark.is_some() {
-            event_time.record_restart();
-        }
-        if self.keeps_event_time(op.id) {
-            event_time.restore_watermark(watermark);
-        } else if self.plan.downstream(op.id).iter().any(|operator| operator.kind.is_bridge()) {
-            event_time.restore_newest_time(watermark);
-        }
-
         let (gate, _) = self.wiring.take_gate(subtask);
         Ok(SourceTask {
             subtask,
@@ -198,9 +213,55 @@ impl<'a> Builder<'a> {
             state: Default::default(),
         })
     }
+
+    fn open_source_reader(
+        &self,
+        id: OperatorId,
+        source: &Source,
+        subtask_context: &SubtaskContext,
+        positions: &[Vec<u8>],
+    ) -> Result<Box<dyn connector::Source>> {
+        let clock = self.with.clock.clone();
+        let mut reader = match &self.with.stand_ins {
+            Some(stand_ins) => stand_ins.open_source(source, subtask_context, positions)?,
+            None => connector::source(source, subtask_context, positions, Box::new(move || clock()))?,
+        };
+
+        if self.plan.config.contains_key(ON_TRIAL) {
+            reader.check_ready()?;
+        }
+        if cfg!(feature = "parquet") {
+            reader.set_filters(list_filters(self.plan, id, source));
+        }
+        Ok(reader)
+    }
+
+    fn restore_event_time(&self, source: OperatorId, event_time: &mut SourceEventTime, watermark: Option<i64>) {
+        if watermark.is_some() {
+            event_time.record_restart();
+        }
+
+        if self.keeps_event_time(source) {
+            event_time.restore_watermark(watermark);
+        } else if self.plan.downstream(source).iter().any(|operator| operator.kind.is_bridge()) {
+            event_time.restore_newest_time(watermark);
+        }
+    }
+}
+
+/// Removes from the restored positions the late rows that the source had read but not emitted yet ("parked" rows).
+/// Subtask 0 takes over all of them.
+fn extract_parked_rows(op: &PlanOperator, subtask_index: u32, positions: &mut [Vec<u8>]) -> Result<ParkedLateRows> {
+    let mut parked = ParkedLateRows::default();
+    for position in positions {
+        parked.take(position, &op.schema.to_arrow())?;
+    }
+
+    Ok(if subtask_index == 0 { parked } else { ParkedLateRows::default() })
 }
 
 /// The sinks that send a source's rows to the parent site in the order of reading, and without their event time.
+#[deprecated(note = "RENAME list_position_readers list_sinks_needing_source_positions")]
 fn list_position_readers(plan: &Plan, op: &PlanOperator, source: &Source) -> Vec<OperatorId> {
     let mut readers = Vec::new();
     // A bounded source with event time reorders its rows.
@@ -223,7 +284,8 @@ fn list_position_readers(plan: &Plan, op: &PlanOperator, source: &Source) -> Vec
     readers
 }
 
-/// For each reader of a source, conditions on the physical columns that all rows meet which it uses.
+/// For each operator that reads a source, the conditions on the physical columns that a row must meet to be used.
+#[deprecated(note = "RENAME list_filters list_pushdown_filters")]
 fn list_filters(plan: &Plan, id: OperatorId, source: &Source) -> Vec<Vec<Expr>> {
     let mut filters = Vec::new();
     for reader in
@@ -249,10 +311,11 @@ fn split_conjunction(condition: Expr, parts: &mut Vec<Expr>) {
 }
 
 /// Whether a source contributes to the table of a broadcast join.
+#[deprecated(note = "RENAME is_broadcast_table feeds_broadcast_table")]
 fn is_broadcast_table(plan: &Plan, source: OperatorId) -> bool {
-    let mut reached = plan.downstream(source).into_iter().map(|operator| operator.id).chain([source]);
-    let enters_as_table =
-        |edge: &PlanEdge| plan.operator(edge.to).is_some_and(|to| to.kind.shared_input() == Some(edge.input));
-
-    reached.any(|id| plan.outputs_of(id).any(enters_as_table))
+    plan.downstream(source)
+        .into_iter()
+        .map(|operator| operator.id)
+        .chain([source])
+        .any(|id| plan.outputs_of(id).any(|edge| is_broadcast_table_edge(plan, edge)))
 }

@@ -1,7 +1,8 @@
-//! Runs all tasks of a job on the caller's thread. The caller owns the clock, chooses which task runs next, and takes the
-//! checkpoints, so a run can be repeated exactly. Tasks, operators and state are those of production.
+//! Runs all tasks of a job on the caller's thread. The caller owns the clock, chooses which task runs next, and takes
+//! the checkpoints, so a run can be repeated exactly. Tasks, operators and state are those of production.
 
-use super::{Builder, BuiltTask, DeploymentContext, DeploymentResources, assign_states, to_download};
+use super::restore::{assign_states, to_download};
+use super::{BuiltTask, DeploymentContext, DeploymentResources, TaskBuilder};
 use crate::agent::models::DeploymentModels;
 use crate::agent::scratch::scratch;
 use crate::agent::stand_ins::StandIns;
@@ -86,15 +87,15 @@ impl SteppedDeployment {
 
         await_fits_on_this_thread();
         let transfer = assign_states(restore.as_mut(), plan);
-        let command = DeployRequest { stop, ..request_all_tasks(plan, restore) };
-        let (wiring, _) = TaskWiring::new(&context, plan, command.placement.clone())?;
+        let request = DeployRequest { stop, ..request_all_tasks(plan, restore) };
+        let (wiring, _) = TaskWiring::new(&context, plan, request.placement.clone())?;
         let mut restored: HashMap<SubtaskId, Vec<DownloadedState>> = HashMap::new();
-        for (number, (subtask, state)) in to_download(&command, plan, &wiring).into_iter().enumerate() {
+        for (number, (subtask, state)) in to_download(&request, plan, &wiring).into_iter().enumerate() {
             let directory = resources.scratch.path().join(format!("restore-{number}"));
             restored.entry(subtask).or_default().push(download(state, directory)?);
         }
 
-        let mut builder = Builder::new(&context, &command, plan, wiring, resources.clone(), restored, transfer)
+        let mut builder = TaskBuilder::new(&context, &request, plan, wiring, resources.clone(), restored, transfer)
             .map_err(|(_, error)| error)?;
         builder.memory_share = memory_share.unwrap_or(builder.memory_share);
         let mut tasks = builder.build_tasks().map_err(|(_, error)| error)?;
@@ -105,6 +106,7 @@ impl SteppedDeployment {
     }
 
     /// The first operator subtask of each task. A task's number is its position here.
+    #[deprecated(note = "RENAME roots list_task_roots")]
     pub fn roots(&self) -> impl ExactSizeIterator<Item = SubtaskId> {
         self.tasks.iter().map(|built| built.root)
     }
@@ -115,13 +117,14 @@ impl SteppedDeployment {
     }
 
     /// Ends a task's wait, as when its source has new rows.
+    #[deprecated(note = "RENAME wake wake_task")]
     pub fn wake(&mut self, task: usize) {
         self.deadlines_ms[task] = i64::MIN;
     }
 
-    /// Takes a task's next input, from a channel that is not `delayed`. None: the task has nothing to do at this time.
-    pub fn receive(&self, task: usize, delayed: &dyn Fn(usize) -> bool) -> Option<TaskInput> {
-        match self.tasks[task].task.receive(Duration::ZERO, delayed) {
+    /// Takes a task's next input, from a channel that is not delayed. None: the task has nothing to do at this time.
+    pub fn receive(&self, task: usize, is_delayed: &dyn Fn(usize) -> bool) -> Option<TaskInput> {
+        match self.tasks[task].task.receive(Duration::ZERO, is_delayed) {
             GateInput::Timeout if (self.clock)() < self.deadlines_ms[task] => None,
             input => Some(input),
         }
@@ -138,6 +141,7 @@ impl SteppedDeployment {
 }
 
 /// The request that places all tasks of a plan on one worker.
+#[deprecated(note = "RENAME request_all_tasks build_single_worker_request")]
 fn request_all_tasks(plan: &Plan, restore: Option<Manifest>) -> DeployRequest {
     let mut placement = RegionPlacement::default();
     for subtask in plan.tasks().tasks.iter().flat_map(PlanTask::subtasks) {
@@ -156,6 +160,7 @@ fn request_all_tasks(plan: &Plan, restore: Option<Manifest>) -> DeployRequest {
     }
 }
 
+#[deprecated(note = "RENAME describe_exit error_from_exit")]
 fn describe_exit(exit: TaskExit) -> Error {
     match exit {
         TaskExit::Failed(_, error) => error,

@@ -9,13 +9,14 @@ use ef_proto::ids::DeploymentId;
 use ef_proto::rpc::{self, AgentCommand, DeployRequest};
 use std::sync::Arc;
 
-impl<'a> HostLoop<'a> {
-    pub(super) fn start(&mut self, id: DeploymentId, deploy: Box<DeployRequest>) -> Option<session::Event> {
+impl HostLoop<'_> {
+    #[deprecated(note = "RENAME start start_agent")]
+    pub(super) fn start(&mut self, id: DeploymentId, request: Box<DeployRequest>) -> Option<session::Event> {
         self.started += 1;
         let number = self.started;
         let region = id.region;
         let incarnation = id.incarnation;
-        tracing::info!(job = %id.job, region, %incarnation, slots = deploy.slots, "a deployment starts");
+        tracing::info!(job = %id.job, region, %incarnation, slots = request.slots, "a deployment starts");
 
         let copies = self.recovery.take_over(&id.job, self.clock.steady_ms());
         let clock = Arc::new(DeploymentClock::new(self.agent_context.clock.clone()));
@@ -23,43 +24,48 @@ impl<'a> HostLoop<'a> {
         let context =
             AgentContext { copies, clock: Arc::new(move || task_clock.now_ms()), ..self.agent_context.clone() };
         let mut agent = DeploymentAgent::start(id.clone(), context);
-        let events = self.events.clone();
-        let of = id.clone();
 
+        // Forward the agent's reports to the main loop, and then its end.
+        let events = self.events.clone();
+        let deployment = id.clone();
         tokio::spawn(async move {
-            while let Some(event) = agent.events.recv().await {
-                if events.send((number, of.clone(), Some(event))).await.is_err() {
+            while let Some(report) = agent.events.recv().await {
+                let event = AgentEvent { agent_number: number, deployment: deployment.clone(), report: Some(report) };
+                if events.send(event).await.is_err() {
                     return;
                 }
             }
             // A send error only means that the worker's main loop has already stopped, so it is ignored.
-            let _ = events.send((number, of, None)).await;
+            let _ = events.send(AgentEvent { agent_number: number, deployment, report: None }).await;
         });
 
         let commands = agent.commands;
-        let metered = agent.metered;
-        if let Some(seen) = &self.seen {
-            let mut seen = lock(seen);
-            seen.insert((id.job.clone(), region), metered.clone());
+        let metrics = agent.metered;
+        if let Some(shared_metrics) = &self.seen {
+            lock(shared_metrics).insert((id.job.clone(), region), metrics.clone());
         }
 
-        self.agents.insert(id.clone(), RunningAgent { number, commands, metered, clock });
-        self.command(id, AgentCommand::Deploy(deploy))
+        self.agents.insert(id.clone(), RunningAgent { number, commands, metered: metrics, clock });
+        self.command(id, AgentCommand::Deploy(request))
     }
 
+    #[deprecated(note = "RENAME command send_command_to_agent")]
     pub(super) fn command(&mut self, id: DeploymentId, command: AgentCommand) -> Option<session::Event> {
         let agent = self.agents.get(&id)?;
         if agent.commands.try_send(command).is_ok() {
             return None;
         }
-        // The command queue is far larger than ever needed, so its reader, which controls the job's tasks, must be stuck or gone.
+
+        // The command queue is far larger than ever needed, so its reader, which controls the job's tasks, must be
+        // stuck or gone.
         tracing::error!(job = %id.job, "the controller of the tasks of {id} does not accept commands");
         self.drop_agent(&id);
         Some(session::Event::AgentLost(id))
     }
 
     pub(super) fn drop_agent(&mut self, id: &DeploymentId) {
-        // `agents` holds the controller of each job's tasks. The entry is already gone if that controller ended unexpectedly.
+        // `agents` holds the controller of each job's tasks. The entry is already gone if that controller ended
+        // unexpectedly.
         if self.agents.contains_key(id) {
             // Send the final metrics now: the job may end before the next heartbeat.
             self.heartbeat();
@@ -68,22 +74,25 @@ impl<'a> HostLoop<'a> {
         }
     }
 
-    pub(super) async fn agent(&mut self, (number, deployment, event): AgentEvent) {
-        if self.agents.get(&deployment).is_none_or(|agent| agent.number != number) {
+    #[deprecated(note = "RENAME agent handle_agent_event")]
+    pub(super) async fn agent(&mut self, event: AgentEvent) {
+        let AgentEvent { agent_number, deployment, report } = event;
+        if self.agents.get(&deployment).is_none_or(|agent| agent.number != agent_number) {
             return; // Ignore a late event from a job's tasks whose controller has already been removed.
         }
 
-        // Log the failure, unless the worker is embedded in a process that shows metrics and failures to the user itself.
-        if let Some(rpc::DeploymentReport::Failed { error, .. }) = &event
+        // Log the failure, unless the worker is embedded in a process that shows metrics and failures to the user
+        // itself.
+        if let Some(rpc::DeploymentReport::Failed { error, .. }) = &report
             && self.seen.is_none()
         {
             tracing::warn!(job = %deployment.job, "{deployment} has failed: {error}");
         }
 
-        self.step(match event {
-            Some(event) => session::Event::Agent { deployment, event },
+        let session_event = match report {
+            Some(report) => session::Event::Agent { deployment, event: report },
             None => session::Event::AgentLost(deployment),
-        })
-        .await;
+        };
+        self.step(session_event).await;
     }
 }

@@ -1,8 +1,8 @@
 //! The worker's heartbeat to the coordinator, with its CPU and memory use, its tasks' metrics and its new log lines.
 
-use super::{HostLoop, RunningAgent};
+use super::HostLoop;
+use crate::clock::ForwardOnlyClock;
 use crate::connector::sync::lock;
-use crate::metrics::LabelledMetrics;
 use crate::resources;
 use ef_proto::features::CLUSTER;
 use ef_proto::rpc::{SubtaskLoad, WorkerLoad, WorkerMessage};
@@ -13,17 +13,40 @@ const SAMPLE_BYTES_MAX: usize = 1 << 20;
 
 const SAMPLES_USUAL: usize = 8;
 
-impl<'a> HostLoop<'a> {
+/// The CPU time that the process has used up to a moment.
+pub(super) struct CpuSample {
+    cpu_seconds: f64,
+    measured_at_ms: u64,
+}
+
+impl CpuSample {
+    pub fn measure(clock: &ForwardOnlyClock) -> CpuSample {
+        CpuSample { cpu_seconds: resources::usage().cpu_seconds, measured_at_ms: clock.steady_ms() }
+    }
+
+    fn millicores_since(&self, earlier: &CpuSample) -> u32 {
+        let used_seconds = (self.cpu_seconds - earlier.cpu_seconds).max(0.0);
+        let elapsed_ms = self.measured_at_ms.saturating_sub(earlier.measured_at_ms).max(1) as f64;
+
+        // Convert CPU seconds to millicores: multiply by a million and divide by the elapsed milliseconds.
+        (used_seconds * 1e6 / elapsed_ms) as u32
+    }
+}
+
+impl HostLoop<'_> {
     /// Sends a heartbeat, unless the stream to the coordinator is full: the next heartbeat has newer metrics anyway. No
-    /// heartbeat is sent
-    /// before the coordinator's `Welcome`, because the first message on a stream must be the `WorkerHello`.
+    /// heartbeat is sent before the coordinator's `Welcome`, because the first message on a stream must be the
+    /// `WorkerHello`.
+    #[deprecated(note = "RENAME heartbeat send_heartbeat")]
     pub(super) fn heartbeat(&mut self) {
         if self.heartbeat_at.is_none() {
             return;
         }
-        let Some(reports) = self.line.as_ref().map(|line| line.reports.clone()) else { return };
+
+        let Some(reports) = self.line.as_ref().map(|stream| stream.reports.clone()) else { return };
         let Ok(permit) = reports.try_reserve() else { return };
-        permit.send(WorkerMessage::Heartbeat(self.load()));
+        permit.send(WorkerMessage::Heartbeat(self.measure_worker_load()));
+
         if let Ok(permit) = reports.try_reserve()
             && let Some((lines, lost)) = self.logs.take()
         {
@@ -31,24 +54,35 @@ impl<'a> HostLoop<'a> {
         }
     }
 
-    fn load(&mut self) -> WorkerLoad {
-        let now = (resources::usage().cpu_seconds, self.clock.steady_ms());
-        let then = std::mem::replace(&mut self.used, now);
-        let elapsed_ms = now.1.saturating_sub(then.1).max(1) as f64;
-        let open = |agent: &RunningAgent| lock(&agent.metered).iter().filter(|of| of.metrics.tap.is_open()).count();
-        let sample_bytes = SAMPLE_BYTES_MAX / self.agents.values().map(open).sum::<usize>().max(SAMPLES_USUAL);
-        let subtasks = self.agents.iter().flat_map(|(id, agent)| {
-            let sample = |of: &LabelledMetrics| if CLUSTER { of.metrics.tap.take(sample_bytes) } else { None };
-            let clock_lead_ms = agent.clock.find_large_lead_ms().filter(|_| self.agent_context.config.resumable);
-            let describe = |of: &LabelledMetrics| SubtaskLoad { sample: sample(of), clock_lead_ms, ..of.load(id) };
-            lock(&agent.metered).iter().map(describe).collect::<Vec<_>>()
-        });
+    fn measure_worker_load(&mut self) -> WorkerLoad {
+        let cpu_sample = CpuSample::measure(&self.clock);
+        let cpu_millis = cpu_sample.millicores_since(&self.last_cpu_sample);
+        self.last_cpu_sample = cpu_sample;
 
-        WorkerLoad {
-            // Convert CPU seconds to millicores: multiply by a million and divide by the elapsed milliseconds.
-            cpu_millis: ((now.0 - then.0).max(0.0) * 1e6 / elapsed_ms) as u32,
-            resident_bytes: resources::resident_bytes(),
-            subtasks: subtasks.collect(),
+        WorkerLoad { cpu_millis, resident_bytes: resources::resident_bytes(), subtasks: self.collect_subtask_loads() }
+    }
+
+    fn collect_subtask_loads(&self) -> Vec<SubtaskLoad> {
+        let sample_bytes = SAMPLE_BYTES_MAX / self.count_sampled_subtasks().max(SAMPLES_USUAL);
+
+        let mut loads = Vec::new();
+        for (id, agent) in &self.agents {
+            let lead_ms = agent.clock.find_large_lead_ms();
+            let clock_lead_ms = if self.agent_context.config.resumable { lead_ms } else { None };
+
+            for labelled in lock(&agent.metered).iter() {
+                let sample = if CLUSTER { labelled.metrics.tap.take(sample_bytes) } else { None };
+                loads.push(SubtaskLoad { sample, clock_lead_ms, ..labelled.load(id) });
+            }
         }
+        loads
+    }
+
+    /// The number of subtasks that are collecting sample rows for a user.
+    fn count_sampled_subtasks(&self) -> usize {
+        self.agents
+            .values()
+            .map(|agent| lock(&agent.metered).iter().filter(|labelled| labelled.metrics.tap.is_open()).count())
+            .sum()
     }
 }

@@ -1,4 +1,5 @@
-//! Uploads the snapshots of a deployment's subtasks in the background, and then acknowledges or declines the checkpoint.
+//! Uploads the snapshots of a deployment's subtasks in the background, and then acknowledges or declines the
+//! checkpoint.
 
 use super::{AgentStage, DeploymentAgent};
 use crate::error::Result;
@@ -18,30 +19,37 @@ const STORE_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 impl DeploymentAgent {
     /// Aborts the snapshot uploads of checkpoints up to `epoch`. They are no longer needed, and would pile up if the
     /// checkpoint store is unreachable.
+    #[deprecated(note = "RENAME abandon abort_uploads_up_to")]
     pub(super) fn abandon(&mut self, epoch: Epoch) {
         let AgentStage::Deployed { uploads, .. } = &mut self.stage else { return };
-        for (_, upload) in uploads.extract_if(.., |(of, _)| *of <= epoch) {
+        for (_, upload) in uploads.extract_if(.., |(upload_epoch, _)| *upload_epoch <= epoch) {
             upload.abort();
         }
     }
 
-    /// Acknowledges a subtask's snapshot: at once if it has no state files (any state is small enough to be sent with the ack),
-    /// otherwise after its files are uploaded.
-    pub(super) fn acknowledge(&mut self, epoch: Epoch, node: SubtaskSnapshot) -> Option<DeploymentReport> {
+    /// Acknowledges a subtask's snapshot: at once if it has no state files (any state is small enough to be sent with
+    /// the ack), otherwise after its files are uploaded.
+    #[deprecated(note = "RENAME acknowledge upload_and_acknowledge")]
+    pub(super) fn acknowledge(&mut self, epoch: Epoch, snapshot: SubtaskSnapshot) -> Option<DeploymentReport> {
         let copies = self.copies();
         let AgentStage::Deployed { job, uploads } = &mut self.stage else { return None };
-        let SubtaskSnapshot { subtask, blob, staged, contents, watermark } = node;
+        let SubtaskSnapshot { subtask, blob, staged, contents, watermark } = snapshot;
         let Some(staged) = staged else {
             let state = SubtaskState { index: subtask.index, blob, contents, watermark, ..SubtaskState::default() };
             return Some(DeploymentReport::Acked { epoch, subtask, state });
         };
 
-        let task = job.started.iter().find(|started| started.subtasks.contains(&subtask));
-        let task = task.map(|task| (task.control.clone(), task.metrics.clone()));
-        let metrics = job.metered.iter().find(|of| of.subtask == subtask).map(|of| of.metrics.clone());
-        let server = metrics.map(|metrics| metrics.stall_reasons.state_store_reporter()).unwrap_or_default();
+        let task = job
+            .started
+            .iter()
+            .find(|started| started.subtasks.contains(&subtask))
+            .map(|task| (task.control.clone(), task.metrics.clone()));
+        let stall_reporter = match job.metered.iter().find(|labelled| labelled.subtask == subtask) {
+            Some(labelled) => labelled.metrics.stall_reasons.state_store_reporter(),
+            None => StallReporter::default(),
+        };
         let root = job.root.clone();
-        let events = self.events.clone();
+        let reports = self.events.clone();
         let origin = UploadOrigin {
             operator: subtask.operator,
             subtask: subtask.index,
@@ -52,7 +60,7 @@ impl DeploymentAgent {
         let upload = tokio::spawn(async move {
             let sequence = staged.sequence;
             let upload = upload_boxed(root.clone(), staged, origin, copies);
-            let event = match reporting_stalls(upload, || root.last_error(), &server).await {
+            let report = match reporting_stalls(upload, || root.last_error(), &stall_reporter).await {
                 Ok(state) => {
                     // Send the uploaded files' names to the task before acknowledging the checkpoint: its state store
                     // must know them when the checkpoint completes.
@@ -70,7 +78,7 @@ impl DeploymentAgent {
             };
 
             // Send errors are ignored: the receiver of the ack has already stopped.
-            let _ = events.send(event).await;
+            let _ = reports.send(report).await;
         });
 
         uploads.retain(|(_, upload)| !upload.is_finished());
@@ -79,27 +87,32 @@ impl DeploymentAgent {
     }
 }
 
-/// Awaits an operation on the checkpoint store. While it is pending, the store's last error is reported through
-/// `server` as the reason why the subtask is stalled.
+/// Awaits an operation on the checkpoint store. While it is pending, the store's last error is reported as the reason
+/// why the subtask is stalled.
+#[deprecated(note = "RENAME reporting_stalls await_reporting_stalls")]
 pub(super) async fn reporting_stalls<T>(
-    work: impl Future<Output = T>,
+    operation: impl Future<Output = T>,
     last_error: impl Fn() -> Option<String>,
-    server: &StallReporter,
+    stall_reporter: &StallReporter,
 ) -> T {
-    let mut work = pin!(work);
+    let mut operation = pin!(operation);
     loop {
-        match tokio::time::timeout(STORE_CHECK_INTERVAL, &mut work).await {
-            Ok(done) => return done,
-            Err(_) => match last_error() {
-                Some(why) => server
-                    .meets(SubtaskStallKind::Server, format!("the state store does not accept the checkpoint: {why}")),
-                None => server.clear(),
-            },
+        if let Ok(output) = tokio::time::timeout(STORE_CHECK_INTERVAL, &mut operation).await {
+            return output;
+        }
+
+        match last_error() {
+            Some(error) => {
+                let reason = format!("the state store does not accept the checkpoint: {error}");
+                stall_reporter.meets(SubtaskStallKind::Server, reason);
+            }
+            None => stall_reporter.clear(),
         }
     }
 }
 
-/// Wraps `upload` in a boxed future, because the compiler cannot otherwise prove that a future with its streams is `Send`.
+/// Wraps `upload` in a boxed future, because the compiler cannot otherwise prove that a future with its streams is
+/// `Send`.
 fn upload_boxed(
     root: StoreRoot,
     staged: StagedSnapshot,

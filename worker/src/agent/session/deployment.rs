@@ -1,7 +1,7 @@
 //! The worker's record of one run of a job's tasks: its lifecycle stage, and the reports to resend until the
 //! coordinator no longer needs them.
 
-use super::{LEAVE_MS, QueuedReport};
+use super::{QueuedReport, TASK_EXIT_TIMEOUT_MS};
 use ef_proto::error::Error;
 use ef_proto::ids::{DeploymentId, Epoch, OperatorId, SubtaskId};
 use ef_proto::rpc::{AgentCommand, DeployRequest, DeploymentPhase, DeploymentReport};
@@ -15,7 +15,7 @@ pub(super) enum DeploymentStage {
     Starting,
     Running,
     /// Cancelled or failed; the tasks should exit by `until_ms`.
-    Leaving {
+    Stopping {
         until_ms: u64,
     },
     /// The tasks have exited, but the coordinator has not sent its `Cancel` for them yet.
@@ -29,24 +29,33 @@ pub(super) struct TrackedDeployment {
     pub stage: DeploymentStage,
     /// Whether the tasks were cancelled, by a command or by a newer run that replaces them. If so, all their events
     /// except `Stopped` are ignored.
+    #[deprecated(note = "RENAME cancelled is_cancelled")]
     pub cancelled: bool,
     /// Whether the warning that the tasks did not stop in time was logged.
+    #[deprecated(note = "RENAME warned_late has_warned_of_late_exit")]
     pub warned_late: bool,
+    #[deprecated(note = "RENAME said retained")]
     pub said: RetainedReports,
+    #[deprecated(note = "RENAME later deferred")]
     later: DeferredCommands,
     /// The highest checkpoint epoch that was triggered or has ended. Its barrier must not be injected again.
+    #[deprecated(note = "RENAME triggered triggered_epoch")]
     triggered: Epoch,
-    /// The highest checkpoint epoch that completed or was aborted. Epochs are sequential, so all earlier ones have ended too.
+    /// The highest checkpoint epoch that completed or was aborted. Epochs are sequential, so all earlier ones have
+    /// ended too.
+    #[deprecated(note = "RENAME over finished_epoch")]
     over: Epoch,
 }
 
 /// The reports about a job's tasks that are resent whenever the worker reconnects to the coordinator.
 #[derive(Clone, Debug, Default)]
 pub(super) struct RetainedReports {
+    #[deprecated(note = "RENAME running is_running")]
     pub running: bool,
     pub ended: BTreeSet<SubtaskId>,
     pub committed: BTreeMap<SubtaskId, Epoch>,
     /// Acks and declines of the checkpoint in progress.
+    #[deprecated(note = "RENAME answers checkpoint_responses")]
     pub answers: BTreeMap<(Epoch, SubtaskId), DeploymentReport>,
     pub failed: Option<(OperatorId, Error)>,
     /// The response to the last `Prepare` command (load model versions). It is not resent after a reconnect, because
@@ -63,9 +72,10 @@ struct DeferredCommands {
 }
 
 impl TrackedDeployment {
-    pub fn queued(deploy: Box<DeployRequest>) -> TrackedDeployment {
+    #[deprecated(note = "RENAME queued new_queued")]
+    pub fn queued(request: Box<DeployRequest>) -> TrackedDeployment {
         TrackedDeployment {
-            stage: DeploymentStage::Queued(deploy),
+            stage: DeploymentStage::Queued(request),
             cancelled: false,
             warned_late: false,
             said: RetainedReports::default(),
@@ -79,29 +89,32 @@ impl TrackedDeployment {
         match self.stage {
             DeploymentStage::Queued(_) | DeploymentStage::Starting => DeploymentPhase::Starting,
             DeploymentStage::Running => DeploymentPhase::Running,
-            DeploymentStage::Leaving { .. } | DeploymentStage::Gone => DeploymentPhase::Leaving,
+            DeploymentStage::Stopping { .. } | DeploymentStage::Gone => DeploymentPhase::Leaving,
         }
     }
 
     pub fn has_agent(&self) -> bool {
         match self.stage {
-            DeploymentStage::Starting | DeploymentStage::Running | DeploymentStage::Leaving { .. } => true,
+            DeploymentStage::Starting | DeploymentStage::Running | DeploymentStage::Stopping { .. } => true,
             DeploymentStage::Queued(_) | DeploymentStage::Gone => false,
         }
     }
 
-    /// The time at which to warn that the cancelled tasks have not stopped. The job's next tasks wait at most until then.
+    /// The time at which to warn that the cancelled tasks have not stopped. The job's next tasks wait at most until
+    /// then.
+    #[deprecated(note = "RENAME late_at exit_deadline_ms")]
     pub fn late_at(&self) -> Option<u64> {
         match self.stage {
-            DeploymentStage::Leaving { until_ms } if !self.warned_late => Some(until_ms),
+            DeploymentStage::Stopping { until_ms } if !self.warned_late => Some(until_ms),
             _ => None,
         }
     }
 
     /// Marks the queued tasks as starting and returns their `DeployRequest`. None if they are not queued.
+    #[deprecated(note = "RENAME start start_if_queued")]
     pub fn start(&mut self) -> Option<Box<DeployRequest>> {
         match std::mem::replace(&mut self.stage, DeploymentStage::Starting) {
-            DeploymentStage::Queued(deploy) => Some(deploy),
+            DeploymentStage::Queued(request) => Some(request),
             other => {
                 self.stage = other;
                 None
@@ -116,19 +129,21 @@ impl TrackedDeployment {
         self.leave(now_ms);
     }
 
+    #[deprecated(note = "RENAME leave begin_stopping")]
     fn leave(&mut self, now_ms: u64) {
         match self.stage {
             DeploymentStage::Starting | DeploymentStage::Running => {
-                self.stage = DeploymentStage::Leaving { until_ms: now_ms + LEAVE_MS }
+                self.stage = DeploymentStage::Stopping { until_ms: now_ms + TASK_EXIT_TIMEOUT_MS }
             }
             // Nothing to do: these tasks are already stopping or have exited.
-            DeploymentStage::Leaving { .. } | DeploymentStage::Gone => {}
+            DeploymentStage::Stopping { .. } | DeploymentStage::Gone => {}
             DeploymentStage::Queued(_) => self.stage = DeploymentStage::Gone,
         }
     }
 
     /// Filters a coordinator command and returns it if it should be forwarded to the tasks now. None if it is a
     /// duplicate, must wait until the tasks run, or they have ended.
+    #[deprecated(note = "RENAME command forward_or_defer_command")]
     pub fn command(&mut self, command: AgentCommand) -> Option<AgentCommand> {
         match &command {
             // A duplicate trigger, on the same stream or after a reconnect: the barrier is already in flight.
@@ -137,8 +152,7 @@ impl TrackedDeployment {
             AgentCommand::Complete { epoch } | AgentCommand::Abort { epoch } => {
                 self.triggered = self.triggered.max(*epoch);
                 self.over = self.over.max(*epoch);
-                let over = self.over;
-                self.said.answers.retain(|(of, _), _| *of > over);
+                self.said.answers.retain(|(response_epoch, _), _| *response_epoch > self.over);
             }
             AgentCommand::Prepare(_) | AgentCommand::Sample { .. } | AgentCommand::Stop { .. } => {}
             AgentCommand::Deploy(_) | AgentCommand::Cancel | AgentCommand::End => {}
@@ -150,10 +164,11 @@ impl TrackedDeployment {
                 self.defer(command);
                 None
             }
-            DeploymentStage::Leaving { .. } | DeploymentStage::Gone => None,
+            DeploymentStage::Stopping { .. } | DeploymentStage::Gone => None,
         }
     }
 
+    #[deprecated(note = "RENAME defer defer_command")]
     fn defer(&mut self, command: AgentCommand) {
         match command {
             AgentCommand::Trigger { epoch, generation } => self.later.trigger = Some((epoch, generation)),
@@ -175,6 +190,7 @@ impl TrackedDeployment {
     }
 
     /// Returns the coordinator commands that were deferred until the tasks run.
+    #[deprecated(note = "RENAME take_later take_deferred_commands")]
     pub fn take_later(&mut self) -> Vec<AgentCommand> {
         let DeferredCommands { complete, trigger, stop } = std::mem::take(&mut self.later);
         let complete = complete.map(|epoch| AgentCommand::Complete { epoch });
@@ -184,12 +200,13 @@ impl TrackedDeployment {
     }
 
     /// Records an event from a job's tasks and returns the report to queue for the coordinator.
-    pub fn event(&mut self, id: &DeploymentId, event: DeploymentReport, now_ms: u64) -> Option<QueuedReport> {
+    #[deprecated(note = "RENAME event record_report")]
+    pub fn event(&mut self, id: &DeploymentId, report: DeploymentReport, now_ms: u64) -> Option<QueuedReport> {
         if self.cancelled {
             return None;
         }
 
-        match event {
+        match report {
             DeploymentReport::Running if self.stage == DeploymentStage::Starting => {
                 self.stage = DeploymentStage::Running;
                 self.said.running = true;
@@ -200,12 +217,12 @@ impl TrackedDeployment {
                 if epoch <= self.over {
                     return None;
                 }
-                self.said.answers.entry((epoch, subtask)).or_insert(event);
+                self.said.answers.entry((epoch, subtask)).or_insert(report);
                 Some(QueuedReport::Answer(id.clone(), epoch, subtask))
             }
             DeploymentReport::Committed { epoch, subtask } => {
-                let upto = self.said.committed.entry(subtask).or_insert(epoch);
-                *upto = epoch.max(*upto);
+                let committed_epoch = self.said.committed.entry(subtask).or_insert(epoch);
+                *committed_epoch = epoch.max(*committed_epoch);
                 Some(QueuedReport::Committed(id.clone(), subtask))
             }
             DeploymentReport::Ended { subtask } => {
@@ -220,7 +237,7 @@ impl TrackedDeployment {
             }
             DeploymentReport::CheckpointWanted => Some(QueuedReport::CheckpointWanted(id.clone())),
             DeploymentReport::Prepared { .. } => {
-                self.said.prepared = Some(event);
+                self.said.prepared = Some(report);
                 Some(QueuedReport::Prepared(id.clone()))
             }
             DeploymentReport::Stopped => unreachable!("`Stopped` is handled by the session"),
@@ -228,15 +245,26 @@ impl TrackedDeployment {
     }
 
     /// Returns all reports that must be resent after a reconnect to the coordinator.
+    #[deprecated(note = "RENAME items list_reports_to_resend")]
     pub fn items(&self, id: &DeploymentId) -> Vec<QueuedReport> {
-        let RetainedReports { running, ended, committed, answers, failed, .. } = &self.said;
-        let mut items = Vec::new();
-        items.extend(running.then(|| QueuedReport::Running(id.clone())));
-        items.extend(ended.iter().map(|subtask| QueuedReport::Ended(id.clone(), *subtask)));
-        items.extend(committed.keys().map(|subtask| QueuedReport::Committed(id.clone(), *subtask)));
-        items.extend(answers.keys().map(|(epoch, subtask)| QueuedReport::Answer(id.clone(), *epoch, *subtask)));
-        items.extend(failed.as_ref().map(|_| QueuedReport::Failed(id.clone())));
-        items.extend((self.stage == DeploymentStage::Gone).then(|| QueuedReport::Stopped(id.clone())));
-        items
+        let retained = &self.said;
+        let mut reports = Vec::new();
+        if retained.running {
+            reports.push(QueuedReport::Running(id.clone()));
+        }
+
+        reports.extend(retained.ended.iter().map(|subtask| QueuedReport::Ended(id.clone(), *subtask)));
+        reports.extend(retained.committed.keys().map(|subtask| QueuedReport::Committed(id.clone(), *subtask)));
+        for (epoch, subtask) in retained.answers.keys() {
+            reports.push(QueuedReport::Answer(id.clone(), *epoch, *subtask));
+        }
+
+        if retained.failed.is_some() {
+            reports.push(QueuedReport::Failed(id.clone()));
+        }
+        if self.stage == DeploymentStage::Gone {
+            reports.push(QueuedReport::Stopped(id.clone()));
+        }
+        reports
     }
 }

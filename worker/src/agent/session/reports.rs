@@ -1,13 +1,13 @@
 //! The session's queue of reports for the coordinator. A queued report only refers to its content, which is looked up
 //! when the report is sent.
 
-use super::deployment::TrackedDeployment;
+use super::deployment::RetainedReports;
 use super::{CoordinatorSession, HandshakeState, QueuedReport};
 use ef_proto::ids::DeploymentId;
 use ef_proto::rpc::{self, HeldDeployment, WorkerHello, WorkerMessage};
 
 impl CoordinatorSession {
-    /// Whether [`CoordinatorSession::pull`] may return a report.
+    /// Whether [`CoordinatorSession::take_next_report`] may return a report.
     pub fn has_reports(&self) -> bool {
         match self.stream {
             HandshakeState::Open => true,
@@ -16,7 +16,9 @@ impl CoordinatorSession {
         }
     }
 
-    /// Returns the next report to send to the coordinator. The caller must already have reserved space for it in the stream.
+    /// Returns the next report to send to the coordinator. The caller must already have reserved space for it in the
+    /// stream.
+    #[deprecated(note = "RENAME pull take_next_report")]
     pub fn pull(&mut self) -> Option<WorkerMessage> {
         match self.stream {
             HandshakeState::Down | HandshakeState::Greeted => None,
@@ -25,52 +27,62 @@ impl CoordinatorSession {
                 Some(WorkerMessage::Hello(self.hello()))
             }
             HandshakeState::Welcomed => loop {
-                let item = self.outbox.pop_front()?;
-                self.queued.remove(&item);
+                let queued_report = self.outbox.pop_front()?;
+                self.queued.remove(&queued_report);
                 // Skip reports that have become obsolete since they were queued.
-                if let Some(report) = self.report(item) {
+                if let Some(report) = self.report(queued_report) {
                     return Some(report);
                 }
             },
         }
     }
 
+    #[deprecated(note = "RENAME hello build_hello")]
     fn hello(&self) -> WorkerHello {
-        let held = |(id, held): (&DeploymentId, &TrackedDeployment)| HeldDeployment {
-            deployment: id.clone(),
-            phase: held.phase(),
-        };
-        WorkerHello {
-            term: self.term,
-            deployments: self.deployments.iter().map(held).collect(),
-            ..self.identity.clone()
-        }
+        let deployments = self
+            .deployments
+            .iter()
+            .map(|(id, tracked)| HeldDeployment { deployment: id.clone(), phase: tracked.phase() })
+            .collect();
+        WorkerHello { term: self.term, deployments, ..self.identity.clone() }
     }
 
-    fn report(&self, item: QueuedReport) -> Option<WorkerMessage> {
-        let held = |id: &DeploymentId| self.deployments.get(id).map(|held| &held.said);
-        let (deployment, event) = match item {
+    fn find_retained_reports(&self, id: &DeploymentId) -> Option<&RetainedReports> {
+        self.deployments.get(id).map(|tracked| &tracked.said)
+    }
+
+    /// Looks up the content of a queued report. None if it has become obsolete.
+    #[deprecated(note = "RENAME report build_report_message")]
+    fn report(&self, queued_report: QueuedReport) -> Option<WorkerMessage> {
+        let (deployment, event) = match queued_report {
             QueuedReport::Prefetched(job, epoch) => return Some(WorkerMessage::Prefetched { job, epoch }),
             QueuedReport::ShuttingDown { within_ms } => return Some(WorkerMessage::ShuttingDown { within_ms }),
-            QueuedReport::Running(id) => held(&id)?.running.then_some((id, rpc::DeploymentReport::Running))?,
+            QueuedReport::Running(id) => {
+                if !self.find_retained_reports(&id)?.running {
+                    return None;
+                }
+                (id, rpc::DeploymentReport::Running)
+            }
             QueuedReport::Ended(id, subtask) => {
-                let ended = held(&id)?.ended.contains(&subtask);
-                ended.then_some((id, rpc::DeploymentReport::Ended { subtask }))?
+                if !self.find_retained_reports(&id)?.ended.contains(&subtask) {
+                    return None;
+                }
+                (id, rpc::DeploymentReport::Ended { subtask })
             }
             QueuedReport::Committed(id, subtask) => {
-                let epoch = *held(&id)?.committed.get(&subtask)?;
+                let epoch = *self.find_retained_reports(&id)?.committed.get(&subtask)?;
                 (id, rpc::DeploymentReport::Committed { epoch, subtask })
             }
             QueuedReport::Answer(id, epoch, subtask) => {
-                let event = held(&id)?.answers.get(&(epoch, subtask))?.clone();
+                let event = self.find_retained_reports(&id)?.answers.get(&(epoch, subtask))?.clone();
                 (id, event)
             }
             QueuedReport::Failed(id) => {
-                let (operator, error) = held(&id)?.failed.clone()?;
+                let (operator, error) = self.find_retained_reports(&id)?.failed.clone()?;
                 (id, rpc::DeploymentReport::Failed { operator, error })
             }
             QueuedReport::Prepared(id) => {
-                let event = held(&id)?.prepared.clone()?;
+                let event = self.find_retained_reports(&id)?.prepared.clone()?;
                 (id, event)
             }
             // `Stopped` is the response to every `Cancel`, even if this worker does not know the tasks to cancel.
@@ -78,23 +90,26 @@ impl CoordinatorSession {
             // A task's request for an early checkpoint is not resent after a reconnect: the regular checkpoint schedule
             // still applies.
             QueuedReport::CheckpointWanted(id) => {
-                held(&id)?;
+                self.find_retained_reports(&id)?;
                 (id, rpc::DeploymentReport::CheckpointWanted)
             }
         };
+
         Some(WorkerMessage::Event { deployment, event })
     }
 
     /// Queues a report for the coordinator. Does nothing while the stream is down, because all reports are resent on
     /// the next stream.
-    pub(super) fn queue_report(&mut self, item: QueuedReport) {
-        if self.stream != HandshakeState::Down && self.queued.insert(item.clone()) {
-            self.outbox.push_back(item);
+    pub(super) fn queue_report(&mut self, queued_report: QueuedReport) {
+        if self.stream != HandshakeState::Down && self.queued.insert(queued_report.clone()) {
+            self.outbox.push_back(queued_report);
         }
     }
 
     pub(super) fn queue_all_reports(&mut self) {
-        let items: Vec<QueuedReport> = self.deployments.iter().flat_map(|(id, held)| held.items(id)).collect();
-        items.into_iter().for_each(|item| self.queue_report(item));
+        let reports: Vec<QueuedReport> = self.deployments.iter().flat_map(|(id, tracked)| tracked.items(id)).collect();
+        for queued_report in reports {
+            self.queue_report(queued_report);
+        }
     }
 }

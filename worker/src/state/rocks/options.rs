@@ -8,11 +8,12 @@ use rocksdb::{
 /// The target SST size: small enough for a single-part upload, with a margin for what compaction adds.
 pub(super) const SST_BYTES: u64 = 32 << 20;
 
-/// The number of sorted runs at which some are merged. More runs mean fewer uploads, and more filters to check per lookup.
+/// The number of sorted runs at which some are merged. More runs mean fewer uploads, and more filters to check per
+/// lookup.
 const SORTED_RUNS: i32 = 8;
 
-/// The oldest run is rewritten once the newer ones reach this percentage of its size. That bounds the space that obsolete
-/// entries take, on disk and in checkpoints.
+/// The oldest run is rewritten once the newer ones reach this percentage of its size. That bounds the space that
+/// obsolete entries take, on disk and in checkpoints.
 const CHANGED_PERCENT_MAX: i32 = 50;
 
 /// The memory shared by all RocksDB databases of a worker: one block cache, to which the memtables are also charged.
@@ -31,6 +32,7 @@ impl RocksSharedMemory {
     }
 }
 
+#[deprecated(note = "RENAME options build_database_options")]
 pub(super) fn options(shared: &RocksSharedMemory) -> Options {
     let mut tables = BlockBasedOptions::default();
     tables.set_block_cache(&shared.cache);
@@ -55,13 +57,15 @@ pub(super) fn options(shared: &RocksSharedMemory) -> Options {
     // Only one thread writes to each database.
     options.set_allow_concurrent_memtable_write(false);
     options.set_max_background_jobs(2);
-    // Every SST that a compaction writes is uploaded with the next checkpoint. Leveled compaction rewrites a whole level for
-    // a twentieth of its size in changes; universal compaction merges small runs among themselves first.
+
+    // Every SST that a compaction writes is uploaded with the next checkpoint. Leveled compaction rewrites a whole
+    // level for a twentieth of its size in changes; universal compaction merges small runs among themselves first.
     options.set_compaction_style(DBCompactionStyle::Universal);
     options.set_level_zero_file_num_compaction_trigger(SORTED_RUNS);
     let mut universal = UniversalCompactOptions::default();
     universal.set_max_size_amplification_percent(CHANGED_PERCENT_MAX);
     options.set_universal_compaction_options(&universal);
+
     // Every checkpoint uploads the whole MANIFEST, which grows with each flush until RocksDB starts a new one.
     options.set_max_manifest_file_size(32 << 10);
     options.set_target_file_size_base(SST_BYTES);

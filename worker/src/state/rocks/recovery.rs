@@ -1,8 +1,9 @@
-//! Restores a RocksDB store from a checkpoint, also at another parallelism, and reuses as many uploaded files as possible.
+//! Restores a RocksDB store from a checkpoint, also at another parallelism, and reuses as many uploaded files as
+//! possible.
 //!
-//! The database of the checkpointed subtask with most of the wanted key groups is opened as it is, and the other key groups
-//! are deleted from it. After scaling out, several subtasks therefore refer to the same objects in the checkpoint store.
-//! After scaling in, the entries of the remaining subtasks are rewritten into new files.
+//! The database of the checkpointed subtask with most of the wanted key groups is opened as it is, and the other key
+//! groups are deleted from it. After scaling out, several subtasks therefore refer to the same objects in the
+//! checkpoint store. After scaling in, the entries of the remaining subtasks are rewritten into new files.
 
 use super::options::{RocksSharedMemory, SST_BYTES, options};
 use super::{RocksStore, by_name};
@@ -15,39 +16,41 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 impl RocksStore {
-    /// Restores a store from the state of the checkpointed subtasks (`parents`), limited to `key_groups`.
+    /// Restores a store from the state of the checkpointed subtasks (`downloads`), limited to `key_groups`.
     pub fn restore(
         directory: PathBuf,
         db_uid: String,
         key_groups: Range<u16>,
-        shared: Arc<RocksSharedMemory>,
-        parents: &[DownloadedState],
+        shared_memory: Arc<RocksSharedMemory>,
+        downloads: &[DownloadedState],
     ) -> Result<RocksStore> {
-        let mut parents: Vec<&DownloadedState> =
-            parents.iter().filter(|parent| !parent.state.keyed.is_empty()).collect();
-        // The parents hold disjoint key groups, so sorting them yields sorted entries.
-        parents.sort_by_key(|parent| parent.state.key_groups.start);
-        if parents.iter().any(|parent| parent.state.layout != KeyedStateLayout::RocksDb) {
-            let mut store = RocksStore::open(directory, db_uid, key_groups.clone(), shared)?;
-            for parent in parents {
-                restore::entries(parent, &key_groups, &mut |key, value| store.put(key, value).map(|()| true))?;
+        let mut downloads: Vec<&DownloadedState> =
+            downloads.iter().filter(|downloaded| !downloaded.state.keyed.is_empty()).collect();
+        // The checkpointed subtasks hold disjoint key groups, so sorting them yields sorted entries.
+        downloads.sort_by_key(|downloaded| downloaded.state.key_groups.start);
+        if downloads.iter().any(|downloaded| downloaded.state.layout != KeyedStateLayout::RocksDb) {
+            let mut store = RocksStore::open(directory, db_uid, key_groups.clone(), shared_memory)?;
+            for downloaded in downloads {
+                restore::entries(downloaded, &key_groups, &mut |key, value| store.put(key, value).map(|()| true))?;
             }
             return Ok(store);
         }
 
-        let overlap = |of: &Range<u16>| of.end.min(key_groups.end).saturating_sub(of.start.max(key_groups.start));
-        let Some(base) = (0..parents.len()).max_by_key(|at| overlap(&parents[*at].state.key_groups)) else {
-            return RocksStore::open(directory, db_uid, key_groups, shared);
+        let Some(base_index) = (0..downloads.len())
+            .max_by_key(|index| count_shared_key_groups(&downloads[*index].state.key_groups, &key_groups))
+        else {
+            return RocksStore::open(directory, db_uid, key_groups, shared_memory);
         };
 
-        let base = parents.remove(base);
+        let base = downloads.remove(base_index);
         link_files(base, &directory.join("db"))?;
-        let mut store = RocksStore::open(directory, db_uid, key_groups.clone(), shared)?;
+        let mut store = RocksStore::open(directory, db_uid, key_groups.clone(), shared_memory)?;
         store.confirmed = by_name(base.state.keyed.clone());
+
         store.delete_key_groups(base.state.key_groups.start..key_groups.start)?;
         store.delete_key_groups(key_groups.end..base.state.key_groups.end)?;
         store.flush_batch()?;
-        store.ingest(&parents, &key_groups)?;
+        store.ingest(&downloads, &key_groups)?;
         Ok(store)
     }
 
@@ -56,37 +59,43 @@ impl RocksStore {
         if key_groups.is_empty() {
             return Ok(());
         }
+
         let from = key_groups.start.to_be_bytes();
         // RocksDB includes the upper bound here, and the two bytes of a key group alone may be a key of the next group.
         let last = [&(key_groups.end - 1).to_be_bytes()[..], &[u8::MAX; 16]].concat();
-        let dropped = self.db.delete_file_in_range(&from[..], &last[..]);
-        dropped.unavailable(|| "cannot delete the state of other subtasks".into())?;
+        self.db
+            .delete_file_in_range(&from[..], &last[..])
+            .unavailable(|| "cannot delete the state of other subtasks".into())?;
         self.delete_range(&from, &key_groups.end.to_be_bytes())
     }
 
     /// Writes sorted entries straight into SSTs: no memtable, no compaction.
-    fn ingest(&mut self, parents: &[&DownloadedState], key_groups: &Range<u16>) -> Result<()> {
+    #[deprecated(note = "RENAME ingest ingest_entries_as_ssts")]
+    fn ingest(&mut self, downloads: &[&DownloadedState], key_groups: &Range<u16>) -> Result<()> {
         let options = options(&self.shared);
-        let failed = || "cannot rewrite restored state".to_string();
+        let error_context = || "cannot rewrite restored state".to_string();
         let mut paths: Vec<PathBuf> = Vec::new();
-        for parent in parents {
-            // Start a new file for each previous subtask. A file that spans two would overlap the key groups between them, so
-            // RocksDB could not add it to the bottom level.
+        for downloaded in downloads {
+            // Start a new file for each previous subtask. A file that spans two would overlap the key groups between
+            // them, so RocksDB could not add it to the bottom level.
             let mut writer: Option<SstFileWriter<'_>> = None;
-            restore::entries(parent, key_groups, &mut |key, value| {
-                if writer.as_ref().is_some_and(|writer| writer.file_size() >= SST_BYTES) {
-                    writer.take().map_or(Ok(()), |mut full| full.finish()).unavailable(failed)?;
+            restore::entries(downloaded, key_groups, &mut |key, value| {
+                if let Some(mut full_writer) = writer.take_if(|writer| writer.file_size() >= SST_BYTES) {
+                    full_writer.finish().unavailable(error_context)?;
                 }
                 if writer.is_none() {
                     paths.push(self.directory.path().join(format!("{:06}.ingest", paths.len())));
                     let next = SstFileWriter::create(&options);
-                    next.open(paths.last().expect("just pushed")).unavailable(failed)?;
+                    next.open(paths.last().expect("just pushed")).unavailable(error_context)?;
                     writer = Some(next);
                 }
-                writer.as_mut().expect("just opened").put(key, value).unavailable(failed)?;
+                writer.as_mut().expect("just opened").put(key, value).unavailable(error_context)?;
                 Ok(true)
             })?;
-            writer.map_or(Ok(()), |mut last| last.finish()).unavailable(failed)?;
+
+            if let Some(mut last_writer) = writer {
+                last_writer.finish().unavailable(error_context)?;
+            }
         }
 
         if paths.is_empty() {
@@ -95,20 +104,26 @@ impl RocksStore {
 
         let mut ingestion = IngestExternalFileOptions::default();
         ingestion.set_move_files(true);
-        self.db.ingest_external_file_opts(&ingestion, paths).unavailable(failed)
+        self.db.ingest_external_file_opts(&ingestion, paths).unavailable(error_context)
     }
 }
 
 /// Moves downloaded files into the database directory: SSTs are immutable and hard-linked, other files are copied.
-fn link_files(parent: &DownloadedState, db: &Path) -> Result<()> {
-    let failed = || format!("cannot restore RocksDB's files to `{}`", db.display());
-    std::fs::create_dir_all(db).unavailable(failed)?;
-    for file in &parent.state.keyed {
-        let from = parent.directory.path().join(&file.name);
-        let to = db.join(&file.name);
-        if !(file.is_sst() && std::fs::hard_link(&from, &to).is_ok()) {
-            std::fs::copy(&from, &to).unavailable(failed)?;
+#[deprecated(note = "RENAME link_files link_or_copy_files")]
+fn link_files(downloaded: &DownloadedState, db_directory: &Path) -> Result<()> {
+    let error_context = || format!("cannot restore RocksDB's files to `{}`", db_directory.display());
+    std::fs::create_dir_all(db_directory).unavailable(error_context)?;
+    for file in &downloaded.state.keyed {
+        let from = downloaded.directory.path().join(&file.name);
+        let to = db_directory.join(&file.name);
+        let is_linked = file.is_sst() && std::fs::hard_link(&from, &to).is_ok();
+        if !is_linked {
+            std::fs::copy(&from, &to).unavailable(error_context)?;
         }
     }
     Ok(())
+}
+
+fn count_shared_key_groups(left: &Range<u16>, right: &Range<u16>) -> u16 {
+    left.end.min(right.end).saturating_sub(left.start.max(right.start))
 }

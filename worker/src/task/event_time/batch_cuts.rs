@@ -7,7 +7,6 @@
 
 use super::window_ends::{DownstreamWindowEnds, WindowEndSearch};
 use arrow_buffer::NullBuffer;
-use ef_proto::plan::{TimeDomain, WindowKind};
 
 /// The event times of a batch's rows, in the timestamp column's own unit (ticks), with the parameters for computing the
 /// watermark.
@@ -16,87 +15,107 @@ pub struct BatchTimes<'a> {
     /// None: every row has a time.
     pub nulls: Option<&'a NullBuffer>,
     pub delay_ticks: i64,
+    #[deprecated(note = "RENAME per_milli ticks_per_ms")]
     pub per_milli: i64,
     /// The greatest plausible event time. Later times are attributed to a wrong clock and do not advance the watermark.
+    #[deprecated(note = "RENAME believed_ticks plausible_ticks_max")]
     pub believed_ticks: i64,
 }
 
 impl BatchTimes<'_> {
-    /// Calls `each` for every row that is older than the watermark of the rows before it, with its index, its time and
-    /// that watermark. `reached`: the watermark before the batch.
-    fn behind(&self, reached: i64, mut each: impl FnMut(usize, i64, i64)) {
-        let millis = |ticks: i64| if self.per_milli == 1 { ticks } else { ticks.div_euclid(self.per_milli) };
-        // The oldest time that cannot be late after a row of time `most`.
-        let clear = |most: i64| most.saturating_sub(self.delay_ticks);
-        let mut most = reached.saturating_mul(self.per_milli).saturating_add(self.delay_ticks);
-        let mut from = clear(most);
+    /// Calls `visit` for every row that is older than the watermark of the rows before it, with its index, its time and
+    /// that watermark. `initial_watermark` is the one before the batch.
+    #[deprecated(note = "RENAME behind for_each_row_behind_watermark")]
+    fn behind(&self, initial_watermark: i64, mut visit: impl FnMut(usize, i64, i64)) {
+        let mut newest_ticks = initial_watermark.saturating_mul(self.per_milli).saturating_add(self.delay_ticks);
+        // The oldest time that cannot be late after the newest row so far.
+        let mut watermark_ticks = newest_ticks.saturating_sub(self.delay_ticks);
 
-        for (row, time) in self.ticks.iter().enumerate() {
+        for (row, &time) in self.ticks.iter().enumerate() {
             // Fast path: skips most rows without checking for NULL.
-            if (*time >= from && *time <= most) || self.nulls.is_some_and(|nulls| nulls.is_null(row)) {
+            if (time >= watermark_ticks && time <= newest_ticks) || self.nulls.is_some_and(|nulls| nulls.is_null(row)) {
                 continue;
             }
 
-            if *time < from {
-                let reached = millis(most.saturating_sub(self.delay_ticks));
-                if millis(*time) < reached {
-                    each(row, millis(*time), reached);
+            if time < watermark_ticks {
+                let watermark_ms = self.ticks_to_ms(watermark_ticks);
+                let time_ms = self.ticks_to_ms(time);
+                if time_ms < watermark_ms {
+                    visit(row, time_ms, watermark_ms);
                 }
             }
 
-            if *time > most && *time <= self.believed_ticks {
-                (most, from) = (*time, clear(*time));
+            if time > newest_ticks && time <= self.believed_ticks {
+                newest_ticks = time;
+                watermark_ticks = time.saturating_sub(self.delay_ticks);
             }
         }
     }
 
+    #[inline]
+    fn ticks_to_ms(&self, ticks: i64) -> i64 {
+        if self.per_milli == 1 { ticks } else { ticks.div_euclid(self.per_milli) }
+    }
+
     /// Appends each row before which the watermark has advanced, with that watermark.
-    fn advances(&self, mut sent_watermark: i64, into: &mut Vec<(usize, i64)>) {
-        let mut most = None;
+    #[deprecated(note = "RENAME advances find_watermark_advances")]
+    fn advances(&self, mut sent_watermark: i64, cuts: &mut Vec<(usize, i64)>) {
+        let mut newest_ticks: Option<i64> = None;
         for (row, time) in self.ticks.iter().enumerate() {
-            let reached = most.map(|most: i64| most.saturating_sub(self.delay_ticks).div_euclid(self.per_milli));
-            if let Some(reached) = reached.filter(|reached| *reached > sent_watermark) {
-                into.push((row, reached));
-                sent_watermark = reached;
+            if let Some(newest_ticks) = newest_ticks {
+                let watermark = newest_ticks.saturating_sub(self.delay_ticks).div_euclid(self.per_milli);
+                if watermark > sent_watermark {
+                    cuts.push((row, watermark));
+                    sent_watermark = watermark;
+                }
             }
+
             if self.nulls.is_none_or(|nulls| nulls.is_valid(row)) && *time <= self.believed_ticks {
-                most = most.max(Some(*time));
+                newest_ticks = newest_ticks.max(Some(*time));
             }
         }
     }
 
     /// Finds the rows before which the batch must be split to insert a watermark, and returns each with that watermark.
     /// `sent_watermark` is the one already sent downstream.
-    pub fn cuts(&self, mut sent_watermark: i64, ends: &DownstreamWindowEnds, into: &mut Vec<(usize, i64)>) {
-        into.clear();
+    #[deprecated(note = "RENAME cuts find_watermark_cuts")]
+    pub fn cuts(&self, mut sent_watermark: i64, ends: &DownstreamWindowEnds, cuts: &mut Vec<(usize, i64)>) {
+        cuts.clear();
         if ends.is_none() {
             return;
         }
         if ends.each {
-            return self.advances(sent_watermark, into);
+            return self.advances(sent_watermark, cuts);
         }
 
-        let mut search = WindowEndSearch { ends, next: (i64::MAX, i64::MIN) };
-        self.behind(sent_watermark, |row, time, reached| {
-            if search.any(time, sent_watermark, reached) {
-                into.push((row, reached));
-                sent_watermark = reached;
+        let mut search = WindowEndSearch::new(ends);
+        self.behind(sent_watermark, |row, time, watermark| {
+            if search.has_window_end_between(time, sent_watermark, watermark) {
+                cuts.push((row, watermark));
+                sent_watermark = watermark;
             }
         });
     }
 
     /// Finds the rows that are late by their own partition's watermark but not yet by `sent_watermark`, the one sent
-    /// downstream. Each is returned with the watermark of the rows before it. `reached` is the partition's watermark
+    /// downstream. Each is returned with the watermark of the rows before it. `partition_watermark` is the one
     /// before the batch.
-    pub fn early(&self, reached: i64, sent_watermark: i64, ends: &DownstreamWindowEnds, into: &mut Vec<(usize, i64)>) {
-        into.clear();
+    #[deprecated(note = "RENAME early find_rows_late_in_partition")]
+    pub fn early(
+        &self,
+        partition_watermark: i64,
+        sent_watermark: i64,
+        ends: &DownstreamWindowEnds,
+        late_rows: &mut Vec<(usize, i64)>,
+    ) {
+        late_rows.clear();
         if ends.is_none() {
             return;
         }
-        let mut search = WindowEndSearch { ends, next: (i64::MAX, i64::MIN) };
-        self.behind(reached, |row, time, reached| {
-            if search.any(time, sent_watermark, reached) {
-                into.push((row, reached));
+        let mut search = WindowEndSearch::new(ends);
+        self.behind(partition_watermark, |row, time, watermark| {
+            if search.has_window_end_between(time, sent_watermark, watermark) {
+                late_rows.push((row, watermark));
             }
         });
     }
@@ -105,6 +124,7 @@ impl BatchTimes<'_> {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use ef_proto::plan::{TimeDomain, WindowKind};
     use rand::rngs::SmallRng;
     use rand::{Rng, SeedableRng};
 

@@ -10,75 +10,87 @@ use arrow_array::RecordBatch;
 
 impl SourceEventTime {
     /// Emits `rows`, and computes the partition's watermark from the source's `decoded` columns.
+    #[deprecated(note = "RENAME batch emit_batch_and_advance_watermark")]
     pub(super) fn batch(
         &mut self,
-        lane: usize,
+        partition: usize,
         decoded: &RecordBatch,
         rows: RecordBatch,
         source: Option<&dyn PartitionTimes>,
         now_ms: i64,
     ) -> Result<WatermarkChange> {
-        let Some(time) = &mut self.times else {
+        let Some(evaluator) = &mut self.times else {
             self.steps.push(SourceEmission::Rows(rows));
             return Ok(WatermarkChange::None);
         };
+        let times = evaluator.evaluate(decoded, &EvalContext::at(now_ms))?;
 
-        let times = time.evaluate(decoded, &EvalContext::at(now_ms))?;
-        // In a bounded source, lateness is decided separately for each partition.
-        let several = self.is_bounded && self.partitions.are_several();
+        // Find the rows that a watermark must precede. In a bounded source, lateness is decided separately for each
+        // partition.
+        let is_lateness_per_partition = self.is_bounded && self.partitions.are_several();
         let mut cuts = std::mem::take(&mut self.cuts);
-
-        if let WatermarkPace::ByRow(ends) = &self.pace {
-            let reached = self.partitions.watermarks()[lane];
-            let batch = time.batch(&times, now_ms);
-            if several {
-                batch.early(reached, self.partitions.reached(), ends, &mut cuts)
+        if let WatermarkPace::ByRow(window_ends) = &self.pace {
+            let partition_watermark = self.partitions.watermarks()[partition];
+            let batch_times = evaluator.batch(&times, now_ms);
+            if is_lateness_per_partition {
+                batch_times.early(partition_watermark, self.partitions.reached(), window_ends, &mut cuts);
             } else {
-                batch.cuts(reached, ends, &mut cuts)
+                batch_times.cuts(partition_watermark, window_ends, &mut cuts);
             }
         }
-
         let disorder_ms = source.map_or(0, PartitionTimes::disorder_ms);
-        cuts.iter_mut().for_each(|(_, watermark)| *watermark = watermark.saturating_sub(disorder_ms));
-        let earlier_future_rows = time.ahead_rows().0;
-        let span = time.span(&times);
-        let mut reached = time.max_ms(&times, span, now_ms);
-        if let (Some(newest_ms), Some(reached)) = (&mut self.newest_ms, reached) {
-            *newest_ms = reached.saturating_add(time.delay_ms()).max(*newest_ms);
+        for (_, watermark) in &mut cuts {
+            *watermark = watermark.saturating_sub(disorder_ms);
         }
 
-        let future_rows = time.ahead_rows().0.saturating_sub(earlier_future_rows);
-        match &mut self.pace {
-            WatermarkPace::LookAhead(recent) => {
-                let least = span.map(|(least, _)| time.millis(least));
-                recent.read(rows.num_rows() as u64, least, now_ms);
-                let ahead = source.and_then(|source| source.least_ahead(lane));
-                // Even the oldest row of a batch may be too far in the future.
-                reached = ahead.or(least.map(|least| least.saturating_sub(time.delay_ms())).min(reached));
-                self.steps.push(SourceEmission::Rows(rows));
-            }
-            _ if several => {
-                let rows = self.parked.park_early(rows, &cuts)?;
-                self.steps.push(SourceEmission::Rows(rows));
-            }
-            _ => {
-                let mut from = 0;
-                for (to, watermark) in cuts.drain(..) {
-                    self.steps.push(SourceEmission::Rows(rows.slice(from, to - from)));
-                    let change = self.partitions.advance(lane, watermark);
-                    self.merged(change);
-                    from = to;
-                }
-                self.steps.push(SourceEmission::Rows(rows.slice(from, rows.num_rows() - from)));
-            }
+        // Compute the watermark after the batch, without its far-future rows.
+        let (future_rows_before, _) = evaluator.ahead_rows();
+        let time_range = evaluator.span(&times);
+        let mut batch_watermark = evaluator.max_ms(&times, time_range, now_ms);
+        if let (Some(newest_ms), Some(watermark)) = (&mut self.newest_ms, batch_watermark) {
+            *newest_ms = watermark.saturating_add(evaluator.delay_ms()).max(*newest_ms);
         }
+        let (future_rows_after, _) = evaluator.ahead_rows();
+        let future_rows = future_rows_after.saturating_sub(future_rows_before);
 
+        if let WatermarkPace::LookAhead(recent_rows) = &mut self.pace {
+            let oldest_ms = time_range.map(|(oldest_ticks, _)| evaluator.millis(oldest_ticks));
+            recent_rows.read(rows.num_rows() as u64, oldest_ms, now_ms);
+
+            let prescanned_watermark = source.and_then(|source| source.least_ahead(partition));
+            let oldest_row_watermark = oldest_ms.map(|oldest_ms| oldest_ms.saturating_sub(evaluator.delay_ms()));
+            // Even the oldest row of a batch may be too far in the future.
+            batch_watermark = prescanned_watermark.or(oldest_row_watermark.min(batch_watermark));
+            self.steps.push(SourceEmission::Rows(rows));
+        } else if is_lateness_per_partition {
+            let remaining_rows = self.parked.park_early(rows, &cuts)?;
+            self.steps.push(SourceEmission::Rows(remaining_rows));
+        } else {
+            self.emit_rows_split_by_watermarks(partition, &rows, &cuts);
+            cuts.clear();
+        }
         self.cuts = cuts;
-        Ok(match reached {
-            Some(watermark) => self.partitions.advance(lane, watermark.saturating_sub(disorder_ms)),
+
+        Ok(match batch_watermark {
+            Some(watermark) => self.partitions.advance(partition, watermark.saturating_sub(disorder_ms)),
             // An idle partition would end the wait for the out-of-order rows of a bounded input.
-            None if future_rows > 0 && !self.looks_ahead() => self.partitions.record_future_rows(lane, future_rows),
+            None if future_rows > 0 && !self.looks_ahead() => {
+                self.partitions.record_future_rows(partition, future_rows)
+            }
             None => WatermarkChange::None,
         })
+    }
+
+    /// Each cut is the index of a row, and the watermark to which the partition advances before that row.
+    fn emit_rows_split_by_watermarks(&mut self, partition: usize, rows: &RecordBatch, cuts: &[(usize, i64)]) {
+        let mut start = 0;
+        for &(end, watermark) in cuts {
+            self.steps.push(SourceEmission::Rows(rows.slice(start, end - start)));
+            let change = self.partitions.advance(partition, watermark);
+            self.merged(change);
+            start = end;
+        }
+
+        self.steps.push(SourceEmission::Rows(rows.slice(start, rows.num_rows() - start)));
     }
 }

@@ -1,4 +1,5 @@
-//! Keeps timestamps that are too far in the future, such as those from devices with a wrong clock, from advancing the watermark.
+//! Keeps timestamps that are too far in the future, such as those from devices with a wrong clock, from advancing the
+//! watermark.
 //!
 //! A time is accepted if it is at most the limit ahead of the processing clock. Later times are suspect and are
 //! compared with the source's recent rows. If nearly all of those are that far ahead, as with simulated times or a
@@ -6,14 +7,17 @@
 //! always accepted. No clock and no I/O.
 
 /// The minimum number of rows with far-future times before those times are trusted over the processing clock.
+#[deprecated(note = "RENAME FEW FUTURE_ROWS_TO_TRUST")]
 const FEW: u64 = 5;
 
 /// Rows with far-future times must outnumber the other rows by this factor before their times are trusted over the
 /// processing clock.
+#[deprecated(note = "RENAME MANY FUTURE_RATIO_TO_TRUST")]
 const MANY: u64 = 10;
 
 /// When this many rows have been counted, the counts of far-future rows and of accepted rows are halved, so that recent
 /// rows dominate.
+#[deprecated(note = "RENAME NEIGHBOURS RECENT_ROWS_MAX")]
 const NEIGHBOURS: u64 = 10_000;
 
 /// Keeps timestamps that are too far in the future from advancing a source's watermark.
@@ -21,12 +25,18 @@ pub struct FutureTimestampFilter {
     limit_ms: i64,
     /// The greatest accepted event time. It is set only once so many rows were far in the future that their times are
     /// trusted over the processing clock.
+    #[deprecated(note = "RENAME known_ms trusted_ms")]
     known_ms: Option<i64>,
+    /// The numbers of recent rows with an accepted time, and with a far-future time.
+    #[deprecated(note = "RENAME believed recent_accepted")]
     believed: u64,
+    #[deprecated(note = "RENAME doubted recent_rejected")]
     doubted: u64,
     /// The number of rows whose times were too far in the future, excluding those that were accepted later.
+    #[deprecated(note = "RENAME rows rejected_rows")]
     rows: u64,
     /// The time of the first row that was too far in the future.
+    #[deprecated(note = "RENAME first_ms first_rejected_ms")]
     first_ms: Option<i64>,
 }
 
@@ -37,60 +47,72 @@ impl FutureTimestampFilter {
     }
 
     /// The number of rows that were too far in the future to advance the watermark.
+    #[deprecated(note = "RENAME rows rejected_row_count")]
     pub fn rows(&self) -> u64 {
         self.rows
     }
 
     /// The time of the first row that was too far in the future, if any.
+    #[deprecated(note = "RENAME first_ms first_rejected_time_ms")]
     pub fn first_ms(&self) -> Option<i64> {
-        self.first_ms.filter(|_| self.rows > 0)
+        if self.rows > 0 { self.first_ms } else { None }
     }
 
     /// The greatest event time that may advance the watermark now. Once the source's future times are trusted, the next
     /// may exceed the last by as much as the last exceeds the processing clock.
+    #[deprecated(note = "RENAME reach max_plausible_time_ms")]
     pub fn reach(&self, now_ms: i64) -> i64 {
-        let by_clock = now_ms.saturating_add(self.limit_ms);
-        let stride = |known: i64| known.saturating_sub(now_ms).max(self.limit_ms);
-        let by_known = self.known_ms.map(|known| known.saturating_add(stride(known)));
-        by_known.map_or(by_clock, |reach| reach.max(by_clock))
+        let limit_by_clock = now_ms.saturating_add(self.limit_ms);
+        let Some(trusted_ms) = self.known_ms else { return limit_by_clock };
+
+        let allowed_jump_ms = trusted_ms.saturating_sub(now_ms).max(self.limit_ms);
+        trusted_ms.saturating_add(allowed_jump_ms).max(limit_by_clock)
     }
 
     /// Records a batch of `rows` rows, none of which is too far in the future.
-    pub fn believe(&mut self, most_ms: i64, rows: u64) {
-        self.known_ms = self.known_ms.map(|known| known.max(most_ms));
+    #[deprecated(note = "RENAME believe record_plausible_rows")]
+    pub fn believe(&mut self, newest_ms: i64, rows: u64) {
+        self.known_ms = self.known_ms.map(|trusted_ms| trusted_ms.max(newest_ms));
         self.believed += rows;
         self.forget();
     }
 
     /// Records a batch in which some times are too far ahead, and returns its greatest accepted time, if any.
+    #[deprecated(note = "RENAME judge record_and_find_newest_plausible")]
     pub fn judge(&mut self, times_ms: &[i64], now_ms: i64) -> Option<i64> {
-        let reach = self.reach(now_ms);
-        let (within, mut beyond): (Vec<i64>, Vec<i64>) = times_ms.iter().copied().partition(|time| *time <= reach);
-        self.rows += beyond.len() as u64;
-        self.doubted += beyond.len() as u64;
-        if self.rows == beyond.len() as u64 {
-            self.first_ms = beyond.first().copied();
+        let plausible_max_ms = self.reach(now_ms);
+        let (plausible_times, mut future_times): (Vec<i64>, Vec<i64>) =
+            times_ms.iter().copied().partition(|time| *time <= plausible_max_ms);
+        self.rows += future_times.len() as u64;
+        self.doubted += future_times.len() as u64;
+        if self.rows == future_times.len() as u64 {
+            self.first_ms = future_times.first().copied();
         }
 
-        let mut most = within.iter().copied().max();
-        self.believe(most.unwrap_or(i64::MIN), within.len() as u64);
+        let mut newest_accepted_ms = plausible_times.iter().copied().max();
+        self.believe(newest_accepted_ms.unwrap_or(i64::MIN), plausible_times.len() as u64);
         if self.doubted >= FEW && self.doubted > MANY * self.believed {
             // Trust the median of the far-future times, so that a time far ahead of even these rows is still rejected.
-            beyond.sort_unstable();
-            self.known_ms = Some(beyond[(beyond.len() - 1) / 2]);
-            let reach = self.reach(now_ms);
-            most = beyond.iter().copied().filter(|time| *time <= reach).max().max(most);
-            let still = beyond.iter().filter(|time| **time > reach).count() as u64;
-            self.rows = self.rows.saturating_sub(self.doubted) + still;
-            (self.believed, self.doubted) = (self.doubted - still, still);
-            self.believe(most.unwrap_or(i64::MIN), 0);
+            future_times.sort_unstable();
+            self.known_ms = Some(future_times[(future_times.len() - 1) / 2]);
+            let plausible_max_ms = self.reach(now_ms);
+            newest_accepted_ms =
+                future_times.iter().copied().filter(|time| *time <= plausible_max_ms).max().max(newest_accepted_ms);
+
+            let still_rejected = future_times.iter().filter(|time| **time > plausible_max_ms).count() as u64;
+            self.rows = self.rows.saturating_sub(self.doubted) + still_rejected;
+            self.believed = self.doubted - still_rejected;
+            self.doubted = still_rejected;
+            self.believe(newest_accepted_ms.unwrap_or(i64::MIN), 0);
         }
-        most
+        newest_accepted_ms
     }
 
+    #[deprecated(note = "RENAME forget decay_row_counts")]
     fn forget(&mut self) {
         if self.believed + self.doubted > NEIGHBOURS {
-            (self.believed, self.doubted) = (self.believed / 2, self.doubted / 2);
+            self.believed /= 2;
+            self.doubted /= 2;
         }
     }
 }
@@ -117,7 +139,8 @@ mod tests {
     #[test]
     fn one_wrong_clock_does_not_advance_the_watermark_of_live_or_historic_rows() {
         for start in [NOW, NOW - 4_000 * DAY] {
-            // The positions of the rows with a far-future timestamp: the first row, one in the middle, or every third row.
+            // The positions of the rows with a far-future timestamp: the first row, one in the middle, or every third
+            // row.
             for wrong in [vec![0], vec![500], (0..3_000).step_by(3).collect::<Vec<i64>>()] {
                 for batch in [1, 7, 3_000] {
                     let mut ahead = FutureTimestampFilter::new(DAY as u64);

@@ -64,9 +64,11 @@ pub enum WatermarkPace {
 pub struct SourceEventTime {
     pace: WatermarkPace,
     /// Computes the rows' event times. None: only the source's own watermarks are used, if it has any.
+    #[deprecated(note = "RENAME times time_evaluator")]
     times: Option<RowTimeEvaluator>,
     partitions: PartitionWatermarks,
-    /// Rows that are late in their own partition, held back until the merged watermark of all partitions makes them late too.
+    /// Rows that are late in their own partition, held back until the merged watermark of all partitions makes them
+    /// late too.
     parked: ParkedLateRows,
     settling: SettledTimeTracker,
     /// Whether the input is bounded.
@@ -85,6 +87,7 @@ pub struct SourceEventTime {
     is_idle: bool,
     /// The time of the newest row, sent as the last watermark before the end. None if no operator needs it.
     newest_ms: Option<i64>,
+    #[deprecated(note = "RENAME steps emissions")]
     steps: Vec<SourceEmission>,
     /// A reused buffer for the rows before which a batch is split, each with the watermark to insert there.
     cuts: Vec<(usize, i64)>,
@@ -94,31 +97,36 @@ impl SourceEventTime {
     /// Creates the event time state for source operator `id`, whose `reader` is open. `parked` are the held-back late
     /// rows restored from its checkpoint.
     pub fn new(
-        (plan, id): (&Plan, OperatorId),
+        plan: &Plan,
+        id: OperatorId,
         source: &plan::Source,
         reader: &mut dyn Source,
         parked: ParkedLateRows,
     ) -> Result<SourceEventTime> {
-        let ends = DownstreamWindowEnds::below(plan, id);
-        let settling = SettledTimeTracker::new(ends.is_in_order());
-        let newest_ms = ends.fills().then_some(i64::MIN);
+        let window_ends = DownstreamWindowEnds::below(plan, id);
+        let settling = SettledTimeTracker::new(window_ends.is_in_order());
+        let newest_ms = window_ends.fills().then_some(i64::MIN);
         let watermark = source.watermark.as_ref();
         let is_bounded = reader.bounded();
 
         let pace = match watermark.map_or(WatermarkProgress::ByRow, |watermark| watermark.progress) {
-            WatermarkProgress::LookAhead if is_bounded && ends.needs_all_rows() => {
+            WatermarkProgress::LookAhead if is_bounded && window_ends.needs_all_rows() => {
                 let sees_ahead = reader.partition_times().is_some_and(|times| times.sees_ahead());
                 WatermarkPace::LookAhead(RecentRowsWatermark::new(if sees_ahead { SEEN_ROWS } else { ROWS }))
             }
             WatermarkProgress::AtEnd if is_bounded => WatermarkPace::AtEnd,
-            _ => WatermarkPace::ByRow(ends),
+            _ => WatermarkPace::ByRow(window_ends),
         };
 
-        let times = watermark.map(|watermark| RowTimeEvaluator::compile(watermark, &source.physical)).transpose()?;
-        let idle_timeout_ms = watermark.and_then(|watermark| watermark.idle_timeout_ms);
-        let times = times.filter(|_| newest_ms.is_some() || !matches!(pace, WatermarkPace::AtEnd));
+        let mut times =
+            watermark.map(|watermark| RowTimeEvaluator::compile(watermark, &source.physical)).transpose()?;
+        if newest_ms.is_none() && matches!(pace, WatermarkPace::AtEnd) {
+            // Nothing reads the rows' times.
+            times = None;
+        }
+
         Ok(SourceEventTime {
-            idle_timeout_ms,
+            idle_timeout_ms: watermark.and_then(|watermark| watermark.idle_timeout_ms),
             closes_idle_partitions: reader.partition_times().is_some_and(|times| times.closes_idle_partitions()),
             stores_watermarks: reader.partition_times().is_some_and(|times| !times.closes_idle_partitions()),
             parked,
@@ -128,6 +136,7 @@ impl SourceEventTime {
         })
     }
 
+    #[deprecated(note = "RENAME with with_pace")]
     fn with(pace: WatermarkPace, times: Option<RowTimeEvaluator>, is_bounded: bool) -> SourceEventTime {
         SourceEventTime {
             times,
@@ -150,6 +159,7 @@ impl SourceEventTime {
     }
 
     /// The watermark of each partition.
+    #[deprecated(note = "RENAME watermarks partition_watermarks")]
     pub fn watermarks(&self) -> &[i64] {
         self.partitions.watermarks()
     }
@@ -158,14 +168,15 @@ impl SourceEventTime {
     pub fn greatest_watermark(&self) -> Option<i64> {
         // A restarted source may end without opening a partition, and the watermarks of a bounded one trail its rows.
         let newest_ms = self.newest_ms.filter(|ms| *ms > i64::MIN && (self.stores_watermarks || self.is_bounded));
-        let of_newest_row = newest_ms.zip(self.times.as_ref()).map(|(ms, times)| ms.saturating_sub(times.delay_ms()));
+        let newest_row_watermark =
+            newest_ms.zip(self.times.as_ref()).map(|(ms, times)| ms.saturating_sub(times.delay_ms()));
 
-        self.partitions.greatest().filter(|_| !self.stores_watermarks).max(of_newest_row)
+        if self.stores_watermarks { newest_row_watermark } else { self.partitions.greatest().max(newest_row_watermark) }
     }
 
     /// Restores the value of [`SourceEventTime::greatest_watermark`].
     pub fn restore_watermark(&mut self, watermark: Option<i64>) {
-        self.partitions.restore_greatest(watermark.filter(|_| !self.stores_watermarks));
+        self.partitions.restore_greatest(if self.stores_watermarks { None } else { watermark });
         self.restore_newest_time(watermark);
     }
 
@@ -186,21 +197,25 @@ impl SourceEventTime {
     }
 
     /// Returns the checkpoint blob: the source's position plus the rows that have not been emitted yet.
-    pub fn position(&self, source: Vec<u8>) -> Result<Vec<u8>> {
-        self.parked.with(source)
+    #[deprecated(note = "RENAME position encode_position_with_parked_rows")]
+    pub fn position(&self, source_position: Vec<u8>) -> Result<Vec<u8>> {
+        self.parked.with(source_position)
     }
 
     /// How many rows had a time too far ahead to move the watermark, and the first such time in milliseconds.
+    #[deprecated(note = "RENAME ahead_rows future_row_count_and_first_time")]
     pub fn ahead_rows(&self) -> (u64, Option<i64>) {
         self.times.as_ref().map_or((0, None), RowTimeEvaluator::ahead_rows)
     }
 
     /// Whether the source must pre-scan its input before the first poll.
+    #[deprecated(note = "RENAME looks_ahead needs_prescan")]
     pub fn looks_ahead(&self) -> bool {
         matches!(self.pace, WatermarkPace::LookAhead(_))
     }
 
     /// Lets the source pre-scan part of its input. Returns true when the scan is complete.
+    #[deprecated(note = "RENAME look_ahead continue_prescan")]
     pub fn look_ahead(&mut self, source: &mut dyn Source, now_ms: i64) -> Result<bool> {
         match (&mut self.times, source.partition_times()) {
             (Some(time), Some(source)) => source.look_ahead(&mut PrescanTimeEvaluator { time, now_ms }),
@@ -210,6 +225,7 @@ impl SourceEventTime {
 
     /// Called before the first poll. If the first watermark may take long, announces to downstream tasks now that rows
     /// will follow.
+    #[deprecated(note = "RENAME start on_start")]
     pub fn start(&mut self) -> Drain<'_, SourceEmission> {
         if !matches!(self.pace, WatermarkPace::ByRow(_)) {
             self.announce();
@@ -218,6 +234,7 @@ impl SourceEventTime {
     }
 
     /// Handles one poll result. For a batch, `rows` are its rows with all table columns computed.
+    #[deprecated(note = "RENAME next on_poll_result")]
     pub fn next(
         &mut self,
         polled: &PollResult,
@@ -230,8 +247,8 @@ impl SourceEventTime {
         }
 
         let change = match polled {
-            PollResult::Opened(lane) => {
-                self.open(*lane, source);
+            PollResult::Opened(partition) => {
+                self.open(*partition, source);
                 return Ok(self.steps.drain(..));
             }
             PollResult::Batch(batch) => {
@@ -242,12 +259,12 @@ impl SourceEventTime {
                     None => WatermarkChange::None,
                 }
             }
-            PollResult::Watermark(lane, watermark) => self.partitions.advance(*lane, *watermark),
-            PollResult::Quiet(lane) => self.partitions.quieten(*lane),
-            PollResult::Closed(lane) => {
+            PollResult::Watermark(partition, watermark) => self.partitions.advance(*partition, *watermark),
+            PollResult::Quiet(partition) => self.partitions.quieten(*partition),
+            PollResult::Closed(partition) => {
                 self.partitions.has_forgotten_watermarks |=
                     self.closes_idle_partitions && self.partitions.greatest().is_some();
-                self.partitions.close(*lane)
+                self.partitions.close(*partition)
             }
             PollResult::Idle => self.partitions.rest(),
             PollResult::Active => self.partitions.resume(),
@@ -262,14 +279,16 @@ impl SourceEventTime {
     }
 
     /// Records that the source had nothing to read for `ms`.
+    #[deprecated(note = "RENAME dry add_time_without_input")]
     pub fn dry(&mut self, ms: u64) {
         self.partitions.dry(ms);
     }
 
     /// Handles a poll that found nothing to read.
+    #[deprecated(note = "RENAME wait on_empty_poll")]
     pub fn wait(&mut self, now_ms: i64) -> Drain<'_, SourceEmission> {
-        if let WatermarkPace::LookAhead(recent) = &mut self.pace {
-            let change = recent.waited(now_ms);
+        if let WatermarkPace::LookAhead(recent_rows) = &mut self.pace {
+            let change = recent_rows.waited(now_ms);
             self.send(change);
         }
         if self.closes_idle_partitions && !self.is_idle {
@@ -298,48 +317,59 @@ impl SourceEventTime {
     }
 
     /// Handles the end of input: advances to the end of time, so that all windows fire.
+    #[deprecated(note = "RENAME end on_end_of_input")]
     pub fn end(&mut self) -> Drain<'_, SourceEmission> {
         self.release(END_OF_TIME);
 
         // The last watermark of a site is the time of its newest row.
-        let newest_ms = self.newest_ms.and(self.newest_ms.max(self.partitions.greatest()));
-        if let Some(newest_ms) = newest_ms.filter(|newest_ms| *newest_ms > self.watermark) {
-            self.advance(newest_ms);
+        if let Some(newest_ms) = self.newest_ms {
+            let last_watermark = newest_ms.max(self.partitions.greatest().unwrap_or(i64::MIN));
+            if last_watermark > self.watermark {
+                self.advance(last_watermark);
+            }
         }
+
         self.advance(END_OF_TIME);
         self.steps.drain(..)
     }
 
+    #[deprecated(note = "RENAME announce announce_rows_once")]
     fn announce(&mut self) {
-        if !std::mem::replace(&mut self.is_announced, true) {
+        if !self.is_announced {
+            self.is_announced = true;
             self.count_again();
         }
     }
 
+    #[deprecated(note = "RENAME count_again announce_active")]
     fn count_again(&mut self) {
         self.is_idle = false;
         self.steps.push(SourceEmission::Announce);
     }
 
-    fn open(&mut self, lane: usize, source: Option<&dyn PartitionTimes>) {
-        let reached = source.and_then(|source| match self.pace {
-            WatermarkPace::ByRow(_) => source.restored_watermark(lane),
-            WatermarkPace::LookAhead(_) => source.least_ahead(lane),
+    #[deprecated(note = "RENAME open open_partition")]
+    fn open(&mut self, partition: usize, source: Option<&dyn PartitionTimes>) {
+        let initial_watermark = source.and_then(|source| match self.pace {
+            WatermarkPace::ByRow(_) => source.restored_watermark(partition),
+            WatermarkPace::LookAhead(_) => source.least_ahead(partition),
             WatermarkPace::AtEnd => None,
         });
-        self.restore_newest_time(reached.filter(|_| matches!(self.pace, WatermarkPace::ByRow(_))));
+        if matches!(self.pace, WatermarkPace::ByRow(_)) {
+            self.restore_newest_time(initial_watermark);
+        }
 
-        match reached {
-            Some(watermark) => self.partitions.open_at(lane, watermark),
-            None => self.partitions.open(lane),
+        match initial_watermark {
+            Some(watermark) => self.partitions.open_at(partition, watermark),
+            None => self.partitions.open(partition),
         }
     }
 
     /// Handles a possible change of the merged partition watermark.
+    #[deprecated(note = "RENAME merged on_merged_watermark_change")]
     fn merged(&mut self, change: WatermarkChange) {
         let change = match &mut self.pace {
             WatermarkPace::ByRow(_) => change,
-            WatermarkPace::LookAhead(recent) => recent.allow(change),
+            WatermarkPace::LookAhead(recent_rows) => recent_rows.allow(change),
             WatermarkPace::AtEnd => WatermarkChange::None,
         };
         if let WatermarkChange::Advanced(watermark) | WatermarkChange::Idle(Some(watermark)) = change {
@@ -349,40 +379,49 @@ impl SourceEventTime {
     }
 
     /// Emits the held-back rows that are late at `watermark`. Each is preceded by the watermark that makes it late.
+    #[deprecated(note = "RENAME release release_parked_rows")]
     fn release(&mut self, watermark: i64) {
-        while let Some((reached, rows)) = self.parked.next(watermark) {
-            if reached > self.watermark {
-                self.advance(reached);
+        while let Some((awaited_watermark, rows)) = self.parked.next(watermark) {
+            if awaited_watermark > self.watermark {
+                self.advance(awaited_watermark);
             }
             self.steps.push(SourceEmission::Rows(rows));
         }
     }
 
+    #[deprecated(note = "RENAME send emit_watermark_change")]
     fn send(&mut self, change: WatermarkChange) {
         match change {
             WatermarkChange::None => {}
             WatermarkChange::Advanced(i64::MIN) => self.count_again(),
             WatermarkChange::Advanced(watermark) => self.advance(watermark),
-            WatermarkChange::Idle(reached) => {
-                if let Some(watermark) = reached {
+            WatermarkChange::Idle(last_watermark) => {
+                if let Some(watermark) = last_watermark {
                     self.advance(watermark);
                 }
+
                 self.is_idle = true;
-                let silent_ms =
-                    self.idle_timeout_ms.map(|_| self.partitions.silent_ms()).or(self.are_senders_idle.then_some(0));
+                let silent_ms = if self.idle_timeout_ms.is_some() {
+                    Some(self.partitions.silent_ms())
+                } else {
+                    self.are_senders_idle.then_some(0)
+                };
                 self.steps.push(SourceEmission::Idle(silent_ms));
             }
         }
     }
 
+    #[deprecated(note = "RENAME advance emit_watermark")]
     fn advance(&mut self, watermark: i64) {
         self.settling.stir();
-        (self.watermark, self.is_idle) = (watermark, false);
+        self.watermark = watermark;
+        self.is_idle = false;
         self.steps.push(SourceEmission::Watermark(watermark));
     }
 
     /// Reports downstream that the source has nothing more to read for now, unless that is already known. An idle
     /// source does not report it, because any message would make downstream tasks wait for this source again.
+    #[deprecated(note = "RENAME settle emit_settled_if_due")]
     fn settle(&mut self) {
         if !self.is_idle && self.settling.is_due(self.watermark) {
             self.steps.push(SourceEmission::Settled(self.watermark));

@@ -14,7 +14,8 @@ use bytes::{Buf, Bytes};
 use ef_columns::select::take_record_batch;
 use std::collections::BTreeMap;
 
-/// Marks a source's checkpoint blob that starts with held-back (parked) late rows. No source position starts with these bytes.
+/// Marks a source's checkpoint blob that starts with held-back (parked) late rows. No source position starts with these
+/// bytes.
 const MAGIC: &[u8; 8] = b"\0parked\x01";
 
 /// Rows that are late in their own partition, held back until the source's merged watermark makes them late too.
@@ -22,31 +23,38 @@ const MAGIC: &[u8; 8] = b"\0parked\x01";
 pub struct ParkedLateRows {
     /// The held-back rows, ordered by the watermark that they wait for, then by read order.
     rows: BTreeMap<(i64, u64), RecordBatch>,
+    #[deprecated(note = "RENAME count next_sequence")]
     count: u64,
 }
 
 impl ParkedLateRows {
-    /// Holds back the rows of a batch that `early` lists, each until the watermark listed with it, and returns the other rows.
-    pub fn park_early(&mut self, rows: RecordBatch, early: &[(usize, i64)]) -> Result<RecordBatch> {
-        if early.is_empty() {
+    /// Holds back the rows that `late_rows` lists, each until the watermark listed with it, and returns the other rows.
+    #[deprecated(note = "RENAME park_early park_late_rows")]
+    pub fn park_early(&mut self, rows: RecordBatch, late_rows: &[(usize, i64)]) -> Result<RecordBatch> {
+        if late_rows.is_empty() {
             return Ok(rows);
         }
-        let take = |indices: Vec<u32>| {
-            take_record_batch(&rows, &UInt32Array::from(indices)).internal(|| "rows that wait".into())
-        };
-        for together in early.chunk_by(|a, b| a.1 == b.1) {
-            self.park(together[0].1, take(together.iter().map(|(row, _)| *row as u32).collect())?);
+
+        for group in late_rows.chunk_by(|(_, watermark), (_, next_watermark)| watermark == next_watermark) {
+            let (_, watermark) = group[0];
+            let indices = group.iter().map(|(row, _)| *row as u32).collect();
+            self.park(watermark, select_rows(&rows, indices)?);
         }
-        let mut parked = early.iter().map(|(row, _)| *row as u32).peekable();
-        take((0..rows.num_rows() as u32).filter(|row| parked.next_if_eq(row).is_none()).collect())
+
+        let mut parked_indices = late_rows.iter().map(|(row, _)| *row as u32).peekable();
+        let other_indices =
+            (0..rows.num_rows() as u32).filter(|row| parked_indices.next_if_eq(row).is_none()).collect();
+        select_rows(&rows, other_indices)
     }
 
+    #[deprecated(note = "RENAME park park_until_watermark")]
     fn park(&mut self, watermark: i64, rows: RecordBatch) {
         self.rows.insert((watermark, self.count), rows);
         self.count += 1;
     }
 
     /// Removes and returns the next rows that wait for a watermark of at most `watermark`.
+    #[deprecated(note = "RENAME next pop_due_rows")]
     pub fn next(&mut self, watermark: i64) -> Option<(i64, RecordBatch)> {
         let entry = self.rows.first_entry().filter(|entry| entry.key().0 <= watermark)?;
         let ((watermark, _), rows) = entry.remove_entry();
@@ -54,6 +62,7 @@ impl ParkedLateRows {
     }
 
     /// Puts the held-back late rows in front of a source's `position`, for a checkpoint.
+    #[deprecated(note = "RENAME with prepend_to_position")]
     pub fn with(&self, position: Vec<u8>) -> Result<Vec<u8>> {
         let Some(first) = self.rows.values().next() else { return Ok(position) };
         let mut encoder = IpcBatchEncoder::new(first.schema(), BatchCompression::None)?;
@@ -73,8 +82,9 @@ impl ParkedLateRows {
         Ok(bytes)
     }
 
-    /// Restores the held-back late rows from a checkpoint blob written by [`ParkedLateRows::with`], leaving only the
-    /// position in it.
+    /// Restores the held-back late rows from a checkpoint blob written by [`ParkedLateRows::prepend_to_position`],
+    /// leaving only the position in it.
+    #[deprecated(note = "RENAME take restore_and_strip_from_blob")]
     pub fn take(&mut self, blob: &mut Vec<u8>, schema: &SchemaRef) -> Result<()> {
         let Some(mut rest) = blob.strip_prefix(MAGIC) else { return Ok(()) };
         for _ in 0..number(&mut rest)? {
@@ -87,15 +97,22 @@ impl ParkedLateRows {
     }
 }
 
+fn select_rows(rows: &RecordBatch, indices: Vec<u32>) -> Result<RecordBatch> {
+    take_record_batch(rows, &UInt32Array::from(indices)).internal(|| "rows that wait".into())
+}
+
+#[deprecated(note = "RENAME number read_u64")]
 fn number(rest: &mut &[u8]) -> Result<u64> {
     rest.try_get_u64_le().map_err(|_| broken())
 }
 
+#[deprecated(note = "RENAME part read_length_prefixed")]
 fn part(rest: &mut &[u8]) -> Result<Bytes> {
     let length = usize::try_from(number(rest)?).map_err(|_| broken())?;
     rest.split_off(..length).map(Bytes::copy_from_slice).ok_or_else(broken)
 }
 
+#[deprecated(note = "RENAME broken corrupt_rows_error")]
 fn broken() -> Error {
     Error::corrupt("the late rows that a source stored with its checkpoint position cannot be decoded")
 }

@@ -1,8 +1,9 @@
 //! The watermark of a bounded input with out-of-order rows, such that a misplaced row in a file is not late.
 //!
-//! The watermark never passes the oldest of the recent rows, which are the last [`ROWS`] or [`SEEN_ROWS`]. So those
-//! rows may be in any order, and a single far-future time has no effect. The source must report older rows that are
-//! further ahead in the input ([`crate::connector::PartitionTimes::look_ahead`]).
+//! The watermark never passes the oldest of the recent rows, which are the last [`RECENT_ROWS`] or
+//! [`RECENT_ROWS_AFTER_PRESCAN`]. So those rows may be in any order, and a single far-future time has no effect. The
+//! source must report older rows that are further ahead in the input
+//! ([`crate::connector::PartitionTimes::look_ahead`]).
 //!
 //! An input that has nothing to read for a while may be live, with users watching its windows. Its rows then count as
 //! recent only for [`AGE_MS`].
@@ -12,10 +13,12 @@ use std::collections::VecDeque;
 
 /// The watermark of a bounded input never passes the oldest of this many most recent rows. They are about 10 MB of
 /// sensor data, so even a small device has memory for their windows.
+#[deprecated(note = "RENAME ROWS RECENT_ROWS")]
 pub const ROWS: u64 = 1 << 17;
 
 /// If the input was pre-scanned, the watermark never passes the oldest of this many most recent rows. Their windows fit
 /// into the CPU cache.
+#[deprecated(note = "RENAME SEEN_ROWS RECENT_ROWS_AFTER_PRESCAN")]
 pub const SEEN_ROWS: u64 = 1 << 15;
 
 const AGE_MS: i64 = 1_000;
@@ -24,8 +27,10 @@ const AGE_MS: i64 = 1_000;
 #[derive(Clone, Copy, Debug)]
 struct RecentBatch {
     /// Number of rows read up to the end of the batch.
+    #[deprecated(note = "RENAME end end_row")]
     end: u64,
     read_at: i64,
+    #[deprecated(note = "RENAME least oldest_ms")]
     least: i64,
 }
 
@@ -33,22 +38,30 @@ struct RecentBatch {
 /// late.
 pub struct RecentRowsWatermark {
     /// The watermark never passes the oldest of this many most recent rows.
+    #[deprecated(note = "RENAME length recent_row_count")]
     length: u64,
+    #[deprecated(note = "RENAME rows rows_read")]
     rows: u64,
-    /// A monotonic queue for the minimum event time of the recent batches: a batch is dropped when a later one has older rows.
+    /// A monotonic queue for the minimum event time of the recent batches: a batch is dropped when a later one has
+    /// older rows.
+    #[deprecated(note = "RENAME stretches batches")]
     stretches: VecDeque<RecentBatch>,
     /// Whether any rows have dropped out of the sliding window of recent rows.
+    #[deprecated(note = "RENAME past has_expired_rows")]
     past: bool,
     /// The merged watermark of the partitions, and the last watermark sent downstream.
+    #[deprecated(note = "RENAME reached merged_watermark")]
     reached: Option<i64>,
+    #[deprecated(note = "RENAME sent sent_watermark")]
     sent: Option<i64>,
+    #[deprecated(note = "RENAME idle is_idle")]
     idle: bool,
 }
 
 impl RecentRowsWatermark {
-    pub fn new(length: u64) -> RecentRowsWatermark {
+    pub fn new(recent_row_count: u64) -> RecentRowsWatermark {
         RecentRowsWatermark {
-            length,
+            length: recent_row_count,
             rows: 0,
             stretches: VecDeque::new(),
             past: false,
@@ -58,43 +71,49 @@ impl RecentRowsWatermark {
         }
     }
 
-    /// Records a batch. `least` is its minimum event time, if it has one.
-    pub fn read(&mut self, rows: u64, least: Option<i64>, now_ms: i64) {
+    /// Records a batch. `oldest_ms` is its minimum event time, if it has one.
+    #[deprecated(note = "RENAME read record_batch")]
+    pub fn read(&mut self, rows: u64, oldest_ms: Option<i64>, now_ms: i64) {
         self.rows += rows;
-        if let Some(least) = least {
-            while self.stretches.pop_back_if(|stretch| stretch.least >= least).is_some() {}
-            self.stretches.push_back(RecentBatch { end: self.rows, read_at: now_ms, least });
+        if let Some(oldest_ms) = oldest_ms {
+            while self.stretches.pop_back_if(|batch| batch.least >= oldest_ms).is_some() {}
+            self.stretches.push_back(RecentBatch { end: self.rows, read_at: now_ms, least: oldest_ms });
         }
-        while self.stretches.pop_front_if(|stretch| stretch.end + self.length <= self.rows).is_some() {}
+
+        // Expire the batches that are no longer among the recent rows.
+        while self.stretches.pop_front_if(|batch| batch.end + self.length <= self.rows).is_some() {}
         self.past |= self.rows >= self.length;
     }
 
     /// Handles a poll that found nothing to read, by expiring batches older than `AGE_MS`.
+    #[deprecated(note = "RENAME waited expire_old_batches")]
     pub fn waited(&mut self, now_ms: i64) -> WatermarkChange {
-        while self.stretches.pop_front_if(|stretch| stretch.read_at.saturating_add(AGE_MS) <= now_ms).is_some() {
+        while self.stretches.pop_front_if(|batch| batch.read_at.saturating_add(AGE_MS) <= now_ms).is_some() {
             self.past = true;
         }
         self.next()
     }
 
     /// Limits a change of the partitions' merged watermark, so that it does not pass the oldest recent row.
+    #[deprecated(note = "RENAME allow limit_to_oldest_recent_row")]
     pub fn allow(&mut self, change: WatermarkChange) -> WatermarkChange {
         match change {
             WatermarkChange::None => self.next(),
             WatermarkChange::Advanced(watermark) => {
                 self.reached = Some(watermark);
-                let woken = std::mem::replace(&mut self.idle, false);
+                let was_idle = std::mem::replace(&mut self.idle, false);
                 match self.next() {
                     // Resend the watermark: downstream operators treat this source as active again only after one.
-                    WatermarkChange::None if woken => WatermarkChange::Advanced(self.sent.unwrap_or(i64::MIN)),
+                    WatermarkChange::None if was_idle => WatermarkChange::Advanced(self.sent.unwrap_or(i64::MIN)),
                     change => change,
                 }
             }
-            WatermarkChange::Idle(reached) => {
+            WatermarkChange::Idle(last_watermark) => {
                 self.idle = true;
-                self.reached = reached.or(self.reached);
+                self.reached = last_watermark.or(self.reached);
                 self.stretches.clear();
                 self.past = true;
+
                 match self.next() {
                     WatermarkChange::Advanced(watermark) => WatermarkChange::Idle(Some(watermark)),
                     _ => WatermarkChange::Idle(None),
@@ -103,12 +122,18 @@ impl RecentRowsWatermark {
         }
     }
 
+    #[deprecated(note = "RENAME next advance_watermark")]
     fn next(&mut self) -> WatermarkChange {
-        let Some(reached) = self.reached.filter(|_| self.past) else { return WatermarkChange::None };
-        let watermark = self.stretches.front().map_or(reached, |stretch| reached.min(stretch.least));
+        if !self.past {
+            return WatermarkChange::None;
+        }
+
+        let Some(merged_watermark) = self.reached else { return WatermarkChange::None };
+        let watermark = self.stretches.front().map_or(merged_watermark, |batch| merged_watermark.min(batch.least));
         if self.sent.is_some_and(|sent| watermark <= sent) {
             return WatermarkChange::None;
         }
+
         self.sent = Some(watermark);
         WatermarkChange::Advanced(watermark)
     }
@@ -150,7 +175,8 @@ mod tests {
                 sent.push((batch, watermark));
             }
         }
-        // Batch 20 has an old row (time 3). The watermark is already at 4 by then, and must stay there for the next 16 batches.
+        // Batch 20 has an old row (time 3). The watermark is already at 4 by then, and must stay there for the next 16
+        // batches.
         let at = |batch: i64| sent.iter().find(|(at, _)| *at == batch).map(|(_, watermark)| *watermark);
         assert_eq!((at(19), at(20), at(35), at(36)), (Some(4), None, None, Some(21)), "{sent:?}");
         assert_eq!(sent.last(), Some(&(59, 44)));

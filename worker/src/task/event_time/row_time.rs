@@ -15,11 +15,13 @@ use ef_proto::schema::{DataType, Schema, TimestampUnit};
 
 /// Computes the event times of a source's rows from the table's `WATERMARK FOR … AS …` expression.
 pub struct RowTimeEvaluator {
+    #[deprecated(note = "RENAME program expression")]
     program: CompiledExpr,
     unit: TimestampUnit,
     /// The watermark delay. It is subtracted from the maximum, so `ts - INTERVAL` needs no subtraction per row.
     delay_ticks: i64,
     /// Filters out far-future times. None: all times are accepted.
+    #[deprecated(note = "RENAME ahead future_filter")]
     ahead: Option<FutureTimestampFilter>,
 }
 
@@ -44,75 +46,95 @@ impl RowTimeEvaluator {
             _ => (expr, 0),
         };
 
-        let ahead = watermark.max_ahead_ms.map(FutureTimestampFilter::new);
-        Ok(RowTimeEvaluator { program: CompiledExpr::compile(expr, input)?, unit, delay_ticks, ahead })
+        let filter = watermark.max_ahead_ms.map(FutureTimestampFilter::new);
+        Ok(RowTimeEvaluator { program: CompiledExpr::compile(expr, input)?, unit, delay_ticks, ahead: filter })
     }
 
     /// The time of every row, in the unit of the expression and without its delay.
+    #[deprecated(note = "RENAME evaluate evaluate_event_times")]
     pub fn evaluate(&mut self, batch: &RecordBatch, context: &EvalContext) -> Result<ArrayRef> {
         self.program.evaluate(batch, context)
     }
 
     /// The least and the greatest time of these rows in the timestamp column's own unit (ticks); None if all are NULL.
+    #[deprecated(note = "RENAME span find_min_and_max_ticks")]
     pub fn span(&self, times: &ArrayRef) -> Option<(i64, i64)> {
+        const EMPTY_RANGE: (i64, i64) = (i64::MAX, i64::MIN);
+
         let ticks = self.ticks(times);
-        let nulls = times.nulls().filter(|nulls| nulls.null_count() > 0);
-        let wider = |(least, most): (i64, i64), time: i64| (least.min(time), most.max(time));
-        let none = (i64::MAX, i64::MIN);
-        let span = match nulls {
-            None => ticks.iter().copied().fold(none, wider),
-            Some(nulls) => nulls.valid_indices().map(|row| ticks[row]).fold(none, wider),
+        let widen_range = |(min, max): (i64, i64), time: i64| (min.min(time), max.max(time));
+        let (min, max) = match times.nulls().filter(|nulls| nulls.null_count() > 0) {
+            None => ticks.iter().copied().fold(EMPTY_RANGE, widen_range),
+            Some(nulls) => nulls.valid_indices().map(|row| ticks[row]).fold(EMPTY_RANGE, widen_range),
         };
-        (span.0 <= span.1).then_some(span)
+
+        if min <= max { Some((min, max)) } else { None }
     }
 
-    /// The watermark, in milliseconds rounded down, of rows whose least and greatest times are `span`. None if all
-    /// times are NULL or too far in the future.
-    pub fn max_ms(&mut self, times: &ArrayRef, span: Option<(i64, i64)>, now_ms: i64) -> Option<i64> {
-        let delay = self.delay_ticks;
-        let per_milli = self.unit.per_milli();
-        let millis = |ticks: i64| ticks.saturating_sub(delay).div_euclid(per_milli);
-        let most = millis(span?.1);
+    /// The watermark, in milliseconds rounded down, of rows whose least and greatest times are `time_range`. None if
+    /// all times are NULL or too far in the future.
+    #[deprecated(note = "RENAME max_ms compute_batch_watermark")]
+    pub fn max_ms(&mut self, times: &ArrayRef, time_range: Option<(i64, i64)>, now_ms: i64) -> Option<i64> {
+        let delay_ticks = self.delay_ticks;
+        let ticks_per_ms = self.unit.per_milli();
+        let to_watermark_ms = |ticks: i64| ticks.saturating_sub(delay_ticks).div_euclid(ticks_per_ms);
+
+        let (_, newest_ticks) = time_range?;
+        let watermark = to_watermark_ms(newest_ticks);
         let ticks = self.ticks(times);
-        let Some(ahead) = &mut self.ahead else { return Some(most) };
-        if most > ahead.reach(now_ms) {
-            let valid = (0..ticks.len()).filter(|row| times.is_valid(*row));
-            let all: Vec<i64> = valid.map(|row| millis(ticks[row])).collect();
-            return ahead.judge(&all, now_ms);
+        let Some(filter) = &mut self.ahead else { return Some(watermark) };
+
+        if watermark > filter.reach(now_ms) {
+            let row_watermarks: Vec<i64> =
+                (0..ticks.len()).filter(|row| times.is_valid(*row)).map(|row| to_watermark_ms(ticks[row])).collect();
+            return filter.judge(&row_watermarks, now_ms);
         }
 
-        ahead.believe(most, (times.len() - times.null_count()) as u64);
-        Some(most)
+        filter.believe(watermark, (times.len() - times.null_count()) as u64);
+        Some(watermark)
     }
 
     /// Number of rows with a time too far ahead to move the watermark, and the first such time in milliseconds.
+    #[deprecated(note = "RENAME ahead_rows future_row_count_and_first_time")]
     pub fn ahead_rows(&self) -> (u64, Option<i64>) {
-        self.ahead.as_ref().map_or((0, None), |ahead| (ahead.rows(), ahead.first_ms()))
+        self.ahead.as_ref().map_or((0, None), |filter| (filter.rows(), filter.first_ms()))
     }
 
     /// The time of each row in milliseconds.
+    #[deprecated(note = "RENAME all_ms convert_times_to_ms")]
     pub fn all_ms(&self, times: &ArrayRef) -> Vec<Option<i64>> {
-        let time = |(row, ticks): (usize, &i64)| times.is_valid(row).then(|| self.millis(*ticks));
-        self.ticks(times).iter().enumerate().map(time).collect()
+        self.ticks(times)
+            .iter()
+            .enumerate()
+            .map(|(row, ticks)| times.is_valid(row).then(|| self.millis(*ticks)))
+            .collect()
     }
 
     /// The watermark delay: how far rows may be out of order.
+    #[deprecated(note = "RENAME delay_ms watermark_delay_ms")]
     pub fn delay_ms(&self) -> i64 {
         self.delay_ticks.div_euclid(self.unit.per_milli())
     }
 
-    /// Wraps a batch's event times for [`super::batch_cuts`], which finds where to split the batch to insert watermarks.
+    /// Wraps a batch's event times for [`super::batch_cuts`], which finds where to split the batch to insert
+    /// watermarks.
+    #[deprecated(note = "RENAME batch wrap_batch_times")]
     pub fn batch<'a>(&self, times: &'a ArrayRef, now_ms: i64) -> BatchTimes<'a> {
-        let ticks = |reach: i64| reach.saturating_mul(self.unit.per_milli()).saturating_add(self.delay_ticks);
+        let plausible_ticks_max = match &self.ahead {
+            Some(filter) => filter.reach(now_ms).saturating_mul(self.unit.per_milli()).saturating_add(self.delay_ticks),
+            None => i64::MAX,
+        };
+
         BatchTimes {
             ticks: self.ticks(times),
             nulls: times.nulls().filter(|nulls| nulls.null_count() > 0),
             delay_ticks: self.delay_ticks,
             per_milli: self.unit.per_milli(),
-            believed_ticks: self.ahead.as_ref().map_or(i64::MAX, |ahead| ticks(ahead.reach(now_ms))),
+            believed_ticks: plausible_ticks_max,
         }
     }
 
+    #[deprecated(note = "RENAME ticks timestamp_values")]
     fn ticks<'a>(&self, times: &'a ArrayRef) -> &'a [i64] {
         match self.unit {
             TimestampUnit::Milli => times.as_primitive::<TimestampMillisecondType>().values(),
@@ -121,13 +143,16 @@ impl RowTimeEvaluator {
         }
     }
 
+    #[deprecated(note = "RENAME millis ticks_to_ms")]
     pub fn millis(&self, ticks: i64) -> i64 {
         ticks.div_euclid(self.unit.per_milli())
     }
 }
 
-/// Computes the event times of rows for a source that scans its input in advance, to find rows that are far out of order.
+/// Computes the event times of rows for a source that scans its input in advance, to find rows that are far out of
+/// order.
 pub struct PrescanTimeEvaluator<'a> {
+    #[deprecated(note = "RENAME time evaluator")]
     pub time: &'a mut RowTimeEvaluator,
     pub now_ms: i64,
 }

@@ -13,34 +13,43 @@ const STALLED_MS: i64 = 200;
 /// watermark.
 #[derive(Debug, Default)]
 pub struct SettledTimeTracker {
-    /// Whether a downstream operator emits rows in time order, and so must be notified when the source has no more rows for now.
+    /// Whether a downstream operator emits rows in time order, and so must be notified when the source has no more rows
+    /// for now.
+    #[deprecated(note = "RENAME matters is_enabled")]
     matters: bool,
     /// The watermark at which the source last reported that it has no more rows for now; None if there were rows since.
     sent_watermark: Option<i64>,
     /// The last watermark, and since when it has not moved.
+    #[deprecated(note = "RENAME stands unchanged_watermark")]
     stands: Option<(i64, i64)>,
 }
 
 impl SettledTimeTracker {
-    pub fn new(matters: bool) -> SettledTimeTracker {
-        SettledTimeTracker { matters, ..SettledTimeTracker::default() }
+    pub fn new(is_enabled: bool) -> SettledTimeTracker {
+        SettledTimeTracker { matters: is_enabled, ..SettledTimeTracker::default() }
     }
 
     /// Records that new rows or a new watermark were emitted.
+    #[deprecated(note = "RENAME stir record_activity")]
     pub fn stir(&mut self) {
         self.sent_watermark = None;
     }
 
-    /// Whether to report now that the source has no more rows at this watermark. If true, the caller must send that message.
+    /// Whether to report now that the source has no more rows at this watermark. If true, the caller must send that
+    /// message.
+    #[deprecated(note = "RENAME is_due should_report_settled")]
     pub fn is_due(&mut self, watermark: i64) -> bool {
-        let is_time = !matches!(watermark, i64::MIN | END_OF_TIME);
-        self.matters && is_time && self.sent_watermark.replace(watermark) != Some(watermark)
+        let is_finite = !matches!(watermark, i64::MIN | END_OF_TIME);
+        self.matters && is_finite && self.sent_watermark.replace(watermark) != Some(watermark)
     }
 
     /// Whether the watermark has not moved for too long.
+    #[deprecated(note = "RENAME is_overdue is_watermark_stalled")]
     pub fn is_overdue(&mut self, watermark: i64, now_ms: i64) -> bool {
         match self.stands {
-            Some((at, since_ms)) if at == watermark => self.matters && now_ms.saturating_sub(since_ms) >= STALLED_MS,
+            Some((last_watermark, since_ms)) if last_watermark == watermark => {
+                self.matters && now_ms.saturating_sub(since_ms) >= STALLED_MS
+            }
             _ => {
                 self.stands = Some((watermark, now_ms));
                 false

@@ -3,104 +3,108 @@
 use ef_proto::expr::{Expr, ExprKind};
 use ef_proto::function::Builtin;
 use ef_proto::ids::OperatorId;
-use ef_proto::plan::{Calc, OperatorKind, Plan, TimeDomain, WindowGrid, WindowKind};
+use ef_proto::plan::{OperatorKind, Plan, TimeDomain, WindowGrid, WindowKind};
 
+#[deprecated(note = "RENAME QUARTER_MS QUARTER_HOUR_MS")]
 const QUARTER_MS: i64 = 900_000;
 
 const DAY_MS: i64 = 86_400_000;
 
-/// The times at which windows downstream of a source can end. Between two such times the exact watermark makes no difference.
+/// The times at which windows downstream of a source can end. Between two such times the exact watermark makes no
+/// difference.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct DownstreamWindowEnds {
     /// One (step, phase) pair for each kind of downstream window, whose windows end at `phase + n * step`.
     grids: Vec<(i64, i64)>,
     /// Length of the longest window.
+    #[deprecated(note = "RENAME longest longest_window_ms")]
     longest: i64,
     /// Whether downstream windows may end at any time, as sessions do.
+    #[deprecated(note = "RENAME anywhere may_end_anytime")]
     anywhere: bool,
-    /// Whether a downstream operator emits rows in time order, so that a row is late as soon as the watermark has passed it.
+    /// Whether a downstream operator emits rows in time order, so that a row is late as soon as the watermark has
+    /// passed it.
+    #[deprecated(note = "RENAME in_order emits_in_order")]
     in_order: bool,
     /// Whether results are computed from rows in time order. A plain ORDER BY only passes rows on.
     computes_in_order: bool,
     /// Whether a downstream expression calls CURRENT_WATERMARK, which needs the exact watermark for each row.
+    #[deprecated(note = "RENAME each needs_watermark_per_row")]
     pub each: bool,
     /// Whether a downstream operator generates rows to fill gaps in time, up to the time of the input's newest row.
+    #[deprecated(note = "RENAME fills fills_gaps")]
     fills: bool,
 }
 
 impl DownstreamWindowEnds {
     /// Collects the windows downstream of an operator. Each path stops at its first window aggregate, whose output rows
     /// have their own times.
+    #[deprecated(note = "RENAME below from_plan")]
     pub fn below(plan: &Plan, operator: OperatorId) -> DownstreamWindowEnds {
-        let mut ends = DownstreamWindowEnds::default();
-        let mut next = vec![operator];
-
         // An operator that fills gaps may also follow a window, or run in the parent tier.
-        ends.fills = plan.downstream(operator).iter().any(|next| {
+        let may_fill_gaps = plan.downstream(operator).iter().any(|next| {
             matches!(next.kind, OperatorKind::Figures(_) | OperatorKind::Resample(_) | OperatorKind::SetEventTime(_))
                 || next.kind.is_bridge()
         });
+        let mut ends = DownstreamWindowEnds { fills: may_fill_gaps, ..DownstreamWindowEnds::default() };
 
-        while let Some(from) = next.pop() {
-            for edge in plan.edges.iter().filter(|edge| edge.from == from) {
-                match plan.operator(edge.to).map(|operator| &operator.kind) {
-                    Some(OperatorKind::WindowAggregate(aggregate)) => {
-                        ends.add(&aggregate.window, aggregate.time, aggregate.zone.is_some());
-                    }
-                    Some(OperatorKind::WindowAssign(assign)) => {
-                        ends.add(&assign.window, assign.time, assign.zone.is_some());
-                        next.push(edge.to);
-                    }
-                    // A row buffered by an interval join can expire at any time, so the exact watermark always matters.
-                    Some(OperatorKind::Join(join)) if join.interval.is_some() => {
-                        ends.anywhere = true;
-                        next.push(edge.to);
-                    }
-                    // Deduplication needs the exact watermark at all times, because an earlier row of a key may appear
-                    // anywhere in a file.
-                    Some(OperatorKind::TopN(top))
-                        if top.inserts && matches!(top.time, Some(TimeDomain::Event { .. })) =>
-                    {
-                        (ends.anywhere, ends.in_order) = (true, true);
-                        next.push(edge.to);
-                    }
-                    // These operators need the exact watermark at all times, because an earlier reading of a key may
-                    // come anywhere in a file.
-                    Some(OperatorKind::Figures(_) | OperatorKind::Resample(_) | OperatorKind::SetEventTime(_)) => {
-                        ends.anywhere = true;
-                        ends.in_order = true;
-                        next.push(edge.to);
-                    }
-                    Some(kind) => {
-                        let time = match kind {
-                            OperatorKind::Over(over) => over.time,
-                            OperatorKind::TemporalJoin(join) if join.shared.is_none() => {
-                                TimeDomain::Event { column: join.left_time }
-                            }
-                            _ => TimeDomain::Processing,
-                        };
-
-                        ends.in_order |= time != TimeDomain::Processing;
-                        ends.computes_in_order |= match kind {
-                            OperatorKind::Over(over) if over.sorts => false,
-                            // These forget a key at the watermark.
-                            OperatorKind::Track(_) | OperatorKind::Crossings(_) => true,
-                            OperatorKind::Match(_) => ends.in_order,
-                            OperatorKind::Learn(learn) => ends.in_order && learn.time.is_some(),
-                            _ => time != TimeDomain::Processing,
-                        };
-
-                        ends.each |= matches!(kind, OperatorKind::Calc(calc) if asks(calc));
-                        next.push(edge.to);
-                    }
-                    None => {}
+        let mut pending = vec![operator];
+        while let Some(sender) = pending.pop() {
+            for edge in plan.edges.iter().filter(|edge| edge.from == sender) {
+                let Some(receiver) = plan.operator(edge.to) else { continue };
+                ends.record_event_time_use(&receiver.kind);
+                if !matches!(receiver.kind, OperatorKind::WindowAggregate(_)) {
+                    pending.push(edge.to);
                 }
             }
         }
         ends
     }
 
+    fn record_event_time_use(&mut self, operator: &OperatorKind) {
+        match operator {
+            OperatorKind::WindowAggregate(aggregate) => {
+                self.add(&aggregate.window, aggregate.time, aggregate.zone.is_some());
+            }
+            OperatorKind::WindowAssign(assign) => self.add(&assign.window, assign.time, assign.zone.is_some()),
+
+            // A row buffered by an interval join can expire at any time, so the exact watermark always matters.
+            OperatorKind::Join(join) if join.interval.is_some() => self.anywhere = true,
+            // Deduplication needs the exact watermark at all times, because an earlier row of a key may appear
+            // anywhere in a file.
+            OperatorKind::TopN(top) if top.inserts && matches!(top.time, Some(TimeDomain::Event { .. })) => {
+                self.anywhere = true;
+                self.in_order = true;
+            }
+            // These operators need the exact watermark at all times, because an earlier reading of a key may
+            // come anywhere in a file.
+            OperatorKind::Figures(_) | OperatorKind::Resample(_) | OperatorKind::SetEventTime(_) => {
+                self.anywhere = true;
+                self.in_order = true;
+            }
+
+            OperatorKind::Over(over) if over.time != TimeDomain::Processing => {
+                self.in_order = true;
+                self.computes_in_order |= !over.sorts;
+            }
+            OperatorKind::TemporalJoin(join) if join.shared.is_none() => {
+                self.in_order = true;
+                self.computes_in_order = true;
+            }
+            // These forget a key at the watermark.
+            OperatorKind::Track(_) | OperatorKind::Crossings(_) => self.computes_in_order = true,
+            OperatorKind::Match(_) => self.computes_in_order |= self.in_order,
+            OperatorKind::Learn(learn) => self.computes_in_order |= self.in_order && learn.time.is_some(),
+
+            OperatorKind::Calc(calc) => {
+                self.each |= calc.filter.iter().chain(&calc.project).any(calls_current_watermark)
+            }
+            _ => {}
+        }
+    }
+
     #[cfg(test)]
+    #[deprecated(note = "RENAME of from_windows")]
     pub fn of(windows: &[(WindowKind, TimeDomain)]) -> DownstreamWindowEnds {
         let mut ends = DownstreamWindowEnds::default();
         windows.iter().for_each(|(window, time)| ends.add(window, *time, false));
@@ -118,38 +122,45 @@ impl DownstreamWindowEnds {
     }
 
     /// Whether an operator downstream holds rows until the watermark has reached them.
+    #[deprecated(note = "RENAME is_in_order has_time_ordered_operator")]
     pub fn is_in_order(&self) -> bool {
         self.in_order
     }
 
     /// Whether an operator downstream needs the time of the newest row when the input ends.
+    #[deprecated(note = "RENAME fills has_gap_filling_operator")]
     pub fn fills(&self) -> bool {
         self.fills
     }
 
     /// Whether no downstream operator uses event time, so that batches need not be split to insert watermarks.
+    #[deprecated(note = "RENAME is_none is_event_time_unused")]
     pub fn is_none(&self) -> bool {
         !self.has_windows() && !self.in_order && !self.each
     }
 
-    /// Records the times at which this kind of window can end. `local` is set if the windows follow the local time of a
-    /// time zone.
-    fn add(&mut self, window: &WindowKind, time: TimeDomain, local: bool) {
+    /// Records the times at which this kind of window can end. `is_local_time` is set if the windows follow the local
+    /// time of a time zone.
+    #[deprecated(note = "RENAME add add_window")]
+    fn add(&mut self, window: &WindowKind, time: TimeDomain, is_local_time: bool) {
         if time == TimeDomain::Processing {
             return;
         }
 
-        let Some(WindowGrid { size_ms: length, step_ms: step, offset_ms, .. }) = window.grid() else {
-            // An `Attached` window was assigned by an upstream operator, so its possible end times have already been recorded.
+        let Some(WindowGrid { size_ms: mut length, step_ms, offset_ms, .. }) = window.grid() else {
+            // An `Attached` window was assigned by an upstream operator, so its possible end times have already been
+            // recorded.
             self.anywhere |= !matches!(window, WindowKind::Attached { .. });
             return;
         };
 
         let phase = offset_ms.saturating_add(length);
-        let step = window.calendar().map_or(step, |calendar| calendar.resolution_ms());
+        let mut step = window.calendar().map_or(step_ms, |calendar| calendar.resolution_ms());
         // Offsets of time zones are multiples of 15 minutes, and a day has up to 25 hours.
-        let (step, length) =
-            if local { (gcd(step, QUARTER_MS), length.saturating_add(DAY_MS)) } else { (step, length) };
+        if is_local_time {
+            step = gcd(step, QUARTER_MS);
+            length = length.saturating_add(DAY_MS);
+        }
         self.longest = self.longest.max(length);
 
         let grid = (step, phase.rem_euclid(step));
@@ -158,46 +169,54 @@ impl DownstreamWindowEnds {
         }
     }
 
-    /// The first time at or after `least` at which a window can end.
-    fn next(&self, least: i64) -> i64 {
-        let in_grid = |(step, phase): &(i64, i64)| {
-            let since = least.saturating_sub(*phase).rem_euclid(*step);
-            least.saturating_add((step - since) % step)
-        };
-        self.grids.iter().map(in_grid).min().unwrap_or(i64::MAX)
+    /// The first time at or after `earliest_ms` at which a window can end.
+    #[deprecated(note = "RENAME next find_next_window_end")]
+    fn next(&self, earliest_ms: i64) -> i64 {
+        let mut next_end_ms = i64::MAX;
+        for (step, phase) in &self.grids {
+            let since_last_end = earliest_ms.saturating_sub(*phase).rem_euclid(*step);
+            next_end_ms = next_end_ms.min(earliest_ms.saturating_add((step - since_last_end) % step));
+        }
+        next_end_ms
     }
 }
 
 /// Finds the next time at which a downstream window can end, caching the last result because most rows are in order.
 pub(super) struct WindowEndSearch<'a> {
-    pub ends: &'a DownstreamWindowEnds,
-    /// The last search: its start time and the window end that it found.
-    pub next: (i64, i64),
+    ends: &'a DownstreamWindowEnds,
+    /// The start time of the last search, and the window end that it found.
+    searched_from_ms: i64,
+    found_end_ms: i64,
 }
 
 impl WindowEndSearch<'_> {
-    /// Whether a window that may contain a row of this `time` ends when the watermark moves from `before` to `after`.
-    pub fn any(&mut self, time: i64, before: i64, after: i64) -> bool {
-        if before >= after {
+    /// Starts with an empty cache.
+    pub fn new(ends: &DownstreamWindowEnds) -> WindowEndSearch<'_> {
+        WindowEndSearch { ends, searched_from_ms: i64::MAX, found_end_ms: i64::MIN }
+    }
+
+    /// Whether a window that may contain a row of this time ends when the watermark advances.
+    #[inline]
+    pub fn has_window_end_between(&mut self, row_time: i64, old_watermark: i64, new_watermark: i64) -> bool {
+        if old_watermark >= new_watermark {
             return false;
         }
-        let least = time.max(before).saturating_add(1);
-        if !(self.next.0 <= least && least <= self.next.1) {
-            self.next = (least, self.ends.next(least));
+
+        let earliest_ms = row_time.max(old_watermark).saturating_add(1);
+        if earliest_ms < self.searched_from_ms || earliest_ms > self.found_end_ms {
+            self.searched_from_ms = earliest_ms;
+            self.found_end_ms = self.ends.next(earliest_ms);
         }
-        let last = after.min(time.saturating_add(self.ends.longest));
-        self.next.1 <= last || self.ends.anywhere || self.ends.in_order
+
+        let latest_ms = new_watermark.min(row_time.saturating_add(self.ends.longest));
+        self.found_end_ms <= latest_ms || self.ends.anywhere || self.ends.in_order
     }
 }
 
-/// Whether any of the operator's expressions calls CURRENT_WATERMARK.
-fn asks(calc: &Calc) -> bool {
-    fn calls(expr: &Expr) -> bool {
-        let is_it =
-            matches!(&expr.kind, ExprKind::Call { function, .. } if function == Builtin::CurrentWatermark.name());
-        is_it || expr.children().into_iter().any(calls)
-    }
-    calc.filter.iter().chain(&calc.project).any(calls)
+/// Whether the expression, or any part of it, is a call of CURRENT_WATERMARK.
+fn calls_current_watermark(expr: &Expr) -> bool {
+    matches!(&expr.kind, ExprKind::Call { function, .. } if function == Builtin::CurrentWatermark.name())
+        || expr.children().into_iter().any(calls_current_watermark)
 }
 
 fn gcd(a: i64, b: i64) -> i64 {

@@ -15,24 +15,26 @@ impl TaskNode {
         &mut self,
         barrier: CheckpointBarrier,
         now_ms: i64,
-        into: &mut Vec<SubtaskSnapshot>,
+        snapshots: &mut Vec<SubtaskSnapshot>,
     ) -> TaskResult {
         self.confirm(barrier.completed);
-        self.call(now_ms, |operator, scope| operator.before_barrier(scope))?;
+        self.call(now_ms, |operator, context| operator.before_barrier(context))?;
         let snapshot = self.snapshot(barrier.epoch).map_err(|e| self.sink_failed(e))?;
-        into.push(snapshot);
+        snapshots.push(snapshot);
+
         // The snapshot no longer covers the rows that a sink has rejected, so they must precede the barrier.
         self.emit_rejected(now_ms)?;
         if let NodePhase::Draining(end) = &mut self.phase {
             end.on_barrier(barrier.epoch);
         }
+
         self.call(now_ms, |operator, _| operator.on_generation(barrier.generation))?;
-        self.outputs.barrier(barrier, into)
+        self.outputs.barrier(barrier, snapshots)
     }
 
     /// Takes a snapshot of this operator only.
     pub fn snapshot(&mut self, epoch: Epoch) -> Result<SubtaskSnapshot> {
-        let (blob, staged) = match &mut self.body {
+        let (mut blob, staged) = match &mut self.body {
             OperatorOrSink::Sink(sink) => {
                 let staged = sink.stage(epoch)?;
                 count_written(sink.as_ref(), &self.outputs.metrics);
@@ -46,7 +48,9 @@ impl TaskNode {
                 (blob, staged)
             }
         };
-        let blob = self.publisher().map_or(blob, |publisher| publisher.stage(epoch));
+        if let Some(publisher) = self.publisher() {
+            blob = publisher.stage(epoch);
+        }
         if let Some(staged) = &staged {
             self.unconfirmed.push_back((epoch, staged.sequence));
         }
@@ -59,6 +63,7 @@ impl TaskNode {
         Ok(SubtaskSnapshot { subtask: self.subtask, blob, staged, contents: self.contents(), watermark })
     }
 
+    #[deprecated(note = "RENAME publisher checkpoint_publisher")]
     fn publisher(&mut self) -> Option<&mut dyn CheckpointPublisher> {
         match &mut self.body {
             OperatorOrSink::Operator(operator) => operator.publisher(),
@@ -66,23 +71,28 @@ impl TaskNode {
         }
     }
 
+    #[deprecated(note = "RENAME contents summarize_state")]
     fn contents(&self) -> Option<StateSummary> {
         match &self.body {
             OperatorOrSink::Operator(_) if self.over => Some(StateSummary::default()),
-            OperatorOrSink::Operator(operator) => operator.contents().filter(|_| self.keyed),
+            OperatorOrSink::Operator(operator) if self.keyed => operator.contents(),
+            OperatorOrSink::Operator(_) => None,
             // The only sink state that is shown to users is an edge site's backlog of rows that wait to be sent to its
             // parent site.
             OperatorOrSink::Sink(sink) => {
-                sink.backlog().map(|log| StateSummary { rows: log.rows, ..StateSummary::default() })
+                sink.backlog().map(|backlog| StateSummary { rows: backlog.rows, ..StateSummary::default() })
             }
         }
     }
 
     /// Confirms the snapshot of the completed checkpoint `epoch`, so that later snapshots may reuse its files.
+    #[deprecated(note = "RENAME confirm confirm_snapshot")]
     fn confirm(&mut self, epoch: Epoch) {
-        while let Some((e, sequence)) = self.unconfirmed.pop_front_if(|(e, _)| *e <= epoch) {
+        while let Some((snapshot_epoch, sequence)) =
+            self.unconfirmed.pop_front_if(|(snapshot_epoch, _)| *snapshot_epoch <= epoch)
+        {
             // An older snapshot whose checkpoint has not completed is dropped: its files must not be reused.
-            if e == epoch {
+            if snapshot_epoch == epoch {
                 match &mut self.body {
                     OperatorOrSink::Sink(sink) => sink.confirm(sequence),
                     OperatorOrSink::Operator(_) => self.store.confirm(sequence),
@@ -92,6 +102,7 @@ impl TaskNode {
     }
 
     /// Handles the completion of checkpoint `epoch`: a sink publishes everything up to it, now or in the background.
+    #[deprecated(note = "RENAME complete on_checkpoint_complete")]
     pub fn complete(&mut self, epoch: Epoch) -> TaskResult {
         self.confirm(epoch);
         if let NodePhase::Draining(end) = &mut self.phase {
@@ -109,15 +120,17 @@ impl TaskNode {
         Ok(())
     }
 
-    /// Returns the epoch of a completed checkpoint once the sink has committed all rows up to it. Each epoch is returned once.
+    /// Returns the epoch of a completed checkpoint once the sink has committed all rows up to it. Each epoch is
+    /// returned once.
+    #[deprecated(note = "RENAME published take_committed_epoch")]
     pub fn published(&mut self) -> TaskResult<Option<Epoch>> {
-        let Some(wanted) = self.to_publish else { return Ok(None) };
-        let published = match &mut self.body {
+        let Some(awaited_epoch) = self.to_publish else { return Ok(None) };
+        let progress = match &mut self.body {
             OperatorOrSink::Sink(sink) => {
-                let published = sink.published();
+                let progress = sink.published();
                 // Update the sink's metrics here, because it may write its last rows long after its input has ended.
                 count_written(sink.as_ref(), &self.outputs.metrics);
-                published
+                progress
             }
             OperatorOrSink::Operator(operator) => match operator.publisher() {
                 Some(publisher) => publisher.published().inspect(|_| operator.count(&self.outputs.metrics)),
@@ -125,16 +138,17 @@ impl TaskNode {
             },
         };
 
-        match published.map_err(|e| failed(self.subtask, &self.name, e))? {
-            PublishProgress::UpTo(epoch) if epoch < wanted => Ok(None),
+        match progress.map_err(|e| failed(self.subtask, &self.name, e))? {
+            PublishProgress::UpTo(epoch) if epoch < awaited_epoch => Ok(None),
             PublishProgress::UpTo(_) | PublishProgress::All => {
-                self.end_if_drained(wanted)?;
+                self.end_if_drained(awaited_epoch)?;
                 Ok(self.to_publish.take())
             }
         }
     }
 
-    /// Whether the sink requests a checkpoint; see [`Sink::wants_checkpoint`](crate::connector::Sink::wants_checkpoint).
+    /// Whether the sink requests a checkpoint; see
+    /// [`Sink::wants_checkpoint`](crate::connector::Sink::wants_checkpoint).
     pub fn wants_checkpoint(&mut self) -> bool {
         match (&mut self.body, &mut self.phase) {
             (_, NodePhase::Draining(end)) => end.wants_checkpoint(self.outputs.now_ms),
@@ -143,11 +157,13 @@ impl TaskNode {
         }
     }
 
+    #[deprecated(note = "RENAME abort on_checkpoint_abort")]
     pub fn abort(&mut self, epoch: Epoch) {
         // Older checkpoints that are still unfinished will never complete.
-        self.unconfirmed.retain(|(e, _)| *e > epoch);
+        self.unconfirmed.retain(|(snapshot_epoch, _)| *snapshot_epoch > epoch);
     }
 
+    #[deprecated(note = "RENAME uploaded record_uploaded_files")]
     pub fn uploaded(&mut self, sequence: u64, files: Vec<StateFile>) {
         match &mut self.body {
             OperatorOrSink::Sink(sink) => sink.uploaded(sequence, files),

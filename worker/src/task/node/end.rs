@@ -9,10 +9,11 @@ use ef_proto::ids::Epoch;
 use std::sync::atomic::Ordering;
 
 impl TaskNode {
+    #[deprecated(note = "RENAME on_end on_all_inputs_ended")]
     pub fn on_end(&mut self, now_ms: i64) -> TaskResult {
         // Flush buffered rows now: a stopped job's task gets no end-of-time watermark and reads nothing more.
-        self.call(now_ms, |operator, scope| operator.before_barrier(scope))?;
-        self.call(now_ms, |operator, scope| operator.on_end(scope))?;
+        self.call(now_ms, |operator, context| operator.before_barrier(context))?;
+        self.call(now_ms, |operator, context| operator.on_end(context))?;
         if let OperatorOrSink::Operator(operator) = &self.body {
             count_dropped(operator.as_ref(), &self.outputs.metrics);
             operator.count(&self.outputs.metrics);
@@ -20,13 +21,12 @@ impl TaskNode {
 
         self.over = self.outputs.metrics.watermark_ms.load(Ordering::Relaxed) == END_OF_TIME;
         if let OperatorOrSink::Sink(sink) = &mut self.body {
-            let ended = if self.over {
-                sink.ended()
+            if self.over {
+                sink.ended().map_err(|e| failed(self.subtask, &self.name, e))?;
             } else {
                 sink.stopped();
-                Ok(())
-            };
-            ended.and_then(|()| sink.on_clock(now_ms)).map_err(|e| failed(self.subtask, &self.name, e))?;
+            }
+            sink.on_clock(now_ms).map_err(|e| failed(self.subtask, &self.name, e))?;
         }
 
         if self.has_error_table() {
@@ -38,11 +38,13 @@ impl TaskNode {
         self.outputs.end()
     }
 
-    /// Ends a sink's error output if `published` is a checkpoint that covers all of the sink's rows.
-    pub(super) fn end_if_drained(&mut self, published: Epoch) -> TaskResult {
-        if !matches!(&self.phase, NodePhase::Draining(end) if end.covers_all_rows(published)) {
+    /// Ends a sink's error output if `published_epoch` is a checkpoint that covers all of the sink's rows.
+    #[deprecated(note = "RENAME end_if_drained end_outputs_if_drained")]
+    pub(super) fn end_if_drained(&mut self, published_epoch: Epoch) -> TaskResult {
+        if !matches!(&self.phase, NodePhase::Draining(end) if end.covers_all_rows(published_epoch)) {
             return Ok(());
         }
+
         self.emit_rejected(self.outputs.now_ms)?;
         if self.over {
             self.outputs.watermark(END_OF_TIME)?;
@@ -52,17 +54,17 @@ impl TaskNode {
     }
 
     /// Takes the snapshots of this node and the fused ones downstream, in a task whose inputs have ended.
-    pub fn on_trigger(
+    pub fn snapshot_after_input_end(
         &mut self,
         barrier: CheckpointBarrier,
         now_ms: i64,
-        into: &mut Vec<SubtaskSnapshot>,
+        snapshots: &mut Vec<SubtaskSnapshot>,
     ) -> TaskResult {
         if !self.has_ended() {
-            return self.on_barrier(barrier, now_ms, into);
+            return self.on_barrier(barrier, now_ms, snapshots);
         }
-        into.push(self.snapshot(barrier.epoch).map_err(|e| self.sink_failed(e))?);
-        self.outputs.fused(&mut |child| child.on_trigger(barrier, now_ms, into))
+        snapshots.push(self.snapshot(barrier.epoch).map_err(|e| self.sink_failed(e))?);
+        self.outputs.fused(&mut |child| child.snapshot_after_input_end(barrier, now_ms, snapshots))
     }
 
     /// Whether the node has ended its outputs.
@@ -71,6 +73,7 @@ impl TaskNode {
     }
 
     /// Returns true once, after the node has ended its outputs.
+    #[deprecated(note = "RENAME take_end_report take_unreported_end")]
     pub fn take_end_report(&mut self) -> bool {
         match &mut self.phase {
             NodePhase::Ended { reported } => !std::mem::replace(reported, true),

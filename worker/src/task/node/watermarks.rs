@@ -3,7 +3,6 @@
 use super::{OperatorOrSink, TaskNode, count_dropped};
 use crate::frame::END_OF_TIME;
 use crate::task::TaskResult;
-use crate::task::idle_release::IdleRelease;
 use std::sync::atomic::Ordering;
 
 impl TaskNode {
@@ -13,27 +12,33 @@ impl TaskNode {
             operator.approach(watermark);
         }
 
-        let mut reached = i64::MIN;
+        // Advance in steps, through each time at which the operator wants to stop.
+        let mut applied_watermark = i64::MIN;
         while let OperatorOrSink::Operator(operator) = &self.body
             && watermark != END_OF_TIME
-            && let Some(stop) = operator.next_stop().map(|stop| stop.saturating_add(1))
-            && (reached + 1..watermark).contains(&stop)
+            && let Some(intermediate_watermark) =
+                operator.next_stop().map(|intermediate_watermark| intermediate_watermark.saturating_add(1))
+            && (applied_watermark + 1..watermark).contains(&intermediate_watermark)
         {
-            reached = stop;
-            self.reach(stop, now_ms)?;
+            applied_watermark = intermediate_watermark;
+            self.reach(intermediate_watermark, now_ms)?;
         }
         self.reach(watermark, now_ms)
     }
 
+    #[deprecated(note = "RENAME reach apply_watermark")]
     fn reach(&mut self, watermark: i64, now_ms: i64) -> TaskResult {
-        self.idle_release.iter_mut().for_each(IdleRelease::end_pause);
-        self.call(now_ms, |operator, scope| operator.on_watermark(passed(watermark), scope))?;
-        let previous = self.outputs.metrics.watermark_ms.swap(watermark, Ordering::Relaxed);
+        if let Some(release) = &mut self.idle_release {
+            release.end_pause();
+        }
+        self.call(now_ms, |operator, context| operator.on_watermark(passed(watermark), context))?;
+
+        let previous_watermark = self.outputs.metrics.watermark_ms.swap(watermark, Ordering::Relaxed);
         if let OperatorOrSink::Operator(operator) = &self.body
             && watermark == END_OF_TIME
             && self.announces_newest_result
-            && let Some(newest_ms) = operator.newest_result_ms(previous)
-            && newest_ms > self.below(previous)
+            && let Some(newest_ms) = operator.newest_result_ms(previous_watermark)
+            && newest_ms > self.below(previous_watermark)
         {
             self.outputs.watermark(newest_ms)?;
         }
@@ -50,19 +55,22 @@ impl TaskNode {
     }
 
     /// The watermark to send downstream, lowered because this operator's output may be older than its input.
-    fn below(&self, watermark: i64) -> i64 {
-        let watermark = self.idle_release.map_or(watermark, |release| release.raise_watermark(watermark));
+    #[deprecated(note = "RENAME below compute_output_watermark")]
+    fn below(&self, input_watermark: i64) -> i64 {
+        let input_watermark =
+            self.idle_release.map_or(input_watermark, |release| release.raise_watermark(input_watermark));
         match &self.body {
-            OperatorOrSink::Operator(operator) if watermark != END_OF_TIME => {
-                watermark.saturating_sub_unsigned(operator.delay_ms()).min(operator.watermark_limit())
+            OperatorOrSink::Operator(operator) if input_watermark != END_OF_TIME => {
+                input_watermark.saturating_sub_unsigned(operator.delay_ms()).min(operator.watermark_limit())
             }
-            _ => watermark,
+            _ => input_watermark,
         }
     }
 
-    /// Handles the notification that the sources have no more rows for now; see [`crate::frame::StreamElement::Settled`].
+    /// Handles the notification that the sources have no more rows for now; see
+    /// [`crate::frame::StreamElement::Settled`].
     pub fn on_settled(&mut self, watermark: i64, now_ms: i64) -> TaskResult {
-        self.call(now_ms, |operator, scope| operator.on_settled(watermark, scope))?;
+        self.call(now_ms, |operator, context| operator.on_settled(watermark, context))?;
         if matches!(&self.body, OperatorOrSink::Operator(operator) if operator.may_hold_result_at(watermark)) {
             return Ok(());
         }
@@ -73,20 +81,23 @@ impl TaskNode {
     /// this one. For `silent_ms` see [`crate::frame::StreamElement::Idle`].
     pub fn on_idle(&mut self, silent_ms: Option<u64>, now_ms: i64) -> TaskResult {
         let watermark = self.outputs.metrics.watermark_ms.load(Ordering::Relaxed);
-        self.call(now_ms, |operator, scope| {
+        self.call(now_ms, |operator, context| {
             if !matches!(watermark, i64::MIN | END_OF_TIME) {
-                operator.on_settled(watermark, scope)?;
+                operator.on_settled(watermark, context)?;
             }
-            operator.on_pause(silent_ms.map(|silent| scope.now_ms.saturating_sub_unsigned(silent)));
+            operator.on_pause(silent_ms.map(|silent| context.now_ms.saturating_sub_unsigned(silent)));
 
-            // After a long timeout, results are due at once. They must precede the report that starts the clocks downstream.
+            // After a long timeout, results are due at once. They must precede the report that starts the clocks
+            // downstream.
             if silent_ms.is_some() && operator.clocked() {
-                operator.on_clock(scope)?;
+                operator.on_clock(context)?;
             }
-            operator.before_barrier(scope)
+            operator.before_barrier(context)
         })?;
 
-        if let Some((release, silent_ms)) = self.idle_release.as_mut().zip(silent_ms) {
+        if let Some(release) = &mut self.idle_release
+            && let Some(silent_ms) = silent_ms
+        {
             release.begin_pause(now_ms.saturating_sub_unsigned(silent_ms));
             return self.release_in_pause(now_ms);
         }
@@ -97,25 +108,32 @@ impl TaskNode {
     }
 
     /// Emits the buffered rows that event time has reached by the clock, and reports being idle when that is due.
+    #[deprecated(note = "RENAME release_in_pause release_rows_while_idle")]
     pub(super) fn release_in_pause(&mut self, now_ms: i64) -> TaskResult {
         let watermark = self.outputs.metrics.watermark_ms.load(Ordering::Relaxed);
         if let Some(time) = self.idle_release.and_then(|release| release.reached(watermark, now_ms)) {
-            self.call(now_ms, |operator, scope| operator.on_settled(passed(time), scope))?;
+            self.call(now_ms, |operator, context| operator.on_settled(passed(time), context))?;
         }
 
         let Some(release) = &mut self.idle_release else { return Ok(()) };
         let OperatorOrSink::Operator(operator) = &self.body else { return Ok(()) };
-        let advances = operator.closed_until_ms().is_some_and(|until_ms| release.close_windows(watermark, until_ms));
+        let has_watermark_advanced =
+            operator.closed_until_ms().is_some_and(|until_ms| release.close_windows(watermark, until_ms));
         let silent_ms = release.take_report(watermark, operator.oldest_buffered_ms(), now_ms);
 
-        if advances {
+        if has_watermark_advanced {
             self.outputs.watermark(self.below(watermark))?;
         }
-        silent_ms.map_or(Ok(()), |silent_ms| self.outputs.idle(Some(silent_ms)))
+        if silent_ms.is_some() {
+            self.outputs.idle(silent_ms)?;
+        }
+        Ok(())
     }
 }
 
-/// Converts a channel's watermark (the first millisecond that is not late) to an operator's (the last millisecond that is late).
+/// Converts a channel's watermark (the first millisecond that is not late) to an operator's (the last millisecond that
+/// is late).
+#[deprecated(note = "RENAME passed to_operator_watermark")]
 fn passed(watermark: i64) -> i64 {
     if watermark == END_OF_TIME { END_OF_TIME } else { watermark.saturating_sub(1) }
 }

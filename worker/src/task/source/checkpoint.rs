@@ -20,47 +20,52 @@ use ef_proto::ids::{Epoch, SubtaskId};
 use std::time::Duration;
 
 impl SourceTask {
+    #[deprecated(note = "RENAME control handle_control_message")]
     pub(super) fn control(&mut self, message: TaskControlMessage) -> TaskResult {
-        if let TaskControlMessage::Trigger(epoch, generation) = message {
-            self.state.checkpoints.triggered = (epoch, generation);
-            self.state.checkpoints.snapshotted = epoch;
-            checkpoint_passed(epoch.0, Counter::StartDelay);
-            let snapshot =
-                snapshot(self.subtask, self.source.as_mut(), &self.event_time, epoch, self.state.is_exhausted);
-            let mut nodes = vec![snapshot.map_err(|e| self.fail(e))?];
-            if Feature::Site.is_built() && self.source.has_large_position() {
-                stage_position(&mut nodes[0], epoch, &mut self.state.position_file);
+        match &message {
+            TaskControlMessage::Trigger(epoch, generation) => return self.start_checkpoint(*epoch, *generation),
+            TaskControlMessage::Complete(epoch) => {
+                self.state.checkpoints.completed = *epoch;
+                self.state.position_file.confirm(epoch.0);
+                self.source.completed(*epoch).map_err(|e| self.fail(e))?;
             }
-
-            self.outputs.barrier(
-                CheckpointBarrier { epoch, completed: self.state.checkpoints.completed, generation },
-                &mut nodes,
-            )?;
-
-            checkpoint_passed(epoch.0, Counter::Snapshot);
-            return send(&self.events, TaskToAgentEvent::Snapshot { epoch, nodes });
-        }
-
-        if let TaskControlMessage::Complete(epoch) = message {
-            self.state.checkpoints.completed = epoch;
-            self.state.position_file.confirm(epoch.0);
-            self.source.completed(epoch).map_err(|e| self.fail(e))?;
-        }
-
-        if let TaskControlMessage::Uploaded { subtask, sequence, files } = &message
-            && *subtask == self.subtask
-        {
-            self.state.position_file.record_upload(*sequence, files.clone());
+            TaskControlMessage::Uploaded { subtask, sequence, files } if *subtask == self.subtask => {
+                self.state.position_file.record_upload(*sequence, files.clone());
+            }
+            _ => {}
         }
 
         self.count();
         below(&mut self.outputs, &message, &self.events)
     }
 
+    /// Snapshots the source, emits the barrier, and sends the snapshots of the whole task to the agent.
+    fn start_checkpoint(&mut self, epoch: Epoch, generation: u32) -> TaskResult {
+        self.state.checkpoints.triggered = (epoch, generation);
+        self.state.checkpoints.snapshotted = epoch;
+        checkpoint_passed(epoch.0, Counter::StartDelay);
+
+        let mut source_snapshot =
+            snapshot(self.subtask, self.source.as_mut(), &self.event_time, epoch, self.state.is_exhausted)
+                .map_err(|e| self.fail(e))?;
+        if Feature::Site.is_built() && self.source.has_large_position() {
+            stage_position(&mut source_snapshot, epoch, &mut self.state.position_file);
+        }
+
+        let mut snapshots = vec![source_snapshot];
+        let barrier = CheckpointBarrier { epoch, completed: self.state.checkpoints.completed, generation };
+        self.outputs.barrier(barrier, &mut snapshots)?;
+
+        checkpoint_passed(epoch.0, Counter::Snapshot);
+        send(&self.events, TaskToAgentEvent::Snapshot { epoch, nodes: snapshots })
+    }
+
     /// Takes part in checkpoints after the input has ended, until the task is cancelled.
+    #[deprecated(note = "RENAME step_after_end step_after_input_end")]
     pub(super) fn step_after_end(&mut self, input: TaskInput, now_ms: i64) -> TaskResult<Duration> {
         let subtask = self.subtask;
         let SourceTask { name, source, outputs, event_time, events, state, .. } = self;
+
         step_after_end(input, &mut state.checkpoints, &mut |event| match event {
             FinishedTaskEvent::Control(message) => {
                 if let TaskControlMessage::Complete(epoch) = message {
@@ -72,15 +77,16 @@ impl SourceTask {
             FinishedTaskEvent::Clock => outputs.visit(&mut |node| tick_after_end(node, now_ms, events)),
             FinishedTaskEvent::Snapshot(barrier) => {
                 let epoch = barrier.epoch;
-                let position = snapshot(subtask, source.as_mut(), event_time, epoch, state.is_exhausted);
-                let mut nodes = vec![position.map_err(|e| failed(subtask, name, e))?];
-                outputs.fused(&mut |node| node.on_trigger(barrier, now_ms, &mut nodes))?;
-                send(events, TaskToAgentEvent::Snapshot { epoch, nodes })
+                let source_snapshot = snapshot(subtask, source.as_mut(), event_time, epoch, state.is_exhausted);
+                let mut snapshots = vec![source_snapshot.map_err(|e| failed(subtask, name, e))?];
+                outputs.fused(&mut |node| node.snapshot_after_input_end(barrier, now_ms, &mut snapshots))?;
+                send(events, TaskToAgentEvent::Snapshot { epoch, nodes: snapshots })
             }
         })
     }
 }
 
+#[deprecated(note = "RENAME snapshot snapshot_source")]
 fn snapshot(
     subtask: SubtaskId,
     source: &mut dyn Source,
@@ -98,6 +104,7 @@ fn snapshot(
 }
 
 /// Handles a control message for all operators fused to a source.
+#[deprecated(note = "RENAME below forward_control_message")]
 fn below(outputs: &mut OperatorOutputs, message: &TaskControlMessage, events: &TaskEventSender) -> TaskResult {
     outputs.visit(&mut |node| control(node, message, events))
 }

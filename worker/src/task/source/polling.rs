@@ -5,7 +5,7 @@ use crate::connector::sync::lock;
 use crate::connector::{PollResult, SourceBatch};
 use crate::expr::EvalContext;
 use crate::task::node::{failed, named};
-use crate::task::{OperatorOrSink, TableLoad, TaskResult};
+use crate::task::{OperatorOrSink, TaskResult};
 use arrow_array::cast::AsArray;
 use arrow_array::types::Int64Type;
 use arrow_array::{Array, RecordBatch};
@@ -34,12 +34,16 @@ impl SourceTask {
             PollResult::Batch(batch) => self.rows(batch, now_ms)?,
             _ => None,
         };
-        let times = self.source.partition_times().map(|times| &*times);
-        let steps = self.event_time.next(&polled, rows, times, now_ms);
-        let steps = steps.map_err(|e| failed(self.subtask, &self.name, e))?;
-        self.outputs.follow(steps).map_err(|exit| named(self.subtask, &self.name, exit))?;
-        if let (rows, Some(first_ms)) = self.event_time.ahead_rows() {
-            self.outputs.metrics.set(Counter::AheadRows, rows);
+
+        let partition_times = self.source.partition_times().map(|times| &*times);
+        let emissions = self
+            .event_time
+            .next(&polled, rows, partition_times, now_ms)
+            .map_err(|e| failed(self.subtask, &self.name, e))?;
+        self.outputs.follow(emissions).map_err(|exit| named(self.subtask, &self.name, exit))?;
+
+        if let (future_rows, Some(first_ms)) = self.event_time.ahead_rows() {
+            self.outputs.metrics.set(Counter::AheadRows, future_rows);
             self.outputs.metrics.ahead_ms.store(first_ms, Ordering::Relaxed);
         }
         if let Some((positions, job)) = &self.bug {
@@ -48,9 +52,9 @@ impl SourceTask {
         }
 
         Ok(match polled {
-            PollResult::Wait(ms) => {
+            PollResult::Wait(wait_ms) => {
                 self.event_time.dry(since(now_ms, (self.clock)()));
-                SourceLoopStep::Wait(ms)
+                SourceLoopStep::Wait(wait_ms)
             }
             PollResult::End => SourceLoopStep::Ended,
             _ => SourceLoopStep::Go,
@@ -58,8 +62,11 @@ impl SourceTask {
     }
 
     /// Computes all table columns for a batch; None if it is empty. Undecodable rows are sent to the error table.
+    #[deprecated(note = "RENAME rows count_and_project_batch")]
     fn rows(&mut self, batch: &mut SourceBatch, now_ms: i64) -> TaskResult<Option<RecordBatch>> {
-        self.table_load.iter_mut().for_each(TableLoad::record_rows);
+        if let Some(load) = &mut self.table_load {
+            load.record_rows();
+        }
         self.debloater.record(batch.batch.num_rows(), now_ms);
         if Feature::Site.is_built() && !self.position_readers.is_empty() {
             self.announce_span()?;
@@ -78,13 +85,13 @@ impl SourceTask {
         if let Some(errors) = batch.errors.take() {
             metrics.add(Counter::BadRows, errors.num_rows() as u64);
             metrics.first_error.get_or_init(|| first_error(&errors));
-            let sent = self.outputs.send(EdgeOutput::Errors, errors);
-            sent.map_err(|exit| named(self.subtask, &self.name, exit))?;
+            self.outputs.send(EdgeOutput::Errors, errors).map_err(|exit| named(self.subtask, &self.name, exit))?;
         }
         self.project.run(&batch.batch, &EvalContext::at(now_ms)).map_err(|e| self.fail(e))
     }
 
     /// Reports to the sinks that send positions where the next rows were read.
+    #[deprecated(note = "RENAME announce_span send_read_position_to_sinks")]
     fn announce_span(&mut self) -> TaskResult {
         let span = self.source.last_span();
         self.outputs.visit(&mut |node| match &mut node.body {
@@ -97,13 +104,26 @@ impl SourceTask {
 }
 
 /// Formats the location and error of the first undecodable row ([`ef_proto::plan::error_schema`]).
+#[deprecated(note = "RENAME first_error describe_first_error")]
 fn first_error(errors: &RecordBatch) -> String {
-    let text = |column: usize| errors.column(column).as_string_opt::<i32>().filter(|texts| texts.is_valid(0));
-    let mut place = text(1).map_or_else(String::new, |file| file.value(0).to_string());
-    let lines = errors.column(2).as_primitive_opt::<Int64Type>();
-    if let Some(lines) = lines.filter(|lines| lines.is_valid(0)) {
-        let _ = write!(place, ":{}", lines.value(0));
+    const FILE_COLUMN: usize = 1;
+    const LINE_COLUMN: usize = 2;
+    const MESSAGE_COLUMN: usize = 4;
+
+    let mut location = first_string_or_empty(errors, FILE_COLUMN).to_string();
+    if let Some(lines) = errors.column(LINE_COLUMN).as_primitive_opt::<Int64Type>()
+        && lines.is_valid(0)
+    {
+        let _ = write!(location, ":{}", lines.value(0));
     }
-    let error = text(4).map_or("", |error| error.value(0));
-    if place.is_empty() { error.to_string() } else { format!("{place}: {error}") }
+
+    let message = first_string_or_empty(errors, MESSAGE_COLUMN);
+    if location.is_empty() { message.to_string() } else { format!("{location}: {message}") }
+}
+
+fn first_string_or_empty(batch: &RecordBatch, column: usize) -> &str {
+    match batch.column(column).as_string_opt::<i32>() {
+        Some(strings) if strings.is_valid(0) => strings.value(0),
+        _ => "",
+    }
 }

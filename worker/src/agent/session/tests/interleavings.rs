@@ -91,7 +91,7 @@ impl World {
                 Action::StartAgent { deployment, .. } => {
                     let others = self.agents.iter().filter(|(id, _)| id.region == deployment.region);
                     for (id, since) in others {
-                        let gone = since.is_some_and(|since| since + LEAVE_MS <= self.now);
+                        let gone = since.is_some_and(|since| since + TASK_EXIT_TIMEOUT_MS <= self.now);
                         assert!(gone, "{deployment} starts beside {id}, which leaves since {since:?}, at {}", self.now);
                         assert!(id.incarnation < deployment.incarnation, "{deployment} starts after {id}");
                     }
@@ -251,7 +251,7 @@ proptest! {
             // of that job that still have time to stop.
             for held in session.hello().deployments.iter().filter(|held| held.phase == DeploymentPhase::Starting) {
                 let id = &held.deployment;
-                let waits = world.agents.values().flatten().any(|since| since + LEAVE_MS > world.now);
+                let waits = world.agents.values().flatten().any(|since| since + TASK_EXIT_TIMEOUT_MS > world.now);
                 let late = session.wake_at().is_some_and(|at| at <= world.now);
                 prop_assert!(world.agents.contains_key(id) || waits || late, "{} neither starts nor waits", id);
             }
