@@ -215,9 +215,8 @@ impl CoordinatorSession {
         }
 
         let can_move_tasks = self.coordinator_drains && self.stream == HandshakeState::Welcomed;
-        if self
-            .drain_by_ms
-            .is_some_and(|deadline_ms| self.deployments.is_empty() || !can_move_tasks || now_ms >= deadline_ms)
+        if let Some(deadline_ms) = self.drain_by_ms
+            && (self.deployments.is_empty() || !can_move_tasks || now_ms >= deadline_ms)
         {
             self.shut_down(now_ms, &mut actions);
         }

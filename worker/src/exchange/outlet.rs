@@ -94,7 +94,7 @@ impl RemoteSender {
     pub fn send(&self, frame: StreamElement) -> Result<(), SendError> {
         let bytes = frame_bytes(&frame);
         match frame {
-            StreamElement::Data(batch) => self.data(batch, bytes),
+            StreamElement::Data(batch) => self.send_batch(batch, bytes),
             StreamElement::Watermark(at) => self.outlet.put(Body::WatermarkMs(at)),
             StreamElement::Settled(at) => {
                 self.outlet.put_frame(wire::Frame { body: Some(Body::WatermarkMs(at)), settled: true }, 0, 0)
@@ -107,13 +107,12 @@ impl RemoteSender {
         }
     }
 
-    #[deprecated(note = "RENAME data send_batch")]
-    fn data(&self, batch: RecordBatch, bytes: usize) -> Result<(), SendError> {
+    fn send_batch(&self, batch: RecordBatch, bytes: usize) -> Result<(), SendError> {
         let rows = batch.num_rows();
         if bytes > BATCH_BYTES_MAX && rows > 1 {
             let half = rows / 2;
-            self.data(batch.slice(0, half), bytes / rows * half)?;
-            return self.data(batch.slice(half, rows - half), bytes / rows * (rows - half));
+            self.send_batch(batch.slice(0, half), bytes / rows * half)?;
+            return self.send_batch(batch.slice(half, rows - half), bytes / rows * (rows - half));
         }
 
         let encoded = lock(&self.encoder).encode(&batch);

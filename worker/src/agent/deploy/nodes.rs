@@ -13,7 +13,7 @@ use crate::task::{OperatorOrSink, TaskNode};
 use crate::time::IdleEventTime;
 use ef_proto::clock::is_ahead;
 use ef_proto::features::Feature;
-use ef_proto::ids::SubtaskId;
+use ef_proto::ids::{OperatorId, SubtaskId};
 use ef_proto::keys::range_of;
 use ef_proto::plan::{EdgeOutput, LookupJoin, OperatorKind, PlanOperator, Sink};
 use ef_proto::schema::Schema;

@@ -49,9 +49,9 @@ impl<'a> TaskBuilder<'a> {
         let mut image_sources = self.plan.operators.iter().filter(|source| source.kind.reads_images()).peekable();
         if image_sources.peek().is_some() && op.schema.fields.iter().any(|field| field.ty == DataType::Bytes) {
             // A table keeps its tier only if the coordinator is not at its site.
-            let are_images_local =
+            let shows_images =
                 image_sources.all(|source| source.constraint.tier.is_none_or(|tier| tier == Tier::Cloud));
-            metrics.tap.has_images(are_images_local);
+            metrics.tap.has_images(shows_images);
         }
     }
 

@@ -8,7 +8,7 @@ use ef_proto::expr::Expr;
 use ef_proto::ids::{Epoch, Incarnation, JobId, WorkerId};
 use ef_proto::placement::PlacementConstraint;
 use ef_proto::plan::Source;
-use ef_proto::plan::{EdgeOutput, PlanEdge, Sink};
+use ef_proto::plan::{self, EdgeOutput, PlanEdge, Sink};
 use ef_proto::rpc::{AgentCommand, DeploymentReport, RegionPlacement};
 use ef_proto::schema::{DataType, Field, Schema};
 use std::collections::BTreeMap;

@@ -4,14 +4,16 @@ use super::*;
 use crate::agent::identity::MemberHandle;
 use crate::agent::testing::plan;
 use crate::connector::BridgeRegistry;
-use crate::connector::sync::unpoisoned;
+use crate::connector::sync::{lock, unpoisoned};
 use crate::testing::{ReservedPort, authority, credentials};
 use ef_proto::connector::{FileCompression, FilesystemSinkOptions, SinkConnector};
 use ef_proto::counters::Counter;
 use ef_proto::ids::{Epoch, Incarnation, JobId, OperatorId, SubtaskId, WorkerId};
 use ef_proto::placement::Tier;
 use ef_proto::plan::Plan;
-use ef_proto::rpc::{CoordinatorMessage, CoordinatorMessageBody, DeploymentPhase, DeploymentReport, RegionPlacement};
+use ef_proto::rpc::{
+    CoordinatorMessage, CoordinatorMessageBody, DeployRequest, DeploymentPhase, DeploymentReport, RegionPlacement,
+};
 use ef_proto::wire::generated::agent as wire;
 use ef_proto::wire::generated::agent::agents_server::{Agents, AgentsServer};
 use ef_tls::{AlpnProtocol, MemberRole, PeerInfo, ReloadableCredentials, accept};

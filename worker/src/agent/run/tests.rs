@@ -3,12 +3,12 @@
 use super::uploads::reporting_stalls;
 use super::*;
 use crate::agent::testing::plan;
-use ef_proto::checkpoint::{Manifest, OperatorState, StateFile};
+use ef_proto::checkpoint::{Manifest, OperatorState, StateFile, SubtaskState};
 use ef_proto::connector::SinkConnector;
 use ef_proto::expr::Expr;
 use ef_proto::ids::{Incarnation, JobId};
 use ef_proto::plan::{Calc, ExchangeStrategy, OperatorKind, PlanEdge, PlanOperator};
-use ef_proto::rpc::RegionPlacement;
+use ef_proto::rpc::{RegionPlacement, SubtaskStallKind};
 use ef_proto::schema::DataType;
 use std::fs::File;
 use std::path::Path;

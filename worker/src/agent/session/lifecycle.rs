@@ -35,7 +35,7 @@ impl CoordinatorSession {
 
     /// The runs that this worker knows of the same part (region) of the same job as `id`, the newest last.
     #[deprecated(note = "RENAME region list_deployments_of_same_region")]
-    fn region(&self, id: &DeploymentId) -> Vec<DeploymentId> {
+    pub(super) fn region(&self, id: &DeploymentId) -> Vec<DeploymentId> {
         let first = DeploymentId { incarnation: Incarnation(0), ..id.clone() };
         let last = DeploymentId { incarnation: Incarnation(u64::MAX), ..id.clone() };
         self.deployments.range(first..=last).map(|(id, _)| id.clone()).collect()

@@ -38,7 +38,7 @@ impl CoordinatorSession {
     }
 
     #[deprecated(note = "RENAME hello build_hello")]
-    fn hello(&self) -> WorkerHello {
+    pub(super) fn hello(&self) -> WorkerHello {
         let deployments = self
             .deployments
             .iter()

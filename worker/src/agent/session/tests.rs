@@ -4,9 +4,9 @@ mod interleavings;
 
 use super::*;
 use ef_proto::checkpoint::SubtaskState;
-use ef_proto::ids::WorkerId;
+use ef_proto::ids::{Incarnation, OperatorId, WorkerId};
 use ef_proto::placement::Tier;
-use ef_proto::rpc::{DeploymentPhase, RegionPlacement};
+use ef_proto::rpc::{DeploymentPhase, RegionPlacement, WorkerMessage};
 
 fn identity(term: u64) -> WorkerHello {
     WorkerHello {

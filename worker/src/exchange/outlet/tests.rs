@@ -182,7 +182,7 @@ fn slice_of_a_shared_buffer_uses_credit_for_its_wire_size() {
     let whole = RecordBatch::try_from_iter([("t", Arc::new(texts) as ArrayRef)]).expect("one column");
     let encoder = IpcBatchEncoder::new(whole.schema(), BatchCompression::None).expect("texts");
     let remote = RemoteSender::new(RemoteSendQueue::new(CREDIT), Arc::new(Mutex::new(encoder)));
-    remote.data(whole.slice(0, 10), 100).expect("nothing is in flight");
+    remote.send_batch(whole.slice(0, 10), 100).expect("nothing is in flight");
     assert!(remote.outlet.in_flight() > 1 << 20, "{}", remote.outlet.in_flight());
     assert_eq!(whole.column(0).len(), 1000);
 }

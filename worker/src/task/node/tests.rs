@@ -3,6 +3,7 @@
 use super::super::outputs::{ExchangeOutput, OutputEdge, OutputTarget};
 use super::*;
 use crate::exchange::{GateInput, OutputChannel, gate};
+use crate::frame::CheckpointBarrier;
 use crate::frame::StreamElement;
 use crate::state::MemoryStore;
 use crate::state::{StagedSnapshot, StoreVisitor};

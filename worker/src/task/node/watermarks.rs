@@ -12,12 +12,11 @@ impl TaskNode {
             operator.approach(watermark);
         }
 
-        // Advance in steps, through each time at which the operator wants to stop.
+        // An operator that fills gaps gets a large jump in steps, so that its rows need not be buffered downstream.
         let mut applied_watermark = i64::MIN;
         while let OperatorOrSink::Operator(operator) = &self.body
             && watermark != END_OF_TIME
-            && let Some(intermediate_watermark) =
-                operator.next_stop().map(|intermediate_watermark| intermediate_watermark.saturating_add(1))
+            && let Some(intermediate_watermark) = operator.next_stop().map(|stop| stop.saturating_add(1))
             && (applied_watermark + 1..watermark).contains(&intermediate_watermark)
         {
             applied_watermark = intermediate_watermark;
