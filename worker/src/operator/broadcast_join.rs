@@ -9,7 +9,7 @@
 #[cfg(feature = "geo")]
 mod spatial;
 
-use super::batches::pick;
+use super::batches::{null_keys, pick, row_bytes, select_columns};
 use super::inline_bytes::InlineBytes;
 use super::keyed::{put_bytes, take_bytes, take_u32};
 use super::row_format::RowFormat;
@@ -32,31 +32,55 @@ use hashbrown::HashTable;
 use smallvec::SmallVec;
 use std::collections::BTreeMap;
 use std::hash::BuildHasher;
+use std::ops::Range;
 
 /// The format version of the operator's checkpoint blob (its non-keyed state).
 const VERSION: u8 = 1;
 
 /// The number of candidate row pairs on which the join condition is evaluated at a time.
-const PAIRS: usize = 8192;
+const PAIRS_MAX: usize = 8192;
 /// Limits the bytes of the table rows among those pairs, because a row may hold a large geometry.
-const PAIR_BYTES: usize = 16 << 20;
+const PAIR_BYTES_MAX: usize = 16 << 20;
 
 /// The longest time that changes to the broadcast table wait for a barrier before they are applied. The limit exists
 /// because a job's checkpoints may be far apart.
-const WAIT_MS: i64 = 60_000;
+const BARRIER_WAIT_MS_MAX: i64 = 60_000;
 
 /// The small table of a broadcast join, decoded and indexed by join key.
 struct BroadcastTable {
     columns: Vec<ArrayRef>,
     /// The size of each row in bytes.
-    sizes: Vec<usize>,
+    row_sizes: Vec<usize>,
     /// The row indexes for each value of the equi-join key.
-    places: HashTable<KeyRows>,
+    rows_by_key: HashTable<KeyRows>,
 }
 
-type KeyRows = (InlineBytes, SmallVec<[u32; 2]>);
+/// A value of the equi-join key, and the indexes of the table rows that have it.
+struct KeyRows {
+    key: InlineBytes,
+    rows: SmallVec<[u32; 2]>,
+}
 
-fn hash_of(key: &[u8]) -> u64 {
+impl BroadcastTable {
+    #[inline]
+    fn find_rows_by_key(&self, key: &[u8]) -> &[u32] {
+        match self.rows_by_key.find(hash_key(key), |entry| *entry.key == *key) {
+            Some(entry) => &entry.rows,
+            None => &[],
+        }
+    }
+}
+
+/// The pairs of a stream row and a table row that wait for the join condition to be evaluated.
+#[derive(Default)]
+struct CandidatePairs {
+    stream_rows: Vec<u32>,
+    table_rows: Vec<u32>,
+    /// The size of all these rows.
+    bytes: usize,
+}
+
+fn hash_key(key: &[u8]) -> u64 {
     FixedState::default().hash_one(key)
 }
 
@@ -65,87 +89,85 @@ pub struct BroadcastJoinOperator {
     plan: plan::TemporalJoin,
     output: SchemaRef,
     /// The broadcast table's schema, without the changelog column `_op`.
-    right: Schema,
+    table_schema: Schema,
     filter: Option<CompiledExpr>,
-    failed: Option<FailedRows>,
+    failed_rows: Option<FailedRows>,
     #[cfg(feature = "geo")]
     spatial: Option<spatial::SpatialCondition>,
     /// The broadcast table's rows by primary key. Keys and rows are in Arrow's row format.
     rows: BTreeMap<Box<[u8]>, Box<[u8]>>,
-    bytes: usize,
-    keys: RowFormat,
-    values: RowFormat,
+    table_bytes: usize,
+    primary_key_format: RowFormat,
+    row_format: RowFormat,
     /// Encodes the equi-join key, whose left and right columns have the same types.
-    equal: RowFormat,
-    primary: Vec<usize>,
+    join_key_format: RowFormat,
+    primary_key: Vec<usize>,
     /// If the table has no primary key, rows are keyed by this counter so that all are kept. They are never retracted.
-    next_number: u64,
-    /// The broadcast table's changes to apply at the next barrier, and since when they have been waiting.
-    pending: Vec<(Box<[u8]>, Option<Box<[u8]>>)>,
-    waits_since_ms: Option<i64>,
+    next_row_number: u64,
+    /// The broadcast table's changes to apply at the next barrier: a primary key with its new row, or None to delete
+    /// it.
+    pending_changes: Vec<(Box<[u8]>, Option<Box<[u8]>>)>,
+    pending_since_ms: Option<i64>,
     has_seen_barrier: bool,
     /// The decoded broadcast table; None if it must be rebuilt after a change.
-    table: Option<BroadcastTable>,
-    /// Whether this subtask writes the broadcast table into the checkpoint. All subtasks hold the same table, so only one does.
-    writes: bool,
+    decoded_table: Option<BroadcastTable>,
+    /// Whether this subtask writes the broadcast table into the checkpoint. All subtasks hold the same table, so only
+    /// one does.
+    checkpoints_table: bool,
 }
 
 impl BroadcastJoinOperator {
     pub fn new(
         plan: &plan::TemporalJoin,
-        key: &[usize],
+        primary_key: &[usize],
         left: &Schema,
         right: &Schema,
         output: &Schema,
-        writes: bool,
+        is_first_subtask: bool,
     ) -> Result<BroadcastJoinOperator> {
-        let right = Schema::new(right.fields[..right.len() - 1].to_vec());
-        let converter = |columns: &mut dyn Iterator<Item = usize>| {
-            RowFormat::of(columns.map(|column| &right.fields[column]))
-                .invalid(|| "rows with these columns cannot be stored in a broadcast join's state".into())
-        };
-        let both = Schema::new(left.fields.iter().chain(&right.fields).cloned().collect());
+        let table_schema = Schema::new(right.fields[..right.len() - 1].to_vec());
+        let pair_schema = Schema::new(left.fields.iter().chain(&table_schema.fields).cloned().collect());
         let filter = &mut plan.filter.clone();
 
         Ok(BroadcastJoinOperator {
             output: output.to_arrow(),
             #[cfg(feature = "geo")]
-            spatial: spatial::SpatialCondition::extract(filter, left, &right)?,
-            filter: filter.as_ref().map(|filter| CompiledExpr::compile(filter, &both)).transpose()?,
-            keys: converter(&mut key.iter().copied())?,
-            values: converter(&mut (0..right.len()))?,
-            equal: converter(&mut plan.keys.iter().map(|(_, right)| *right))?,
-            primary: key.to_vec(),
-            next_number: 0,
-            failed: None,
+            spatial: spatial::SpatialCondition::extract_from_filter(filter, left, &table_schema)?,
+            filter: filter.as_ref().map(|filter| CompiledExpr::compile(filter, &pair_schema)).transpose()?,
+            primary_key_format: create_row_format(&table_schema, &mut primary_key.iter().copied())?,
+            row_format: create_row_format(&table_schema, &mut (0..table_schema.len()))?,
+            join_key_format: create_row_format(&table_schema, &mut plan.keys.iter().map(|(_, right)| *right))?,
+            primary_key: primary_key.to_vec(),
+            next_row_number: 0,
+            failed_rows: None,
             plan: plan.clone(),
-            right,
+            table_schema,
             rows: BTreeMap::new(),
-            bytes: 0,
-            pending: Vec::new(),
-            waits_since_ms: None,
+            table_bytes: 0,
+            pending_changes: Vec::new(),
+            pending_since_ms: None,
             has_seen_barrier: false,
-            table: None,
-            writes: writes && !plan.copied,
+            decoded_table: None,
+            checkpoints_table: is_first_subtask && !plan.copied,
         })
     }
 
     /// Receives a batch of changes to the broadcast table.
-    fn change(&mut self, batch: &RecordBatch, now_ms: i64) -> Result<()> {
-        let width = self.right.len();
-        let keys = if self.primary.is_empty() {
+    fn receive_table_changes(&mut self, batch: &RecordBatch, now_ms: i64) -> Result<()> {
+        let width = self.table_schema.len();
+        let keys = if self.primary_key.is_empty() {
             None
         } else {
-            let key: Vec<ArrayRef> = self.primary.iter().map(|column| batch.column(*column).clone()).collect();
-            Some(self.keys.encode(&key, "encoding keys")?)
+            Some(self.primary_key_format.encode(&select_columns(batch, &self.primary_key), "encoding keys")?)
         };
 
-        let rows = self.values.encode(&batch.columns()[..width], "encoding rows")?;
+        let rows = self.row_format.encode(&batch.columns()[..width], "encoding rows")?;
         let kinds = batch.column(width).as_primitive::<Int8Type>().values();
         for (row, kind) in kinds.iter().enumerate() {
             let value = match RowKind::from_i8(*kind) {
+                // In a copied table, a delete clears all rows before the next version arrives.
                 Some(RowKind::Delete) if self.plan.copied => {
-                    self.pending = self.rows.keys().map(|key| (key.clone(), None)).collect();
+                    self.pending_changes = self.rows.keys().map(|key| (key.clone(), None)).collect();
                     continue;
                 }
                 // An `UpdateBefore` comes alone if the updated row fails a condition, such as HAVING.
@@ -154,40 +176,46 @@ impl BroadcastJoinOperator {
             };
             let key: Box<[u8]> = match &keys {
                 Some(keys) => keys.row(row).as_ref().into(),
-                None => self.next_number.to_be_bytes().into(),
+                None => self.next_row_number.to_be_bytes().into(),
             };
-            self.next_number += 1;
+            self.next_row_number += 1;
 
-            let find_previous = || {
-                let mut pending = self.pending.iter().rev().filter(|(changed, _)| *changed == key);
-                pending.find_map(|(_, row)| row.as_deref()).or_else(|| self.rows.get(&key).map(|row| &**row))
-            };
-            let filled = fill_unavailable(&self.values, &batch.columns()[..width], row, &find_previous)?;
-            self.pending.push((key, value.map(|value| filled.unwrap_or(value))));
+            let filled =
+                fill_unavailable(&self.row_format, &batch.columns()[..width], row, &|| self.find_latest_row(&key))?;
+            self.pending_changes.push((key, value.map(|value| filled.unwrap_or(value))));
         }
 
         if self.plan.copied {
             return Ok(());
         }
 
-        self.waits_since_ms.get_or_insert(now_ms);
-        if self.has_seen_barrier { Ok(()) } else { self.apply() }
+        self.pending_since_ms.get_or_insert(now_ms);
+        if self.has_seen_barrier { Ok(()) } else { self.apply_pending_changes() }
     }
 
-    fn apply(&mut self) -> Result<()> {
-        self.waits_since_ms = None;
-        for (key, value) in std::mem::take(&mut self.pending) {
-            let size = |key: &[u8], value: &[u8]| key.len() + value.len() + 64;
-            let before = match &value {
+    /// Returns the last row that was received for a primary key, even if it is still pending.
+    fn find_latest_row(&self, primary_key: &[u8]) -> Option<&[u8]> {
+        self.pending_changes
+            .iter()
+            .rev()
+            .filter(|(key, _)| **key == *primary_key)
+            .find_map(|(_, row)| row.as_deref())
+            .or_else(|| self.rows.get(primary_key).map(|row| &**row))
+    }
+
+    fn apply_pending_changes(&mut self) -> Result<()> {
+        self.pending_since_ms = None;
+        for (key, value) in std::mem::take(&mut self.pending_changes) {
+            let previous = match &value {
                 Some(value) => self.rows.insert(key.clone(), value.clone()),
                 None => self.rows.remove(&key),
             };
-            self.bytes += value.as_ref().map_or(0, |value| size(&key, value));
-            self.bytes -= before.map_or(0, |before| size(&key, &before));
-            self.table = None;
+            self.table_bytes += value.as_ref().map_or(0, |value| estimate_entry_bytes(&key, value));
+            self.table_bytes -= previous.map_or(0, |previous| estimate_entry_bytes(&key, &previous));
+            self.decoded_table = None;
         }
 
-        if self.bytes > COPY_BYTES_MAX {
+        if self.table_bytes > COPY_BYTES_MAX {
             return Err(Error::invalid(format!(
                 "the table joined with FOR SYSTEM_TIME AS OF, or by a geometry, now has more than {} MiB; this join is for \
                  small tables, because every subtask holds a full copy: join larger tables by event time, or \
@@ -198,162 +226,213 @@ impl BroadcastJoinOperator {
         Ok(())
     }
 
-    fn make_table(&mut self, _now_ms: i64) -> Result<()> {
-        let columns =
-            self.values.decode(self.rows.values().map(|row| &**row), "cannot read the rows of a broadcast table")?;
-        let mut places: HashTable<KeyRows> = HashTable::new();
+    fn decode_and_index_table(&mut self, _now_ms: i64) -> Result<()> {
+        let columns = self
+            .row_format
+            .decode(self.rows.values().map(|row| &**row), "cannot read the rows of a broadcast table")?;
+        let mut rows_by_key: HashTable<KeyRows> = HashTable::new();
         if !self.plan.keys.is_empty() {
-            let equal: Vec<ArrayRef> = self.plan.keys.iter().map(|(_, right)| columns[*right].clone()).collect();
-            let keys = self.equal.encode(&equal, "encoding keys")?;
-            for row in (0..keys.num_rows()).filter(|row| equal.iter().all(|column| column.is_valid(*row))) {
+            let key_columns: Vec<ArrayRef> = self.plan.keys.iter().map(|(_, right)| columns[*right].clone()).collect();
+            let keys = self.join_key_format.encode(&key_columns, "encoding keys")?;
+            for row in (0..keys.num_rows()).filter(|row| key_columns.iter().all(|column| column.is_valid(*row))) {
                 let key = keys.row(row).data();
-                let entry = places.entry(hash_of(key), |(known, _)| **known == *key, |(known, _)| hash_of(known));
-                entry.or_insert_with(|| (key.into(), SmallVec::new())).get_mut().1.push(row as u32);
+                rows_by_key
+                    .entry(hash_key(key), |entry| *entry.key == *key, |entry| hash_key(&entry.key))
+                    .or_insert_with(|| KeyRows { key: key.into(), rows: SmallVec::new() })
+                    .get_mut()
+                    .rows
+                    .push(row as u32);
             }
         }
 
         #[cfg(feature = "geo")]
         if let Some(spatial) = &mut self.spatial {
-            spatial.index(&columns, self.rows.len(), _now_ms)?;
+            spatial.build_index(&columns, self.rows.len(), _now_ms)?;
         }
 
-        self.table = Some(BroadcastTable { columns, sizes: self.rows.values().map(|row| row.len()).collect(), places });
+        self.decoded_table =
+            Some(BroadcastTable { columns, row_sizes: self.rows.values().map(|row| row.len()).collect(), rows_by_key });
         Ok(())
     }
 
     /// Joins a batch of the left input with the matching table rows.
-    fn join(&mut self, batch: &RecordBatch, scope: &mut OperatorContext<'_>) -> Result<()> {
-        if self.table.is_none() {
-            self.make_table(scope.now_ms)?;
+    fn join_stream_batch(&mut self, batch: &RecordBatch, context: &mut OperatorContext<'_>) -> Result<()> {
+        if self.decoded_table.is_none() {
+            self.decode_and_index_table(context.now_ms)?;
         }
+        let Some(table) = &self.decoded_table else { return Ok(()) };
 
-        let Some(BroadcastTable { columns: table, sizes, places }) = &self.table else { return Ok(()) };
-        let all: Vec<u32> = if self.plan.keys.is_empty() { (0..self.rows.len() as u32).collect() } else { Vec::new() };
-        let equal: Vec<ArrayRef> = self.plan.keys.iter().map(|(left, _)| batch.column(*left).clone()).collect();
-        let keys = if equal.is_empty() { None } else { Some(self.equal.encode(&equal, "encoding keys")?) };
-        let nulls = super::batches::null_keys(&equal);
-        let candidates = |row: usize| match keys.as_ref().map(|keys| keys.row(row).data()) {
-            None => all.as_slice(),
-            Some(_) if nulls.as_ref().is_some_and(|nulls| nulls.is_null(row)) => &[],
-            Some(key) => places.find(hash_of(key), |(known, _)| **known == *key).map_or(&[][..], |(_, rows)| rows),
+        let key_columns: Vec<ArrayRef> = self.plan.keys.iter().map(|(left, _)| batch.column(*left).clone()).collect();
+        let keys = if key_columns.is_empty() {
+            None
+        } else {
+            Some(self.join_key_format.encode(&key_columns, "encoding keys")?)
         };
-        let mut has_partner = vec![false; batch.num_rows()];
-        let mut pairs: (Vec<u32>, Vec<u32>) = (Vec::new(), Vec::new());
-        let mut bytes = 0;
-        #[cfg(feature = "geo")]
-        let (mut areas, positions) =
-            (Vec::new(), self.spatial.as_mut().map(|it| it.places(batch, scope.now_ms)).transpose()?);
+        let key_nulls = null_keys(&key_columns);
+        // Without a join key, every table row is a candidate.
+        let all_table_rows: Vec<u32> = if keys.is_none() { (0..self.rows.len() as u32).collect() } else { Vec::new() };
 
-        for (row, size) in super::batches::row_bytes(batch.columns(), batch.num_rows()).into_iter().enumerate() {
-            let others = candidates(row);
+        #[cfg(feature = "geo")]
+        let positions =
+            self.spatial.as_mut().map(|spatial| spatial.evaluate_positions(batch, context.now_ms)).transpose()?;
+        #[cfg(feature = "geo")]
+        let mut containing_areas = Vec::new();
+
+        let mut emitter = PairEmitter {
+            output: &self.output,
+            filter: &mut self.filter,
+            failed_rows: &mut self.failed_rows,
+            batch,
+            table_columns: &table.columns,
+            has_match: vec![false; batch.num_rows()],
+        };
+        let mut pairs = CandidatePairs::default();
+
+        for (row, row_size) in row_bytes(batch.columns(), batch.num_rows()).into_iter().enumerate() {
+            let candidates = match &keys {
+                None => all_table_rows.as_slice(),
+                Some(_) if key_nulls.as_ref().is_some_and(|nulls| nulls.is_null(row)) => &[],
+                Some(keys) => table.find_rows_by_key(keys.row(row).data()),
+            };
             #[cfg(feature = "geo")]
-            let others = match self.spatial.as_ref().zip(positions.as_ref()) {
+            let candidates = match self.spatial.as_ref().zip(positions.as_ref()) {
                 Some((spatial, positions)) => {
-                    spatial.find(positions, row, &mut areas)?;
-                    areas.retain(|area| others.binary_search(area).is_ok());
-                    &areas
+                    spatial.find_containing_areas(positions, row, &mut containing_areas)?;
+                    containing_areas.retain(|area| candidates.binary_search(area).is_ok());
+                    &containing_areas
                 }
-                None => others,
+                None => candidates,
             };
 
-            for other in others {
-                pairs.0.push(row as u32);
-                pairs.1.push(*other);
-                bytes += size + sizes[*other as usize];
-                if pairs.0.len() == PAIRS || bytes >= PAIR_BYTES {
-                    bytes = 0;
-                    emit(
-                        &self.output,
-                        (&mut self.filter, &mut self.failed),
-                        batch,
-                        table,
-                        std::mem::take(&mut pairs),
-                        &mut has_partner,
-                        scope,
-                    )?;
+            for table_row in candidates {
+                pairs.stream_rows.push(row as u32);
+                pairs.table_rows.push(*table_row);
+                pairs.bytes += row_size + table.row_sizes[*table_row as usize];
+                if pairs.stream_rows.len() == PAIRS_MAX || pairs.bytes >= PAIR_BYTES_MAX {
+                    emitter.emit_matching_pairs(std::mem::take(&mut pairs), context)?;
                 }
             }
         }
 
-        emit(&self.output, (&mut self.filter, &mut self.failed), batch, table, pairs, &mut has_partner, scope)?;
-        if !self.plan.outer || !has_partner.contains(&false) {
-            return Ok(());
+        emitter.emit_matching_pairs(pairs, context)?;
+        if self.plan.outer {
+            emitter.emit_unmatched_rows(context)?;
         }
-
-        let alone =
-            UInt32Array::from_iter_values((0..batch.num_rows() as u32).filter(|row| !has_partner[*row as usize]));
-        let mut columns = pick(batch.columns(), &alone, "cannot select the rows of a join")?;
-        columns.extend(table.iter().map(|column| new_null_array(column.data_type(), alone.len())));
-        scope.emit(&self.output, columns, "cannot build the output of a broadcast join")
+        Ok(())
     }
 }
 
-/// Emits the pairs of a batch row and a table row that satisfy the filter.
-fn emit(
-    output: &SchemaRef,
-    (filter, failed): (&mut Option<CompiledExpr>, &mut Option<FailedRows>),
-    batch: &RecordBatch,
-    table: &[ArrayRef],
-    (left, right): (Vec<u32>, Vec<u32>),
-    has_partner: &mut [bool],
-    scope: &mut OperatorContext<'_>,
-) -> Result<()> {
-    if left.is_empty() {
-        return Ok(());
+/// Builds the output for one batch of the stream.
+struct PairEmitter<'a> {
+    output: &'a SchemaRef,
+    filter: &'a mut Option<CompiledExpr>,
+    failed_rows: &'a mut Option<FailedRows>,
+    batch: &'a RecordBatch,
+    table_columns: &'a [ArrayRef],
+    /// For each row of the batch, whether a pair with it has been emitted.
+    has_match: Vec<bool>,
+}
+
+impl PairEmitter<'_> {
+    /// Emits the pairs that satisfy the filter.
+    fn emit_matching_pairs(&mut self, pairs: CandidatePairs, context: &mut OperatorContext<'_>) -> Result<()> {
+        if pairs.stream_rows.is_empty() {
+            return Ok(());
+        }
+
+        let stream_rows = UInt32Array::from(pairs.stream_rows);
+        let table_rows = UInt32Array::from(pairs.table_rows);
+        let mut columns = pick(self.batch.columns(), &stream_rows, "cannot select the rows of a join")?;
+        columns.extend(pick(self.table_columns, &table_rows, "cannot select the rows of a join")?);
+
+        let matching = self.filter_pairs(&columns, stream_rows.len(), context)?;
+        for pair in &matching {
+            self.has_match[stream_rows.value(*pair as usize) as usize] = true;
+        }
+
+        if matching.len() < stream_rows.len() {
+            columns = pick(&columns, &UInt32Array::from(matching), "cannot select the rows of a join")?;
+        }
+        context.emit(self.output, columns, "cannot build the output of a broadcast join")
     }
 
-    let left = UInt32Array::from(left);
-    let right = UInt32Array::from(right);
-    let mut columns = pick(batch.columns(), &left, "cannot select the rows of a join")?;
-    columns.extend(pick(table, &right, "cannot select the rows of a join")?);
+    /// Returns the indexes of the pairs that satisfy the filter.
+    fn filter_pairs(
+        &mut self,
+        pair_columns: &[ArrayRef],
+        pair_count: usize,
+        context: &mut OperatorContext<'_>,
+    ) -> Result<Vec<u32>> {
+        let Some(filter) = self.filter.as_mut() else { return Ok((0..pair_count as u32).collect()) };
 
-    let mut fits: Vec<u32> = (0..left.len() as u32).collect();
-    if let Some(filter) = filter {
-        let context = EvalContext::at(scope.now_ms);
-        fits.clear();
-        let mut select = |rows: std::ops::Range<usize>| {
-            let part: Vec<ArrayRef> = columns.iter().map(|column| column.slice(rows.start, rows.len())).collect();
-            let passes = filter.evaluate_columns(&part, rows.len(), &context)?;
-            fits.extend(
-                rows.zip(passes.as_boolean()).filter(|(_, passes)| *passes == Some(true)).map(|(at, _)| at as u32),
+        let eval_context = EvalContext::at(context.now_ms);
+        let mut matching = Vec::with_capacity(pair_count);
+        let mut filter_range = |pairs: Range<usize>| {
+            let columns: Vec<ArrayRef> =
+                pair_columns.iter().map(|column| column.slice(pairs.start, pairs.len())).collect();
+            let passes = filter.evaluate_columns(&columns, pairs.len(), &eval_context)?;
+            matching.extend(
+                pairs.zip(passes.as_boolean()).filter(|(_, passes)| *passes == Some(true)).map(|(pair, _)| pair as u32),
             );
             Ok(())
         };
 
-        match failed {
-            Some(failed) => failed.evaluate(&columns, 0..left.len(), &mut select).and_then(|()| failed.emit(scope))?,
-            None => select(0..left.len())?,
+        match self.failed_rows.as_mut() {
+            Some(failed_rows) => {
+                failed_rows.evaluate_skipping_failures(pair_columns, 0..pair_count, &mut filter_range)?;
+                failed_rows.emit(context)?;
+            }
+            None => filter_range(0..pair_count)?,
         }
+        Ok(matching)
     }
 
-    fits.iter().for_each(|at| has_partner[left.value(*at as usize) as usize] = true);
-    if fits.len() < left.len() {
-        columns = pick(&columns, &UInt32Array::from(fits), "cannot select the rows of a join")?;
+    /// Emits the batch's rows that have no match, with NULLs for the table's columns.
+    fn emit_unmatched_rows(&self, context: &mut OperatorContext<'_>) -> Result<()> {
+        if !self.has_match.contains(&false) {
+            return Ok(());
+        }
+
+        let all_rows = 0..self.batch.num_rows() as u32;
+        let unmatched = UInt32Array::from_iter_values(all_rows.filter(|row| !self.has_match[*row as usize]));
+        let mut columns = pick(self.batch.columns(), &unmatched, "cannot select the rows of a join")?;
+        columns.extend(self.table_columns.iter().map(|column| new_null_array(column.data_type(), unmatched.len())));
+        context.emit(self.output, columns, "cannot build the output of a broadcast join")
     }
-    scope.emit(output, columns, "cannot build the output of a broadcast join")
+}
+
+fn create_row_format(schema: &Schema, columns: &mut dyn Iterator<Item = usize>) -> Result<RowFormat> {
+    RowFormat::of(columns.map(|column| &schema.fields[column]))
+        .invalid(|| "rows with these columns cannot be stored in a broadcast join's state".into())
+}
+
+fn estimate_entry_bytes(key: &[u8], row: &[u8]) -> usize {
+    key.len() + row.len() + 64
 }
 
 impl StreamOperator for BroadcastJoinOperator {
-    fn on_batch(&mut self, input: usize, batch: RecordBatch, scope: &mut OperatorContext<'_>) -> Result<()> {
+    fn on_batch(&mut self, input: usize, batch: RecordBatch, context: &mut OperatorContext<'_>) -> Result<()> {
         match input {
-            0 => self.join(&batch, scope),
-            _ => self.change(&batch, scope.now_ms),
+            0 => self.join_stream_batch(&batch, context),
+            _ => self.receive_table_changes(&batch, context.now_ms),
         }
     }
 
-    fn on_clock(&mut self, scope: &mut OperatorContext<'_>) -> Result<()> {
-        match self.waits_since_ms {
-            Some(since_ms) if scope.now_ms - since_ms >= WAIT_MS => self.apply(),
+    fn on_clock(&mut self, context: &mut OperatorContext<'_>) -> Result<()> {
+        match self.pending_since_ms {
+            Some(since_ms) if context.now_ms - since_ms >= BARRIER_WAIT_MS_MAX => self.apply_pending_changes(),
             _ => Ok(()),
         }
     }
 
     fn divert_failed_rows(&mut self, rows: FailedRows) {
-        self.failed = Some(rows);
+        self.failed_rows = Some(rows);
     }
 
     fn count(&self, metrics: &OperatorMetrics) {
-        self.failed.iter().for_each(|failed| failed.count(metrics));
+        if let Some(failed_rows) = &self.failed_rows {
+            failed_rows.count(metrics);
+        }
     }
 
     fn clocked(&self) -> bool {
@@ -362,9 +441,9 @@ impl StreamOperator for BroadcastJoinOperator {
 
     fn snapshot(&mut self, _store: &mut dyn KeyedStateStore) -> Result<Vec<u8>> {
         self.has_seen_barrier = true;
-        self.apply()?;
+        self.apply_pending_changes()?;
         let mut blob = vec![VERSION];
-        if self.writes {
+        if self.checkpoints_table {
             blob.extend_from_slice(&(self.rows.len() as u32).to_le_bytes());
             for (key, row) in &self.rows {
                 put_bytes(key, &mut blob);
@@ -383,23 +462,27 @@ impl StreamOperator for BroadcastJoinOperator {
                 continue;
             }
             for _ in 0..take_u32(&mut rest)? {
-                self.pending.push((take_bytes(&mut rest)?, Some(take_bytes(&mut rest)?)));
+                self.pending_changes.push((take_bytes(&mut rest)?, Some(take_bytes(&mut rest)?)));
             }
         }
 
-        let last = self.pending.iter().filter_map(|(key, _)| Some(u64::from_be_bytes(*key.first_chunk()?))).max();
-        self.next_number = last.filter(|_| self.primary.is_empty()).map_or(0, |last| last + 1);
-        self.apply()
+        let highest_key =
+            self.pending_changes.iter().filter_map(|(key, _)| Some(u64::from_be_bytes(*key.first_chunk()?))).max();
+        self.next_row_number = match highest_key {
+            Some(row_number) if self.primary_key.is_empty() => row_number + 1,
+            _ => 0,
+        };
+        self.apply_pending_changes()
     }
 
     fn contents(&self) -> Option<StateSummary> {
         // Every subtask has the whole table, so only one reports its rows.
-        let rows = if self.writes { self.rows.len() as u64 } else { 0 };
+        let rows = if self.checkpoints_table { self.rows.len() as u64 } else { 0 };
         Some(StateSummary { rows, ..StateSummary::default() })
     }
 
     fn memory_bytes(&self) -> usize {
-        2 * self.bytes
+        2 * self.table_bytes
     }
 }
 

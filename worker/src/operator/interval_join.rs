@@ -10,7 +10,7 @@
 
 mod rows;
 
-use super::batches::pick;
+use super::batches::{pick, select_columns};
 use super::keyed::KeyedEntryState;
 use super::row_format::RowFormat;
 use super::search_from_end::{first_not, first_not_from_start};
@@ -24,39 +24,56 @@ use crate::frame::BATCH_ROWS;
 use crate::keys::{RowSelection, prefetch};
 use arrow_array::cast::AsArray;
 use arrow_array::{Array, ArrayRef, RecordBatch, UInt32Array, new_null_array};
+use arrow_row::Rows;
 use arrow_schema::SchemaRef;
 use ef_columns::select::interleave;
 use ef_proto::plan::{self, JoinInterval, JoinKind};
 use ef_proto::schema::Schema;
-use rows::{BufferedJoinRow, HELD, IntervalJoinRows};
+use rows::{BufferedJoinRow, HELD_MATCHES, IntervalJoinRows};
 use std::collections::VecDeque;
+use std::ops::Range;
 
-/// A pair of rows that an interval join tests for a match: a row of the input batch, and a buffered row of the other input.
+/// A pair of rows that an interval join tests for a match: a row of the input batch, and a buffered row of the other
+/// input.
 #[derive(Clone, Copy)]
 struct CandidateMatch {
-    row: u32,
-    key: u32,
-    at: u32,
+    batch_row: u32,
+    /// The slot of the join key, and the buffered row's index among that key's rows.
+    slot: u32,
+    buffered_row: u32,
+}
+
+/// A batch of one input while it is being joined.
+struct IntervalJoinInput<'a> {
+    /// 0 for the left input, 1 for the right.
+    side: usize,
+    batch: &'a RecordBatch,
+    times_ms: &'a [Option<i64>],
+    /// The indexes of the rows that take part in the join, and the slots of their keys.
+    joinable_rows: &'a [u32],
+    slots: &'a [u32],
 }
 
 /// Joins rows of two inputs whose event times differ by no more than given bounds.
 pub struct IntervalJoinOperator {
     kind: JoinKind,
-    keys: [Vec<usize>; 2],
-    times: [usize; 2],
+    key_columns: [Vec<usize>; 2],
+    time_columns: [usize; 2],
     /// For the left and the right input, how long past its own event time a row must be kept for the join.
-    keep_ms: [i64; 2],
+    retention_ms: [i64; 2],
     /// If matches wait for their horizon: the side whose rows have that horizon.
     horizon_side: Option<usize>,
     output: SchemaRef,
-    rows: KeyedEntryState<IntervalJoinRows>,
-    converters: [RowFormat; 3],
-    schemas: [SchemaRef; 2],
+    state: KeyedEntryState<IntervalJoinRows>,
+    /// The formats of the left rows, the right rows and the held matches.
+    row_formats: [RowFormat; 3],
+    input_schemas: [SchemaRef; 2],
     filter: Option<CompiledExpr>,
     /// The latest event time of each input in this run.
     newest_ms: [i64; 2],
     watermark: i64,
-    /// Counts of late rows and rows with a NULL time. A row is late if its matches may have been evicted before it arrived.
+    /// Counts of late rows and rows with a NULL time. A row is late if its matches may have been evicted before it
+    /// arrived.
     untimely: UntimelyRowCounts,
 }
 
@@ -68,32 +85,27 @@ impl IntervalJoinOperator {
         output: &Schema,
         max_parallelism: u16,
     ) -> Result<IntervalJoinOperator> {
-        let keys: [Vec<usize>; 2] =
-            [plan.keys.iter().map(|pair| pair.0).collect(), plan.keys.iter().map(|pair| pair.1).collect()];
-        let converter = |schema: &Schema| {
-            RowFormat::of(&schema.fields)
-                .invalid(|| "rows with these columns cannot be stored in an interval join's state".into())
-        };
-        let both = Schema::new(left.fields.iter().chain(&right.fields).cloned().collect());
-        let keep_ms = [interval.least_ms.saturating_neg(), interval.most_ms];
+        let (left_keys, right_keys): (Vec<usize>, Vec<usize>) = plan.keys.iter().copied().unzip();
+        let pair_schema = Schema::new(left.fields.iter().chain(&right.fields).cloned().collect());
+        let retention_ms = [interval.least_ms.saturating_neg(), interval.most_ms];
         let horizon_side = match plan.kind {
             JoinKind::Left | JoinKind::Semi | JoinKind::Anti => 0,
             JoinKind::Right => 1,
             // The predictions are the side that waits longer for its matches.
-            JoinKind::Inner | JoinKind::Full => usize::from(keep_ms[1] > keep_ms[0]),
+            JoinKind::Inner | JoinKind::Full => usize::from(retention_ms[1] > retention_ms[0]),
         };
 
         Ok(IntervalJoinOperator {
             kind: plan.kind,
-            rows: KeyedEntryState::new(key_types(&keys[0], left)?, max_parallelism, None)?,
-            keys,
-            times: [interval.left_time, interval.right_time],
-            keep_ms,
+            state: KeyedEntryState::new(key_types(&left_keys, left)?, max_parallelism, None)?,
+            key_columns: [left_keys, right_keys],
+            time_columns: [interval.left_time, interval.right_time],
+            retention_ms,
             horizon_side: interval.awaits_horizon.then_some(horizon_side),
             output: output.to_arrow(),
-            converters: [converter(left)?, converter(right)?, converter(output)?],
-            schemas: [left.to_arrow(), right.to_arrow()],
-            filter: plan.filter.as_ref().map(|filter| CompiledExpr::compile(filter, &both)).transpose()?,
+            row_formats: [create_row_format(left)?, create_row_format(right)?, create_row_format(output)?],
+            input_schemas: [left.to_arrow(), right.to_arrow()],
+            filter: plan.filter.as_ref().map(|filter| CompiledExpr::compile(filter, &pair_schema)).transpose()?,
             newest_ms: [i64::MIN; 2],
             watermark: i64::MIN,
             untimely: UntimelyRowCounts::default(),
@@ -101,7 +113,7 @@ impl IntervalJoinOperator {
     }
 
     /// Whether unmatched rows of this side are emitted.
-    const fn is_outer(&self, side: usize) -> bool {
+    const fn emits_unmatched_rows(&self, side: usize) -> bool {
         match self.kind {
             JoinKind::Left | JoinKind::Anti => side == 0,
             JoinKind::Right => side == 1,
@@ -111,117 +123,220 @@ impl IntervalJoinOperator {
     }
 
     /// Whether this is a semi or anti join, which emits only left rows.
-    const fn is_half(&self) -> bool {
+    const fn is_semi_or_anti(&self) -> bool {
         matches!(self.kind, JoinKind::Semi | JoinKind::Anti)
     }
 
-    fn decode<'a>(&self, side: usize, rows: impl Iterator<Item = &'a [u8]>) -> Result<Vec<ArrayRef>> {
-        self.converters[side].decode(rows, "cannot read the rows of an interval join")
+    fn decode_rows<'a>(&self, side: usize, rows: impl Iterator<Item = &'a [u8]>) -> Result<Vec<ArrayRef>> {
+        self.row_formats[side].decode(rows, "cannot read the rows of an interval join")
     }
 
-    /// Emits or holds the pairs that satisfy the join condition, and marks in `met` the batch rows that matched.
-    fn meet(
+    /// Joins a batch with the buffered rows of the other input. Returns for each row of the batch whether it has
+    /// matched.
+    fn probe_other_side(
         &mut self,
-        side: usize,
-        batch: &RecordBatch,
-        pairs: &mut Vec<CandidateMatch>,
-        met: &mut [bool],
-        scope: &mut OperatorContext<'_>,
+        input: &IntervalJoinInput<'_>,
+        context: &mut OperatorContext<'_>,
+    ) -> Result<Vec<bool>> {
+        let other_side = 1 - input.side;
+        let width_ms = self.retention_ms[0].saturating_add(self.retention_ms[1]);
+        // The matches of the side that is behind are among the oldest rows of the other.
+        let is_behind = self.newest_ms[input.side] < self.newest_ms[other_side];
+        let mut has_matched = vec![false; input.batch.num_rows()];
+        let mut candidates = Vec::new();
+
+        for (index, (&batch_row, &slot)) in input.joinable_rows.iter().zip(input.slots).enumerate() {
+            self.prefetch_upcoming_rows(
+                input.slots,
+                index,
+                other_side,
+                if is_behind { VecDeque::front } else { VecDeque::back },
+            );
+            let Some(time_ms) = input.times_ms[batch_row as usize] else { continue };
+            let key_rows = self.state.entry(slot);
+            let until_ms = time_ms.saturating_add(width_ms);
+            if key_rows.first_until_ms[other_side].is_none_or(|first_ms| first_ms > until_ms) {
+                continue;
+            }
+
+            let mut remaining = find_rows_in_interval(&key_rows.sides[other_side], time_ms, until_ms, is_behind);
+            while !remaining.is_empty() {
+                let chunk = remaining.start..remaining.end.min(remaining.start + BATCH_ROWS - candidates.len());
+                remaining.start = chunk.end;
+                candidates.extend(chunk.map(|row| CandidateMatch { batch_row, slot, buffered_row: row as u32 }));
+                if candidates.len() == BATCH_ROWS {
+                    self.join_candidates(input, &candidates, &mut has_matched, context)?;
+                    candidates.clear();
+                }
+            }
+        }
+
+        self.join_candidates(input, &candidates, &mut has_matched, context)?;
+        Ok(has_matched)
+    }
+
+    /// Emits or holds the pairs that satisfy the join condition, and marks their batch rows in `has_matched`.
+    fn join_candidates(
+        &mut self,
+        input: &IntervalJoinInput<'_>,
+        candidates: &[CandidateMatch],
+        has_matched: &mut [bool],
+        context: &mut OperatorContext<'_>,
     ) -> Result<()> {
-        if pairs.is_empty() {
+        if candidates.is_empty() {
             return Ok(());
         }
 
-        let other = 1 - side;
-        let place: UInt32Array = pairs.iter().map(|pair| Some(pair.row)).collect();
-        let own = pick(batch.columns(), &place, "cannot read the rows of an interval join")?;
-        let held = |pair: &CandidateMatch| &*self.rows.entry(pair.key).sides[other][pair.at as usize].row;
-        let held = self.decode(other, pairs.iter().map(held))?;
-        let mut columns = if side == 0 { [own, held] } else { [held, own] }.concat();
-        let mut fits: Vec<u32> = (0..pairs.len() as u32).collect();
+        let mut columns = self.build_pair_columns(input, candidates)?;
+        let mut selected: Vec<u32> = (0..candidates.len() as u32).collect();
         if let Some(filter) = &mut self.filter {
-            let found = filter.evaluate_columns(&columns, pairs.len(), &EvalContext::at(scope.now_ms))?;
-            let found = found.as_boolean();
-            fits.retain(|at| found.is_valid(*at as usize) && found.value(*at as usize));
+            let result = filter.evaluate_columns(&columns, candidates.len(), &EvalContext::at(context.now_ms))?;
+            let passes = result.as_boolean();
+            selected.retain(|index| passes.is_valid(*index as usize) && passes.value(*index as usize));
         }
 
-        // A semi join emits a left row only on its first match.
-        let mut leaving = Vec::with_capacity(fits.len());
-        for at in fits {
-            let CandidateMatch { row, key, at: place } = pairs[at as usize];
-            let mut is_first = !std::mem::replace(&mut met[row as usize], true);
-            if self.is_outer(other) || self.kind == JoinKind::Semi && other == 0 {
-                let place = place as usize;
-                let was_met = self.rows.entry(key).sides[other][place].matched;
-                if !was_met {
-                    self.rows.change(key, |rows| rows.sides[other][place].matched = true);
-                }
-                is_first = if self.is_half() { !was_met } else { is_first };
-            }
+        selected.retain(|index| self.record_match(1 - input.side, candidates[*index as usize], has_matched));
+        if selected.is_empty() {
+            return Ok(());
+        }
 
-            match self.kind {
-                JoinKind::Anti => {}
-                JoinKind::Semi if !is_first => {}
-                _ => leaving.push(at),
+        let selected = UInt32Array::from(selected);
+        if self.is_semi_or_anti() {
+            columns.truncate(self.input_schemas[0].fields().len());
+        }
+        if selected.len() < candidates.len() {
+            columns = pick(&columns, &selected, "cannot select the output rows of an interval join")?;
+        }
+
+        if self.horizon_side.is_none() {
+            return self.emit_columns(columns, context);
+        }
+        let matches = selected.values().iter().map(|index| candidates[*index as usize]);
+        self.hold_matches_until_horizon(input, matches, &columns)
+    }
+
+    /// Returns the left columns and then the right columns of these pairs.
+    fn build_pair_columns(&self, input: &IntervalJoinInput<'_>, pairs: &[CandidateMatch]) -> Result<Vec<ArrayRef>> {
+        let batch_rows: UInt32Array = pairs.iter().map(|pair| Some(pair.batch_row)).collect();
+        let batch_columns = pick(input.batch.columns(), &batch_rows, "cannot read the rows of an interval join")?;
+
+        let other_side = 1 - input.side;
+        let buffered_rows =
+            pairs.iter().map(|pair| &*self.state.entry(pair.slot).sides[other_side][pair.buffered_row as usize].row);
+        let buffered_columns = self.decode_rows(other_side, buffered_rows)?;
+
+        let left_and_right =
+            if input.side == 0 { [batch_columns, buffered_columns] } else { [buffered_columns, batch_columns] };
+        Ok(left_and_right.concat())
+    }
+
+    /// Marks both rows of a pair as matched, and returns whether the pair yields an output row.
+    #[inline]
+    fn record_match(&mut self, buffered_side: usize, pair: CandidateMatch, has_matched: &mut [bool]) -> bool {
+        let mut is_first_match = !std::mem::replace(&mut has_matched[pair.batch_row as usize], true);
+
+        if self.emits_unmatched_rows(buffered_side) || (self.kind == JoinKind::Semi && buffered_side == 0) {
+            let row = pair.buffered_row as usize;
+            let had_matched = self.state.entry(pair.slot).sides[buffered_side][row].has_matched;
+            if !had_matched {
+                self.state.change(pair.slot, |rows| rows.sides[buffered_side][row].has_matched = true);
+            }
+            if self.is_semi_or_anti() {
+                is_first_match = !had_matched;
             }
         }
 
-        if self.is_half() {
-            columns.truncate(self.schemas[0].fields().len());
+        match self.kind {
+            JoinKind::Anti => false,
+            // A semi join emits a left row only on its first match.
+            JoinKind::Semi => is_first_match,
+            _ => true,
         }
-
-        if !leaving.is_empty() {
-            let leaving = UInt32Array::from(leaving);
-            if leaving.len() < pairs.len() {
-                columns = pick(&columns, &leaving, "cannot select the output rows of an interval join")?;
-            }
-            match self.horizon_side {
-                None => self.emit(columns, scope)?,
-                Some(_) => self.hold(side, batch, leaving.values().iter().map(|at| pairs[*at as usize]), &columns)?,
-            }
-        }
-
-        pairs.clear();
-        Ok(())
     }
 
     /// Stores the output rows of these matches until their horizon has passed.
-    fn hold(
+    fn hold_matches_until_horizon(
         &mut self,
-        side: usize,
-        batch: &RecordBatch,
+        input: &IntervalJoinInput<'_>,
         matches: impl Iterator<Item = CandidateMatch>,
         output: &[ArrayRef],
     ) -> Result<()> {
-        let mut times = Vec::new();
-        times_ms(batch.column(self.times[side]), &mut times)?;
-        let encoded = self.converters[HELD].encode(output, "encoding rows")?;
-        let mut far = Vec::new();
+        let side = input.side;
+        let encoded = self.row_formats[HELD_MATCHES].encode(output, "encoding rows")?;
+        let mut out_of_order = Vec::new();
 
-        for (CandidateMatch { row, key, at }, encoded) in matches.zip(&encoded) {
-            let until_ms = match times[row as usize].filter(|_| self.horizon_side == Some(side)) {
-                Some(time_ms) => time_ms.saturating_add(self.keep_ms[side]),
-                None => self.rows.entry(key).sides[1 - side][at as usize].until_ms,
+        for (CandidateMatch { batch_row, slot, buffered_row }, output_row) in matches.zip(&encoded) {
+            let until_ms = match input.times_ms[batch_row as usize] {
+                Some(time_ms) if self.horizon_side == Some(side) => time_ms.saturating_add(self.retention_ms[side]),
+                _ => self.state.entry(slot).sides[1 - side][buffered_row as usize].until_ms,
             };
-            let held = BufferedJoinRow { until_ms, matched: false, row: encoded.as_ref().into() };
-            far.extend(self.rows.change(key, |rows| rows.insert(HELD, held)).map(|held| (key, held)));
+            let held = BufferedJoinRow { until_ms, has_matched: false, row: output_row.as_ref().into() };
+            if let Some(held) = self.state.change(slot, |rows| rows.insert_near_end(HELD_MATCHES, held)) {
+                out_of_order.push((slot, held));
+            }
         }
 
-        self.merge(HELD, far);
+        self.merge_out_of_order_rows(HELD_MATCHES, out_of_order);
         Ok(())
     }
 
-    /// Prefetches one end of the rows that a loop over `keys` will need soon after those of the key at `at`.
-    #[inline]
-    fn prefetch(
-        &self,
-        keys: &[u32],
-        at: usize,
-        side: usize,
-        end: fn(&VecDeque<BufferedJoinRow>) -> Option<&BufferedJoinRow>,
+    /// Buffers the batch's rows that can still match. Appends those that must be emitted as unmatched now to
+    /// `unmatched`.
+    fn buffer_input_rows(
+        &mut self,
+        input: &IntervalJoinInput<'_>,
+        encoded: &Rows,
+        has_matched: &[bool],
+        unmatched: &mut Vec<u32>,
     ) {
-        self.rows.prefetch_after(keys, at);
-        if let Some(row) = keys.get(at + 8).and_then(|key| end(&self.rows.entry(*key).sides[side])) {
+        let side = input.side;
+        let emits_unmatched = self.emits_unmatched_rows(side);
+        let mut out_of_order = Vec::new();
+
+        for (index, (&row, &slot)) in input.joinable_rows.iter().zip(input.slots).enumerate() {
+            self.prefetch_upcoming_rows(input.slots, index, side, VecDeque::back);
+            let Some(time_ms) = input.times_ms[row as usize] else { continue };
+            let has_matched = has_matched[row as usize];
+            // In a semi or anti join, a left row's first match decides its result.
+            if self.is_semi_or_anti() && side == 0 && has_matched {
+                continue;
+            }
+
+            let until_ms = time_ms.saturating_add(self.retention_ms[side]);
+            if until_ms <= self.watermark {
+                if emits_unmatched && !has_matched {
+                    unmatched.push(row);
+                }
+                continue;
+            }
+
+            let buffered = BufferedJoinRow { until_ms, has_matched, row: encoded.row(row as usize).as_ref().into() };
+            if let Some(buffered) = self.state.change(slot, |rows| rows.insert_near_end(side, buffered)) {
+                out_of_order.push((slot, buffered));
+            }
+        }
+
+        self.merge_out_of_order_rows(side, out_of_order);
+    }
+
+    fn count_untimely_rows(&mut self, times_ms: &[Option<i64>]) {
+        self.untimely.null_time_rows += times_ms.iter().filter(|time| time.is_none()).count() as u64;
+        for time_ms in times_ms.iter().flatten().filter(|time_ms| **time_ms <= self.watermark) {
+            self.untimely.count_late(1, *time_ms, self.watermark);
+        }
+    }
+
+    /// Prefetches one end of the rows that a loop over `slots` will need soon after those of the key at `index`.
+    #[inline]
+    fn prefetch_upcoming_rows(
+        &self,
+        slots: &[u32],
+        index: usize,
+        side: usize,
+        select_end: fn(&VecDeque<BufferedJoinRow>) -> Option<&BufferedJoinRow>,
+    ) {
+        self.state.prefetch_after(slots, index);
+        if let Some(row) = slots.get(index + 8).and_then(|slot| select_end(&self.state.entry(*slot).sides[side])) {
             let time = std::ptr::from_ref(&row.until_ms);
             prefetch(time);
             prefetch(time.wrapping_byte_add(size_of::<BufferedJoinRow>()));
@@ -229,168 +344,150 @@ impl IntervalJoinOperator {
     }
 
     /// Stores the rows that were far out of order.
-    fn merge(&mut self, side: usize, far: Vec<(u32, BufferedJoinRow)>) {
-        for (key, far) in time_order::by_key_and_time(far, BufferedJoinRow::until_ms) {
-            self.rows.change(key, |rows| rows.merge(side, far));
+    fn merge_out_of_order_rows(&mut self, side: usize, rows_with_slots: Vec<(u32, BufferedJoinRow)>) {
+        for (slot, rows) in time_order::by_key_and_time(rows_with_slots, BufferedJoinRow::retained_until_ms) {
+            self.state.change(slot, |key_rows| key_rows.merge_out_of_order(side, rows));
         }
     }
 
     /// The output columns for stored rows: held matches, or unmatched rows of one side padded with NULLs for the other.
-    fn padded<'a>(&self, side: usize, rows: impl Iterator<Item = &'a [u8]>) -> Result<Vec<ArrayRef>> {
-        let own = self.decode(side, rows)?;
-        if side == HELD || self.is_half() {
-            return Ok(own);
+    fn decode_output_columns<'a>(&self, side: usize, rows: impl Iterator<Item = &'a [u8]>) -> Result<Vec<ArrayRef>> {
+        let columns = self.decode_rows(side, rows)?;
+        if side == HELD_MATCHES || self.is_semi_or_anti() {
+            return Ok(columns);
         }
-        let fields = self.schemas[1 - side].fields().iter();
-        let nulls: Vec<ArrayRef> = fields.map(|field| new_null_array(field.data_type(), own[0].len())).collect();
-        Ok(if side == 0 { [own, nulls] } else { [nulls, own] }.concat())
+        let other_fields = self.input_schemas[1 - side].fields().iter();
+        let nulls: Vec<ArrayRef> =
+            other_fields.map(|field| new_null_array(field.data_type(), columns[0].len())).collect();
+        Ok(if side == 0 { [columns, nulls] } else { [nulls, columns] }.concat())
     }
 
-    /// Emits rows whose interval has passed, in the given order. Each comes with its index in [`IntervalJoinRows::sides`].
-    fn release(&self, rows: &[(usize, BufferedJoinRow)], scope: &mut OperatorContext<'_>) -> Result<()> {
+    /// Emits rows whose interval has passed, in the given order. Each comes with its index in
+    /// [`IntervalJoinRows::sides`].
+    fn emit_expired_rows(&self, rows: &[(usize, BufferedJoinRow)], context: &mut OperatorContext<'_>) -> Result<()> {
+        // Each side is decoded into a part of its own. `sources` has the part and the index in it of each output row.
         let mut parts = Vec::new();
-        let mut places = vec![(0, 0); rows.len()];
-        for side in (0..=HELD).filter(|side| rows.iter().any(|(of, _)| of == side)) {
-            let own = || rows.iter().enumerate().filter(move |(_, (of, _))| *of == side);
-            own().enumerate().for_each(|(row, (at, _))| places[at] = (parts.len(), row));
-            parts.push(self.padded(side, own().map(|(_, (_, held))| &*held.row))?);
+        let mut sources = vec![(0, 0); rows.len()];
+        for side in 0..=HELD_MATCHES {
+            let mut side_rows = rows.iter().enumerate().filter(|(_, (row_side, _))| *row_side == side).peekable();
+            if side_rows.peek().is_none() {
+                continue;
+            }
+
+            for (index_in_part, (output_row, _)) in side_rows.clone().enumerate() {
+                sources[output_row] = (parts.len(), index_in_part);
+            }
+            parts.push(self.decode_output_columns(side, side_rows.map(|(_, (_, buffered))| &*buffered.row))?);
         }
 
         if parts.len() == 1 {
-            return self.emit(parts.remove(0), scope);
+            return self.emit_columns(parts.remove(0), context);
         }
 
-        let column = |at: usize| interleave(&parts.iter().map(|part| &*part[at]).collect::<Vec<_>>(), &places);
-        let columns: std::result::Result<_, _> = (0..self.output.fields().len()).map(column).collect();
-        self.emit(columns.internal(|| "cannot select the output rows of an interval join".into())?, scope)
+        let columns = (0..self.output.fields().len())
+            .map(|column| interleave(&parts.iter().map(|part| &*part[column]).collect::<Vec<_>>(), &sources))
+            .collect::<std::result::Result<_, _>>()
+            .internal(|| "cannot select the output rows of an interval join".into())?;
+        self.emit_columns(columns, context)
     }
 
     /// The next keys with rows whose interval has passed, and the time up to which to release their rows.
-    fn due(&mut self, scope: &mut OperatorContext<'_>) -> Result<Option<(Vec<u32>, i64)>> {
+    fn next_due_slots(&mut self, context: &mut OperatorContext<'_>) -> Result<Option<(Vec<u32>, i64)>> {
         match self.horizon_side {
-            Some(_) => self.rows.due_in_order(self.watermark, scope.store),
-            None => Ok(self.rows.due(self.watermark, scope.store)?.map(|due| (due, self.watermark))),
+            Some(_) => self.state.due_in_order(self.watermark, context.store),
+            None => Ok(self.state.due(self.watermark, context.store)?.map(|due| (due, self.watermark))),
         }
     }
 
-    fn emit(&self, columns: Vec<ArrayRef>, scope: &mut OperatorContext<'_>) -> Result<()> {
-        scope.emit(&self.output, columns, "cannot build the output of an interval join")
+    fn emit_columns(&self, columns: Vec<ArrayRef>, context: &mut OperatorContext<'_>) -> Result<()> {
+        context.emit(&self.output, columns, "cannot build the output of an interval join")
     }
 }
 
+fn create_row_format(schema: &Schema) -> Result<RowFormat> {
+    RowFormat::of(&schema.fields)
+        .invalid(|| "rows with these columns cannot be stored in an interval join's state".into())
+}
+
+/// Returns the indexes of the rows whose retention time is between `from_ms` and `until_ms`, both included.
+#[inline]
+fn find_rows_in_interval(
+    rows: &VecDeque<BufferedJoinRow>,
+    from_ms: i64,
+    until_ms: i64,
+    searches_from_start: bool,
+) -> Range<usize> {
+    let first = if searches_from_start {
+        first_not_from_start(rows.len(), |index| rows[index].until_ms < from_ms)
+    } else {
+        first_not(rows.len(), |index| rows[index].until_ms < from_ms)
+    };
+    let count = first_not_from_start(rows.len() - first, |index| rows[first + index].until_ms <= until_ms);
+    first..first + count
+}
+
 impl StreamOperator for IntervalJoinOperator {
-    fn on_batch(&mut self, side: usize, batch: RecordBatch, scope: &mut OperatorContext<'_>) -> Result<()> {
+    fn on_batch(&mut self, side: usize, batch: RecordBatch, context: &mut OperatorContext<'_>) -> Result<()> {
         let mut times = Vec::new();
-        times_ms(batch.column(self.times[side]), &mut times)?;
-        self.untimely.null_time_rows += times.iter().filter(|time| time.is_none()).count() as u64;
-        for time_ms in times.iter().flatten().filter(|time_ms| **time_ms <= self.watermark) {
-            self.untimely.count_late(1, *time_ms, self.watermark);
-        }
+        times_ms(batch.column(self.time_columns[side]), &mut times)?;
+        self.count_untimely_rows(&times);
 
-        let keys: Vec<ArrayRef> = self.keys[side].iter().map(|key| batch.column(*key).clone()).collect();
-        let has_key = |row: usize| keys.iter().all(|key| key.is_valid(row));
+        let keys = select_columns(&batch, &self.key_columns[side]);
         // A row with a NULL key matches nothing, but it too must wait for its horizon.
-        let keeps_keyless = self.horizon_side == Some(side);
-        let is_kept = |row: usize| times[row].is_some() && (keeps_keyless || has_key(row));
-        let there: Vec<u32> = (0..batch.num_rows() as u32).filter(|row| is_kept(*row as usize)).collect();
-        let ids = self.rows.find(&keys, RowSelection::Some(&there), scope.store)?;
-        let width_ms = self.keep_ms[0].saturating_add(self.keep_ms[1]);
-        let mut met = vec![false; batch.num_rows()];
-        let mut pairs = Vec::new();
-        self.newest_ms[side] =
-            times.iter().flatten().fold(self.newest_ms[side], |newest, time_ms| newest.max(*time_ms));
+        let keeps_null_keys = self.horizon_side == Some(side);
+        let is_joinable = |row: u32| {
+            times[row as usize].is_some() && (keeps_null_keys || keys.iter().all(|key| key.is_valid(row as usize)))
+        };
+        let joinable_rows: Vec<u32> = (0..batch.num_rows() as u32).filter(|row| is_joinable(*row)).collect();
+        let slots = self.state.find(&keys, RowSelection::Some(&joinable_rows), context.store)?;
+        self.newest_ms[side] = times.iter().flatten().copied().fold(self.newest_ms[side], i64::max);
 
-        let is_behind = self.newest_ms[side] < self.newest_ms[1 - side];
-        for (at, (row, key)) in there.iter().zip(&ids).enumerate() {
-            self.prefetch(&ids, at, 1 - side, if is_behind { VecDeque::front } else { VecDeque::back });
-            let Some(time_ms) = times[*row as usize] else { continue };
-            let entry = self.rows.entry(*key);
-            let until_ms = time_ms.saturating_add(width_ms);
-            if entry.first_ms[1 - side].is_none_or(|first_ms| first_ms > until_ms) {
-                continue;
-            }
+        let input =
+            IntervalJoinInput { side, batch: &batch, times_ms: &times, joinable_rows: &joinable_rows, slots: &slots };
+        let has_matched = self.probe_other_side(&input, context)?;
 
-            let others = &entry.sides[1 - side];
-            // The matches of the side that is behind are among the oldest rows of the other.
-            let first = if is_behind {
-                first_not_from_start(others.len(), |at| others[at].until_ms < time_ms)
-            } else {
-                first_not(others.len(), |at| others[at].until_ms < time_ms)
-            };
-            let last = first + first_not_from_start(others.len() - first, |at| others[first + at].until_ms <= until_ms);
-            let mut next = first;
-
-            while next < last {
-                let end = last.min(next + BATCH_ROWS - pairs.len());
-                pairs.extend((next..end).map(|at| CandidateMatch { row: *row, key: *key, at: at as u32 }));
-                next = end;
-                if pairs.len() == BATCH_ROWS {
-                    self.meet(side, &batch, &mut pairs, &mut met, scope)?;
-                }
-            }
+        let encoded = self.row_formats[side].encode(batch.columns(), "encoding rows")?;
+        let mut unmatched = Vec::new();
+        if self.emits_unmatched_rows(side) {
+            unmatched.extend((0..batch.num_rows() as u32).filter(|row| !is_joinable(*row)));
         }
+        self.buffer_input_rows(&input, &encoded, &has_matched, &mut unmatched);
+        self.state.settle();
 
-        self.meet(side, &batch, &mut pairs, &mut met, scope)?;
-        let encoded = self.converters[side].encode(batch.columns(), "encoding rows")?;
-        let is_outer = self.is_outer(side);
-        let mut alone = Vec::<u32>::new();
-        let mut far = Vec::new();
-        if is_outer {
-            alone.extend((0..batch.num_rows() as u32).filter(|row| !is_kept(*row as usize)));
-        }
-
-        for (at, (row, key)) in there.iter().zip(&ids).enumerate() {
-            self.prefetch(&ids, at, side, VecDeque::back);
-            let Some(time_ms) = times[*row as usize] else { continue };
-            let until_ms = time_ms.saturating_add(self.keep_ms[side]);
-            let matched = met[*row as usize];
-            if self.is_half() && side == 0 && matched {
-                continue;
-            }
-
-            if until_ms <= self.watermark {
-                if is_outer && !matched {
-                    alone.push(*row);
-                }
-                continue;
-            }
-
-            let row = encoded.row(*row as usize).as_ref().into();
-            let held = BufferedJoinRow { until_ms, matched, row };
-            far.extend(self.rows.change(*key, |rows| rows.insert(side, held)).map(|held| (*key, held)));
-        }
-
-        self.merge(side, far);
-        self.rows.settle();
-        if alone.is_empty() {
+        if unmatched.is_empty() {
             return Ok(());
         }
-
-        let alone: Vec<_> = alone.iter().map(|row| encoded.row(*row as usize)).collect();
-        self.emit(self.padded(side, alone.iter().map(|row| row.as_ref()))?, scope)
+        let columns =
+            self.decode_output_columns(side, unmatched.iter().map(|row| encoded.row(*row as usize).data()))?;
+        self.emit_columns(columns, context)
     }
 
-    fn on_watermark(&mut self, watermark: i64, scope: &mut OperatorContext<'_>) -> Result<()> {
+    fn on_watermark(&mut self, watermark: i64, context: &mut OperatorContext<'_>) -> Result<()> {
         self.watermark = self.watermark.max(watermark);
-        let is_emitted = [self.is_outer(0), self.is_outer(1), true];
-        while let Some((due, until_ms)) = self.due(scope)? {
-            let mut released = Vec::new();
-            for id in due {
-                self.rows.change(id, |rows| {
-                    for (side, is_emitted) in is_emitted.into_iter().enumerate() {
-                        rows.evict(side, until_ms, |held| {
-                            if is_emitted && !held.matched {
-                                released.push((side, held));
+        // For the left rows, the right rows and the held matches.
+        let is_emitted_on_expiry = [self.emits_unmatched_rows(0), self.emits_unmatched_rows(1), true];
+
+        while let Some((due_slots, until_ms)) = self.next_due_slots(context)? {
+            let mut expired = Vec::new();
+            for slot in due_slots {
+                self.state.change(slot, |rows| {
+                    for (side, is_emitted) in is_emitted_on_expiry.into_iter().enumerate() {
+                        rows.evict_expired_rows(side, until_ms, |row| {
+                            if is_emitted && !row.has_matched {
+                                expired.push((side, row));
                             }
                         });
                     }
                 });
-                self.rows.touch(id);
+                self.state.touch(slot);
             }
+            self.state.settle();
 
-            self.rows.settle();
-            released.sort_by_key(|(side, held)| (if self.horizon_side.is_some() { 0 } else { *side }, held.until_ms));
-            released.chunks(BATCH_ROWS).try_for_each(|rows| self.release(rows, scope))?;
+            // With a horizon, all rows are emitted in time order. Otherwise one side follows the other.
+            expired.sort_by_key(|(side, row)| (if self.horizon_side.is_some() { 0 } else { *side }, row.until_ms));
+            for chunk in expired.chunks(BATCH_ROWS) {
+                self.emit_expired_rows(chunk, context)?;
+            }
         }
         Ok(())
     }
@@ -398,8 +495,12 @@ impl StreamOperator for IntervalJoinOperator {
     /// How much older than the watermark an output row can be: a row is emitted only when its match arrives, or when no
     /// match can arrive any more. A held match can be older by the whole width of the interval.
     fn delay_ms(&self) -> u64 {
-        let held_ms = self.horizon_side.map(|_| self.keep_ms[0].saturating_add(self.keep_ms[1]));
-        self.keep_ms.into_iter().chain(held_ms).max().and_then(|keep_ms| u64::try_from(keep_ms).ok()).unwrap_or(0)
+        let [left_ms, right_ms] = self.retention_ms;
+        let mut delay_ms = left_ms.max(right_ms);
+        if self.horizon_side.is_some() {
+            delay_ms = delay_ms.max(left_ms.saturating_add(right_ms));
+        }
+        u64::try_from(delay_ms).unwrap_or(0)
     }
 
     fn snapshot_watermark(&self) -> Option<i64> {
@@ -411,11 +512,11 @@ impl StreamOperator for IntervalJoinOperator {
     }
 
     fn keyed(&self) -> Option<&dyn AnyKeyedState> {
-        Some(&self.rows)
+        Some(&self.state)
     }
 
     fn keyed_mut(&mut self) -> Option<&mut dyn AnyKeyedState> {
-        Some(&mut self.rows)
+        Some(&mut self.state)
     }
 
     fn untimely(&self) -> UntimelyRowCounts {

@@ -1,8 +1,8 @@
 //! The lookup join: joins each stream row with the external table's current rows for its key.
 //!
 //! Rows keep their order. Several batches may wait for responses at a time, but all are completed and emitted before a
-//! watermark, a barrier, an idle-status message or the end of input. So there is no state to snapshot, only a cache that starts
-//! empty. Only a changelog needs keyed state: see `history.rs`.
+//! watermark, a barrier, an idle-status message or the end of input. So there is no state to snapshot, only a cache
+//! that starts empty. Only a changelog needs keyed state: see `history.rs`.
 
 mod cache;
 mod history;
@@ -35,14 +35,14 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 /// The size limit for rows that wait for lookup responses. A batch is at most about 1 MiB.
-const PENDING_BYTES: usize = 16 << 20;
+const PENDING_BYTES_MAX: usize = 16 << 20;
 
 /// The maximum number of lookup keys that await a response: one full batch, while the next is prepared.
-const ASKED_MAX: usize = BATCH_ROWS;
+const KEYS_IN_FLIGHT_MAX: usize = BATCH_ROWS;
 
 /// If only one batch awaits its lookup response, the operator waits this long for it, so that a fast response is not
 /// delayed until the next clock tick.
-const NEAR: Duration = Duration::from_millis(2);
+const FAST_RESPONSE_WAIT: Duration = Duration::from_millis(2);
 
 /// How often a waiting task checks whether it is cancelled.
 const CANCEL_CHECK_INTERVAL: Duration = Duration::from_millis(50);
@@ -51,20 +51,20 @@ const CANCEL_CHECK_INTERVAL: Duration = Duration::from_millis(50);
 pub struct LookupJoinOperator {
     table: String,
     lookup: Box<dyn LookupTable>,
-    keys: Vec<LookupKeySource>,
+    key_sources: Vec<LookupKeySource>,
     key_schema: SchemaRef,
     /// Encodes lookup keys as bytes.
-    key_rows: RowConverter,
-    pairs: LookupOutputBuilder,
+    key_converter: RowConverter,
+    output_builder: LookupOutputBuilder,
     cache: Option<LookupResultCache>,
     history: Option<LookupHistory>,
     /// Each lookup key that awaits a response, with the other batches that need it (batch id, key index). Used only if
     /// results are cached.
-    asking: HashMap<Box<[u8]>, Vec<(u64, u32)>, RandomState>,
+    waiters_by_key: HashMap<Box<[u8]>, Vec<(u64, u32)>, RandomState>,
     pending: VecDeque<PendingLookupBatch>,
     pending_bytes: usize,
-    asked_keys: usize,
-    next_id: u64,
+    keys_in_flight: usize,
+    next_batch_id: u64,
     /// Set when the task is cancelled.
     cancelled: Arc<AtomicBool>,
 }
@@ -82,20 +82,27 @@ struct PendingLookupBatch {
     /// The key columns of the batch.
     keys: Vec<ArrayRef>,
     /// For each row, the index of its lookup key among the batch's distinct keys; `NO_KEY` if the key contains a NULL.
-    key_of: Vec<u32>,
+    key_index_of_row: Vec<u32>,
     /// The response for each distinct key; None while it is in flight.
-    answers: Vec<Option<LookupResultRows>>,
+    results: Vec<Option<LookupResultRows>>,
     /// The requested keys in the order of the request, with their bytes for the cache.
-    asked: Vec<(u32, Box<[u8]>)>,
+    requested_keys: Vec<(u32, Box<[u8]>)>,
     /// The number of keys without a response, including those requested by an earlier batch.
-    missing: usize,
+    missing_results: usize,
 }
 
 impl PendingLookupBatch {
-    fn put(&mut self, place: u32, rows: LookupResultRows) {
-        self.answers[place as usize] = Some(rows);
-        self.missing -= 1;
+    fn set_result(&mut self, key_index: u32, rows: LookupResultRows) {
+        self.results[key_index as usize] = Some(rows);
+        self.missing_results -= 1;
     }
+}
+
+/// Finds a batch by its distance from the first, because their ids are consecutive.
+#[inline]
+fn find_pending_batch(batches: &mut VecDeque<PendingLookupBatch>, id: u64) -> Option<&mut PendingLookupBatch> {
+    let index = id.checked_sub(batches.front()?.id)?;
+    batches.get_mut(index as usize)
 }
 
 const NO_KEY: u32 = u32::MAX;
@@ -109,9 +116,9 @@ impl LookupJoinOperator {
         lookup: Box<dyn LookupTable>,
         max_parallelism: u16,
     ) -> Result<LookupJoinOperator> {
-        let mut keys = Vec::with_capacity(spec.keys.len());
+        let mut key_sources = Vec::with_capacity(spec.keys.len());
         for key in &spec.keys {
-            keys.push(match &key.value {
+            key_sources.push(match &key.value {
                 LookupKeyValue::Column(column) if *column < input.len() => LookupKeySource::Column(*column),
                 LookupKeyValue::Column(column) => {
                     return Err(Error::invalid(format!(
@@ -127,9 +134,10 @@ impl LookupJoinOperator {
         }
 
         let key_schema = Schema::new(spec.keys.iter().map(|key| key.field.clone()).collect()).to_arrow();
-        let sorts = key_schema.fields().iter().map(|field| SortField::new(field.data_type().clone()));
-        let key_rows = RowConverter::new(sorts.collect()).internal(|| "cannot prepare the keys of a lookup".into())?;
-        let outer = match spec.kind {
+        let sort_fields = key_schema.fields().iter().map(|field| SortField::new(field.data_type().clone()));
+        let key_converter =
+            RowConverter::new(sort_fields.collect()).internal(|| "cannot prepare the keys of a lookup".into())?;
+        let is_outer = match spec.kind {
             JoinKind::Inner => false,
             JoinKind::Left => true,
             other => return Err(Error::invalid(format!("a lookup join of kind {other:?} is not supported"))),
@@ -138,155 +146,188 @@ impl LookupJoinOperator {
         Ok(LookupJoinOperator {
             table: spec.table.clone(),
             lookup,
-            keys,
+            key_sources,
             key_schema,
-            key_rows,
-            pairs: LookupOutputBuilder::new(spec, input, output, outer)?,
+            key_converter,
+            output_builder: LookupOutputBuilder::new(spec, input, output, is_outer)?,
             cache: spec.options.cache.as_ref().map(LookupResultCache::new),
-            history: spec.takes_changelog().then(|| LookupHistory::new(spec, input, max_parallelism)).transpose()?,
-            asking: HashMap::default(),
+            history: if spec.takes_changelog() {
+                Some(LookupHistory::new(spec, input, max_parallelism)?)
+            } else {
+                None
+            },
+            waiters_by_key: HashMap::default(),
             pending: VecDeque::new(),
             pending_bytes: 0,
-            asked_keys: 0,
-            next_id: 0,
+            keys_in_flight: 0,
+            next_batch_id: 0,
             cancelled: Arc::default(),
         })
     }
 
     /// Adds the batch, and requests those of its keys that the cache does not have.
-    fn ask(&mut self, batch: RecordBatch, now_ms: i64) -> Result<()> {
-        let rows = batch.num_rows();
-        let mut keys = Vec::with_capacity(self.keys.len());
-        for key in &mut self.keys {
-            keys.push(match key {
-                LookupKeySource::Column(column) => batch.column(*column).clone(),
-                LookupKeySource::Constant(value) => value.evaluate(&batch, &EvalContext::at(now_ms))?,
-            });
-        }
+    fn enqueue_batch_and_request_keys(&mut self, batch: RecordBatch, now_ms: i64) -> Result<()> {
+        let keys = self.evaluate_key_columns(&batch, now_ms)?;
+        let key_nulls = null_keys(&keys);
+        let encoded_keys =
+            self.key_converter.convert_columns(&keys).internal(|| "cannot encode the keys of a lookup".into())?;
 
-        let nulls = null_keys(&keys);
-        let encoded = self.key_rows.convert_columns(&keys).internal(|| "cannot encode the keys of a lookup".into())?;
-        let mut places: HashMap<&[u8], u32, RandomState> = HashMap::default();
-        let mut key_of = Vec::with_capacity(rows);
-        let mut answers = vec![];
-        let mut asked = vec![];
-        let mut first_rows = vec![];
-        let id = self.next_id;
-        let mut missing = 0;
-        self.next_id += 1;
+        let mut pending = PendingLookupBatch {
+            id: self.next_batch_id,
+            bytes: batch.get_array_memory_size(),
+            key_index_of_row: Vec::with_capacity(batch.num_rows()),
+            batch,
+            keys,
+            results: Vec::new(),
+            requested_keys: Vec::new(),
+            missing_results: 0,
+        };
+        self.next_batch_id += 1;
 
-        for row in 0..rows {
-            if nulls.as_ref().is_some_and(|nulls| nulls.is_null(row)) {
-                key_of.push(NO_KEY);
+        let mut key_indexes: HashMap<&[u8], u32, RandomState> = HashMap::default();
+        let mut rows_to_request = Vec::new();
+        for row in 0..pending.batch.num_rows() {
+            if key_nulls.as_ref().is_some_and(|nulls| nulls.is_null(row)) {
+                pending.key_index_of_row.push(NO_KEY);
                 continue;
             }
 
-            let bytes = encoded.row(row).data();
-            let next = answers.len() as u32;
-            let place = *places.entry(bytes).or_insert(next);
-            if place == next {
-                let known = self.cache.as_mut().and_then(|cache| cache.get(bytes, now_ms));
-                missing += usize::from(known.is_none());
-                match self.asking.get_mut(bytes) {
-                    _ if known.is_some() => {}
-                    Some(others) => others.push((id, place)),
-                    None => {
-                        let mut kept: Box<[u8]> = Box::default();
-                        if self.cache.is_some() {
-                            kept = bytes.into();
-                            self.asking.insert(kept.clone(), vec![]);
-                        }
-                        asked.push((place, kept));
-                        first_rows.push(row as u32);
-                    }
+            let key = encoded_keys.row(row).data();
+            let next_index = pending.results.len() as u32;
+            let key_index = *key_indexes.entry(key).or_insert(next_index);
+            pending.key_index_of_row.push(key_index);
+            if key_index == next_index {
+                let needs_request = self.register_distinct_key(&mut pending, key, now_ms);
+                if needs_request {
+                    rows_to_request.push(row as u32);
                 }
-                answers.push(known);
             }
-            key_of.push(place);
         }
 
-        if !asked.is_empty() {
-            let columns = pick(&keys, &UInt32Array::from(first_rows), "picking keys")?;
-            let wanted = RecordBatch::try_new(self.key_schema.clone(), columns);
-            self.lookup.request(id, wanted.internal(|| "cannot prepare the keys of a lookup".into())?)?;
+        if !rows_to_request.is_empty() {
+            let columns = pick(&pending.keys, &UInt32Array::from(rows_to_request), "picking keys")?;
+            let request = RecordBatch::try_new(self.key_schema.clone(), columns)
+                .internal(|| "cannot prepare the keys of a lookup".into())?;
+            self.lookup.request(pending.id, request)?;
         }
 
-        let bytes = batch.get_array_memory_size();
-        self.pending_bytes += bytes;
-        self.asked_keys += asked.len();
-        self.pending.push_back(PendingLookupBatch { id, batch, bytes, keys, key_of, answers, asked, missing });
+        self.pending_bytes += pending.bytes;
+        self.keys_in_flight += pending.requested_keys.len();
+        self.pending.push_back(pending);
         Ok(())
     }
 
+    fn evaluate_key_columns(&mut self, batch: &RecordBatch, now_ms: i64) -> Result<Vec<ArrayRef>> {
+        let mut columns = Vec::with_capacity(self.key_sources.len());
+        for source in &mut self.key_sources {
+            columns.push(match source {
+                LookupKeySource::Column(column) => batch.column(*column).clone(),
+                LookupKeySource::Constant(value) => value.evaluate(batch, &EvalContext::at(now_ms))?,
+            });
+        }
+        Ok(columns)
+    }
+
+    /// Adds a key to a batch's distinct keys. Returns whether the batch must request it: it is neither cached nor in
+    /// flight.
+    #[inline]
+    fn register_distinct_key(&mut self, pending: &mut PendingLookupBatch, key: &[u8], now_ms: i64) -> bool {
+        if let Some(rows) = self.cache.as_mut().and_then(|cache| cache.get(key, now_ms)) {
+            pending.results.push(Some(rows));
+            return false;
+        }
+
+        let key_index = pending.results.len() as u32;
+        pending.results.push(None);
+        pending.missing_results += 1;
+        if let Some(waiters) = self.waiters_by_key.get_mut(key) {
+            waiters.push((pending.id, key_index));
+            return false;
+        }
+
+        let mut cache_key: Box<[u8]> = Box::default();
+        if self.cache.is_some() {
+            cache_key = key.into();
+            self.waiters_by_key.insert(cache_key.clone(), Vec::new());
+        }
+        pending.requested_keys.push((key_index, cache_key));
+        true
+    }
+
     /// Waits for at most one response, and returns whether one arrived.
-    fn poll(&mut self, wait: Duration, now_ms: i64) -> Result<bool> {
-        let Some(LookupResponse { id, rows, counts }) = self.lookup.poll(wait)? else { return Ok(false) };
-        let wrong = |what: String| Error::new(ErrorCode::Internal, format!("lookup of table `{}`: {what}", self.table));
-        let first = self.pending.front().map_or(self.next_id, |pending| pending.id);
-        let at = |id: u64| id.checked_sub(first).map(|at| at as usize);
-        let open = at(id).and_then(|at| self.pending.get_mut(at)).filter(|pending| !pending.asked.is_empty());
-        let Some(pending) = open else {
-            return Err(wrong(format!("received a response to request {id}, which is not pending")));
+    fn poll_response(&mut self, timeout: Duration, now_ms: i64) -> Result<bool> {
+        let Some(LookupResponse { id, rows, counts }) = self.lookup.poll(timeout)? else { return Ok(false) };
+        let Some(pending) =
+            find_pending_batch(&mut self.pending, id).filter(|pending| !pending.requested_keys.is_empty())
+        else {
+            return Err(self.bad_response_error(format!("received a response to request {id}, which is not pending")));
         };
 
-        let total: usize = counts.iter().map(|count| *count as usize).sum();
-        if counts.len() != pending.asked.len() || total != rows.num_rows() {
-            return Err(wrong(format!(
-                "the response has {} keys and {} rows, expected {} keys and {total} rows",
+        let expected_keys = pending.requested_keys.len();
+        let expected_rows: usize = counts.iter().map(|count| *count as usize).sum();
+        if counts.len() != expected_keys || rows.num_rows() != expected_rows {
+            return Err(self.bad_response_error(format!(
+                "the response has {} keys and {} rows, expected {expected_keys} keys and {expected_rows} rows",
                 counts.len(),
-                rows.num_rows(),
-                pending.asked.len()
+                rows.num_rows()
             )));
         }
 
-        self.asked_keys -= counts.len();
-        let mut found = self.pairs.encode(&rows)?.into_iter();
-        for ((place, key), count) in std::mem::take(&mut pending.asked).into_iter().zip(counts) {
-            let rows: LookupResultRows = found.by_ref().take(count as usize).collect();
+        self.keys_in_flight -= counts.len();
+        let mut encoded_rows = self.output_builder.encode_response_rows(&rows)?.into_iter();
+        for ((key_index, key), count) in std::mem::take(&mut pending.requested_keys).into_iter().zip(counts) {
+            let result: LookupResultRows = encoded_rows.by_ref().take(count as usize).collect();
             if let Some(cache) = &mut self.cache {
-                cache.put(&key, rows.clone(), now_ms);
+                cache.put(&key, result.clone(), now_ms);
             }
-            let others = self.asking.remove(&key).unwrap_or_default();
-            for (id, place) in std::iter::once((id, place)).chain(others) {
+
+            let waiters = self.waiters_by_key.remove(&key).unwrap_or_default();
+            for (batch_id, key_index) in std::iter::once((id, key_index)).chain(waiters) {
                 // The batch is always found: it is not removed while it waits for a response.
-                if let Some(pending) = at(id).and_then(|at| self.pending.get_mut(at)) {
-                    pending.put(place, rows.clone());
+                if let Some(pending) = find_pending_batch(&mut self.pending, batch_id) {
+                    pending.set_result(key_index, result.clone());
                 }
             }
         }
         Ok(true)
     }
 
-    fn is_waiting(&self) -> bool {
-        self.pending.iter().any(|pending| pending.missing > 0)
+    fn bad_response_error(&self, reason: String) -> Error {
+        Error::new(ErrorCode::Internal, format!("lookup of table `{}`: {reason}", self.table))
+    }
+
+    fn is_awaiting_responses(&self) -> bool {
+        self.pending.iter().any(|pending| pending.missing_results > 0)
     }
 
     /// Emits the completed batches in order, stopping at the first that still waits for a response.
-    fn release(&mut self, scope: &mut OperatorContext<'_>) -> Result<()> {
-        while self.pending.front().is_some_and(|pending| pending.missing == 0) {
-            let Some(PendingLookupBatch { batch, bytes, keys, mut key_of, answers, .. }) = self.pending.pop_front()
-            else {
-                break;
-            };
+    fn emit_completed_batches(&mut self, context: &mut OperatorContext<'_>) -> Result<()> {
+        while let Some(completed) = self.pending.pop_front_if(|pending| pending.missing_results == 0) {
+            let PendingLookupBatch { batch, bytes, keys, mut key_index_of_row, results, .. } = completed;
             self.pending_bytes -= bytes;
-            let mut answers: Vec<LookupResultRows> = answers.into_iter().map(|rows| rows.expect("answered")).collect();
+
+            let mut results: Vec<LookupResultRows> = results.into_iter().map(|rows| rows.expect("answered")).collect();
             if let Some(history) = &mut self.history {
-                history.apply_changes(&batch, &mut key_of, &mut answers, scope)?;
+                history.apply_changes(&batch, &mut key_index_of_row, &mut results, context)?;
             }
-            self.pairs.join(&batch, &keys, &key_of, &answers, scope)?;
+            self.output_builder.join_and_emit(&batch, &keys, &key_index_of_row, &results, context)?;
         }
         Ok(())
     }
 
-    /// Waits until at most `most` batches await lookup responses, and the limits on their bytes and keys are met.
-    fn settle(&mut self, most: usize, scope: &mut OperatorContext<'_>) -> Result<()> {
-        self.release(scope)?;
-        while self.pending.len() > most || self.pending_bytes > PENDING_BYTES || self.asked_keys > ASKED_MAX {
+    /// Waits until at most `pending_max` batches await lookup responses, and the limits on their bytes and keys are
+    /// met.
+    fn wait_for_pending_batches(&mut self, pending_max: usize, context: &mut OperatorContext<'_>) -> Result<()> {
+        self.emit_completed_batches(context)?;
+        while self.pending.len() > pending_max
+            || self.pending_bytes > PENDING_BYTES_MAX
+            || self.keys_in_flight > KEYS_IN_FLIGHT_MAX
+        {
             if self.cancelled.load(Ordering::Relaxed) {
                 return Err(Error::new(ErrorCode::Unavailable, "the task was cancelled"));
             }
-            if self.poll(CANCEL_CHECK_INTERVAL, scope.now_ms)? {
-                self.release(scope)?;
+            if self.poll_response(CANCEL_CHECK_INTERVAL, context.now_ms)? {
+                self.emit_completed_batches(context)?;
             }
         }
         Ok(())
@@ -294,26 +335,26 @@ impl LookupJoinOperator {
 }
 
 impl StreamOperator for LookupJoinOperator {
-    fn on_batch(&mut self, _input: usize, batch: RecordBatch, scope: &mut OperatorContext<'_>) -> Result<()> {
+    fn on_batch(&mut self, _input: usize, batch: RecordBatch, context: &mut OperatorContext<'_>) -> Result<()> {
         if batch.num_rows() == 0 {
             return Ok(());
         }
-        self.ask(batch, scope.now_ms)?;
-        let mut wait = if self.pending.len() == 1 { NEAR } else { Duration::ZERO };
-        while self.is_waiting() && self.poll(wait, scope.now_ms)? {
-            wait = Duration::ZERO;
+        self.enqueue_batch_and_request_keys(batch, context.now_ms)?;
+        let mut timeout = if self.pending.len() == 1 { FAST_RESPONSE_WAIT } else { Duration::ZERO };
+        while self.is_awaiting_responses() && self.poll_response(timeout, context.now_ms)? {
+            timeout = Duration::ZERO;
         }
-        self.settle(REQUESTS_MAX - 1, scope)
+        self.wait_for_pending_batches(REQUESTS_MAX - 1, context)
     }
 
-    fn on_watermark(&mut self, _watermark: i64, scope: &mut OperatorContext<'_>) -> Result<()> {
-        self.settle(0, scope)
+    fn on_watermark(&mut self, _watermark: i64, context: &mut OperatorContext<'_>) -> Result<()> {
+        self.wait_for_pending_batches(0, context)
     }
 
-    fn on_clock(&mut self, scope: &mut OperatorContext<'_>) -> Result<()> {
-        while self.is_waiting() && self.poll(Duration::ZERO, scope.now_ms)? {}
-        self.release(scope)?;
-        self.keyed_mut().map_or(Ok(()), |state| state.on_clock(scope.now_ms, scope.store))
+    fn on_clock(&mut self, context: &mut OperatorContext<'_>) -> Result<()> {
+        while self.is_awaiting_responses() && self.poll_response(Duration::ZERO, context.now_ms)? {}
+        self.emit_completed_batches(context)?;
+        self.keyed_mut().map_or(Ok(()), |state| state.on_clock(context.now_ms, context.store))
     }
 
     fn keyed(&self) -> Option<&dyn AnyKeyedState> {
@@ -334,12 +375,12 @@ impl StreamOperator for LookupJoinOperator {
         true
     }
 
-    fn before_barrier(&mut self, scope: &mut OperatorContext<'_>) -> Result<()> {
-        self.settle(0, scope)
+    fn before_barrier(&mut self, context: &mut OperatorContext<'_>) -> Result<()> {
+        self.wait_for_pending_batches(0, context)
     }
 
-    fn on_end(&mut self, scope: &mut OperatorContext<'_>) -> Result<()> {
-        self.settle(0, scope)
+    fn on_end(&mut self, context: &mut OperatorContext<'_>) -> Result<()> {
+        self.wait_for_pending_batches(0, context)
     }
 
     fn memory_bytes(&self) -> usize {

@@ -19,7 +19,7 @@ use ef_proto::checkpoint::StateSummary;
 use ef_proto::plan;
 use ef_proto::schema::Schema;
 use pairs::{WindowHashJoin, WindowJoinFilter};
-use side::{WindowId, WindowJoinCodec, WindowJoinSide, WindowJoinStoreKey, parse_key};
+use side::{ParsedStoreKey, WindowId, WindowJoinCodec, WindowJoinSide, WindowJoinStoreKey, parse_store_key};
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::ops::Range;
 
@@ -30,26 +30,26 @@ mod tests;
 
 /// Joins two windowed inputs on equal windows and equal keys.
 pub struct WindowJoinOperator {
-    pairs: WindowHashJoin,
+    hash_join: WindowHashJoin,
     codecs: [WindowJoinCodec; 2],
     /// (start, end) columns of each input.
     window_columns: [(usize, usize); 2],
     windows: BTreeMap<WindowId, [WindowJoinSide; 2]>,
     key_groups: Range<u16>,
-    kind: StateStoreKind,
+    store_kind: StateStoreKind,
     /// Converts instants to the local time in which windows and `watermark` are measured.
-    wall: WindowTimeZone,
+    time_zone: WindowTimeZone,
     /// Windows that end at or before this time have fired.
     watermark: i64,
     event_time: i64,
-    pause: IdleEventTime,
+    idle_time: IdleEventTime,
     untimely: UntimelyRowCounts,
     /// The sequence number of the next chunk of rows that is written to the state store.
-    sequence: u64,
+    next_sequence: u64,
     /// The store keys of fired windows, to be deleted at the next write.
-    dead: Vec<WindowJoinStoreKey>,
+    pending_deletes: Vec<WindowJoinStoreKey>,
     /// A reused buffer of (window, row index) pairs for one batch.
-    order: Vec<(WindowId, u32)>,
+    rows_by_window: Vec<(WindowId, u32)>,
 }
 
 impl WindowJoinOperator {
@@ -60,72 +60,79 @@ impl WindowJoinOperator {
         max_parallelism: u16,
         key_groups: Range<u16>,
     ) -> Result<WindowJoinOperator> {
-        let both = Schema::new(left.fields.iter().chain(&right.fields).cloned().collect());
+        let pair_schema = Schema::new(left.fields.iter().chain(&right.fields).cloned().collect());
         let filter = match &spec.filter {
             None => None,
             Some(expr) => {
-                let mut program = CompiledExpr::compile(expr, &both)?;
+                let mut condition = CompiledExpr::compile(expr, &pair_schema)?;
                 let filter: WindowJoinFilter =
-                    Box::new(move |batch, now_ms| program.passes(batch, &EvalContext::at(now_ms)));
+                    Box::new(move |batch, now_ms| condition.passes(batch, &EvalContext::at(now_ms)));
                 Some(filter)
             }
         };
 
         let (left_keys, right_keys): (Vec<_>, Vec<_>) = spec.keys.iter().copied().unzip();
-        // Store rows under the key group by which they were partitioned, or a restore would assign them to another
-        // subtask. Without join keys, they are partitioned by window.
-        let stored_by = |keys: &[usize], window: (usize, usize)| {
-            if keys.is_empty() { vec![window.0, window.1] } else { keys.to_vec() }
-        };
         let left = left.to_arrow();
         let right = right.to_arrow();
 
         Ok(WindowJoinOperator {
             codecs: [
-                WindowJoinCodec::new(0, stored_by(&left_keys, spec.left_window), left.clone(), max_parallelism)?,
-                WindowJoinCodec::new(1, stored_by(&right_keys, spec.right_window), right.clone(), max_parallelism)?,
+                WindowJoinCodec::new(
+                    0,
+                    partitioning_columns(&left_keys, spec.left_window),
+                    left.clone(),
+                    max_parallelism,
+                )?,
+                WindowJoinCodec::new(
+                    1,
+                    partitioning_columns(&right_keys, spec.right_window),
+                    right.clone(),
+                    max_parallelism,
+                )?,
             ],
-            pairs: WindowHashJoin::new(spec.kind, [left_keys, right_keys], filter, left, right)?,
+            hash_join: WindowHashJoin::new(spec.kind, [left_keys, right_keys], filter, left, right)?,
             window_columns: [spec.left_window, spec.right_window],
             windows: BTreeMap::new(),
             key_groups,
-            kind: StateStoreKind::Memory,
+            store_kind: StateStoreKind::Memory,
             watermark: i64::MIN,
             event_time: i64::MIN,
-            pause: IdleEventTime::default(),
-            wall: WindowTimeZone::of(spec.zone.as_deref())?,
+            idle_time: IdleEventTime::default(),
+            time_zone: WindowTimeZone::of(spec.zone.as_deref())?,
             untimely: UntimelyRowCounts::default(),
-            sequence: 0,
-            dead: Vec::new(),
-            order: Vec::new(),
+            next_sequence: 0,
+            pending_deletes: Vec::new(),
+            rows_by_window: Vec::new(),
         })
     }
 
-    fn buffer(&mut self, window: WindowId, input: usize, batch: RecordBatch) -> Result<()> {
+    fn buffer_rows(&mut self, window: WindowId, input: usize, batch: RecordBatch) -> Result<()> {
         // The watermark has passed the window's last millisecond, so the rows are late.
-        if window.0.saturating_sub(1) <= self.watermark {
-            self.untimely.count_late(batch.num_rows() as u64, window.0, self.watermark);
+        if window.has_ended_by(self.watermark) {
+            self.untimely.count_late(batch.num_rows() as u64, window.end_ms, self.watermark);
             return Ok(());
         }
         self.windows.entry(window).or_default()[input].push(batch)
     }
 
-    /// Writes the unstored rows to the store. With `evict`, also frees the stored rows' memory.
-    fn store(&mut self, store: &mut dyn KeyedStateStore, evict: bool) -> Result<()> {
-        for key in self.dead.drain(..) {
+    /// Writes the unstored rows to the store. With `should_evict`, also frees the stored rows' memory.
+    fn write_to_store(&mut self, store: &mut dyn KeyedStateStore, should_evict: bool) -> Result<()> {
+        for key in self.pending_deletes.drain(..) {
             store.delete(&key)?;
         }
 
         for (window, sides) in &mut self.windows {
             for (side, codec) in sides.iter_mut().zip(&mut self.codecs) {
-                for batch in std::mem::take(&mut side.fresh) {
-                    let stored = &mut side.stored;
-                    codec.put(&batch, *window, &mut self.sequence, store, |group, seq| stored.push((group, seq)))?;
-                    side.kept.push(batch);
+                for batch in std::mem::take(&mut side.unwritten_batches) {
+                    let stored_chunks = &mut side.stored_chunks;
+                    codec.write_chunks(&batch, *window, &mut self.next_sequence, store, |group, sequence| {
+                        stored_chunks.push((group, sequence))
+                    })?;
+                    side.written_batches.push(batch);
                 }
-                if evict {
-                    side.evicted |= !side.kept.is_empty();
-                    side.kept = Vec::new();
+                if should_evict {
+                    side.has_evicted_rows |= !side.written_batches.is_empty();
+                    side.written_batches = Vec::new();
                     side.bytes = 0;
                 }
             }
@@ -133,149 +140,176 @@ impl WindowJoinOperator {
         Ok(())
     }
 
+    /// Loads the rows from a memory store. Of a disk store, it only notes which chunks exist.
+    fn restore_windows(&mut self, store: &mut dyn KeyedStateStore) -> Result<()> {
+        let from = self.key_groups.start.to_be_bytes();
+        let to = self.key_groups.end.to_be_bytes();
+        let mut chunks_by_side: HashMap<(WindowId, u8), Vec<u8>> = HashMap::new();
+        store.scan(&from, &to, &mut |key, value| {
+            let ParsedStoreKey { key_group, side, window, sequence } = parse_store_key(key)?;
+            match self.store_kind {
+                StateStoreKind::Memory => chunks_by_side.entry((window, side)).or_default().extend_from_slice(value),
+                StateStoreKind::Disk => {
+                    let rows = &mut self.windows.entry(window).or_default()[usize::from(side)];
+                    rows.stored_chunks.push((key_group, sequence));
+                    rows.has_evicted_rows = true;
+                    self.next_sequence = self.next_sequence.max(sequence + 1);
+                }
+            }
+            Ok(true)
+        })?;
+
+        for ((window, side), chunks) in chunks_by_side {
+            for batch in self.codecs[usize::from(side)].decode_chunks(&chunks)? {
+                self.windows.entry(window).or_default()[usize::from(side)].push(batch)?;
+            }
+        }
+        Ok(())
+    }
+
     /// Fires, in order, every window whose last millisecond is `time` or before.
-    fn fire_ended(&mut self, time: i64, scope: &mut OperatorContext<'_>) -> Result<()> {
+    fn fire_ended_windows(&mut self, time: i64, context: &mut OperatorContext<'_>) -> Result<()> {
         while let Some(entry) = self.windows.first_entry() {
             let window = *entry.key();
-            if window.0.saturating_sub(1) > time {
+            if !window.has_ended_by(time) {
                 break;
             }
 
             let mut sides = entry.remove();
-            if sides.iter().any(|side| side.evicted) {
-                self.fire_stored(window, &mut sides, scope)?;
+            if sides.iter().any(|side| side.has_evicted_rows) {
+                self.fire_spilled_window(window, &mut sides, context)?;
             } else {
                 let [left, right] = &mut sides;
                 let left = left.take_rows(&self.codecs[0].schema)?;
                 let right = right.take_rows(&self.codecs[1].schema)?;
-                self.pairs.join(&left, &right, scope.now_ms, scope.out)?;
+                self.hash_join.join_and_emit(&left, &right, context.now_ms, context.out)?;
             }
 
             for (side, codec) in sides.iter().zip(&self.codecs) {
-                self.dead.extend(side.stored.iter().map(|(group, sequence)| codec.key(*group, window, *sequence)));
+                self.pending_deletes.extend(
+                    side.stored_chunks
+                        .iter()
+                        .map(|(group, sequence)| codec.encode_store_key(*group, window, *sequence)),
+                );
             }
         }
         Ok(())
     }
 
     /// Joins a partly spilled window, one key group at a time.
-    fn fire_stored(
+    fn fire_spilled_window(
         &mut self,
         window: WindowId,
         sides: &mut [WindowJoinSide; 2],
-        scope: &mut OperatorContext<'_>,
+        context: &mut OperatorContext<'_>,
     ) -> Result<()> {
         for (side, codec) in sides.iter_mut().zip(&mut self.codecs) {
-            for batch in std::mem::take(&mut side.fresh) {
-                let stored = &mut side.stored;
-                codec.put(&batch, window, &mut self.sequence, scope.store, |group, seq| stored.push((group, seq)))?;
+            for batch in std::mem::take(&mut side.unwritten_batches) {
+                let stored_chunks = &mut side.stored_chunks;
+                codec.write_chunks(&batch, window, &mut self.next_sequence, context.store, |group, sequence| {
+                    stored_chunks.push((group, sequence))
+                })?;
             }
-            side.kept = Vec::new();
+            side.written_batches = Vec::new();
         }
 
-        let groups: BTreeSet<u16> = sides.iter().flat_map(|side| &side.stored).map(|(group, _)| *group).collect();
+        let groups: BTreeSet<u16> =
+            sides.iter().flat_map(|side| &side.stored_chunks).map(|(group, _)| *group).collect();
         for group in groups {
-            let mut read = |codec: &WindowJoinCodec| {
-                let mut chunks = Vec::new();
-                let from = codec.key(group, window, 0);
-                let to = codec.key(group, window, u64::MAX);
-                scope.store.scan(&from, &to, &mut |_, value| {
-                    chunks.extend_from_slice(value);
-                    Ok(true)
-                })?;
-                concat_batches(&codec.schema, &codec.decode(&chunks)?)
-                    .internal(|| "cannot combine the rows that a window join has stored for a key group".into())
-            };
-
-            let left = read(&self.codecs[0])?;
-            let right = read(&self.codecs[1])?;
-            self.pairs.join(&left, &right, scope.now_ms, scope.out)?;
+            let left = read_stored_rows(&self.codecs[0], group, window, context.store)?;
+            let right = read_stored_rows(&self.codecs[1], group, window, context.store)?;
+            self.hash_join.join_and_emit(&left, &right, context.now_ms, context.out)?;
         }
         Ok(())
     }
 }
 
 impl StreamOperator for WindowJoinOperator {
-    fn on_batch(&mut self, input: usize, batch: RecordBatch, _scope: &mut OperatorContext<'_>) -> Result<()> {
+    fn on_batch(&mut self, input: usize, batch: RecordBatch, _context: &mut OperatorContext<'_>) -> Result<()> {
         if batch.num_rows() == 0 {
             return Ok(());
         }
 
         let (start, end) = self.window_columns[input];
-        let starts = times(&batch, start)?;
-        let ends = times(&batch, end)?;
-        let first = (ends[0], starts[0]);
+        let starts = read_window_bounds(&batch, start)?;
+        let ends = read_window_bounds(&batch, end)?;
+        let first_window = WindowId { end_ms: ends[0], start_ms: starts[0] };
 
         // Fast path: upstream aggregates fire window by window, so most batches belong to a single window.
-        if starts.iter().all(|start| *start == first.1) && ends.iter().all(|end| *end == first.0) {
-            return self.buffer(first, input, batch);
+        if starts.iter().all(|start| *start == first_window.start_ms)
+            && ends.iter().all(|end| *end == first_window.end_ms)
+        {
+            return self.buffer_rows(first_window, input, batch);
         }
 
-        let mut order = std::mem::take(&mut self.order);
-        order.clear();
-        order.extend(ends.iter().copied().zip(starts.iter().copied()).zip(0u32..));
-        order.sort_unstable();
-        for run in order.chunk_by(|a, b| a.0 == b.0) {
-            let rows = UInt32Array::from_iter_values(run.iter().map(|(_, row)| *row));
-            let rows =
-                take_record_batch(&batch, &rows).internal(|| "cannot split a join's input rows by window".into())?;
-            self.buffer(run[0].0, input, rows)?;
+        let mut rows_by_window = std::mem::take(&mut self.rows_by_window);
+        rows_by_window.clear();
+        let windows = ends.iter().zip(starts).map(|(&end_ms, &start_ms)| WindowId { end_ms, start_ms });
+        rows_by_window.extend(windows.zip(0u32..));
+        rows_by_window.sort_unstable();
+
+        for window_rows in rows_by_window.chunk_by(|(window, _), (next_window, _)| window == next_window) {
+            let (window, _) = window_rows[0];
+            let row_indexes = UInt32Array::from_iter_values(window_rows.iter().map(|(_, row)| *row));
+            let rows = take_record_batch(&batch, &row_indexes)
+                .internal(|| "cannot split a join's input rows by window".into())?;
+            self.buffer_rows(window, input, rows)?;
         }
 
-        self.order = order;
+        self.rows_by_window = rows_by_window;
         Ok(())
     }
 
     fn oldest_buffered_ms(&self) -> Option<i64> {
-        self.windows.keys().next().map(|(end, _)| self.wall.instant(end - 1))
+        self.windows.keys().next().map(|window| self.time_zone.instant(window.end_ms - 1))
     }
 
     fn closed_until_ms(&self) -> Option<i64> {
-        (self.watermark > i64::MIN).then(|| self.wall.instant(self.watermark).saturating_add(1))
+        (self.watermark > i64::MIN).then(|| self.time_zone.instant(self.watermark).saturating_add(1))
     }
 
     fn may_hold_result_at(&self, _time: i64) -> bool {
         true
     }
 
-    fn on_watermark(&mut self, watermark: i64, scope: &mut OperatorContext<'_>) -> Result<()> {
-        self.pause.end();
+    fn on_watermark(&mut self, watermark: i64, context: &mut OperatorContext<'_>) -> Result<()> {
+        self.idle_time.end();
         self.event_time = self.event_time.max(watermark);
-        self.watermark = self.watermark.max(self.wall.passed(watermark));
-        self.fire_ended(self.watermark, scope)
+        self.watermark = self.watermark.max(self.time_zone.passed(watermark));
+        self.fire_ended_windows(self.watermark, context)
     }
 
     fn on_pause(&mut self, since_ms: Option<i64>) {
-        self.pause.begin(since_ms);
+        self.idle_time.begin(since_ms);
     }
 
-    fn set_position(&mut self, pause: IdleEventTime) {
-        self.pause = pause;
+    fn set_position(&mut self, idle_time: IdleEventTime) {
+        self.idle_time = idle_time;
     }
 
     fn clocked(&self) -> bool {
-        self.pause.is_on()
+        self.idle_time.is_on()
     }
 
     /// While the input is idle, fires the windows that have ended by the clock; later rows for them are late.
-    fn on_clock(&mut self, scope: &mut OperatorContext<'_>) -> Result<()> {
-        let Some(time) = self.pause.reached(self.event_time, scope.now_ms) else { return Ok(()) };
-        let time = self.wall.passed(time);
-        let ended = |window: &&WindowId| window.0.saturating_sub(1) <= time;
-        let last = self.windows.keys().take_while(ended).last().map(|window| window.0 - 1);
-        self.watermark = self.watermark.max(last.unwrap_or(i64::MIN));
-        self.fire_ended(self.watermark, scope)
+    fn on_clock(&mut self, context: &mut OperatorContext<'_>) -> Result<()> {
+        let Some(time) = self.idle_time.reached(self.event_time, context.now_ms) else { return Ok(()) };
+        let time = self.time_zone.passed(time);
+        if let Some(last_ended) = self.windows.keys().take_while(|window| window.has_ended_by(time)).last() {
+            self.watermark = self.watermark.max(last_ended.end_ms - 1);
+        }
+        self.fire_ended_windows(self.watermark, context)
     }
 
     fn snapshot(&mut self, store: &mut dyn KeyedStateStore) -> Result<Vec<u8>> {
-        match self.kind {
-            StateStoreKind::Disk => self.store(store, false)?,
+        match self.store_kind {
+            StateStoreKind::Disk => self.write_to_store(store, false)?,
             StateStoreKind::Memory => {
                 let mut sequence = 0;
                 for (window, sides) in &self.windows {
                     for (side, codec) in sides.iter().zip(&mut self.codecs) {
-                        for batch in &side.fresh {
-                            codec.put(batch, *window, &mut sequence, store, |_, _| {})?;
+                        for batch in &side.unwritten_batches {
+                            codec.write_chunks(batch, *window, &mut sequence, store, |_, _| {})?;
                         }
                     }
                 }
@@ -285,45 +319,21 @@ impl StreamOperator for WindowJoinOperator {
     }
 
     fn restore(&mut self, store: &mut dyn KeyedStateStore, blobs: &[Vec<u8>]) -> Result<()> {
-        self.kind = store.kind();
+        self.store_kind = store.kind();
         let mut watermarks = Vec::new();
         for blob in blobs {
-            let time = blob.as_slice().try_into().map(i64::from_le_bytes);
-            let time = time.map_err(|_| {
-                Error::corrupt(format!(
-                    "a window join's state is {} bytes, not 8: the checkpoint is damaged",
-                    blob.len()
-                ))
-            })?;
-            watermarks.push(time);
+            watermarks.push(decode_watermark(blob)?);
         }
 
-        // In a pause, each subtask closes only the windows for which it has rows. None of these may be joined a second time.
+        // In a pause, each subtask closes only the windows for which it has rows. None of these may be joined a second
+        // time.
         self.watermark = watermarks.iter().copied().max().unwrap_or(i64::MIN);
-        let reached = watermarks.into_iter().min().filter(|time| *time != i64::MIN);
-        self.event_time = reached.map_or(i64::MIN, |time| self.wall.instant(time));
+        self.event_time = match watermarks.into_iter().min() {
+            None | Some(i64::MIN) => i64::MIN,
+            Some(lowest) => self.time_zone.instant(lowest),
+        };
 
-        let from = self.key_groups.start.to_be_bytes();
-        let to = self.key_groups.end.to_be_bytes();
-        let mut values: HashMap<(WindowId, u8), Vec<u8>> = HashMap::new();
-        store.scan(&from, &to, &mut |key, value| {
-            let (group, side, window, sequence) = parse_key(key)?;
-            match self.kind {
-                StateStoreKind::Memory => values.entry((window, side)).or_default().extend_from_slice(value),
-                StateStoreKind::Disk => {
-                    let side = &mut self.windows.entry(window).or_default()[usize::from(side)];
-                    side.stored.push((group, sequence));
-                    side.evicted = true;
-                    self.sequence = self.sequence.max(sequence + 1);
-                }
-            }
-            Ok(true)
-        })?;
-        for ((window, side), value) in values {
-            for batch in self.codecs[usize::from(side)].decode(&value)? {
-                self.windows.entry(window).or_default()[usize::from(side)].push(batch)?;
-            }
-        }
+        self.restore_windows(store)?;
         store.forget_restored();
         Ok(())
     }
@@ -344,20 +354,21 @@ impl StreamOperator for WindowJoinOperator {
     }
 
     fn spill(&mut self, store: &mut dyn KeyedStateStore) -> Result<()> {
-        self.store(store, true)
+        self.write_to_store(store, true)
     }
 
     fn contents(&self) -> Option<StateSummary> {
-        let rows: usize = self.windows.values().flatten().map(WindowJoinSide::rows).sum();
-        let at_least = self.windows.values().flatten().any(|side| side.evicted);
+        let rows: usize = self.windows.values().flatten().map(WindowJoinSide::row_count).sum();
+        let at_least = self.windows.values().flatten().any(|side| side.has_evicted_rows);
         Some(StateSummary { rows: rows as u64, at_least, ..StateSummary::default() })
     }
 
     fn memory_bytes(&self) -> usize {
-        let side = |side: &WindowJoinSide| {
-            side.bytes + side.stored.len() * size_of::<(u16, u64)>() + size_of::<WindowJoinSide>()
-        };
-        self.windows.values().flatten().map(side).sum::<usize>() + self.dead.len() * size_of::<WindowJoinStoreKey>()
+        let mut bytes = self.pending_deletes.len() * size_of::<WindowJoinStoreKey>();
+        for side in self.windows.values().flatten() {
+            bytes += side.bytes + side.stored_chunks.len() * size_of::<(u16, u64)>() + size_of::<WindowJoinSide>();
+        }
+        bytes
     }
 
     fn untimely(&self) -> UntimelyRowCounts {
@@ -366,7 +377,7 @@ impl StreamOperator for WindowJoinOperator {
 }
 
 /// A window column in milliseconds.
-fn times(batch: &RecordBatch, column: usize) -> Result<&[i64]> {
+fn read_window_bounds(batch: &RecordBatch, column: usize) -> Result<&[i64]> {
     let array = batch.column(column);
     if !matches!(array.data_type(), Arrow::Timestamp(TimeUnit::Millisecond, _)) {
         return Err(Error::invalid(format!("a window's bound must be TIMESTAMP(3), found {}", array.data_type())));
@@ -379,4 +390,36 @@ fn times(batch: &RecordBatch, column: usize) -> Result<&[i64]> {
         )));
     }
     Ok(array.as_primitive::<TimestampMillisecondType>().values())
+}
+
+/// Rows are stored under the key group by which they were partitioned, or a restore would assign them to another
+/// subtask. Without join keys, they are partitioned by window.
+fn partitioning_columns(key_columns: &[usize], (window_start, window_end): (usize, usize)) -> Vec<usize> {
+    if key_columns.is_empty() { vec![window_start, window_end] } else { key_columns.to_vec() }
+}
+
+/// Reads the rows that one input has stored for a window and a key group.
+fn read_stored_rows(
+    codec: &WindowJoinCodec,
+    key_group: u16,
+    window: WindowId,
+    store: &mut dyn KeyedStateStore,
+) -> Result<RecordBatch> {
+    let from = codec.encode_store_key(key_group, window, 0);
+    let to = codec.encode_store_key(key_group, window, u64::MAX);
+    let mut chunks = Vec::new();
+    store.scan(&from, &to, &mut |_, value| {
+        chunks.extend_from_slice(value);
+        Ok(true)
+    })?;
+
+    concat_batches(&codec.schema, &codec.decode_chunks(&chunks)?)
+        .internal(|| "cannot combine the rows that a window join has stored for a key group".into())
+}
+
+fn decode_watermark(blob: &[u8]) -> Result<i64> {
+    let bytes = blob.try_into().map_err(|_| {
+        Error::corrupt(format!("a window join's state is {} bytes, not 8: the checkpoint is damaged", blob.len()))
+    })?;
+    Ok(i64::from_le_bytes(bytes))
 }

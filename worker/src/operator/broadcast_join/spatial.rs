@@ -1,4 +1,4 @@
-//! Speeds up a broadcast join on `ST_CONTAINS(area of the table, place of the stream)` with an index of the areas.
+//! Speeds up a broadcast join on `ST_CONTAINS(area of the table, position of the stream)` with an index of the areas.
 
 use crate::error::{Error, Result};
 use crate::expr::functions::geo::AreaIndex;
@@ -8,67 +8,77 @@ use arrow_array::{ArrayRef, RecordBatch};
 use ef_proto::expr::{BinaryOp, Expr, ExprKind};
 use ef_proto::function::Builtin;
 use ef_proto::schema::{DataType, Schema};
+use std::ops::Range;
 
 /// The ST_CONTAINS of a join condition.
 pub struct SpatialCondition {
     area: CompiledExpr,
-    place: CompiledExpr,
+    position: CompiledExpr,
     index: Option<AreaIndex>,
 }
 
-fn conjuncts(condition: Expr, all: &mut Vec<Expr>) {
+fn collect_conjuncts(condition: Expr, conjuncts: &mut Vec<Expr>) {
     match condition.kind {
         ExprKind::Binary { op: BinaryOp::And, left, right } => {
-            [left, right].into_iter().for_each(|side| conjuncts(*side, all))
+            collect_conjuncts(*left, conjuncts);
+            collect_conjuncts(*right, conjuncts);
         }
-        _ => all.push(condition),
+        _ => conjuncts.push(condition),
     }
+}
+
+/// Whether an expression is a geometry that reads only these columns.
+fn is_geometry_from(expr: &Expr, columns: Range<usize>) -> bool {
+    expr.ty == DataType::Bytes && expr.columns().iter().all(|column| columns.contains(column))
 }
 
 impl SpatialCondition {
     /// Removes the first ST_CONTAINS that an index can answer from `filter`, which refers to the columns of both sides.
-    pub fn extract(filter: &mut Option<Expr>, left: &Schema, right: &Schema) -> Result<Option<SpatialCondition>> {
-        let mut all = Vec::new();
-        filter.iter().for_each(|filter| conjuncts(filter.clone(), &mut all));
-        let is_of = |arg: &Expr, is_left: bool| {
-            arg.ty == DataType::Bytes && arg.columns().iter().all(|column| (*column < left.len()) == is_left)
-        };
+    pub fn extract_from_filter(
+        filter: &mut Option<Expr>,
+        left: &Schema,
+        right: &Schema,
+    ) -> Result<Option<SpatialCondition>> {
+        let mut conjuncts = Vec::new();
+        if let Some(filter) = filter {
+            collect_conjuncts(filter.clone(), &mut conjuncts);
+        }
 
-        for (at, conjunct) in all.iter().enumerate() {
+        for (index, conjunct) in conjuncts.iter().enumerate() {
             if let ExprKind::Call { function, args } = &conjunct.kind
-                && let [area, place] = args.as_slice()
+                && let [area, position] = args.as_slice()
                 && function == Builtin::StContains.name()
-                && is_of(area, false)
-                && is_of(place, true)
+                && is_geometry_from(area, left.len()..usize::MAX)
+                && is_geometry_from(position, 0..left.len())
             {
                 let area = CompiledExpr::compile(&area.clone().map_columns(&|column| column - left.len()), right)?;
-                let place = CompiledExpr::compile(place, left)?;
-                all.remove(at);
-                *filter = all.into_iter().reduce(Expr::and);
-                return Ok(Some(SpatialCondition { area, place, index: None }));
+                let position = CompiledExpr::compile(position, left)?;
+                conjuncts.remove(index);
+                *filter = conjuncts.into_iter().reduce(Expr::and);
+                return Ok(Some(SpatialCondition { area, position, index: None }));
             }
         }
         Ok(None)
     }
 
-    /// Indexes the `rows` rows of the table.
-    pub fn index(&mut self, table: &[ArrayRef], rows: usize, now_ms: i64) -> Result<()> {
-        let areas = self.area.evaluate_columns(table, rows, &EvalContext::at(now_ms))?;
+    /// Indexes the areas in the table.
+    pub fn build_index(&mut self, table: &[ArrayRef], row_count: usize, now_ms: i64) -> Result<()> {
+        let areas = self.area.evaluate_columns(table, row_count, &EvalContext::at(now_ms))?;
         self.index = Some(AreaIndex::new(areas.as_binary()).map_err(Error::invalid)?);
         Ok(())
     }
 
-    /// The place of each row of the stream.
-    pub fn places(&mut self, batch: &RecordBatch, now_ms: i64) -> Result<ArrayRef> {
-        self.place.evaluate(batch, &EvalContext::at(now_ms))
+    /// The position of each row of the stream.
+    pub fn evaluate_positions(&mut self, batch: &RecordBatch, now_ms: i64) -> Result<ArrayRef> {
+        self.position.evaluate(batch, &EvalContext::at(now_ms))
     }
 
-    /// Sets `found` to the rows of the table that contain a row's place.
-    pub fn find(&self, places: &ArrayRef, row: usize, found: &mut Vec<u32>) -> Result<()> {
-        found.clear();
+    /// Sets `table_rows` to the rows of the table that contain a row's position.
+    pub fn find_containing_areas(&self, positions: &ArrayRef, row: usize, table_rows: &mut Vec<u32>) -> Result<()> {
+        table_rows.clear();
         match &self.index {
-            Some(index) if places.is_valid(row) => {
-                index.containing(places.as_binary::<i32>().value(row), found).map_err(Error::invalid)
+            Some(index) if positions.is_valid(row) => {
+                index.containing(positions.as_binary::<i32>().value(row), table_rows).map_err(Error::invalid)
             }
             _ => Ok(()),
         }

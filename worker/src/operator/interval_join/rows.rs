@@ -11,59 +11,63 @@ use crate::operator::time_order;
 use std::collections::VecDeque;
 
 /// The index of the matches that wait for their horizon, after those of the left and the right rows.
-pub const HELD: usize = 2;
+pub const HELD_MATCHES: usize = 2;
 
 /// A row that an interval join retains.
 pub struct BufferedJoinRow {
     /// The latest event time of a row on the other side that can match this row.
     pub until_ms: i64,
-    pub matched: bool,
+    pub has_matched: bool,
     pub row: InlineBytes<46>,
 }
 
 impl BufferedJoinRow {
-    pub fn until_ms(&self) -> i64 {
+    pub fn retained_until_ms(&self) -> i64 {
         self.until_ms
     }
 }
 
-/// The buffered left and right rows of one key in an interval join, in time order; rows with equal times are in arrival order.
+/// The buffered left and right rows of one key in an interval join, in time order; rows with equal times are in arrival
+/// order.
 #[derive(Default)]
 pub struct IntervalJoinRows {
-    /// The left rows, the right rows, and the output rows at [`HELD`], which are stored only if there are any.
+    /// The left rows, the right rows, and the output rows at [`HELD_MATCHES`], which are stored only if there are any.
     pub sides: [VecDeque<BufferedJoinRow>; 3],
     /// The time of each side's first row, which would otherwise cost a cache miss for each change.
-    pub first_ms: [Option<i64>; 3],
+    pub first_until_ms: [Option<i64>; 3],
     /// The bytes of the rows that are too long to be stored in place.
-    heap: usize,
+    heap_bytes: usize,
 }
 
 impl IntervalJoinRows {
-    /// Gives the row back if it is far out of order. It must then be passed to [`IntervalJoinRows::merge`].
+    /// Gives the row back if it is far out of order. It must then be passed to
+    /// [`IntervalJoinRows::merge_out_of_order`].
     #[inline]
-    pub fn insert(&mut self, side: usize, held: BufferedJoinRow) -> Option<BufferedJoinRow> {
-        self.heap += held.row.allocated_bytes();
-        self.first_ms[side] = Some(self.first_ms[side].map_or(held.until_ms, |first| first.min(held.until_ms)));
-        time_order::insert_near_end(&mut self.sides[side], held, BufferedJoinRow::until_ms)
+    pub fn insert_near_end(&mut self, side: usize, buffered: BufferedJoinRow) -> Option<BufferedJoinRow> {
+        self.heap_bytes += buffered.row.allocated_bytes();
+        self.first_until_ms[side] =
+            Some(self.first_until_ms[side].map_or(buffered.until_ms, |first| first.min(buffered.until_ms)));
+        time_order::insert_near_end(&mut self.sides[side], buffered, BufferedJoinRow::retained_until_ms)
     }
 
-    pub fn merge(&mut self, side: usize, rows: Vec<BufferedJoinRow>) {
-        time_order::merge(&mut self.sides[side], rows, BufferedJoinRow::until_ms);
+    pub fn merge_out_of_order(&mut self, side: usize, rows: Vec<BufferedJoinRow>) {
+        time_order::merge(&mut self.sides[side], rows, BufferedJoinRow::retained_until_ms);
     }
 
-    /// Removes the rows of this side that can no longer match at this watermark, and passes each to `evicted`.
-    pub fn evict(&mut self, side: usize, watermark: i64, mut evicted: impl FnMut(BufferedJoinRow)) {
-        if self.first_ms[side].is_none_or(|first_ms| first_ms > watermark) {
+    /// Removes the rows of this side that can no longer match at this watermark, and passes each to `on_evicted`.
+    pub fn evict_expired_rows(&mut self, side: usize, watermark: i64, mut on_evicted: impl FnMut(BufferedJoinRow)) {
+        if self.first_until_ms[side].is_none_or(|first_ms| first_ms > watermark) {
             return;
         }
 
         let rows = &mut self.sides[side];
-        for held in rows.drain(..first_not_from_start(rows.len(), |at| rows[at].until_ms <= watermark)) {
-            self.heap -= held.row.allocated_bytes();
-            evicted(held);
+        let expired_count = first_not_from_start(rows.len(), |index| rows[index].until_ms <= watermark);
+        for buffered in rows.drain(..expired_count) {
+            self.heap_bytes -= buffered.row.allocated_bytes();
+            on_evicted(buffered);
         }
 
-        self.first_ms[side] = rows.front().map(BufferedJoinRow::until_ms);
+        self.first_until_ms[side] = rows.front().map(BufferedJoinRow::retained_until_ms);
         // A burst must not leave its memory behind.
         if rows.capacity() > 8 * rows.len() + 64 {
             rows.shrink_to(4 * rows.len());
@@ -75,11 +79,13 @@ impl KeyedStateEntry for IntervalJoinRows {
     const OWNER: &'static str = "an interval join";
 
     fn put(&self, out: &mut Vec<u8>) {
-        for rows in &self.sides[..HELD + usize::from(!self.sides[HELD].is_empty())] {
+        let stored_sides =
+            if self.sides[HELD_MATCHES].is_empty() { &self.sides[..HELD_MATCHES] } else { &self.sides[..] };
+        for rows in stored_sides {
             out.extend_from_slice(&(rows.len() as u32).to_le_bytes());
-            for BufferedJoinRow { until_ms, matched, row } in rows {
+            for BufferedJoinRow { until_ms, has_matched, row } in rows {
                 out.extend_from_slice(&until_ms.to_le_bytes());
-                out.extend_from_slice(&u32::from(*matched).to_le_bytes());
+                out.extend_from_slice(&u32::from(*has_matched).to_le_bytes());
                 put_bytes(row, out);
             }
         }
@@ -87,15 +93,16 @@ impl KeyedStateEntry for IntervalJoinRows {
 
     fn get(bytes: &mut &[u8]) -> Result<IntervalJoinRows> {
         let mut rows = IntervalJoinRows::default();
-        for side in 0..=HELD {
-            if side == HELD && bytes.is_empty() {
+        for side in 0..=HELD_MATCHES {
+            if side == HELD_MATCHES && bytes.is_empty() {
                 break;
             }
             for _ in 0..take_u32(bytes)? {
                 let until_ms = take_i64(bytes)?;
-                let matched = take_u32(bytes)? == 1;
-                let far = rows.insert(side, BufferedJoinRow { until_ms, matched, row: take_slice(bytes)?.into() });
-                rows.merge(side, far.into_iter().collect());
+                let has_matched = take_u32(bytes)? == 1;
+                let out_of_order = rows
+                    .insert_near_end(side, BufferedJoinRow { until_ms, has_matched, row: take_slice(bytes)?.into() });
+                rows.merge_out_of_order(side, out_of_order.into_iter().collect());
             }
         }
         Ok(rows)
@@ -106,7 +113,7 @@ impl KeyedStateEntry for IntervalJoinRows {
     }
 
     fn heap_bytes(&self) -> usize {
-        self.heap + self.sides.iter().map(VecDeque::capacity).sum::<usize>() * size_of::<BufferedJoinRow>()
+        self.heap_bytes + self.sides.iter().map(VecDeque::capacity).sum::<usize>() * size_of::<BufferedJoinRow>()
     }
 
     fn rows(&self) -> usize {
@@ -114,6 +121,6 @@ impl KeyedStateEntry for IntervalJoinRows {
     }
 
     fn due_ms(&self) -> Option<i64> {
-        self.first_ms.iter().flatten().min().copied()
+        self.first_until_ms.iter().flatten().min().copied()
     }
 }

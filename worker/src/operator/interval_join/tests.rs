@@ -226,7 +226,7 @@ fn state_larger_than_memory_is_emitted_in_chunks() {
         join.on_batch(0, batch(&some.collect::<Vec<_>>()), &mut world.scope()).expect("taken");
         join.spill(&mut world.store).expect("spilled");
     }
-    assert_eq!(join.rows.due(i64::MAX, &mut world.store).expect("read").map(|due| due.len()), Some(BATCH_ROWS));
+    assert_eq!(join.state.due(i64::MAX, &mut world.store).expect("read").map(|due| due.len()), Some(BATCH_ROWS));
     join.on_watermark(i64::MAX, &mut world.scope()).expect("the end");
     assert_eq!(world.sink.main.iter().map(RecordBatch::num_rows).sum::<usize>() as i64, keys);
 }

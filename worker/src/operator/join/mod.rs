@@ -9,7 +9,7 @@ pub(super) mod side;
 #[cfg(test)]
 mod tests;
 
-use super::batches::{null_keys, take_retractions};
+use super::batches::{null_keys, select_columns, take_retractions};
 use super::state::{ChunkedStoreScan, KeySlots};
 use super::store_keys::SortedStoreKeys;
 use super::{OperatorContext, StreamOperator};
@@ -19,13 +19,13 @@ use crate::frame::BATCH_ROWS;
 use crate::keys::{NO_GROUP, RowSelection};
 use crate::metrics::OperatorMetrics;
 use crate::state::KeyedStateStore;
-use arrow_array::{ArrayRef, RecordBatch};
+use arrow_array::RecordBatch;
 use arrow_schema::SchemaRef;
 use ef_proto::checkpoint::StateSummary;
 use ef_proto::counters::Counter;
 use ef_proto::plan::{self, JoinKind};
 use ef_proto::schema::{Field, Schema};
-use side::{JoinRowPosition, JoinSideState, StoredJoinRow, is_expired};
+use side::{JoinRowPosition, JoinSideState, StoredJoinRow, is_stored_value_expired};
 
 /// The format version of the operator's checkpoint blob (its non-keyed state).
 const VERSION: u8 = 1;
@@ -34,17 +34,17 @@ const VERSION: u8 = 1;
 pub struct RegularJoinOperator {
     kind: JoinKind,
     /// Key columns of each input.
-    columns: [Vec<usize>; 2],
+    key_columns: [Vec<usize>; 2],
     keys: KeySlots,
     sides: [JoinSideState; 2],
-    retracting: [bool; 2],
+    is_changelog_input: [bool; 2],
     matches_nulls: bool,
     filter: Option<CompiledExpr>,
     /// The schema that the filter reads: the left columns, then the right columns.
-    pair: SchemaRef,
+    pair_schema: SchemaRef,
     output: SchemaRef,
     /// Whether the output is a changelog.
-    updates: bool,
+    emits_changelog: bool,
     /// The processing time at which each join input ended. After [`SETTLED_MS`] more, the other input's rows need no
     /// longer be stored.
     ended_ms: [Option<i64>; 2],
@@ -69,15 +69,16 @@ const SETTLED_MS: i64 = 60_000;
 /// The fewest rows of a batch that is deferred. Lower in tests.
 const DEFERRED_ROWS_MIN: usize = if cfg!(test) { 2 } else { 256 };
 
-/// An input batch of a join. Each row has the index of its join key among the keys in memory, and a flag for retractions.
+/// An input batch of a join. Each row has the index of its join key among the keys in memory, and a flag for
+/// retractions.
 struct JoinInputBatch {
     input: usize,
     /// The rows, without the `_op` column.
     rows: RecordBatch,
     /// For each row, the index of its join key among the keys in memory; [`NO_GROUP`] if a key column is NULL, which
     /// matches nothing.
-    groups: Vec<u32>,
-    retracts: Vec<bool>,
+    slots: Vec<u32>,
+    is_retraction: Vec<bool>,
 }
 
 /// The pairs of rows that a join tests for a match. Each has a row's index in the input batch and the position of a
@@ -98,20 +99,20 @@ impl RegularJoinOperator {
             Schema::new(schema.fields[..columns].to_vec())
         });
         let fields = left.fields.iter().chain(&right.fields);
-        let pair = Schema::new(fields.map(|field| Field { nullable: true, ..field.clone() }).collect());
+        let pair_schema = Schema::new(fields.map(|field| Field { nullable: true, ..field.clone() }).collect());
         let (left_keys, right_keys): (Vec<usize>, Vec<usize>) = plan.keys.iter().copied().unzip();
 
         Ok(RegularJoinOperator {
             kind: plan.kind,
             keys: KeySlots::new(super::key_types(&left_keys, &left)?, &[], max_parallelism)?,
-            columns: [left_keys, right_keys],
+            key_columns: [left_keys, right_keys],
             sides: [JoinSideState::new(0, &left, retracting[0])?, JoinSideState::new(1, &right, retracting[1])?],
-            retracting,
+            is_changelog_input: retracting,
             matches_nulls: plan.matches_nulls,
-            filter: plan.filter.as_ref().map(|filter| CompiledExpr::compile(filter, &pair)).transpose()?,
-            pair: pair.to_arrow(),
+            filter: plan.filter.as_ref().map(|filter| CompiledExpr::compile(filter, &pair_schema)).transpose()?,
+            pair_schema: pair_schema.to_arrow(),
             output: output.to_arrow(),
-            updates: plan.updates(),
+            emits_changelog: plan.updates(),
             ended_ms: [None; 2],
             may_have_ended: [false; 2],
             deferred: Vec::new(),
@@ -124,230 +125,263 @@ impl RegularJoinOperator {
     }
 
     /// For each join input, the processing time in seconds before which stored rows have exceeded the state TTL.
-    fn expiries_s(&self) -> [u32; 2] {
+    fn ttl_cutoffs_s(&self) -> [u32; 2] {
         self.ttls_ms.map(|ttl_ms| {
-            let ttl_s = ttl_ms.map(|ttl_ms| ttl_ms.div_ceil(1000));
-            ttl_s.map_or(0, |ttl_s| seconds(self.now_ms).saturating_sub(u32::try_from(ttl_s).unwrap_or(u32::MAX)))
+            let Some(ttl_ms) = ttl_ms else { return 0 };
+            let ttl_s = u32::try_from(ttl_ms.div_ceil(1000)).unwrap_or(u32::MAX);
+            millis_to_seconds(self.now_ms).saturating_sub(ttl_s)
         })
     }
 
-    fn arrive(&mut self, input: usize, batch: &RecordBatch) -> Result<JoinInputBatch> {
+    fn prepare_input_batch(&mut self, input: usize, batch: &RecordBatch) -> Result<JoinInputBatch> {
         let mut rows = batch.clone();
-        let retracts = take_retractions(&mut rows, self.retracting[input])?;
-        let columns: Vec<ArrayRef> = self.columns[input].iter().map(|key| rows.column(*key).clone()).collect();
-        let nulls = null_keys(&columns).filter(|nulls| nulls.null_count() > 0 && !self.matches_nulls);
-        let mut groups = Vec::new();
+        let is_retraction = take_retractions(&mut rows, self.is_changelog_input[input])?;
+        let keys = select_columns(&rows, &self.key_columns[input]);
+        let nulls = null_keys(&keys).filter(|nulls| nulls.null_count() > 0 && !self.matches_nulls);
+        let mut slots = Vec::new();
 
         match nulls {
-            None => self.keys.find(&columns, RowSelection::All(rows.num_rows()), &mut groups)?,
+            None => self.keys.find(&keys, RowSelection::All(rows.num_rows()), &mut slots)?,
             Some(nulls) => {
-                let there: Vec<u32> = nulls.valid_indices().map(|row| row as u32).collect();
-                let mut found = Vec::new();
-                self.keys.find(&columns, RowSelection::Some(&there), &mut found)?;
-                groups.resize(rows.num_rows(), NO_GROUP);
-                there.iter().zip(found).for_each(|(row, group)| groups[*row as usize] = group);
+                let non_null_rows: Vec<u32> = nulls.valid_indices().map(|row| row as u32).collect();
+                let mut non_null_slots = Vec::new();
+                self.keys.find(&keys, RowSelection::Some(&non_null_rows), &mut non_null_slots)?;
+                slots.resize(rows.num_rows(), NO_GROUP);
+                for (row, slot) in non_null_rows.iter().zip(non_null_slots) {
+                    slots[*row as usize] = slot;
+                }
             }
         }
 
         self.sides.iter_mut().for_each(|side| side.resize(self.keys.slots()));
-        Ok(JoinInputBatch { input, rows, groups, retracts })
+        Ok(JoinInputBatch { input, rows, slots, is_retraction })
     }
 
     /// Loads from the store the rows of keys that are not in memory yet.
-    fn look_up(&mut self, store: &mut dyn KeyedStateStore) -> Result<()> {
+    fn load_new_keys_from_store(&mut self, store: &mut dyn KeyedStateStore) -> Result<()> {
         if !self.keys.must_look_up(store)? {
             return Ok(());
         }
 
-        let mut wanted: Vec<(u32, usize, u32)> =
-            self.keys.fresh().flat_map(|group| [0, 1].map(|side| (group, side, 0))).collect();
-        while !wanted.is_empty() {
+        // Read each key's first segment on both sides. It has the number of segments, so a second round reads the rest.
+        let mut requests: Vec<(u32, usize, u32)> =
+            self.keys.fresh().flat_map(|slot| [0, 1].map(|side| (slot, side, 0))).collect();
+        while !requests.is_empty() {
             let mut sorted = SortedStoreKeys::default();
-            for (number, (group, side, segment)) in wanted.iter().enumerate() {
-                sorted.push(number as u32, |out| {
-                    self.keys.store_key(*group, out);
-                    self.sides[*side].suffix(*segment, out);
+            for (request, (slot, side, segment)) in requests.iter().enumerate() {
+                sorted.push(request as u32, |out| {
+                    self.keys.store_key(*slot, out);
+                    self.sides[*side].append_store_key_suffix(*segment, out);
                 });
             }
 
             sorted.sort();
-            let (keys, numbers): (Vec<&[u8]>, Vec<u32>) = sorted.iter().unzip();
-            let mut more = Vec::new();
-            store.get_many(&keys, &mut |at, value| {
-                let (group, side, segment) = wanted[numbers[at] as usize];
+            let (keys, request_indexes): (Vec<&[u8]>, Vec<u32>) = sorted.iter().unzip();
+            let mut next_requests = Vec::new();
+            store.get_many(&keys, &mut |index, value| {
+                let (slot, side, segment) = requests[request_indexes[index] as usize];
                 let Some(value) = value else { return Ok(()) };
-                let segments = self.sides[side].load(group, value)?;
+                let segment_count = self.sides[side].load_segment(slot, value)?;
                 if segment == 0 {
-                    more.extend((1..segments).map(|segment| (group, side, segment)));
+                    next_requests.extend((1..segment_count).map(|segment| (slot, side, segment)));
                 }
                 Ok(())
             })?;
-            wanted = more;
+            requests = next_requests;
         }
         Ok(())
     }
 
+    /// Joins a batch with the stored rows of the other input and emits the result. Returns each row's number of
+    /// matches.
+    fn probe_other_side(&mut self, batch: &JoinInputBatch, context: &mut OperatorContext<'_>) -> Result<Vec<u32>> {
+        let other_input = 1 - batch.input;
+        let cutoff_s = self.ttl_cutoffs_s()[other_input];
+        let row_count = batch.rows.num_rows() as u32;
+        let mut match_counts = vec![0; batch.rows.num_rows()];
+        let mut changes = Vec::new();
+
+        let mut next_row = 0;
+        while next_row < row_count {
+            // Take rows until their candidates fill a batch.
+            let first_row = next_row;
+            let mut candidates = JoinCandidates::new();
+            while candidates.len() < BATCH_ROWS && next_row < row_count {
+                let slot = batch.slots[next_row as usize];
+                if slot != NO_GROUP {
+                    for (stored, index) in self.sides[other_input].rows_for_key(slot).iter().zip(0u32..) {
+                        if stored.arrival_s >= cutoff_s {
+                            candidates.push((next_row, (slot, index)));
+                        }
+                    }
+                }
+                next_row += 1;
+            }
+
+            let matches = self.filter_candidates(batch, candidates)?;
+            let mut remaining = &matches[..];
+            for row in first_row..next_row {
+                let match_count = remaining.iter().take_while(|(batch_row, _)| *batch_row <= row).count();
+                let (row_matches, later_matches) = remaining.split_at(match_count);
+                match_counts[row as usize] = match_count as u32;
+                self.append_output_changes(batch, row, row_matches, &mut changes);
+                remaining = later_matches;
+            }
+            self.flush_output_changes(batch, &mut changes, context)?;
+        }
+        Ok(match_counts)
+    }
+
     /// Whether the rows of this input can no longer be matched, even after a restart.
-    fn is_settled(&self, input: usize) -> bool {
+    fn can_skip_storing(&self, input: usize) -> bool {
         self.ended_ms[1 - input].is_some_and(|ended_ms| self.now_ms - ended_ms >= SETTLED_MS)
     }
 
     /// Whether a batch of this input can wait in `deferred`: nothing will read, retract or expire its rows.
-    fn defers(&self, input: usize) -> bool {
-        self.ended_ms[1 - input].is_some() && !self.is_settled(input) && !self.retracting[input] && !self.clocked()
+    fn can_defer_storing(&self, input: usize) -> bool {
+        self.ended_ms[1 - input].is_some()
+            && !self.can_skip_storing(input)
+            && !self.is_changelog_input[input]
+            && !self.clocked()
     }
 
     /// Stores the rows of all deferred batches.
-    fn keep_deferred(&mut self) -> Result<()> {
-        let mut emptied = Vec::new();
+    fn store_deferred_batches(&mut self) -> Result<()> {
+        let mut emptied_slots = Vec::new();
         self.deferred_bytes = 0;
-        for (arrived, partners) in std::mem::take(&mut self.deferred) {
-            self.keep(&arrived, &partners, &mut emptied)?;
+        for (batch, match_counts) in std::mem::take(&mut self.deferred) {
+            self.apply_batch_to_state(&batch, &match_counts, &mut emptied_slots)?;
         }
-        self.remove(emptied);
+        self.remove_empty_keys(emptied_slots);
         Ok(())
     }
 
     /// Adds the batch's rows to their side's state, or removes them if they are retractions. Appends the keys that may
-    /// be left without rows to `emptied`.
-    fn keep(&mut self, arrived: &JoinInputBatch, partners: &[u32], emptied: &mut Vec<u32>) -> Result<()> {
-        let encoded = self.sides[arrived.input].encode(&arrived.rows)?;
-        let since_s = seconds(self.now_ms);
-        let is_settled = self.is_settled(arrived.input);
-        for (row, group) in arrived.groups.iter().enumerate().filter(|(_, group)| **group != NO_GROUP) {
+    /// be left without rows to `emptied_slots`.
+    fn apply_batch_to_state(
+        &mut self,
+        batch: &JoinInputBatch,
+        match_counts: &[u32],
+        emptied_slots: &mut Vec<u32>,
+    ) -> Result<()> {
+        let encoded = self.sides[batch.input].encode_rows(&batch.rows)?;
+        let arrival_s = millis_to_seconds(self.now_ms);
+        let skips_storing = self.can_skip_storing(batch.input);
+        for (row, slot) in batch.slots.iter().enumerate().filter(|(_, slot)| **slot != NO_GROUP) {
             let bytes = encoded.row(row);
-            let side = &mut self.sides[arrived.input];
-            if !arrived.retracts[row] && !is_settled {
-                side.add(*group, StoredJoinRow { bytes: bytes.as_ref().into(), partners: partners[row], since_s });
+            let side = &mut self.sides[batch.input];
+            if !batch.is_retraction[row] && !skips_storing {
+                side.add_row(
+                    *slot,
+                    StoredJoinRow { bytes: bytes.as_ref().into(), match_count: match_counts[row], arrival_s },
+                );
                 continue;
             }
 
-            if arrived.retracts[row] {
+            if batch.is_retraction[row] {
                 // Rows need not be stored once the other input has ended.
-                let is_missing = !side.remove(*group, bytes.as_ref()) && !self.may_have_ended[1 - arrived.input];
+                let is_missing = !side.remove_row(*slot, bytes.as_ref()) && !self.may_have_ended[1 - batch.input];
                 self.unmatched_retractions += u64::from(is_missing);
             }
 
-            if self.is_empty(*group) {
-                emptied.push(*group);
+            if self.is_key_empty(*slot) {
+                emptied_slots.push(*slot);
             }
         }
         Ok(())
     }
 
-    fn is_empty(&self, group: u32) -> bool {
-        self.sides.iter().all(|side| side.rows(group).is_empty())
+    fn is_key_empty(&self, slot: u32) -> bool {
+        self.sides.iter().all(|side| side.rows_for_key(slot).is_empty())
     }
 
     /// Forgets keys that have no rows.
-    fn remove(&mut self, mut groups: Vec<u32>) {
-        groups.sort_unstable();
-        groups.dedup();
-        groups.retain(|group| self.is_empty(*group));
-        for group in groups {
-            let mut name = Vec::new();
-            self.keys.store_key(group, &mut name);
+    fn remove_empty_keys(&mut self, mut slots: Vec<u32>) {
+        slots.sort_unstable();
+        slots.dedup();
+        slots.retain(|slot| self.is_key_empty(*slot));
+        for slot in slots {
+            let mut key_prefix = Vec::new();
+            self.keys.store_key(slot, &mut key_prefix);
             for side in &mut self.sides {
-                for segment in side.forget(group) {
-                    let mut key = name.clone();
-                    side.suffix(segment, &mut key);
+                for segment in side.take_dirty_segments(slot) {
+                    let mut key = key_prefix.clone();
+                    side.append_store_key_suffix(segment, &mut key);
                     self.keys.delete_later(key);
                 }
             }
-            self.keys.remove(group);
+            self.keys.remove(slot);
         }
     }
 
-    fn write(&mut self, store: &mut dyn KeyedStateStore) -> Result<()> {
-        self.keep_deferred()?;
+    fn write_to_store(&mut self, store: &mut dyn KeyedStateStore) -> Result<()> {
+        self.store_deferred_batches()?;
         self.keys.delete(store)?;
         for side in &mut self.sides {
-            side.write(&self.keys, |name, value| match value {
-                Some(value) => store.put(name, value),
-                None => store.delete(name),
-            })?;
+            side.write_segments(&self.keys, store)?;
         }
         Ok(())
     }
 
-    fn take_in(&mut self, entries: &[(Vec<u8>, Vec<u8>)]) -> Result<()> {
-        let damaged = || Error::corrupt("a key of a join's state is cut short");
-        let part = |(key, _): &'_ (Vec<u8>, Vec<u8>)| key.len().checked_sub(5).filter(|end| *end >= 2);
-        let ends: Vec<usize> = entries.iter().map(part).collect::<Option<_>>().ok_or_else(damaged)?;
-        let keys: Vec<&[u8]> = entries.iter().zip(&ends).map(|((key, _), end)| &key[2..*end]).collect();
-        let groups = self.keys.find_encoded(&keys)?;
+    fn load_store_entries(&mut self, entries: &[(Vec<u8>, Vec<u8>)]) -> Result<()> {
+        let keys: Vec<&[u8]> =
+            entries.iter().map(|(store_key, _)| extract_join_key(store_key)).collect::<Result<_>>()?;
+        let slots = self.keys.find_encoded(&keys)?;
         self.sides.iter_mut().for_each(|side| side.resize(self.keys.slots()));
-        for (group, (key, value)) in groups.iter().zip(entries) {
-            self.sides[side::of_key(key)?].load(*group, value)?;
+
+        for (slot, (store_key, value)) in slots.iter().zip(entries) {
+            self.sides[side::of_key(store_key)?].load_segment(*slot, value)?;
         }
         Ok(())
     }
 }
 
 impl StreamOperator for RegularJoinOperator {
-    fn on_batch(&mut self, input: usize, batch: RecordBatch, scope: &mut OperatorContext<'_>) -> Result<()> {
+    fn on_batch(&mut self, input: usize, batch: RecordBatch, context: &mut OperatorContext<'_>) -> Result<()> {
         if batch.num_rows() == 0 {
             return Ok(());
         }
 
-        self.now_ms = self.now_ms.max(scope.now_ms);
+        self.now_ms = self.now_ms.max(context.now_ms);
         if self.deferred.last().is_some_and(|(last, _)| last.input != input) {
-            self.keep_deferred()?;
+            self.store_deferred_batches()?;
         }
 
-        let arrived = self.arrive(input, &batch)?;
-        self.look_up(scope.store)?;
-        let expiry_s = self.expiries_s()[1 - input];
-        let mut changes = Vec::new();
-        let mut partners = vec![0; arrived.rows.num_rows()];
-        let mut rows = (0..arrived.rows.num_rows() as u32).peekable();
-
-        while let Some(first) = rows.peek().copied() {
-            let mut pairs = JoinCandidates::new();
-            while pairs.len() < BATCH_ROWS
-                && let Some(row) = rows.next()
-            {
-                let group = arrived.groups[row as usize];
-                if group != NO_GROUP {
-                    let others = self.sides[1 - input].rows(group).iter().zip(0u32..);
-                    let others = others.filter(|(other, _)| other.since_s >= expiry_s);
-                    pairs.extend(others.map(|(_, at)| (row, (group, at))));
-                }
-            }
-
-            let pairs = self.filtered(&arrived, pairs)?;
-            let next = rows.peek().copied().unwrap_or(arrived.rows.num_rows() as u32);
-            let mut rest = &pairs[..];
-            for row in first..next {
-                let (own, others) = rest.split_at(rest.iter().take_while(|(of, _)| *of <= row).count());
-                partners[row as usize] = own.len() as u32;
-                self.change(&arrived, row, own, &mut changes);
-                rest = others;
-            }
-            self.emit(&arrived, &mut changes, scope)?;
-        }
+        let input_batch = self.prepare_input_batch(input, &batch)?;
+        self.load_new_keys_from_store(context.store)?;
+        let match_counts = self.probe_other_side(&input_batch, context)?;
 
         // Deferred rows count with the size that they will have when stored, so that a spill stays within the budget.
-        let columns = batch.columns().iter().filter_map(|column| column.to_data().get_slice_memory_size().ok());
-        self.deferred_bytes += columns.sum::<usize>() * 5 / 4 + side::OVERHEAD * batch.num_rows();
-        self.deferred.push((arrived, partners));
+        let data_bytes: usize =
+            batch.columns().iter().filter_map(|column| column.to_data().get_slice_memory_size().ok()).sum();
+        self.deferred_bytes += data_bytes * 5 / 4 + side::ROW_OVERHEAD_BYTES * batch.num_rows();
+        self.deferred.push((input_batch, match_counts));
 
         // A small batch takes more memory than its rows would.
-        if self.defers(input) && batch.num_rows() >= DEFERRED_ROWS_MIN { Ok(()) } else { self.keep_deferred() }
+        if self.can_defer_storing(input) && batch.num_rows() >= DEFERRED_ROWS_MIN {
+            return Ok(());
+        }
+        self.store_deferred_batches()
     }
 
-    fn on_clock(&mut self, scope: &mut OperatorContext<'_>) -> Result<()> {
-        self.now_ms = self.now_ms.max(scope.now_ms);
+    fn on_clock(&mut self, context: &mut OperatorContext<'_>) -> Result<()> {
+        self.now_ms = self.now_ms.max(context.now_ms);
         let Some(ttl_ms) = self.ttls_ms.into_iter().flatten().min() else { return Ok(()) };
-        let expiries_s = self.expiries_s();
+        let cutoffs_s = self.ttl_cutoffs_s();
         if self.now_ms >= self.next_expiry_ms {
-            let emptied: Vec<u32> =
-                self.sides.iter_mut().zip(expiries_s).flat_map(|(side, expiry_s)| side.expire(expiry_s)).collect();
-            self.remove(emptied);
+            let emptied_slots: Vec<u32> = self
+                .sides
+                .iter_mut()
+                .zip(cutoffs_s)
+                .flat_map(|(side, cutoff_s)| side.remove_expired_rows(cutoff_s))
+                .collect();
+            self.remove_empty_keys(emptied_slots);
             self.next_expiry_ms = self.now_ms.saturating_add_unsigned((ttl_ms / 4).max(1000));
         }
-        let is_expired = |key: &[u8], value: &[u8]| is_expired(value, expiries_s[side::of_key(key)?]);
-        self.keys.sweep(self.now_ms, ttl_ms, scope.store, &is_expired)
+
+        self.keys.sweep(self.now_ms, ttl_ms, context.store, &|key, value| {
+            is_stored_value_expired(value, cutoffs_s[side::of_key(key)?])
+        })
     }
 
     fn clocked(&self) -> bool {
@@ -364,7 +398,7 @@ impl StreamOperator for RegularJoinOperator {
     }
 
     fn snapshot(&mut self, store: &mut dyn KeyedStateStore) -> Result<Vec<u8>> {
-        self.write(store)?;
+        self.write_to_store(store)?;
         Ok(vec![VERSION])
     }
 
@@ -375,13 +409,13 @@ impl StreamOperator for RegularJoinOperator {
 
         self.keys.restore(store, blobs.is_empty());
         if self.keys.is_on_disk() {
-            self.sides.iter_mut().for_each(JoinSideState::keeps_on_disk);
+            self.sides.iter_mut().for_each(JoinSideState::track_dirty_segments);
             return Ok(());
         }
 
-        let mut pieces = ChunkedStoreScan::all();
-        while let Some(entries) = pieces.next(store, |_, _| Ok(true))? {
-            self.take_in(&entries)?;
+        let mut scan = ChunkedStoreScan::all();
+        while let Some(entries) = scan.next(store, |_, _| Ok(true))? {
+            self.load_store_entries(&entries)?;
         }
 
         store.forget_restored();
@@ -389,7 +423,7 @@ impl StreamOperator for RegularJoinOperator {
     }
 
     fn spill(&mut self, store: &mut dyn KeyedStateStore) -> Result<()> {
-        self.write(store)?;
+        self.write_to_store(store)?;
         self.sides.iter_mut().for_each(JoinSideState::clear);
         self.keys.clear()
     }
@@ -399,7 +433,7 @@ impl StreamOperator for RegularJoinOperator {
     }
 
     fn contents(&self) -> Option<StateSummary> {
-        let rows: usize = self.sides.iter().map(JoinSideState::count).sum();
+        let rows: usize = self.sides.iter().map(JoinSideState::row_count).sum();
         let keys = self.keys.len() as u64;
         Some(StateSummary { windows: 0, keys, rows: rows as u64, at_least: self.keys.is_cold() })
     }
@@ -411,6 +445,12 @@ impl StreamOperator for RegularJoinOperator {
     }
 }
 
-fn seconds(ms: i64) -> u32 {
+fn millis_to_seconds(ms: i64) -> u32 {
     u32::try_from(ms / 1000).unwrap_or_default()
+}
+
+/// Returns the part of a store key between the key group and the input number.
+fn extract_join_key(store_key: &[u8]) -> Result<&[u8]> {
+    let end = store_key.len().saturating_sub(side::KEY_SUFFIX_BYTES);
+    store_key.get(2..end).ok_or_else(|| Error::corrupt("a key of a join's state is cut short"))
 }

@@ -16,14 +16,14 @@ use std::sync::Arc;
 pub struct JoinOutputChange {
     kind: RowKind,
     /// The index of the row in the input batch.
-    own: Option<u32>,
+    batch_row: Option<u32>,
     /// The position of the matching row in the other input's state.
-    other: Option<JoinRowPosition>,
+    stored_row: Option<JoinRowPosition>,
 }
 
 impl RegularJoinOperator {
     /// Whether unmatched rows of this input are emitted.
-    fn is_outer(&self, input: usize) -> bool {
+    fn emits_unmatched_rows(&self, input: usize) -> bool {
         match self.kind {
             JoinKind::Left => input == 0,
             JoinKind::Right => input == 1,
@@ -32,126 +32,140 @@ impl RegularJoinOperator {
         }
     }
 
-    fn is_half(&self) -> bool {
+    fn is_semi_or_anti(&self) -> bool {
         matches!(self.kind, JoinKind::Semi | JoinKind::Anti)
     }
 
     /// Returns the pairs that satisfy the join filter.
-    pub(super) fn filtered(&mut self, arrived: &JoinInputBatch, pairs: JoinCandidates) -> Result<JoinCandidates> {
-        let Some(mut filter) = self.filter.take() else { return Ok(pairs) };
-        let mut kept = Vec::with_capacity(pairs.len());
-        for piece in pairs.chunks(BATCH_ROWS) {
-            let own = UInt32Array::from_iter_values(piece.iter().map(|(row, _)| *row));
-            let own = pick(arrived.rows.columns(), &own, "cannot select the rows of a join")?;
-            let other = self.sides[1 - arrived.input].decode(piece.iter().map(|(_, place)| *place))?;
-            let columns = if arrived.input == 0 { [own, other] } else { [other, own] }.concat();
-            let batch = RecordBatch::try_new(self.pair.clone(), columns)
-                .internal(|| "cannot build the row pairs of a join".into())?;
-            let passes = filter.passes(&batch, &EvalContext::at(self.now_ms))?;
-            let is_true = |at: &usize| passes.is_valid(*at) && passes.value(*at);
-            kept.extend((0..piece.len()).filter(is_true).map(|at| piece[at]));
-        }
+    pub(super) fn filter_candidates(
+        &mut self,
+        batch: &JoinInputBatch,
+        candidates: JoinCandidates,
+    ) -> Result<JoinCandidates> {
+        let Some(filter) = &mut self.filter else { return Ok(candidates) };
 
-        self.filter = Some(filter);
-        Ok(kept)
+        let mut matches = Vec::with_capacity(candidates.len());
+        for chunk in candidates.chunks(BATCH_ROWS) {
+            let batch_rows = UInt32Array::from_iter_values(chunk.iter().map(|(row, _)| *row));
+            let batch_columns = pick(batch.rows.columns(), &batch_rows, "cannot select the rows of a join")?;
+            let stored_columns =
+                self.sides[1 - batch.input].decode_rows(chunk.iter().map(|(_, position)| *position))?;
+            let left_and_right =
+                if batch.input == 0 { [batch_columns, stored_columns] } else { [stored_columns, batch_columns] };
+            let pairs = RecordBatch::try_new(self.pair_schema.clone(), left_and_right.concat())
+                .internal(|| "cannot build the row pairs of a join".into())?;
+
+            let passes = filter.passes(&pairs, &EvalContext::at(self.now_ms))?;
+            for (index, candidate) in chunk.iter().enumerate() {
+                if passes.is_valid(index) && passes.value(index) {
+                    matches.push(*candidate);
+                }
+            }
+        }
+        Ok(matches)
     }
 
-    /// Appends the output changes for one batch row and its matches.
-    pub(super) fn change(
+    /// Appends the output changes for one batch row and its matches, and updates the match counts of those.
+    pub(super) fn append_output_changes(
         &mut self,
-        arrived: &JoinInputBatch,
+        batch: &JoinInputBatch,
         row: u32,
-        partners: &[(u32, JoinRowPosition)],
+        matches: &[(u32, JoinRowPosition)],
         changes: &mut Vec<JoinOutputChange>,
     ) {
-        let input = arrived.input;
-        let retracts = arrived.retracts[row as usize];
-        let (kind, back) =
-            if retracts { (RowKind::Delete, RowKind::Insert) } else { (RowKind::Insert, RowKind::Delete) };
-        if self.is_half() && input == 0 {
-            if partners.is_empty() == (self.kind == JoinKind::Anti) {
-                changes.push(JoinOutputChange { kind, own: Some(row), other: None });
+        let input = batch.input;
+        let is_retraction = batch.is_retraction[row as usize];
+        let kind = if is_retraction { RowKind::Delete } else { RowKind::Insert };
+        let opposite_kind = if is_retraction { RowKind::Insert } else { RowKind::Delete };
+
+        if self.is_semi_or_anti() && input == 0 {
+            let is_emitted = if self.kind == JoinKind::Anti { matches.is_empty() } else { !matches.is_empty() };
+            if is_emitted {
+                changes.push(JoinOutputChange { kind, batch_row: Some(row), stored_row: None });
             }
             return;
         }
 
-        if partners.is_empty() && self.is_outer(input) {
-            changes.push(JoinOutputChange { kind, own: Some(row), other: None });
+        if matches.is_empty() && self.emits_unmatched_rows(input) {
+            changes.push(JoinOutputChange { kind, batch_row: Some(row), stored_row: None });
         }
 
-        let counts = self.is_half() || self.is_outer(1 - input);
-        for (_, place) in partners {
-            let pair = JoinOutputChange { kind, own: Some(row), other: Some(*place) };
-            if !counts {
+        let counts_matches = self.is_semi_or_anti() || self.emits_unmatched_rows(1 - input);
+        for &(_, position) in matches {
+            let pair = JoinOutputChange { kind, batch_row: Some(row), stored_row: Some(position) };
+            if !counts_matches {
                 changes.push(pair);
                 continue;
             }
 
-            let before = self.sides[1 - input].rows(place.0)[place.1 as usize].partners;
-            let after = if retracts { before.saturating_sub(1) } else { before + 1 };
-            self.sides[1 - input].set_partners(*place, after);
-            let turns = if retracts { after == 0 } else { before == 0 };
+            let (slot, row_index) = position;
+            let old_count = self.sides[1 - input].rows_for_key(slot)[row_index as usize].match_count;
+            let new_count = if is_retraction { old_count.saturating_sub(1) } else { old_count + 1 };
+            self.sides[1 - input].set_match_count(position, new_count);
+            let is_only_match = if is_retraction { new_count == 0 } else { old_count == 0 };
 
-            // The null-padded row is retracted when its first match arrives, and emitted again when its last match is retracted.
-            let alone = JoinOutputChange { kind: back, own: None, other: Some(*place) };
+            // The null-padded row is retracted when its first match arrives, and emitted again when its last match is
+            // retracted.
+            let unmatched = JoinOutputChange { kind: opposite_kind, batch_row: None, stored_row: Some(position) };
             match self.kind {
-                JoinKind::Semi if turns => changes.push(JoinOutputChange { kind, ..alone }),
-                JoinKind::Anti if turns => changes.push(alone),
+                JoinKind::Semi if is_only_match => changes.push(JoinOutputChange { kind, ..unmatched }),
+                JoinKind::Anti if is_only_match => changes.push(unmatched),
                 JoinKind::Semi | JoinKind::Anti => {}
-                _ if retracts => {
-                    changes.push(pair);
-                    changes.extend(turns.then_some(alone));
-                }
-                _ => {
-                    changes.extend(turns.then_some(alone));
-                    changes.push(pair);
-                }
+                _ if !is_only_match => changes.push(pair),
+                _ if is_retraction => changes.extend([pair, unmatched]),
+                _ => changes.extend([unmatched, pair]),
             }
         }
     }
 
-    pub(super) fn emit(
+    pub(super) fn flush_output_changes(
         &self,
-        arrived: &JoinInputBatch,
+        batch: &JoinInputBatch,
         changes: &mut Vec<JoinOutputChange>,
-        scope: &mut OperatorContext<'_>,
+        context: &mut OperatorContext<'_>,
     ) -> Result<()> {
-        for piece in changes.chunks(BATCH_ROWS) {
-            let own: UInt32Array = piece.iter().map(|change| change.own).collect();
-            let other = &self.sides[1 - arrived.input];
-            let own = || pick(arrived.rows.columns(), &own, "cannot select the rows of a join");
-            let others = || -> Result<Vec<ArrayRef>> {
-                let columns = other.decode(piece.iter().filter_map(|change| change.other))?;
-                let missing = piece.iter().any(|change| change.other.is_none());
-                if columns.first().is_some_and(|column| column.is_empty()) {
-                    let null = |field: &Arc<arrow_schema::Field>| new_null_array(field.data_type(), piece.len());
-                    return Ok(other.schema.fields().iter().map(null).collect());
-                }
-                if !missing {
-                    return Ok(columns);
-                }
-
-                pick(
-                    &columns,
-                    &spread(piece.iter().map(|change| change.other.is_some())),
-                    "cannot read the rows of a join",
-                )
-            };
-
-            let mut columns = match (self.is_half(), arrived.input) {
-                (true, 0) => own()?,
-                (true, _) => others()?,
-                (false, 0) => [own()?, others()?].concat(),
-                (false, _) => [others()?, own()?].concat(),
-            };
-
-            if self.updates {
-                columns.push(Arc::new(Int8Array::from_iter_values(piece.iter().map(|change| change.kind as i8))));
+        for chunk in changes.chunks(BATCH_ROWS) {
+            let mut columns = self.build_side_columns(0, batch, chunk)?;
+            if !self.is_semi_or_anti() {
+                columns.extend(self.build_side_columns(1, batch, chunk)?);
             }
-            scope.emit(&self.output, columns, "cannot build the output of a join")?;
+            if self.emits_changelog {
+                columns.push(Arc::new(Int8Array::from_iter_values(chunk.iter().map(|change| change.kind as i8))));
+            }
+            context.emit(&self.output, columns, "cannot build the output of a join")?;
         }
 
         changes.clear();
         Ok(())
+    }
+
+    /// Returns the output columns that come from one input, with NULLs where a change has no row of it.
+    fn build_side_columns(
+        &self,
+        input: usize,
+        batch: &JoinInputBatch,
+        changes: &[JoinOutputChange],
+    ) -> Result<Vec<ArrayRef>> {
+        if input == batch.input {
+            let batch_rows: UInt32Array = changes.iter().map(|change| change.batch_row).collect();
+            return pick(batch.rows.columns(), &batch_rows, "cannot select the rows of a join");
+        }
+
+        let side = &self.sides[input];
+        let columns = side.decode_rows(changes.iter().filter_map(|change| change.stored_row))?;
+        if columns.first().is_some_and(|column| column.is_empty()) {
+            return Ok(side
+                .schema
+                .fields()
+                .iter()
+                .map(|field| new_null_array(field.data_type(), changes.len()))
+                .collect());
+        }
+        if changes.iter().all(|change| change.stored_row.is_some()) {
+            return Ok(columns);
+        }
+
+        let padded_rows = spread(changes.iter().map(|change| change.stored_row.is_some()));
+        pick(&columns, &padded_rows, "cannot read the rows of a join")
     }
 }

@@ -15,18 +15,18 @@ pub type LookupResultRows = Arc<[Box<[u8]>]>;
 const ENTRY_BYTES: usize = 160;
 const ROW_BYTES: usize = 32;
 
-const NONE: u32 = u32::MAX;
+const NO_SLOT: u32 = u32::MAX;
 
 /// An LRU cache of a lookup join's results by key.
 pub struct LookupResultCache {
     limits: LookupCacheOptions,
-    places: HashMap<Arc<[u8]>, u32, RandomState>,
+    slot_by_key: HashMap<Arc<[u8]>, u32, RandomState>,
     slots: Vec<CacheSlot>,
-    free: Vec<u32>,
+    free_slots: Vec<u32>,
     /// The cache slots at the two ends of the LRU list: the most and the least recently used.
-    first: u32,
-    last: u32,
-    rows: u64,
+    newest: u32,
+    oldest: u32,
+    row_count: u64,
     bytes: usize,
 }
 
@@ -36,65 +36,65 @@ struct CacheSlot {
     written_ms: i64,
     used_ms: i64,
     /// The neighbours in the LRU list: the more and the less recently used slot.
-    before: u32,
-    behind: u32,
+    newer: u32,
+    older: u32,
 }
 
 impl LookupResultCache {
     pub fn new(limits: &LookupCacheOptions) -> LookupResultCache {
         LookupResultCache {
             limits: limits.clone(),
-            places: HashMap::default(),
+            slot_by_key: HashMap::default(),
             slots: Vec::new(),
-            free: Vec::new(),
-            first: NONE,
-            last: NONE,
-            rows: 0,
+            free_slots: Vec::new(),
+            newest: NO_SLOT,
+            oldest: NO_SLOT,
+            row_count: 0,
             bytes: 0,
         }
     }
 
     /// Returns the cached result for this key, unless it has expired.
     pub fn get(&mut self, key: &[u8], now_ms: i64) -> Option<LookupResultRows> {
-        let at = *self.places.get(key)?;
-        let slot = &mut self.slots[at as usize];
-        let over = |since: i64, limit: Option<u64>| limit.is_some_and(|ms| now_ms.saturating_sub(since) >= ms as i64);
-        if over(slot.written_ms, self.limits.expire_after_write_ms)
-            || over(slot.used_ms, self.limits.expire_after_access_ms)
+        let slot_index = *self.slot_by_key.get(key)?;
+        let slot = &mut self.slots[slot_index as usize];
+        if has_expired(slot.written_ms, self.limits.expire_after_write_ms, now_ms)
+            || has_expired(slot.used_ms, self.limits.expire_after_access_ms, now_ms)
         {
-            self.remove(at);
+            self.remove(slot_index);
             return None;
         }
 
         slot.used_ms = now_ms;
         let rows = slot.rows.clone();
-        self.unlink(at);
-        self.link(at);
+        self.unlink_from_lru_list(slot_index);
+        self.link_as_newest(slot_index);
         Some(rows)
     }
 
     /// Caches a result, replacing an older one for the key. A result larger than the whole cache is not stored.
     pub fn put(&mut self, key: &[u8], rows: LookupResultRows, now_ms: i64) {
-        if let Some(at) = self.places.get(key) {
-            self.remove(*at);
+        if let Some(slot_index) = self.slot_by_key.get(key) {
+            self.remove(*slot_index);
         }
 
-        let bytes = cost(key, &rows);
-        let too_many = self.limits.rows_max.is_some_and(|max| count(&rows) > max);
-        if rows.is_empty() && !self.limits.missing_keys || bytes as u64 > self.limits.bytes_max || too_many {
+        let bytes = estimate_entry_bytes(key, &rows);
+        let is_too_large = bytes as u64 > self.limits.bytes_max
+            || self.limits.rows_max.is_some_and(|max| rows_towards_limit(&rows) > max);
+        if is_too_large || (rows.is_empty() && !self.limits.missing_keys) {
             return;
         }
 
-        self.rows += count(&rows);
+        self.row_count += rows_towards_limit(&rows);
         self.bytes += bytes;
         let key: Arc<[u8]> = key.into();
         let slot =
-            CacheSlot { key: key.clone(), rows, written_ms: now_ms, used_ms: now_ms, before: NONE, behind: NONE };
+            CacheSlot { key: key.clone(), rows, written_ms: now_ms, used_ms: now_ms, newer: NO_SLOT, older: NO_SLOT };
 
-        let at = match self.free.pop() {
-            Some(at) => {
-                self.slots[at as usize] = slot;
-                at
+        let slot_index = match self.free_slots.pop() {
+            Some(slot_index) => {
+                self.slots[slot_index as usize] = slot;
+                slot_index
             }
             None => {
                 self.slots.push(slot);
@@ -102,59 +102,67 @@ impl LookupResultCache {
             }
         };
 
-        self.places.insert(key, at);
-        self.link(at);
-        while self.bytes as u64 > self.limits.bytes_max || self.limits.rows_max.is_some_and(|max| self.rows > max) {
-            self.remove(self.last);
+        self.slot_by_key.insert(key, slot_index);
+        self.link_as_newest(slot_index);
+        while self.bytes as u64 > self.limits.bytes_max || self.limits.rows_max.is_some_and(|max| self.row_count > max)
+        {
+            self.remove(self.oldest);
         }
     }
 
+    #[deprecated(note = "RENAME bytes memory_bytes")]
     pub fn bytes(&self) -> usize {
         self.bytes
     }
 
-    fn remove(&mut self, at: u32) {
-        self.unlink(at);
-        let slot = &mut self.slots[at as usize];
+    fn remove(&mut self, slot_index: u32) {
+        self.unlink_from_lru_list(slot_index);
+        let slot = &mut self.slots[slot_index as usize];
         let key = std::mem::take(&mut slot.key);
         let rows = std::mem::take(&mut slot.rows);
-        self.places.remove(&key);
-        self.rows -= count(&rows);
-        self.bytes -= cost(&key, &rows);
-        self.free.push(at);
+        self.slot_by_key.remove(&key);
+        self.row_count -= rows_towards_limit(&rows);
+        self.bytes -= estimate_entry_bytes(&key, &rows);
+        self.free_slots.push(slot_index);
     }
 
-    fn unlink(&mut self, at: u32) {
-        let CacheSlot { before, behind, .. } = self.slots[at as usize];
-        match before {
-            NONE => self.first = behind,
-            before => self.slots[before as usize].behind = behind,
+    fn unlink_from_lru_list(&mut self, slot_index: u32) {
+        let CacheSlot { newer, older, .. } = self.slots[slot_index as usize];
+        match newer {
+            NO_SLOT => self.newest = older,
+            newer => self.slots[newer as usize].older = older,
         }
-        match behind {
-            NONE => self.last = before,
-            behind => self.slots[behind as usize].before = before,
+        match older {
+            NO_SLOT => self.oldest = newer,
+            older => self.slots[older as usize].newer = newer,
         }
     }
 
     /// Links a cache slot into the LRU list as the most recently used.
-    fn link(&mut self, at: u32) {
-        let first = std::mem::replace(&mut self.first, at);
-        let slot = &mut self.slots[at as usize];
-        (slot.before, slot.behind) = (NONE, first);
-        match first {
-            NONE => self.last = at,
-            first => self.slots[first as usize].before = at,
+    fn link_as_newest(&mut self, slot_index: u32) {
+        let previous_newest = std::mem::replace(&mut self.newest, slot_index);
+        let slot = &mut self.slots[slot_index as usize];
+        slot.newer = NO_SLOT;
+        slot.older = previous_newest;
+        match previous_newest {
+            NO_SLOT => self.oldest = slot_index,
+            previous_newest => self.slots[previous_newest as usize].newer = slot_index,
         }
     }
 }
 
 /// The number of rows that count towards `max-rows`; an empty result counts as one.
-fn count(rows: &LookupResultRows) -> u64 {
+fn rows_towards_limit(rows: &LookupResultRows) -> u64 {
     rows.len().max(1) as u64
 }
 
-fn cost(key: &[u8], rows: &LookupResultRows) -> usize {
+fn estimate_entry_bytes(key: &[u8], rows: &LookupResultRows) -> usize {
     ENTRY_BYTES + key.len() + rows.iter().map(|row| ROW_BYTES + row.len()).sum::<usize>()
+}
+
+#[inline]
+fn has_expired(since_ms: i64, ttl_ms: Option<u64>, now_ms: i64) -> bool {
+    ttl_ms.is_some_and(|ttl_ms| now_ms.saturating_sub(since_ms) >= ttl_ms as i64)
 }
 
 #[cfg(test)]
@@ -185,8 +193,8 @@ mod tests {
 
     impl Naive {
         fn get(&mut self, key: &[u8], now_ms: i64) -> Option<LookupResultRows> {
-            let at = self.entries.iter().position(|entry| entry.0 == key)?;
-            let mut entry = self.entries.remove(at);
+            let slot_index = self.entries.iter().position(|entry| entry.0 == key)?;
+            let mut entry = self.entries.remove(slot_index);
             let old = |since: i64, limit: Option<u64>| limit.is_some_and(|ms| now_ms - since >= ms as i64);
             if old(entry.2, self.limits.expire_after_write_ms) || old(entry.3, self.limits.expire_after_access_ms) {
                 return None;
@@ -200,8 +208,8 @@ mod tests {
         fn put(&mut self, key: &[u8], rows: LookupResultRows, now_ms: i64) {
             self.entries.retain(|entry| entry.0 != key);
             let fits = |entries: &[(Vec<u8>, LookupResultRows, i64, i64)], limits: &LookupCacheOptions| {
-                let bytes: usize = entries.iter().map(|entry| cost(&entry.0, &entry.1)).sum();
-                let count: u64 = entries.iter().map(|entry| count(&entry.1)).sum();
+                let bytes: usize = entries.iter().map(|entry| estimate_entry_bytes(&entry.0, &entry.1)).sum();
+                let count: u64 = entries.iter().map(|entry| rows_towards_limit(&entry.1)).sum();
                 bytes as u64 <= limits.bytes_max && limits.rows_max.is_none_or(|max| count <= max)
             };
             let entry = (key.to_vec(), rows, now_ms, now_ms);
@@ -242,9 +250,9 @@ mod tests {
                     cache.put(&key, rows(&sizes), now_ms);
                     naive.put(&key, rows(&sizes), now_ms);
                 }
-                let bytes: usize = naive.entries.iter().map(|entry| cost(&entry.0, &entry.1)).sum();
+                let bytes: usize = naive.entries.iter().map(|entry| estimate_entry_bytes(&entry.0, &entry.1)).sum();
                 assert_eq!(
-                    (cache.places.len(), cache.bytes()),
+                    (cache.slot_by_key.len(), cache.bytes()),
                     (naive.entries.len(), bytes),
                     "seed {seed}, step {step}"
                 );
@@ -258,7 +266,7 @@ mod tests {
         let mut cache = LookupResultCache::new(&LookupCacheOptions { expire_after_write_ms: Some(10), ..limits() });
         cache.put(b"k", rows(&[1]), 0);
         assert!(cache.get(b"k", 9).is_some());
-        assert!(cache.get(b"k", 10).is_none() && cache.places.is_empty());
+        assert!(cache.get(b"k", 10).is_none() && cache.slot_by_key.is_empty());
     }
 
     #[test]
@@ -276,6 +284,6 @@ mod tests {
         for key in 0..10_000u32 {
             cache.put(&key.to_be_bytes(), rows(&[4]), 0);
         }
-        assert_eq!((cache.places.len(), cache.slots.len()), (8, 9));
+        assert_eq!((cache.slot_by_key.len(), cache.slots.len()), (8, 9));
     }
 }

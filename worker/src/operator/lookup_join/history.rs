@@ -1,22 +1,23 @@
-//! The lookup results that the live rows of a changelog were joined with. The table may have changed when a row is retracted.
+//! The lookup results that the live rows of a changelog were joined with. The table may have changed when a row is
+//! retracted.
 //!
-//! State: see `KeyedEntryState`; an entry has for each copy of the input row the number of table rows (u32), and for each of
-//! those its length (u32) and its values in Arrow's row format.
+//! State: see `KeyedEntryState`; an entry has for each copy of the input row the number of table rows (u32), and for
+//! each of those its length (u32) and its values in Arrow's row format.
 
 use super::NO_KEY;
 use super::cache::LookupResultRows;
 use crate::error::Result;
 use crate::keys::RowSelection;
-use crate::operator::batches::take_retractions;
+use crate::operator::batches::{select_columns, take_retractions};
 use crate::operator::keyed::{KeyedEntryState, KeyedStateEntry, put_bytes, take_bytes, take_u32};
 use crate::operator::{OperatorContext, key_types};
-use arrow_array::{ArrayRef, RecordBatch};
+use arrow_array::RecordBatch;
 use ef_proto::plan::LookupJoin;
 use ef_proto::schema::Schema;
 use std::collections::VecDeque;
 
 /// The estimated memory per result and per row, in addition to the data.
-const OVERHEAD: usize = 32;
+const OVERHEAD_BYTES: usize = 32;
 
 /// The result for each copy of one input row, oldest first.
 #[derive(Default)]
@@ -37,7 +38,7 @@ impl JoinedResults {
 }
 
 fn estimate_bytes(result: &LookupResultRows) -> usize {
-    result.iter().map(|row| row.len() + OVERHEAD).sum::<usize>() + OVERHEAD
+    result.iter().map(|row| row.len() + OVERHEAD_BYTES).sum::<usize>() + OVERHEAD_BYTES
 }
 
 impl KeyedStateEntry for JoinedResults {
@@ -84,24 +85,25 @@ impl LookupHistory {
         Ok(LookupHistory { row_key: plan.row_key.clone(), state, unmatched_retractions: 0 })
     }
 
-    /// Records the results of added rows, and points `result_of_row` of retractions to their stored results. A retraction of an
-    /// unknown row keeps the table's current rows, as in Flink.
+    /// Records the results of added rows, and points `result_of_row` of retractions to their stored results. A
+    /// retraction of an unknown row keeps the table's current rows, as in Flink.
+    #[deprecated(note = "RENAME apply_changes record_inserts_and_resolve_retractions")]
     pub fn apply_changes(
         &mut self,
         batch: &RecordBatch,
         result_of_row: &mut [u32],
         results: &mut Vec<LookupResultRows>,
-        scope: &mut OperatorContext<'_>,
+        context: &mut OperatorContext<'_>,
     ) -> Result<()> {
-        self.state.tick(scope.now_ms);
-        let retracts = take_retractions(&mut batch.clone(), true)?;
-        let keys: Vec<ArrayRef> = self.row_key.iter().map(|column| batch.column(*column).clone()).collect();
-        let slots = self.state.find(&keys, RowSelection::All(batch.num_rows()), scope.store)?;
+        self.state.tick(context.now_ms);
+        let is_retraction = take_retractions(&mut batch.clone(), true)?;
+        let keys = select_columns(batch, &self.row_key);
+        let slots = self.state.find(&keys, RowSelection::All(batch.num_rows()), context.store)?;
 
         for (row, result) in result_of_row.iter_mut().enumerate() {
             if *result == NO_KEY {
                 // A NULL key never matches, so there is nothing to store.
-            } else if !retracts[row] {
+            } else if !is_retraction[row] {
                 self.state.change(slots[row], |joined| joined.push(results[*result as usize].clone()));
             } else if let Some(stored) = self.state.change(slots[row], JoinedResults::pop) {
                 *result = results.len() as u32;

@@ -29,14 +29,15 @@ enum LookupColumnSource {
 pub struct LookupOutputBuilder {
     /// Where the table's columns begin: after those of the input, and before its row kind.
     left_width: usize,
-    outer: bool,
-    right: Vec<LookupColumnSource>,
-    /// Encodes the non-key columns. None if the table has only key columns, so that a response only shows whether a row exists.
-    values: Option<RowConverter>,
+    is_outer: bool,
+    table_column_sources: Vec<LookupColumnSource>,
+    /// Encodes the non-key columns. None if the table has only key columns, so that a response only shows whether a row
+    /// exists.
+    value_converter: Option<RowConverter>,
     filter: Option<CompiledExpr>,
     schema: SchemaRef,
     /// The output schema with all columns nullable, for the filter.
-    pair: SchemaRef,
+    pair_schema: SchemaRef,
 }
 
 /// The input and lookup result columns from which a lookup join builds its output rows.
@@ -47,152 +48,176 @@ struct LookupJoinColumns<'a> {
     values: &'a [ArrayRef],
 }
 
-/// An output row of a lookup join: the index of an input row, and that of its matching table row or None for NULL padding.
-type Pair = (u32, Option<u32>);
+/// An output row of a lookup join.
+#[derive(Clone, Copy)]
+struct RowPair {
+    input_row: u32,
+    /// The index among all rows found, or None for NULL padding.
+    table_row: Option<u32>,
+}
 
 impl LookupOutputBuilder {
-    pub fn new(spec: &LookupJoin, input: &Schema, output: &Schema, outer: bool) -> Result<LookupOutputBuilder> {
-        let values = spec.values();
-        let origin = |name: &str| match spec.keys.iter().position(|key| key.field.name == name) {
-            Some(key) => LookupColumnSource::Key(key),
-            None => LookupColumnSource::Value(values.index_of(name).unwrap_or(0)),
-        };
-        let right = spec.right.fields.iter().map(|field| origin(&field.name)).collect();
-        let sorts: Vec<SortField> =
-            values.to_arrow().fields().iter().map(|field| SortField::new(field.data_type().clone())).collect();
-        let converter = if sorts.is_empty() {
+    pub fn new(spec: &LookupJoin, input: &Schema, output: &Schema, is_outer: bool) -> Result<LookupOutputBuilder> {
+        let value_schema = spec.values();
+        let table_column_sources = spec
+            .right
+            .fields
+            .iter()
+            .map(|field| match spec.keys.iter().position(|key| key.field.name == field.name) {
+                Some(key) => LookupColumnSource::Key(key),
+                None => LookupColumnSource::Value(value_schema.index_of(&field.name).unwrap_or(0)),
+            })
+            .collect();
+
+        let sort_fields: Vec<SortField> =
+            value_schema.to_arrow().fields().iter().map(|field| SortField::new(field.data_type().clone())).collect();
+        let value_converter = if sort_fields.is_empty() {
             None
         } else {
-            Some(RowConverter::new(sorts).internal(|| "cannot prepare the result columns of a lookup".into())?)
+            Some(RowConverter::new(sort_fields).internal(|| "cannot prepare the result columns of a lookup".into())?)
         };
+
         let left = spec.left_schema(input);
-        let both = Schema::new(left.fields.iter().chain(&spec.right.fields).cloned().collect());
-        let filter = spec.filter.as_ref().map(|filter| CompiledExpr::compile(filter, &both)).transpose()?;
+        let filter_schema = Schema::new(left.fields.iter().chain(&spec.right.fields).cloned().collect());
+        let filter = spec.filter.as_ref().map(|filter| CompiledExpr::compile(filter, &filter_schema)).transpose()?;
         let schema = output.to_arrow();
-        let fields: Vec<_> = schema.fields().iter().map(|field| field.as_ref().clone().with_nullable(true)).collect();
+        let nullable_fields: Vec<_> =
+            schema.fields().iter().map(|field| field.as_ref().clone().with_nullable(true)).collect();
 
         Ok(LookupOutputBuilder {
             left_width: left.len(),
-            outer,
-            right,
-            values: converter,
+            is_outer,
+            table_column_sources,
+            value_converter,
             filter,
             schema,
-            pair: Arc::new(ArrowSchema::new(fields)),
+            pair_schema: Arc::new(ArrowSchema::new(nullable_fields)),
         })
     }
 
     /// Encodes the rows of a response in the form in which they are cached.
-    pub fn encode(&self, rows: &RecordBatch) -> Result<Vec<Box<[u8]>>> {
-        let Some(converter) = &self.values else { return Ok(vec![Box::default(); rows.num_rows()]) };
+    pub fn encode_response_rows(&self, rows: &RecordBatch) -> Result<Vec<Box<[u8]>>> {
+        let Some(converter) = &self.value_converter else { return Ok(vec![Box::default(); rows.num_rows()]) };
         let encoded =
             converter.convert_columns(rows.columns()).internal(|| "cannot encode the results of a lookup".into())?;
         Ok(encoded.iter().map(|row| row.data().into()).collect())
     }
 
-    /// Emits the join result of a batch. `keys` are its key columns, `key_of` maps each row to its distinct key, and
-    /// `answers` holds the result for each distinct key.
-    pub fn join(
+    /// Emits the join result of a batch. `keys` are its key columns, `key_index_of_row` maps each row to its distinct
+    /// key, and `results` holds the result for each distinct key.
+    pub fn join_and_emit(
         &mut self,
         batch: &RecordBatch,
         keys: &[ArrayRef],
-        key_of: &[u32],
-        answers: &[LookupResultRows],
-        scope: &mut OperatorContext<'_>,
+        key_index_of_row: &[u32],
+        results: &[LookupResultRows],
+        context: &mut OperatorContext<'_>,
     ) -> Result<()> {
-        let mut first = Vec::with_capacity(answers.len());
-        let mut found: Vec<&[u8]> = Vec::new();
-        for rows in answers {
-            first.push(found.len() as u32);
-            found.extend(rows.iter().map(AsRef::as_ref));
+        let mut first_row_of_key = Vec::with_capacity(results.len());
+        let mut table_rows: Vec<&[u8]> = Vec::new();
+        for rows in results {
+            first_row_of_key.push(table_rows.len() as u32);
+            table_rows.extend(rows.iter().map(AsRef::as_ref));
         }
 
-        let values = match &self.values {
+        let values = match &self.value_converter {
             None => vec![],
             Some(converter) => {
                 let parser = converter.parser();
-                let rows = found.iter().map(|row| parser.parse(row));
+                let rows = table_rows.iter().map(|row| parser.parse(row));
                 converter.convert_rows(rows).internal(|| "cannot decode the results of a lookup".into())?
             }
         };
 
-        let sides = LookupJoinColumns { batch, keys, values: &values };
-        let mut pairs: Vec<Pair> = Vec::with_capacity(key_of.len().min(BATCH_ROWS));
-        for (row, key) in key_of.iter().enumerate() {
-            let matches = if *key == NO_KEY { 0 } else { answers[*key as usize].len() as u32 };
-            if matches == 0 && self.outer {
-                pairs.push((row as u32, None));
+        let sources = LookupJoinColumns { batch, keys, values: &values };
+        let mut pairs: Vec<RowPair> = Vec::with_capacity(key_index_of_row.len().min(BATCH_ROWS));
+        for (row, key) in key_index_of_row.iter().enumerate() {
+            let match_count = if *key == NO_KEY { 0 } else { results[*key as usize].len() as u32 };
+            if match_count == 0 && self.is_outer {
+                pairs.push(RowPair { input_row: row as u32, table_row: None });
             }
-            pairs.extend((0..matches).map(|n| (row as u32, Some(first[*key as usize] + n))));
+            pairs.extend((0..match_count).map(|offset| RowPair {
+                input_row: row as u32,
+                table_row: Some(first_row_of_key[*key as usize] + offset),
+            }));
             // Flush only after all pairs of a row, because only then is it known whether the row has a match.
             if pairs.len() >= BATCH_ROWS {
-                self.emit(&sides, &mut pairs, scope)?;
+                self.flush_pairs(&sources, &mut pairs, context)?;
             }
         }
-        self.emit(&sides, &mut pairs, scope)
+        self.flush_pairs(&sources, &mut pairs, context)
     }
 
-    fn emit(
+    fn flush_pairs(
         &mut self,
-        sides: &LookupJoinColumns<'_>,
-        pairs: &mut Vec<Pair>,
-        scope: &mut OperatorContext<'_>,
+        sources: &LookupJoinColumns<'_>,
+        pairs: &mut Vec<RowPair>,
+        context: &mut OperatorContext<'_>,
     ) -> Result<()> {
-        self.restrict(sides, pairs, scope.now_ms)?;
-        for part in pairs.chunks(BATCH_ROWS) {
-            let columns = self.columns(sides, part)?;
-            scope.emit(&self.schema, columns, "cannot build the output of a lookup join")?;
+        self.apply_filter(sources, pairs, context.now_ms)?;
+        for chunk in pairs.chunks(BATCH_ROWS) {
+            let columns = self.build_output_columns(sources, chunk)?;
+            context.emit(&self.schema, columns, "cannot build the output of a lookup join")?;
         }
         pairs.clear();
         Ok(())
     }
 
     /// Removes the pairs that fail the residual condition. A row with no pair left counts as unmatched.
-    fn restrict(&mut self, sides: &LookupJoinColumns<'_>, pairs: &mut Vec<Pair>, now_ms: i64) -> Result<()> {
+    fn apply_filter(&mut self, sources: &LookupJoinColumns<'_>, pairs: &mut Vec<RowPair>, now_ms: i64) -> Result<()> {
         if self.filter.is_none() {
             return Ok(());
         }
 
-        let candidates: Vec<Pair> = pairs.iter().copied().filter(|pair| pair.1.is_some()).collect();
+        let candidates: Vec<RowPair> = pairs.iter().copied().filter(|pair| pair.table_row.is_some()).collect();
         if candidates.is_empty() {
             return Ok(());
         }
 
-        let columns = self.columns(sides, &candidates)?;
-        let batch = RecordBatch::try_new(self.pair.clone(), columns)
+        let columns = self.build_output_columns(sources, &candidates)?;
+        let batch = RecordBatch::try_new(self.pair_schema.clone(), columns)
             .internal(|| "cannot build the row pairs for a lookup join's condition".into())?;
         let Some(filter) = &mut self.filter else { return Ok(()) };
         let passes = filter.passes(&batch, &EvalContext::at(now_ms))?;
         let mut passes = passes.values().iter();
-        let all = std::mem::take(pairs);
+        let unfiltered = std::mem::take(pairs);
 
-        for of_row in all.chunk_by(|a, b| a.0 == b.0) {
-            let before = pairs.len();
-            for pair in of_row {
-                if pair.1.is_some() && passes.next() == Some(true) {
+        for row_pairs in unfiltered.chunk_by(|a, b| a.input_row == b.input_row) {
+            let previous_len = pairs.len();
+            for pair in row_pairs {
+                if pair.table_row.is_some() && passes.next() == Some(true) {
                     pairs.push(*pair);
                 }
             }
-            if self.outer && pairs.len() == before {
-                pairs.push((of_row[0].0, None));
+            if self.is_outer && pairs.len() == previous_len {
+                pairs.push(RowPair { input_row: row_pairs[0].input_row, table_row: None });
             }
         }
         Ok(())
     }
 
-    fn columns(&self, sides: &LookupJoinColumns<'_>, pairs: &[Pair]) -> Result<Vec<ArrayRef>> {
-        let all = pairs.len() == sides.batch.num_rows() && pairs.iter().enumerate().all(|(i, p)| p.0 as usize == i);
-        let left = UInt32Array::from_iter_values(pairs.iter().map(|pair| pair.0));
-        let matched: UInt32Array = pairs.iter().map(|pair| pair.1.map(|_| pair.0)).collect();
-        let found: UInt32Array = pairs.iter().map(|pair| pair.1).collect();
-        let (lefts, row_kind) = sides.batch.columns().split_at(self.left_width);
-        let select = |column: &ArrayRef| if all { Ok(column.clone()) } else { take(column, &left) };
-        let rights = self.right.iter().map(|origin| match origin {
-            LookupColumnSource::Key(key) => take(&sides.keys[*key], &matched),
-            LookupColumnSource::Value(value) => take(&sides.values[*value], &found),
+    fn build_output_columns(&self, sources: &LookupJoinColumns<'_>, pairs: &[RowPair]) -> Result<Vec<ArrayRef>> {
+        let has_each_row_once = pairs.len() == sources.batch.num_rows()
+            && pairs.iter().enumerate().all(|(index, pair)| pair.input_row as usize == index);
+        let input_rows = UInt32Array::from_iter_values(pairs.iter().map(|pair| pair.input_row));
+        let take_input_rows =
+            |column: &ArrayRef| if has_each_row_once { Ok(column.clone()) } else { take(column, &input_rows) };
+
+        let matched_input_rows: UInt32Array =
+            pairs.iter().map(|pair| pair.table_row.and(Some(pair.input_row))).collect();
+        let table_rows: UInt32Array = pairs.iter().map(|pair| pair.table_row).collect();
+        let table_columns = self.table_column_sources.iter().map(|source| match source {
+            LookupColumnSource::Key(key) => take(&sources.keys[*key], &matched_input_rows),
+            LookupColumnSource::Value(value) => take(&sources.values[*value], &table_rows),
         });
-        let columns: std::result::Result<Vec<ArrayRef>, ArrowError> =
-            lefts.iter().map(select).chain(rights).chain(row_kind.iter().map(select)).collect();
-        columns.internal(|| "cannot combine input rows with their lookup results".into())
+
+        let (input_columns, row_kind) = sources.batch.columns().split_at(self.left_width);
+        input_columns
+            .iter()
+            .map(take_input_rows)
+            .chain(table_columns)
+            .chain(row_kind.iter().map(take_input_rows))
+            .collect::<std::result::Result<Vec<ArrayRef>, ArrowError>>()
+            .internal(|| "cannot combine input rows with their lookup results".into())
     }
 }

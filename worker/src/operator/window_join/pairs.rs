@@ -27,84 +27,70 @@ pub type WindowJoinFilter = Box<dyn FnMut(&RecordBatch, i64) -> Result<BooleanAr
 pub struct WindowHashJoin {
     pub kind: JoinKind,
     /// Key columns of the left and of the right side.
-    pub keys: [Vec<usize>; 2],
+    pub key_columns: [Vec<usize>; 2],
     pub filter: Option<WindowJoinFilter>,
-    pub left: SchemaRef,
-    pub right: SchemaRef,
+    pub left_schema: SchemaRef,
+    pub right_schema: SchemaRef,
     /// The left and right columns, all nullable: the filter's input and, except for semi and anti joins, the output.
-    pub pair: SchemaRef,
+    pub pair_schema: SchemaRef,
     /// Encodes the join key, unless it is a single BIGINT.
-    converter: Option<RowConverter>,
+    key_converter: Option<RowConverter>,
 }
 
 /// Marks the end of a linked list of right rows with equal join keys.
-const NONE: u32 = u32::MAX;
+const END_OF_CHAIN: u32 = u32::MAX;
 
 impl WindowHashJoin {
     pub fn new(
         kind: JoinKind,
-        keys: [Vec<usize>; 2],
+        key_columns: [Vec<usize>; 2],
         filter: Option<WindowJoinFilter>,
-        left: SchemaRef,
-        right: SchemaRef,
+        left_schema: SchemaRef,
+        right_schema: SchemaRef,
     ) -> Result<WindowHashJoin> {
-        let fields = left.fields().iter().chain(right.fields().iter());
-        let pair =
-            Arc::new(ArrowSchema::new(fields.map(|f| f.as_ref().clone().with_nullable(true)).collect::<Vec<_>>()));
-        let types: Vec<_> = keys[0].iter().map(|column| left.field(*column).data_type().clone()).collect();
-        let converter = if types.is_empty() || types == [Arrow::Int64] {
+        let fields = left_schema.fields().iter().chain(right_schema.fields().iter());
+        let pair_schema = Arc::new(ArrowSchema::new(
+            fields.map(|field| field.as_ref().clone().with_nullable(true)).collect::<Vec<_>>(),
+        ));
+
+        let types: Vec<_> =
+            key_columns[0].iter().map(|column| left_schema.field(*column).data_type().clone()).collect();
+        let key_converter = if types.is_empty() || types == [Arrow::Int64] {
             None
         } else {
             let fields = types.into_iter().map(SortField::new).collect();
             Some(RowConverter::new(fields).internal(|| "cannot prepare the keys of a window join".into())?)
         };
-        Ok(WindowHashJoin { kind, keys, filter, left, right, pair, converter })
+        Ok(WindowHashJoin { kind, key_columns, filter, left_schema, right_schema, pair_schema, key_converter })
     }
 
     /// Emits the join of the two sets, in batches of [`BATCH_ROWS`] at most.
-    pub fn join(
+    pub fn join_and_emit(
         &mut self,
         left: &RecordBatch,
         right: &RecordBatch,
         now_ms: i64,
         out: &mut dyn OutputCollector,
     ) -> Result<()> {
-        if self.keys[0].is_empty() {
-            let l = vec![Some(()); left.num_rows()];
-            let r = vec![Some(()); right.num_rows()];
-            return self.join_by(left, right, &l, &r, now_ms, out);
-        }
+        let [left_columns, right_columns] = &self.key_columns;
 
-        let nulls = [(left, &self.keys[0]), (right, &self.keys[1])]
-            .map(|(batch, keys)| null_keys(keys.iter().map(|key| batch.column(*key))));
-        let present = |side: usize, row: usize| nulls[side].as_ref().is_none_or(|nulls| nulls.is_valid(row));
-        match &self.converter {
-            None => {
-                let keys = |side: usize, batch: &RecordBatch| -> Vec<Option<i64>> {
-                    batch.column(self.keys[side][0]).as_primitive::<Int64Type>().iter().collect()
-                };
-                let l = keys(0, left);
-                let r = keys(1, right);
-                self.join_by(left, right, &l, &r, now_ms, out)
-            }
-            Some(converter) => {
-                let rows = |side: usize, batch: &RecordBatch| {
-                    let columns: Vec<_> = self.keys[side].iter().map(|c| normal_floats(batch.column(*c))).collect();
-                    converter.convert_columns(&columns).internal(|| "encoding join keys".into())
-                };
-                let l = rows(0, left)?;
-                let r = rows(1, right)?;
-                let keys = |side: usize, rows: &arrow_row::Rows| -> Vec<Option<Box<[u8]>>> {
-                    (0..rows.num_rows()).map(|i| present(side, i).then(|| rows.row(i).as_ref().into())).collect()
-                };
-                let l = keys(0, &l);
-                let r = keys(1, &r);
-                self.join_by(left, right, &l, &r, now_ms, out)
-            }
+        if left_columns.is_empty() {
+            // Without a join key, all rows have the same one.
+            let left_keys = vec![Some(()); left.num_rows()];
+            let right_keys = vec![Some(()); right.num_rows()];
+            self.join_on_keys(left, right, &left_keys, &right_keys, now_ms, out)
+        } else if let Some(converter) = &self.key_converter {
+            let left_keys = encode_join_keys(converter, left, left_columns)?;
+            let right_keys = encode_join_keys(converter, right, right_columns)?;
+            self.join_on_keys(left, right, &left_keys, &right_keys, now_ms, out)
+        } else {
+            let left_keys: Vec<_> = left.column(left_columns[0]).as_primitive::<Int64Type>().iter().collect();
+            let right_keys: Vec<_> = right.column(right_columns[0]).as_primitive::<Int64Type>().iter().collect();
+            self.join_on_keys(left, right, &left_keys, &right_keys, now_ms, out)
         }
     }
 
-    fn join_by<K: Hash + Eq>(
+    fn join_on_keys<K: Hash + Eq>(
         &mut self,
         left: &RecordBatch,
         right: &RecordBatch,
@@ -114,93 +100,101 @@ impl WindowHashJoin {
         out: &mut dyn OutputCollector,
     ) -> Result<()> {
         // Build the hash chains in reverse, so that each lists its right rows in order.
-        let mut heads: HashMap<&K, u32, RandomState> =
+        let mut chain_heads: HashMap<&K, u32, RandomState> =
             HashMap::with_capacity_and_hasher(right_keys.len(), RandomState::default());
-        let mut next = vec![NONE; right_keys.len()];
+        let mut next_in_chain = vec![END_OF_CHAIN; right_keys.len()];
         for (row, key) in right_keys.iter().enumerate().rev() {
             if let Some(key) = key {
-                next[row] = heads.insert(key, row as u32).unwrap_or(NONE);
+                next_in_chain[row] = chain_heads.insert(key, row as u32).unwrap_or(END_OF_CHAIN);
             }
         }
 
-        let mut matched = [vec![false; left.num_rows()], vec![false; right.num_rows()]];
+        let mut has_matched = [vec![false; left.num_rows()], vec![false; right.num_rows()]];
         // For a semi or anti join without a filter, one match is enough.
-        let first_only = self.filter.is_none() && matches!(self.kind, JoinKind::Semi | JoinKind::Anti);
-        let mut l = Vec::with_capacity(BATCH_ROWS);
-        let mut r = Vec::with_capacity(BATCH_ROWS);
+        let needs_only_first_match = self.filter.is_none() && matches!(self.kind, JoinKind::Semi | JoinKind::Anti);
+        let mut left_candidates = Vec::with_capacity(BATCH_ROWS);
+        let mut right_candidates = Vec::with_capacity(BATCH_ROWS);
 
         for (row, key) in left_keys.iter().enumerate() {
-            let mut partner = key.as_ref().and_then(|key| heads.get(key)).copied().unwrap_or(NONE);
-            if first_only {
-                matched[0][row] = partner != NONE;
+            let mut right_row = key.as_ref().and_then(|key| chain_heads.get(key)).copied().unwrap_or(END_OF_CHAIN);
+            if needs_only_first_match {
+                has_matched[0][row] = right_row != END_OF_CHAIN;
                 continue;
             }
 
-            while partner != NONE {
-                l.push(row as u32);
-                r.push(partner);
-                partner = next[partner as usize];
-                if l.len() == BATCH_ROWS {
-                    self.flush(left, right, &mut l, &mut r, &mut matched, now_ms, out)?;
+            while right_row != END_OF_CHAIN {
+                left_candidates.push(row as u32);
+                right_candidates.push(right_row);
+                right_row = next_in_chain[right_row as usize];
+                if left_candidates.len() == BATCH_ROWS {
+                    self.flush_candidates(
+                        left,
+                        right,
+                        &mut left_candidates,
+                        &mut right_candidates,
+                        &mut has_matched,
+                        now_ms,
+                        out,
+                    )?;
                 }
             }
         }
 
-        self.flush(left, right, &mut l, &mut r, &mut matched, now_ms, out)?;
+        self.flush_candidates(left, right, &mut left_candidates, &mut right_candidates, &mut has_matched, now_ms, out)?;
         match self.kind {
             JoinKind::Inner => Ok(()),
-            JoinKind::Left => self.emit_alone(left, &matched[0], 0, out),
-            JoinKind::Right => self.emit_alone(right, &matched[1], 1, out),
+            JoinKind::Left => self.emit_unmatched_rows(left, &has_matched[0], 0, out),
+            JoinKind::Right => self.emit_unmatched_rows(right, &has_matched[1], 1, out),
             JoinKind::Full => {
-                self.emit_alone(left, &matched[0], 0, out)?;
-                self.emit_alone(right, &matched[1], 1, out)
+                self.emit_unmatched_rows(left, &has_matched[0], 0, out)?;
+                self.emit_unmatched_rows(right, &has_matched[1], 1, out)
             }
-            JoinKind::Semi => emit_where(left, &matched[0], true, out),
-            JoinKind::Anti => emit_where(left, &matched[0], false, out),
+            JoinKind::Semi => emit_rows_by_match_status(left, &has_matched[0], true, out),
+            JoinKind::Anti => emit_rows_by_match_status(left, &has_matched[0], false, out),
         }
     }
 
     /// Filters the candidate pairs, marks the matched rows and emits the pairs.
     #[allow(clippy::too_many_arguments)]
-    fn flush(
+    fn flush_candidates(
         &mut self,
         left: &RecordBatch,
         right: &RecordBatch,
-        l: &mut Vec<u32>,
-        r: &mut Vec<u32>,
-        matched: &mut [Vec<bool>; 2],
+        left_candidates: &mut Vec<u32>,
+        right_candidates: &mut Vec<u32>,
+        has_matched: &mut [Vec<bool>; 2],
         now_ms: i64,
         out: &mut dyn OutputCollector,
     ) -> Result<()> {
-        if l.is_empty() {
+        if left_candidates.is_empty() {
             return Ok(());
         }
 
-        let left_rows = UInt32Array::from(std::mem::take(l));
-        let right_rows = UInt32Array::from(std::mem::take(r));
+        let left_rows = UInt32Array::from(std::mem::take(left_candidates));
+        let right_rows = UInt32Array::from(std::mem::take(right_candidates));
         let mut columns = pick(left.columns(), &left_rows, "cannot select the rows of a join")?;
         columns.extend(pick(right.columns(), &right_rows, "cannot select the rows of a join")?);
 
-        let mut pairs = RecordBatch::try_new(self.pair.clone(), columns)
+        let mut pairs = RecordBatch::try_new(self.pair_schema.clone(), columns)
             .internal(|| "cannot build the row pairs of a join".into())?;
-        let mut mark = |i: usize| {
-            matched[0][left_rows.value(i) as usize] = true;
-            matched[1][right_rows.value(i) as usize] = true;
+        let mut mark_matched = |index: usize| {
+            has_matched[0][left_rows.value(index) as usize] = true;
+            has_matched[1][right_rows.value(index) as usize] = true;
         };
 
         match &mut self.filter {
-            None => (0..pairs.num_rows()).for_each(mark),
+            None => (0..pairs.num_rows()).for_each(mark_matched),
             Some(filter) => {
                 let passes = filter(&pairs, now_ms)?;
                 let passes = if passes.null_count() > 0 { prep_null_mask_filter(&passes) } else { passes };
-                passes.values().set_indices().for_each(&mut mark);
+                passes.values().set_indices().for_each(&mut mark_matched);
                 pairs = filter_record_batch(&pairs, &passes).internal(|| "filtering pairs".into())?;
             }
         }
 
         // The buffers were moved into the index arrays, so allocate new ones of the same size.
-        l.reserve(BATCH_ROWS.min(left_rows.len()));
-        r.reserve(BATCH_ROWS.min(right_rows.len()));
+        left_candidates.reserve(BATCH_ROWS.min(left_rows.len()));
+        right_candidates.reserve(BATCH_ROWS.min(right_rows.len()));
         if matches!(self.kind, JoinKind::Semi | JoinKind::Anti) || pairs.num_rows() == 0 {
             return Ok(());
         }
@@ -208,29 +202,56 @@ impl WindowHashJoin {
     }
 
     /// Emits the unmatched rows of one side (0 left, 1 right), padded with NULLs for the other.
-    fn emit_alone(
+    fn emit_unmatched_rows(
         &self,
         batch: &RecordBatch,
-        matched: &[bool],
+        has_matched: &[bool],
         side: usize,
         out: &mut dyn OutputCollector,
     ) -> Result<()> {
-        each_piece(matched, false, |rows| {
-            let other = if side == 0 { &self.right } else { &self.left };
-            let nulls = other.fields().iter().map(|field| new_null_array(field.data_type(), rows.len()));
-            let own = pick(batch.columns(), &rows, "cannot select the rows of a join")?;
-            let columns: Vec<ArrayRef> =
-                if side == 0 { own.into_iter().chain(nulls).collect() } else { nulls.chain(own).collect() };
+        for_each_selected_chunk(has_matched, false, |rows| {
+            let other_schema = if side == 0 { &self.right_schema } else { &self.left_schema };
+            let nulls = other_schema.fields().iter().map(|field| new_null_array(field.data_type(), rows.len()));
+            let side_columns = pick(batch.columns(), &rows, "cannot select the rows of a join")?;
+            let columns: Vec<ArrayRef> = if side == 0 {
+                side_columns.into_iter().chain(nulls).collect()
+            } else {
+                nulls.chain(side_columns).collect()
+            };
+
             out.emit(
-                RecordBatch::try_new(self.pair.clone(), columns)
+                RecordBatch::try_new(self.pair_schema.clone(), columns)
                     .internal(|| "cannot build the unmatched rows of a window join".into())?,
             )
         })
     }
 }
 
-fn emit_where(batch: &RecordBatch, matched: &[bool], wanted: bool, out: &mut dyn OutputCollector) -> Result<()> {
-    each_piece(matched, wanted, |rows| {
+/// Encodes each row's join key; None if it contains a NULL.
+fn encode_join_keys(
+    converter: &RowConverter,
+    batch: &RecordBatch,
+    key_columns: &[usize],
+) -> Result<Vec<Option<Box<[u8]>>>> {
+    let nulls = null_keys(key_columns.iter().map(|column| batch.column(*column)));
+    let columns: Vec<_> = key_columns.iter().map(|column| normal_floats(batch.column(*column))).collect();
+    let encoded = converter.convert_columns(&columns).internal(|| "encoding join keys".into())?;
+
+    let keys = (0..encoded.num_rows()).map(|row| {
+        let has_null = nulls.as_ref().is_some_and(|nulls| nulls.is_null(row));
+        if has_null { None } else { Some(encoded.row(row).data().into()) }
+    });
+    Ok(keys.collect())
+}
+
+/// Emits the matched rows for a semi join, or the unmatched ones for an anti join.
+fn emit_rows_by_match_status(
+    batch: &RecordBatch,
+    has_matched: &[bool],
+    wants_matched: bool,
+    out: &mut dyn OutputCollector,
+) -> Result<()> {
+    for_each_selected_chunk(has_matched, wants_matched, |rows| {
         let columns = pick(batch.columns(), &rows, "cannot select the rows of a join")?;
         out.emit(
             RecordBatch::try_new(batch.schema(), columns)
@@ -239,11 +260,15 @@ fn emit_where(batch: &RecordBatch, matched: &[bool], wanted: bool, out: &mut dyn
     })
 }
 
-/// Calls back with the positions at which `matched` is `wanted`, [`BATCH_ROWS`] at a time.
-fn each_piece(matched: &[bool], wanted: bool, mut each: impl FnMut(UInt32Array) -> Result<()>) -> Result<()> {
-    let mut rows = (0..matched.len() as u32).filter(|row| matched[*row as usize] == wanted).peekable();
+/// Calls back with the positions at which `has_matched` equals `wants_matched`, [`BATCH_ROWS`] at a time.
+fn for_each_selected_chunk(
+    has_matched: &[bool],
+    wants_matched: bool,
+    mut visit: impl FnMut(UInt32Array) -> Result<()>,
+) -> Result<()> {
+    let mut rows = (0..has_matched.len() as u32).filter(|row| has_matched[*row as usize] == wants_matched).peekable();
     while rows.peek().is_some() {
-        each(UInt32Array::from_iter_values(rows.by_ref().take(BATCH_ROWS)))?;
+        visit(UInt32Array::from_iter_values(rows.by_ref().take(BATCH_ROWS)))?;
     }
     Ok(())
 }

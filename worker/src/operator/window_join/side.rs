@@ -17,7 +17,18 @@ use bytes::Buf;
 use ef_proto::keys::key_group;
 
 /// Identifies a window by its end and start, in that order so that windows sort in the order in which they fire.
-pub type WindowId = (i64, i64);
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
+pub struct WindowId {
+    pub end_ms: i64,
+    pub start_ms: i64,
+}
+
+impl WindowId {
+    /// Whether the window's last millisecond is `time_ms` or before.
+    pub fn has_ended_by(self, time_ms: i64) -> bool {
+        self.end_ms.saturating_sub(1) <= time_ms
+    }
+}
 
 pub const KEY_BYTES: usize = 27;
 /// The state store key of one chunk of a window join's rows.
@@ -27,13 +38,13 @@ pub type WindowJoinStoreKey = [u8; KEY_BYTES];
 #[derive(Default)]
 pub struct WindowJoinSide {
     /// Rows that are not in the store yet.
-    pub fresh: Vec<RecordBatch>,
+    pub unwritten_batches: Vec<RecordBatch>,
     /// Rows that are both in memory and in the store.
-    pub kept: Vec<RecordBatch>,
+    pub written_batches: Vec<RecordBatch>,
     /// (key group, sequence) of the chunks in the store.
-    pub stored: Vec<(u16, u64)>,
+    pub stored_chunks: Vec<(u16, u64)>,
     /// Whether some of the rows were freed from memory and exist only in the state store.
-    pub evicted: bool,
+    pub has_evicted_rows: bool,
     pub bytes: usize,
 }
 
@@ -42,29 +53,29 @@ impl WindowJoinSide {
     /// batches do not pile up.
     pub fn push(&mut self, batch: RecordBatch) -> Result<()> {
         self.bytes += batch.get_array_memory_size();
-        self.fresh.push(batch);
-        while let [.., before, last] = &self.fresh[..]
-            && before.num_rows() <= 2 * last.num_rows()
-            && before.num_rows() + last.num_rows() <= BATCH_ROWS
+        self.unwritten_batches.push(batch);
+        while let [.., previous, last] = &self.unwritten_batches[..]
+            && previous.num_rows() <= 2 * last.num_rows()
+            && previous.num_rows() + last.num_rows() <= BATCH_ROWS
         {
-            let merged = concat_batches(last.schema_ref(), [before, last]).internal(|| "merging batches".into())?;
-            let old = before.get_array_memory_size() + last.get_array_memory_size();
-            self.bytes = self.bytes.saturating_sub(old) + merged.get_array_memory_size();
-            self.fresh.truncate(self.fresh.len() - 2);
-            self.fresh.push(merged);
+            let merged = concat_batches(last.schema_ref(), [previous, last]).internal(|| "merging batches".into())?;
+            let unmerged_bytes = previous.get_array_memory_size() + last.get_array_memory_size();
+            self.bytes = self.bytes.saturating_sub(unmerged_bytes) + merged.get_array_memory_size();
+            self.unwritten_batches.truncate(self.unwritten_batches.len() - 2);
+            self.unwritten_batches.push(merged);
         }
         Ok(())
     }
 
     /// The number of rows in memory.
-    pub fn rows(&self) -> usize {
-        self.kept.iter().chain(&self.fresh).map(RecordBatch::num_rows).sum()
+    pub fn row_count(&self) -> usize {
+        self.written_batches.iter().chain(&self.unwritten_batches).map(RecordBatch::num_rows).sum()
     }
 
     /// Removes all in-memory rows and returns them as one batch.
     pub fn take_rows(&mut self, schema: &SchemaRef) -> Result<RecordBatch> {
-        let mut batches = std::mem::take(&mut self.kept);
-        batches.append(&mut self.fresh);
+        let mut batches = std::mem::take(&mut self.written_batches);
+        batches.append(&mut self.unwritten_batches);
         self.bytes = 0;
         if batches.len() == 1 {
             return Ok(batches.remove(0));
@@ -77,77 +88,88 @@ impl WindowJoinSide {
 pub struct WindowJoinCodec {
     side: u8,
     /// The columns whose hash determines a row's key group; never empty.
-    keys: Vec<usize>,
+    key_columns: Vec<usize>,
     pub schema: SchemaRef,
     converter: RowConverter,
     max_parallelism: u16,
+    /// This and the following buffers are reused for each batch.
     hashes: Vec<u64>,
-    order: Vec<(u16, u32)>,
+    rows_by_key_group: Vec<(u16, u32)>,
     value: Vec<u8>,
 }
 
 impl WindowJoinCodec {
-    pub fn new(side: u8, keys: Vec<usize>, schema: SchemaRef, max_parallelism: u16) -> Result<WindowJoinCodec> {
+    pub fn new(side: u8, key_columns: Vec<usize>, schema: SchemaRef, max_parallelism: u16) -> Result<WindowJoinCodec> {
         let fields = schema.fields().iter().map(|field| SortField::new(field.data_type().clone())).collect();
         let converter = RowConverter::new(fields)
             .internal(|| "cannot prepare the encoding for the rows of a window join".into())?;
-        let (hashes, order, value) = Default::default();
-        Ok(WindowJoinCodec { side, keys, schema, converter, max_parallelism, hashes, order, value })
+        Ok(WindowJoinCodec {
+            side,
+            key_columns,
+            schema,
+            converter,
+            max_parallelism,
+            hashes: Vec::new(),
+            rows_by_key_group: Vec::new(),
+            value: Vec::new(),
+        })
     }
 
-    pub fn key(&self, group: u16, window: WindowId, sequence: u64) -> WindowJoinStoreKey {
+    pub fn encode_store_key(&self, key_group: u16, window: WindowId, sequence: u64) -> WindowJoinStoreKey {
         let mut key = [0; KEY_BYTES];
-        key[..2].copy_from_slice(&group.to_be_bytes());
+        key[..2].copy_from_slice(&key_group.to_be_bytes());
         key[2] = self.side;
-        key[3..11].copy_from_slice(&flip(window.0).to_be_bytes());
-        key[11..19].copy_from_slice(&flip(window.1).to_be_bytes());
+        key[3..11].copy_from_slice(&encode_sortable_time(window.end_ms).to_be_bytes());
+        key[11..19].copy_from_slice(&encode_sortable_time(window.start_ms).to_be_bytes());
         key[19..].copy_from_slice(&sequence.to_be_bytes());
         key
     }
 
-    /// Writes the rows of `batch` as one chunk per key group, and calls `stored` with each chunk's key group and sequence number.
-    pub fn put(
+    /// Writes the rows of `batch` as one chunk per key group, and calls `on_chunk_written` with each chunk's key group
+    /// and sequence number.
+    pub fn write_chunks(
         &mut self,
         batch: &RecordBatch,
         window: WindowId,
-        sequence: &mut u64,
+        next_sequence: &mut u64,
         store: &mut dyn KeyedStateStore,
-        mut stored: impl FnMut(u16, u64),
+        mut on_chunk_written: impl FnMut(u16, u64),
     ) -> Result<()> {
-        let keys: Vec<ArrayRef> = self.keys.iter().map(|column| batch.column(*column).clone()).collect();
+        let keys: Vec<ArrayRef> = self.key_columns.iter().map(|column| batch.column(*column).clone()).collect();
         hash_rows(&keys, &mut self.hashes)?;
-        self.order.clear();
+        self.rows_by_key_group.clear();
         let groups = self.hashes.iter().map(|hash| key_group(*hash, self.max_parallelism));
-        self.order.extend(groups.zip(0u32..));
-        self.order.sort_unstable();
+        self.rows_by_key_group.extend(groups.zip(0u32..));
+        self.rows_by_key_group.sort_unstable();
 
         let rows = self.converter.convert_columns(batch.columns()).internal(|| "encoding rows".into())?;
-        for run in self.order.chunk_by(|a, b| a.0 == b.0) {
+        for chunk in self.rows_by_key_group.chunk_by(|(group, _), (next_group, _)| group == next_group) {
             self.value.clear();
-            for (_, row) in run {
+            for (_, row) in chunk {
                 let row = rows.row(*row as usize);
                 self.value.extend((row.as_ref().len() as u32).to_le_bytes());
                 self.value.extend(row.as_ref());
             }
-            let group = run[0].0;
-            store.put(&self.key(group, window, *sequence), &self.value)?;
-            stored(group, *sequence);
-            *sequence += 1;
+
+            let (group, _) = chunk[0];
+            store.put(&self.encode_store_key(group, window, *next_sequence), &self.value)?;
+            on_chunk_written(group, *next_sequence);
+            *next_sequence += 1;
         }
         Ok(())
     }
 
     /// Decodes the rows of concatenated chunks.
-    pub fn decode(&self, mut chunks: &[u8]) -> Result<Vec<RecordBatch>> {
-        let broken = || Error::corrupt("rows of a window join in the state are cut short");
+    pub fn decode_chunks(&self, mut chunks: &[u8]) -> Result<Vec<RecordBatch>> {
         let parser = self.converter.parser();
         let mut batches = Vec::new();
         while !chunks.is_empty() {
             let mut rows = Vec::new();
             while rows.len() < BATCH_ROWS && !chunks.is_empty() {
-                let length = chunks.try_get_u32_le().map_err(|_| broken())? as usize;
-                rows.push(parser.parse(chunks.split_off(..length).ok_or_else(broken)?));
+                let length = chunks.try_get_u32_le().map_err(|_| truncated_chunk_error())? as usize;
+                rows.push(parser.parse(chunks.split_off(..length).ok_or_else(truncated_chunk_error)?));
             }
+
             let columns = self
                 .converter
                 .convert_rows(rows)
@@ -159,22 +181,38 @@ impl WindowJoinCodec {
     }
 }
 
-/// Parses a store key into (key group, side, window, sequence).
-pub fn parse_key(key: &[u8]) -> Result<(u16, u8, WindowId, u64)> {
-    let key: &WindowJoinStoreKey = key.try_into().map_err(|_| {
-        Error::corrupt(format!("a window join's state has a key of {} bytes, not {KEY_BYTES}", key.len()))
-    })?;
-    let long = |at: usize| u64::from_be_bytes(key[at..at + 8].try_into().expect("8 of 27 bytes"));
-    if key[2] > 1 {
-        return Err(Error::corrupt(format!("a window join's state has rows of input {}, not 0 or 1", key[2])));
-    }
-    Ok((u16::from_be_bytes([key[0], key[1]]), key[2], (unflip(long(3)), unflip(long(11))), long(19)))
+/// The parts of a [`WindowJoinStoreKey`].
+pub struct ParsedStoreKey {
+    pub key_group: u16,
+    pub side: u8,
+    pub window: WindowId,
+    pub sequence: u64,
 }
 
-fn flip(time: i64) -> u64 {
+pub fn parse_store_key(mut key: &[u8]) -> Result<ParsedStoreKey> {
+    if key.len() != KEY_BYTES {
+        return Err(Error::corrupt(format!("a window join's state has a key of {} bytes, not {KEY_BYTES}", key.len())));
+    }
+
+    let key_group = key.get_u16();
+    let side = key.get_u8();
+    if side > 1 {
+        return Err(Error::corrupt(format!("a window join's state has rows of input {side}, not 0 or 1")));
+    }
+
+    let end_ms = decode_sortable_time(key.get_u64());
+    let start_ms = decode_sortable_time(key.get_u64());
+    Ok(ParsedStoreKey { key_group, side, window: WindowId { end_ms, start_ms }, sequence: key.get_u64() })
+}
+
+fn truncated_chunk_error() -> Error {
+    Error::corrupt("rows of a window join in the state are cut short")
+}
+
+fn encode_sortable_time(time: i64) -> u64 {
     time as u64 ^ (1 << 63)
 }
 
-fn unflip(time: u64) -> i64 {
+fn decode_sortable_time(time: u64) -> i64 {
     (time ^ (1 << 63)) as i64
 }

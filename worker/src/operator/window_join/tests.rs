@@ -189,7 +189,7 @@ fn operator(kind: JoinKind, keys: Keys, filtered: bool, groups: Range<u16>) -> W
     };
     let mut join = WindowJoinOperator::new(&spec, &side_schema(), &side_schema(), GROUPS, groups).expect("valid join");
     if filtered {
-        join.pairs.filter = Some(filter());
+        join.hash_join.filter = Some(filter());
     }
     join
 }
@@ -253,7 +253,12 @@ fn run(
             2 if state == StateStoreKind::Disk => {
                 for (join, store, _) in &mut subtasks {
                     join.spill(store).expect("spilled");
-                    assert!(join.windows.values().flatten().all(|side| side.kept.is_empty() && side.fresh.is_empty()));
+                    assert!(
+                        join.windows
+                            .values()
+                            .flatten()
+                            .all(|side| side.written_batches.is_empty() && side.unwritten_batches.is_empty())
+                    );
                 }
             }
             _ => {
@@ -408,7 +413,7 @@ fn unreadable_state_is_reported_as_corrupt() {
     let short = BTreeMap::from([(vec![0, 1, 2], vec![])]);
     let error = join.restore(&mut SortedMapStore::new(StateStoreKind::Memory, short), &[]).expect_err("key of 3 bytes");
     assert_eq!(error.code, ErrorCode::Corrupt);
-    let key = join.codecs[0].key(3, (10, 0), 1).to_vec();
+    let key = join.codecs[0].encode_store_key(3, WindowId { end_ms: 10, start_ms: 0 }, 1).to_vec();
     let cut = BTreeMap::from([(key, vec![9, 0, 0, 0, 1])]);
     let error =
         join.restore(&mut SortedMapStore::new(StateStoreKind::Memory, cut), &[]).expect_err("row of 9 bytes, 1 there");
