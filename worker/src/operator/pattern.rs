@@ -18,6 +18,7 @@ mod stored;
 #[cfg(test)]
 mod tests;
 
+use super::batches::select_columns;
 use super::keyed::{KeyedEntryState, decode_entry};
 use super::row_format::RowFormat;
 use super::state::AnyKeyedState;
@@ -38,21 +39,22 @@ use rows::{BufferedPatternRow, MatchPath};
 use rules::PatternAutomaton;
 use runs::PatternKeyState;
 
-/// The format version of the operator's checkpoint state. Version 1 stored each key's state differently and can still be read.
+/// The format version of the operator's checkpoint state. Version 1 stored each key's state differently and can still
+/// be read.
 const VERSION: u8 = 2;
 
 /// The `MATCH_RECOGNIZE` operator, which matches each key's rows against a pattern.
 pub struct MatchRecognizeOperator {
     plan: plan::Match,
     output: SchemaRef,
-    rules: PatternAutomaton,
-    rows: KeyedEntryState<PatternKeyState>,
-    items: PatternExpressions,
+    automaton: PatternAutomaton,
+    state: KeyedEntryState<PatternKeyState>,
+    expressions: PatternExpressions,
     /// Encodes the sort key that orders rows with equal times.
-    ties: Option<RowFormat>,
-    matches: PendingMatches,
+    tie_format: Option<RowFormat>,
+    pending_matches: PendingMatches,
     /// None unless event time downstream waits for held-back matches.
-    held: Option<HeldMatches>,
+    held_matches: Option<HeldMatches>,
 }
 
 impl MatchRecognizeOperator {
@@ -62,157 +64,173 @@ impl MatchRecognizeOperator {
         output: &Schema,
         max_parallelism: u16,
     ) -> Result<MatchRecognizeOperator> {
-        let converter = (!plan.ties.is_empty()).then(|| RowFormat::ordered(&plan.ties, input)).transpose();
+        let tie_format = if plan.ties.is_empty() { None } else { Some(RowFormat::ordered(&plan.ties, input)) };
+
         Ok(MatchRecognizeOperator {
             output: output.to_arrow(),
-            rules: PatternAutomaton::new(plan),
+            automaton: PatternAutomaton::new(plan),
             // No state TTL: as in Flink, a partial match lives as long as WITHIN allows.
-            rows: KeyedEntryState::new(key_types(&plan.keys, input)?, max_parallelism, None)?,
-            items: PatternExpressions::new(plan, input)?,
-            ties: converter.invalid(|| "rows cannot be sorted by these columns in MATCH_RECOGNIZE".into())?,
+            state: KeyedEntryState::new(key_types(&plan.keys, input)?, max_parallelism, None)?,
+            expressions: PatternExpressions::new(plan, input)?,
+            tie_format: tie_format
+                .transpose()
+                .invalid(|| "rows cannot be sorted by these columns in MATCH_RECOGNIZE".into())?,
             plan: plan.clone(),
-            matches: PendingMatches::new(plan, input)?,
-            held: None,
+            pending_matches: PendingMatches::new(plan, input)?,
+            held_matches: None,
         })
     }
 
     /// Updates a key's partial matches and collects the resulting matches.
-    fn change(
+    fn update_key_state(
         &mut self,
-        id: u32,
+        slot: u32,
         now_ms: i64,
-        change: impl FnOnce(&mut PatternKeyState, &PatternAutomaton, &mut PatternExpressions) -> Result<Vec<MatchPath>>,
+        update: impl FnOnce(&mut PatternKeyState, &PatternAutomaton, &mut PatternExpressions) -> Result<Vec<MatchPath>>,
     ) -> Result<()> {
-        let was_awaited = self.rows.entry(id).is_awaited;
-        let rules = &self.rules;
-        let items = &mut self.items;
-        self.rows.change(id, |runs| {
-            runs.wake(rules, items, now_ms)?;
-            let matches = change(runs, rules, items)?;
-            self.matches.add(id, &runs.rows, &matches);
-            runs.trim();
+        let had_held_match = self.state.entry(slot).has_held_match;
+        let automaton = &self.automaton;
+        let expressions = &mut self.expressions;
+        self.state.change(slot, |key_state| {
+            key_state.prepare_for_matching(automaton, expressions, now_ms)?;
+            let matches = update(key_state, automaton, expressions)?;
+            self.pending_matches.add(slot, &key_state.rows, &matches);
+            key_state.drop_unneeded_rows();
             Ok::<_, Error>(())
         })?;
-        self.rows.touch(id);
+        self.state.touch(slot);
 
-        if let Some(held) = &mut self.held
-            && (was_awaited || self.rows.entry(id).is_awaited)
+        if let Some(held) = &mut self.held_matches
+            && (had_held_match || self.state.entry(slot).has_held_match)
         {
             let mut key = Vec::new();
-            self.rows.keys().encode(id, &mut key);
-            held.record(&key, self.rows.entry(id).held_since_ms());
+            self.state.keys().encode(slot, &mut key);
+            held.record_held_time(&key, self.state.entry(slot).earliest_held_match_ms());
         }
         Ok(())
     }
 
     fn restore_held_matches(&mut self, store: &mut dyn KeyedStateStore) -> Result<()> {
-        let Some(held) = &mut self.held else { return Ok(()) };
+        let Some(held) = &mut self.held_matches else { return Ok(()) };
         store.scan(&[], &[0xff; 32], &mut |key, value| {
-            if let Some(key) = self.rows.keys().of_store_key(key)? {
-                held.record(key, decode_entry::<PatternKeyState>(value)?.held_since_ms());
+            if let Some(key) = self.state.keys().of_store_key(key)? {
+                held.record_held_time(key, decode_entry::<PatternKeyState>(value)?.earliest_held_match_ms());
             }
             Ok(true)
         })
     }
 
-    fn emit(&mut self, scope: &mut OperatorContext<'_>) -> Result<()> {
-        if self.matches.is_empty() {
+    fn emit_pending_matches(&mut self, context: &mut OperatorContext<'_>) -> Result<()> {
+        if self.pending_matches.is_empty() {
             return Ok(());
         }
-        let (ids, measures) = self.matches.take(scope.now_ms)?;
-        let columns = [self.rows.keys().export(&ids)?, measures].concat();
-        scope.emit(&self.output, columns, "output of MATCH_RECOGNIZE")
+        let (slots, measures) = self.pending_matches.take(context.now_ms)?;
+        let columns = [self.state.keys().export(&slots)?, measures].concat();
+        context.emit(&self.output, columns, "output of MATCH_RECOGNIZE")
     }
 
     /// Returns the indexes of a batch's rows in processing order.
-    fn in_order(&self, batch: &RecordBatch, times: &[Option<i64>]) -> Result<Vec<usize>> {
+    fn sort_rows_for_matching(&self, batch: &RecordBatch, times: &[Option<i64>]) -> Result<Vec<usize>> {
         let mut order: Vec<usize> = (0..batch.num_rows()).filter(|row| times[*row].is_some()).collect();
-        if let Some(converter) = &self.ties {
-            let columns: Vec<ArrayRef> = self.plan.ties.iter().map(|by| batch.column(by.column).clone()).collect();
-            let ties = converter.encode(&columns, "cannot encode the sort key for rows of equal time")?;
+        if let Some(tie_format) = &self.tie_format {
+            let columns: Vec<ArrayRef> = self.plan.ties.iter().map(|sort| batch.column(sort.column).clone()).collect();
+            let ties = tie_format.encode(&columns, "cannot encode the sort key for rows of equal time")?;
             order.sort_by(|a, b| times[*a].cmp(&times[*b]).then_with(|| ties.row(*a).cmp(&ties.row(*b))));
         }
         Ok(order)
     }
 
     /// Advances time without a row: no row will arrive before `next_ms`.
-    fn expire(&mut self, next_ms: i64, scope: &mut OperatorContext<'_>) -> Result<()> {
-        while let Some(due) = self.rows.due(next_ms, scope.store)? {
-            for id in due {
-                self.change(id, scope.now_ms, |runs, rules, _| runs.expire(rules, next_ms))?;
-                if self.matches.is_full() {
-                    self.emit(scope)?;
+    fn expire_partial_matches(&mut self, next_ms: i64, context: &mut OperatorContext<'_>) -> Result<()> {
+        while let Some(due_slots) = self.state.due(next_ms, context.store)? {
+            for slot in due_slots {
+                self.update_key_state(slot, context.now_ms, |key_state, automaton, _| {
+                    key_state.expire(automaton, next_ms)
+                })?;
+                if self.pending_matches.is_full() {
+                    self.emit_pending_matches(context)?;
                 }
             }
-            self.emit(scope)?;
-            self.rows.settle();
+            self.emit_pending_matches(context)?;
+            self.state.settle();
         }
         Ok(())
     }
 }
 
 impl StreamOperator for MatchRecognizeOperator {
-    fn on_batch(&mut self, _input: usize, batch: RecordBatch, scope: &mut OperatorContext<'_>) -> Result<()> {
-        self.rows.on_clock(scope.now_ms, scope.store)?;
+    fn on_batch(&mut self, _input: usize, batch: RecordBatch, context: &mut OperatorContext<'_>) -> Result<()> {
+        self.state.on_clock(context.now_ms, context.store)?;
         let mut times = Vec::new();
         match self.plan.time {
             TimeDomain::Event { column } => times_ms(batch.column(column), &mut times)?,
-            TimeDomain::Processing => times.resize(batch.num_rows(), Some(scope.now_ms)),
+            TimeDomain::Processing => times.resize(batch.num_rows(), Some(context.now_ms)),
         }
 
-        let keys: Vec<ArrayRef> = self.plan.keys.iter().map(|key| batch.column(*key).clone()).collect();
-        let ids = self.rows.find(&keys, RowSelection::All(batch.num_rows()), scope.store)?;
-        let now_ms = scope.now_ms;
-        let simple = self.items.simple(batch.columns(), batch.num_rows(), now_ms)?;
-        let encoded = self.items.encode(&batch)?;
+        let keys = select_columns(&batch, &self.plan.keys);
+        let slots = self.state.find(&keys, RowSelection::All(batch.num_rows()), context.store)?;
+        let now_ms = context.now_ms;
+        let row_results = self.expressions.evaluate_row_conditions(batch.columns(), batch.num_rows(), now_ms)?;
+        let encoded = self.expressions.encode(&batch)?;
 
-        for row in self.in_order(&batch, &times)? {
+        for row in self.sort_rows_for_matching(&batch, &times)? {
             let Some(time_ms) = times[row] else { continue };
-            let fits = simple.bits(row);
+            let variable_mask = row_results.variable_mask(row);
             // Fast path: the key has no partial pattern match and the row cannot start one.
-            if !self.rules.begins(fits) && self.rows.entry(ids[row]).rows.is_empty() {
+            if !self.automaton.can_start_match(variable_mask) && self.state.entry(slots[row]).rows.is_empty() {
                 continue;
             }
 
-            let next = BufferedPatternRow { time_ms, fits, bytes: encoded.row(row).as_ref().into() };
-            self.change(ids[row], now_ms, |runs, rules, items| {
-                runs.step(rules, next, &mut CurrentPatternRow { items, batch: &batch, row, simple: &simple, now_ms })
+            let buffered_row = BufferedPatternRow { time_ms, variable_mask, bytes: encoded.row(row).as_ref().into() };
+            self.update_key_state(slots[row], now_ms, |key_state, automaton, expressions| {
+                key_state.step(
+                    automaton,
+                    buffered_row,
+                    &mut CurrentPatternRow { expressions, batch: &batch, row, row_results: &row_results, now_ms },
+                )
             })?;
 
-            if self.matches.is_full() {
-                self.emit(scope)?;
+            if self.pending_matches.is_full() {
+                self.emit_pending_matches(context)?;
             }
         }
 
-        self.emit(scope)?;
-        self.rows.settle();
+        self.emit_pending_matches(context)?;
+        self.state.settle();
         Ok(())
     }
 
-    fn on_watermark(&mut self, watermark: i64, scope: &mut OperatorContext<'_>) -> Result<()> {
+    fn on_watermark(&mut self, watermark: i64, context: &mut OperatorContext<'_>) -> Result<()> {
         match self.plan.time {
             TimeDomain::Event { .. } => {
                 let next_ms = watermark.saturating_add(1);
-                self.expire(next_ms, scope)?;
-                self.held.iter_mut().for_each(|held| held.advance(next_ms));
+                self.expire_partial_matches(next_ms, context)?;
+                if let Some(held) = &mut self.held_matches {
+                    held.advance_watermark(next_ms);
+                }
                 Ok(())
             }
-            TimeDomain::Processing if watermark == END_OF_TIME => self.expire(END_OF_TIME, scope),
+            TimeDomain::Processing if watermark == END_OF_TIME => self.expire_partial_matches(END_OF_TIME, context),
             TimeDomain::Processing => Ok(()),
         }
     }
 
     fn watermark_limit(&self) -> i64 {
-        self.held.as_ref().map_or(i64::MAX, |held| held.watermark)
+        self.held_matches.as_ref().map_or(i64::MAX, |held| held.watermark)
     }
 
     fn set_downstream(&mut self, downstream: DownstreamState) {
-        self.held = (downstream.awaits_results && self.plan.time != TimeDomain::Processing).then(HeldMatches::new);
+        let holds_watermark = downstream.awaits_results && self.plan.time != TimeDomain::Processing;
+        self.held_matches = holds_watermark.then(HeldMatches::new);
     }
 
-    fn on_clock(&mut self, scope: &mut OperatorContext<'_>) -> Result<()> {
-        self.rows.on_clock(scope.now_ms, scope.store)?;
-        if self.plan.time == TimeDomain::Processing { self.expire(scope.now_ms, scope) } else { Ok(()) }
+    fn on_clock(&mut self, context: &mut OperatorContext<'_>) -> Result<()> {
+        self.state.on_clock(context.now_ms, context.store)?;
+        if self.plan.time == TimeDomain::Processing {
+            self.expire_partial_matches(context.now_ms, context)
+        } else {
+            Ok(())
+        }
     }
 
     fn has_processing_timers(&self) -> bool {
@@ -224,27 +242,27 @@ impl StreamOperator for MatchRecognizeOperator {
     }
 
     fn snapshot(&mut self, store: &mut dyn KeyedStateStore) -> Result<Vec<u8>> {
-        self.rows.write(store)?;
+        self.state.write(store)?;
         Ok(vec![VERSION])
     }
 
     fn restore(&mut self, store: &mut dyn KeyedStateStore, blobs: &[Vec<u8>]) -> Result<()> {
         if blobs.iter().any(|blob| !matches!(blob.as_slice(), [1..=VERSION])) {
-            return Err(self.rows.unknown_form());
+            return Err(self.state.unknown_form());
         }
         self.restore_held_matches(store)?;
-        self.rows.restore(store, blobs.is_empty())
+        self.state.restore(store, blobs.is_empty())
     }
 
     fn memory_bytes(&self) -> usize {
-        self.rows.memory_bytes() + self.held.as_ref().map_or(0, |held| held.memory_bytes)
+        self.state.memory_bytes() + self.held_matches.as_ref().map_or(0, |held| held.memory_bytes)
     }
 
     fn keyed(&self) -> Option<&dyn AnyKeyedState> {
-        Some(&self.rows)
+        Some(&self.state)
     }
 
     fn keyed_mut(&mut self) -> Option<&mut dyn AnyKeyedState> {
-        Some(&mut self.rows)
+        Some(&mut self.state)
     }
 }

@@ -12,19 +12,19 @@ use std::collections::{BTreeMap, BTreeSet};
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct MatchEnd {
     /// The sequence number of the match's last row.
-    pub last: u64,
-    pub by: MatchEndCause,
+    pub last_row: u64,
+    pub cause: MatchEndCause,
 }
 
 /// The cause that completed a pattern match: its own last row, the next row, or the passing of time.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum MatchEndCause {
     /// The last row itself completed the match.
-    Itself,
+    LastRow,
     /// The next row completed the match by not extending it.
-    Next,
+    NextRow,
     /// The match completed because no further row arrived in time.
-    Time,
+    Timeout,
 }
 
 /// One key's partial `MATCH_RECOGNIZE` matches, grouped and sorted by their positions in the pattern.
@@ -38,123 +38,156 @@ pub struct GroupedPartialMatches {
 struct RunStartRows {
     /// The lowest number of a row at which one of these partial matches started.
     first: u64,
-    more: BTreeSet<u64>,
+    later: BTreeSet<u64>,
 }
 
 impl RunStartRows {
     fn new(first: u64) -> RunStartRows {
-        RunStartRows { first, more: BTreeSet::new() }
+        RunStartRows { first, later: BTreeSet::new() }
     }
 
     fn iter(&self) -> impl Iterator<Item = u64> {
-        std::iter::once(self.first).chain(self.more.iter().copied())
+        std::iter::once(self.first).chain(self.later.iter().copied())
     }
 
     fn add(&mut self, start: u64) {
-        self.more.insert(start.max(self.first));
+        self.later.insert(start.max(self.first));
         self.first = start.min(self.first);
     }
 
     /// Merges two sets of partial matches, the smaller into the larger, so that each is moved only a few times.
-    fn append(&mut self, mut other: RunStartRows) {
-        if self.more.len() < other.more.len() {
+    fn merge(&mut self, mut other: RunStartRows) {
+        if self.later.len() < other.later.len() {
             std::mem::swap(self, &mut other);
         }
         other.iter().for_each(|start| self.add(start));
     }
 
-    /// Removes the partial matches that start before `until`, passing each to `forgotten`. Returns whether any remain.
-    fn forget(&mut self, until: u64, mut forgotten: impl FnMut(u64)) -> bool {
+    /// Removes the partial matches that start before `until`, passing each to `on_removed`. Returns whether any remain.
+    fn remove_started_before(&mut self, until: u64, mut on_removed: impl FnMut(u64)) -> bool {
         while self.first < until {
-            forgotten(self.first);
-            let Some(next) = self.more.pop_first() else { return false };
+            on_removed(self.first);
+            let Some(next) = self.later.pop_first() else { return false };
             self.first = next;
         }
         true
     }
 }
 
+#[inline]
+fn has_position_in_stage(positions: &[PatternPosition], stage: MatchStage) -> bool {
+    positions.iter().any(|position| position.stage == stage)
+}
+
 impl GroupedPartialMatches {
-    /// Advances all partial matches by row `number` and starts a new one with it. Completed matches are added to `done`, keyed by
-    /// their first row.
-    pub fn step(&mut self, rules: &PatternAutomaton, number: u64, fits: u64, done: &mut BTreeMap<u64, MatchEnd>) {
-        let is_complete = |to: &[PatternPosition]| to.iter().any(|place| place.stage == MatchStage::Complete);
-        let mut to = Vec::new();
-        self.groups.retain_mut(|(places, starts)| {
-            let mut is_over = false;
-            to.clear();
-            for place in places.iter() {
-                let before = to.len();
-                rules.next(Some(*place), fits, &mut to);
-                is_over |= place.stage == MatchStage::Waiting && to.len() == before;
+    /// Advances all partial matches by a row and starts a new one with it. Completed matches are added to `completed`,
+    /// keyed by their first row.
+    #[deprecated(note = "RENAME step advance_by_row")]
+    pub fn step(
+        &mut self,
+        automaton: &PatternAutomaton,
+        row_number: u64,
+        variable_mask: u64,
+        completed: &mut BTreeMap<u64, MatchEnd>,
+    ) {
+        let mut successors = Vec::new();
+        self.groups.retain_mut(|(positions, starts)| {
+            let mut ended_before_row = false;
+            successors.clear();
+            for position in positions.iter() {
+                let previous_len = successors.len();
+                automaton.next(Some(*position), variable_mask, &mut successors);
+                ended_before_row |= position.stage == MatchStage::Waiting && successors.len() == previous_len;
             }
 
             // A partial match that has completed is not extended: any longer match from it would start at the same row.
-            if is_over {
-                done.extend(starts.iter().map(|start| (start, MatchEnd { last: number - 1, by: MatchEndCause::Next })));
-            } else if is_complete(&to) {
-                done.extend(starts.iter().map(|start| (start, MatchEnd { last: number, by: MatchEndCause::Itself })));
-            } else if !to.is_empty() {
-                to.sort_unstable();
-                to.dedup();
-                std::mem::swap(places, &mut to);
+            if ended_before_row {
+                completed.extend(
+                    starts
+                        .iter()
+                        .map(|start| (start, MatchEnd { last_row: row_number - 1, cause: MatchEndCause::NextRow })),
+                );
+            } else if has_position_in_stage(&successors, MatchStage::Complete) {
+                completed.extend(
+                    starts
+                        .iter()
+                        .map(|start| (start, MatchEnd { last_row: row_number, cause: MatchEndCause::LastRow })),
+                );
+            } else if !successors.is_empty() {
+                successors.sort_unstable();
+                successors.dedup();
+                std::mem::swap(positions, &mut successors);
                 return true;
             }
             false
         });
 
-        to.clear();
-        rules.next(None, fits, &mut to);
-        if is_complete(&to) {
-            done.insert(number, MatchEnd { last: number, by: MatchEndCause::Itself });
-        } else if !to.is_empty() {
-            to.sort_unstable();
-            to.dedup();
-            self.groups.push((to, RunStartRows::new(number)));
+        // The row may also start a new partial match.
+        successors.clear();
+        automaton.next(None, variable_mask, &mut successors);
+        if has_position_in_stage(&successors, MatchStage::Complete) {
+            completed.insert(row_number, MatchEnd { last_row: row_number, cause: MatchEndCause::LastRow });
+        } else if !successors.is_empty() {
+            successors.sort_unstable();
+            successors.dedup();
+            self.groups.push((successors, RunStartRows::new(row_number)));
         }
 
+        self.merge_equal_groups();
+    }
+
+    /// Merges the groups that have reached the same positions.
+    #[inline]
+    fn merge_equal_groups(&mut self) {
         // Fast path: there is usually only one group of partial matches, so nothing needs merging.
         if self.groups.len() < 2 {
             return;
         }
 
         self.groups.sort_unstable_by(|(a, _), (b, _)| a.cmp(b));
-        self.groups.dedup_by(|(places, starts), (other, all)| {
-            let is_same = places == other;
+        self.groups.dedup_by(|(positions, starts), (previous_positions, merged_starts)| {
+            let is_same = positions == previous_positions;
             if is_same {
-                all.append(std::mem::replace(starts, RunStartRows::new(0)));
+                merged_starts.merge(std::mem::replace(starts, RunStartRows::new(0)));
             }
             is_same
         });
     }
 
     /// The first row of the oldest partial match.
+    #[deprecated(note = "RENAME oldest oldest_start_row")]
     pub fn oldest(&self) -> Option<u64> {
         self.groups.iter().map(|(_, starts)| starts.first).min()
     }
 
     /// Whether any partial match will be complete unless the next row extends it.
-    pub fn waits(&self) -> bool {
-        self.groups.iter().flat_map(|(places, _)| places).any(|place| place.stage == MatchStage::Waiting)
+    #[deprecated(note = "RENAME is_waiting has_waiting_match")]
+    pub fn is_waiting(&self) -> bool {
+        self.groups.iter().any(|(positions, _)| has_position_in_stage(positions, MatchStage::Waiting))
     }
 
-    /// Removes the partial matches that started before row `until`. If `last` is set, those that already satisfy the
-    /// pattern and only waited for more rows become matches that end at that row.
-    pub fn forget(&mut self, until: u64, last: Option<u64>, done: &mut BTreeMap<u64, MatchEnd>) {
-        self.groups.retain_mut(|(places, starts)| {
-            let last = last.filter(|_| places.iter().any(|place| place.stage == MatchStage::Waiting));
-            starts.forget(until, |start| {
-                if let Some(last) = last {
-                    done.insert(start, MatchEnd { last, by: MatchEndCause::Time });
+    /// Removes the partial matches that started before row `until`. If `last_row` is set, those that already satisfy
+    /// the pattern and only waited for more rows become matches that end at that row.
+    pub fn remove_started_before(
+        &mut self,
+        until: u64,
+        last_row: Option<u64>,
+        completed: &mut BTreeMap<u64, MatchEnd>,
+    ) {
+        self.groups.retain_mut(|(positions, starts)| {
+            let is_waiting = has_position_in_stage(positions, MatchStage::Waiting);
+            starts.remove_started_before(until, |start| {
+                if is_waiting && let Some(last_row) = last_row {
+                    completed.insert(start, MatchEnd { last_row, cause: MatchEndCause::Timeout });
                 }
             })
         });
     }
 
     pub fn heap_bytes(&self) -> usize {
-        let group = |(places, starts): &(Vec<PatternPosition>, RunStartRows)| {
-            64 + places.len() * size_of::<PatternPosition>() + starts.more.len() * 16
-        };
-        self.groups.iter().map(group).sum()
+        self.groups
+            .iter()
+            .map(|(positions, starts)| 64 + positions.len() * size_of::<PatternPosition>() + starts.later.len() * 16)
+            .sum()
     }
 }

@@ -4,7 +4,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 /// The estimated memory per key in addition to the two copies of its bytes.
-const OVERHEAD: usize = 96;
+const KEY_OVERHEAD_BYTES: usize = 96;
 
 /// For each key with held-back matches, a time that none of them precedes.
 pub struct HeldMatches {
@@ -21,8 +21,8 @@ impl HeldMatches {
     }
 
     /// Records the time of an encoded key's held-back matches, or that it has none.
-    pub fn record(&mut self, key: &[u8], time_ms: Option<i64>) {
-        let entry_bytes = 2 * key.len() + OVERHEAD;
+    pub fn record_held_time(&mut self, key: &[u8], time_ms: Option<i64>) {
+        let entry_bytes = 2 * key.len() + KEY_OVERHEAD_BYTES;
         if let Some((key, previous_ms)) = self.by_key.remove_entry(key) {
             self.by_time.remove(&(previous_ms, key));
             self.memory_bytes -= entry_bytes;
@@ -35,7 +35,7 @@ impl HeldMatches {
     }
 
     /// Advances the watermark, now that no row will arrive before `next_ms`.
-    pub fn advance(&mut self, next_ms: i64) {
+    pub fn advance_watermark(&mut self, next_ms: i64) {
         let oldest_ms = self.by_time.first().map_or(next_ms, |(time_ms, _)| next_ms.min(*time_ms));
         self.watermark = self.watermark.max(oldest_ms);
     }

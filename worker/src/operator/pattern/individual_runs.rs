@@ -13,7 +13,7 @@ use std::collections::btree_map::Entry;
 use std::collections::{BTreeMap, HashMap, VecDeque};
 
 /// The minimum number of partial matches for which merging equivalent ones pays off. Lower in tests.
-const FEW: usize = if cfg!(test) { 2 } else { 64 };
+const MERGED_RUNS_MIN: usize = if cfg!(test) { 2 } else { 64 };
 
 /// The encoded accumulators of one partial match, for the aggregates that the pattern's DEFINE conditions read.
 pub type RunAggregateStates = Vec<Box<[u8]>>;
@@ -23,28 +23,33 @@ pub type RunAggregateStates = Vec<Box<[u8]>>;
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct PartialMatch {
     pub path: MatchPath,
-    pub sums: RunAggregateStates,
+    pub aggregate_states: RunAggregateStates,
     /// Whether this partial match will be complete unless the next row extends it.
-    pub waits: bool,
+    pub is_waiting: bool,
     /// Older partial matches that behave identically and were merged into this one, by their first row. They are all at
     /// the same pattern variable, and their row counts for it are updated only when needed.
-    older: BTreeMap<u64, MatchPath>,
+    merged_paths: BTreeMap<u64, MatchPath>,
 }
 
 /// Evaluates the pattern's conditions for the newest row, as an extension of each given partial match.
 pub trait ConditionEvaluator {
     /// For each partial match in `runs`, whether the row satisfies this variable's condition.
-    fn fits(&mut self, variable: usize, rows: &mut PatternRowBuffer, runs: &[&PartialMatch]) -> Result<Vec<bool>>;
-    /// Whether [`ConditionEvaluator::fits_one`] can evaluate all conditions.
-    fn is_scalar(&self) -> bool;
+    fn evaluate_condition(
+        &mut self,
+        variable: usize,
+        rows: &mut PatternRowBuffer,
+        runs: &[&PartialMatch],
+    ) -> Result<Vec<bool>>;
+    /// Whether [`ConditionEvaluator::evaluate_condition_for_run`] can evaluate all conditions.
+    fn can_interpret_all_conditions(&self) -> bool;
     /// Whether the row satisfies this variable's condition for one partial match.
-    fn fits_one(&self, variable: usize, rows: &PatternRowBuffer, path: &MatchPath) -> bool;
+    fn evaluate_condition_for_run(&self, variable: usize, rows: &PatternRowBuffer, path: &MatchPath) -> bool;
     /// A buffer that all keys share.
-    fn transitions(&mut self) -> &mut Vec<RunTransition>;
+    fn transition_buffer(&mut self) -> &mut Vec<RunTransition>;
     /// Whether any DEFINE condition of the pattern reads an aggregate.
-    fn adds_up(&self) -> bool;
+    fn conditions_read_aggregates(&self) -> bool;
     /// For each partial match, its aggregate states after the newest row is assigned to the given pattern variable.
-    fn sums(
+    fn advance_aggregate_states(
         &mut self,
         variable: usize,
         rows: &PatternRowBuffer,
@@ -52,7 +57,7 @@ pub trait ConditionEvaluator {
     ) -> Result<Vec<RunAggregateStates>>;
     /// For each partial match, an encoding of everything that conditions can ever read from its rows. Partial matches
     /// with equal encodings behave identically.
-    fn readable(&mut self, rows: &mut PatternRowBuffer, runs: &[&PartialMatch]) -> Result<Vec<Vec<u8>>>;
+    fn encode_condition_inputs(&mut self, rows: &mut PatternRowBuffer, runs: &[&PartialMatch]) -> Result<Vec<Vec<u8>>>;
 }
 
 /// A key's partial matches, tracked one by one because a condition reads earlier rows of the match.
@@ -60,216 +65,275 @@ pub trait ConditionEvaluator {
 pub struct IndividualPartialMatches {
     runs: VecDeque<PartialMatch>,
     /// Whether any partial match will be complete unless the next row extends it.
-    pub waits: bool,
+    pub is_waiting: bool,
     /// The first row of the oldest partial match.
-    oldest: Option<u64>,
+    oldest_start: Option<u64>,
     /// The number of partial matches at which equivalent ones are next merged.
-    join_at: usize,
+    merge_threshold: usize,
 }
 
 /// One way in which the current row can extend a partial match; there may be several.
 pub struct RunTransition {
+    /// The index of the partial match.
     run: usize,
-    place: PatternPosition,
+    position: PatternPosition,
+}
+
+impl RunTransition {
+    /// The transition that gives the row to a variable which has `count` rows so far.
+    #[inline]
+    fn new(automaton: &PatternAutomaton, run: usize, variable: usize, count: u32) -> RunTransition {
+        let stage = automaton.stage(variable, count + 1);
+        RunTransition { run, position: PatternPosition { variable: variable as u8, count: count + 1, stage } }
+    }
 }
 
 impl PartialMatch {
-    pub fn new(path: MatchPath, sums: RunAggregateStates, waits: bool) -> PartialMatch {
-        PartialMatch { path, sums, waits, older: BTreeMap::new() }
+    pub fn new(path: MatchPath, aggregate_states: RunAggregateStates, is_waiting: bool) -> PartialMatch {
+        PartialMatch { path, aggregate_states, is_waiting, merged_paths: BTreeMap::new() }
     }
 
     /// The row-to-variable assignments (paths) of this partial match and of all those merged into it.
+    #[deprecated(note = "RENAME paths all_merged_paths")]
     pub fn paths(&self) -> impl Iterator<Item = MatchPath> {
         let end = self.path.end();
-        self.older.values().map(move |path| path.clone().up_to(end)).chain([self.path.clone()])
+        self.merged_paths.values().map(move |path| path.clone().extended_to(end)).chain([self.path.clone()])
     }
 
+    #[deprecated(note = "RENAME oldest oldest_start_row")]
     fn oldest(&self) -> u64 {
-        self.older.keys().next().copied().unwrap_or(self.path.start)
+        self.merged_paths.keys().next().copied().unwrap_or(self.path.start)
     }
 
-    fn push(&mut self, variable: u8) {
+    fn push_row(&mut self, variable: u8) {
         if self.path.parts.last().is_some_and(|(last, _)| *last != variable) {
             let end = self.path.end();
-            for path in self.older.values_mut() {
-                *path = std::mem::take(path).up_to(end);
+            for path in self.merged_paths.values_mut() {
+                *path = std::mem::take(path).extended_to(end);
                 path.push(variable);
             }
         }
         self.path.push(variable);
     }
 
+    /// Extends the partial match by the newest row.
+    #[inline]
+    fn advance_to(&mut self, position: PatternPosition, aggregate_states: RunAggregateStates) {
+        self.push_row(position.variable);
+        self.aggregate_states = aggregate_states;
+        self.is_waiting = position.stage == MatchStage::Waiting;
+    }
+
     /// Removes the newest from a group of equivalent partial matches, so that the next newest represents the group.
     /// Returns false if none is left.
-    fn leave(&mut self) -> bool {
-        let next = self.older.pop_last().map(|(_, path)| path.up_to(self.path.end()));
-        next.map(|path| self.path = path).is_some()
+    fn promote_next_newest_path(&mut self) -> bool {
+        let Some((_, path)) = self.merged_paths.pop_last() else { return false };
+        self.path = path.extended_to(self.path.end());
+        true
     }
 
     /// Removes the completed ones from a group of equivalent partial matches. Returns false if none is left.
-    fn without(&mut self, found: &BTreeMap<u64, MatchPath>) -> bool {
-        if !self.older.is_empty() {
-            self.older.retain(|start, _| !found.contains_key(start));
+    fn remove_completed_paths(&mut self, completed: &BTreeMap<u64, MatchPath>) -> bool {
+        if !self.merged_paths.is_empty() {
+            self.merged_paths.retain(|start, _| !completed.contains_key(start));
         }
-        !found.contains_key(&self.path.start) || self.leave()
+        !completed.contains_key(&self.path.start) || self.promote_next_newest_path()
     }
 
     /// Merges an equivalent partial match into this one.
-    fn join(&mut self, mut other: PartialMatch) {
-        if self.older.len() < other.older.len() {
+    fn merge(&mut self, mut other: PartialMatch) {
+        if self.merged_paths.len() < other.merged_paths.len() {
             std::mem::swap(self, &mut other);
         }
         let end = self.path.end();
-        for path in other.older.into_values().chain([other.path]) {
-            first_choice(&mut self.older, path);
+        for path in other.merged_paths.into_values().chain([other.path]) {
+            keep_preferred_path(&mut self.merged_paths, path);
         }
         // The newest partial match represents all merged ones, because its rows are retained longest.
-        first_choice(&mut self.older, std::mem::take(&mut self.path));
-        if let Some((_, path)) = self.older.pop_last() {
-            self.path = path.up_to(end);
+        keep_preferred_path(&mut self.merged_paths, std::mem::take(&mut self.path));
+        if let Some((_, path)) = self.merged_paths.pop_last() {
+            self.path = path.extended_to(end);
         }
+    }
+
+    fn heap_bytes(&self) -> usize {
+        self.path.parts.len() * 8 + self.aggregate_states.iter().map(|state| state.len() + 16).sum::<usize>()
     }
 }
 
 /// Records a match's assignment of rows to pattern variables. Of two assignments that start at the same row, keeps the
 /// one that picks the earlier variable at each row.
-fn first_choice(known: &mut BTreeMap<u64, MatchPath>, path: MatchPath) {
-    let choices = |path: &MatchPath| {
-        path.parts.iter().map(|(variable, count)| (*variable, Reverse(*count))).collect::<Vec<(u8, Reverse<u32>)>>()
-    };
-    match known.entry(path.start) {
+fn keep_preferred_path(paths_by_start: &mut BTreeMap<u64, MatchPath>, path: MatchPath) {
+    match paths_by_start.entry(path.start) {
         Entry::Vacant(entry) => {
             entry.insert(path);
         }
-        Entry::Occupied(mut entry) if choices(&path) < choices(entry.get()) => {
+        Entry::Occupied(mut entry) if preference_sort_key(&path) < preference_sort_key(entry.get()) => {
             entry.insert(path);
         }
         Entry::Occupied(_) => {}
     }
 }
 
+fn preference_sort_key(path: &MatchPath) -> Vec<(u8, Reverse<u32>)> {
+    path.parts.iter().map(|(variable, count)| (*variable, Reverse(*count))).collect()
+}
+
 impl IndividualPartialMatches {
     pub fn new(runs: VecDeque<PartialMatch>) -> IndividualPartialMatches {
         let mut matches = IndividualPartialMatches { runs, ..IndividualPartialMatches::default() };
-        matches.update_summary();
+        matches.refresh_cached_summary();
         matches
     }
 
-    fn update_summary(&mut self) {
-        self.waits = self.runs.iter().any(|run| run.waits);
-        self.oldest = self.runs.iter().map(PartialMatch::oldest).min();
+    fn refresh_cached_summary(&mut self) {
+        self.is_waiting = self.runs.iter().any(|run| run.is_waiting);
+        self.oldest_start = self.runs.iter().map(PartialMatch::oldest).min();
     }
 
-    /// Advances all partial matches by the newest row and starts a new one with it. Completed matches are added to `done`, keyed
-    /// by their first row.
+    /// Advances all partial matches by the newest row and starts a new one with it. Completed matches are added to
+    /// `completed`, keyed by their first row.
+    #[deprecated(note = "RENAME step advance_by_row")]
     pub fn step(
         &mut self,
-        rules: &PatternAutomaton,
+        automaton: &PatternAutomaton,
         rows: &mut PatternRowBuffer,
-        judge: &mut dyn ConditionEvaluator,
-        done: &mut BTreeMap<u64, MatchPath>,
+        evaluator: &mut dyn ConditionEvaluator,
+        completed: &mut BTreeMap<u64, MatchPath>,
     ) -> Result<()> {
-        let runs = &mut self.runs;
-        runs.push_back(PartialMatch::new(MatchPath::begin(rows.end() - 1), RunAggregateStates::new(), false));
-        let mut next = std::mem::take(judge.transitions());
-        next.clear();
-        if judge.is_scalar() {
-            runs.iter()
-                .enumerate()
-                .for_each(|(run, of)| transitions_of(rules, rows, (run, &of.path), judge, &mut next));
-        } else {
-            transitions_of_all(rules, rows, runs, judge, &mut next)?;
-        }
+        self.runs.push_back(PartialMatch::new(
+            MatchPath::starting_at(rows.end() - 1),
+            RunAggregateStates::new(),
+            false,
+        ));
 
-        let mut sums = sums(rules, rows, runs, &next, judge)?.into_iter();
-        // A partial match that has completed is not extended: any longer match from it would start at the same row.
-        let mut found = BTreeMap::new();
-        let mut longer = BTreeMap::new();
-        for (number, run) in runs.iter().enumerate().filter(|(_, run)| run.waits) {
-            if next.binary_search_by_key(&number, |next| next.run).is_err() {
-                run.paths().for_each(|path| first_choice(&mut found, path));
+        let mut transitions = std::mem::take(evaluator.transition_buffer());
+        transitions.clear();
+        if evaluator.can_interpret_all_conditions() {
+            for (index, run) in self.runs.iter().enumerate() {
+                append_run_transitions(automaton, rows, index, &run.path, evaluator, &mut transitions);
             }
+        } else {
+            append_all_transitions(automaton, rows, &self.runs, evaluator, &mut transitions)?;
         }
 
-        for RunTransition { run, place } in next.iter().filter(|next| next.place.stage == MatchStage::Complete) {
-            runs[*run].paths().for_each(|mut path| {
-                path.push(place.variable);
-                first_choice(&mut longer, path);
-            });
+        let aggregate_states = compute_aggregate_states(automaton, rows, &self.runs, &transitions, evaluator)?;
+        let newly_completed = self.find_completed_matches(&transitions);
+        self.apply_transitions(&transitions, aggregate_states, &newly_completed);
+        *evaluator.transition_buffer() = transitions;
+        if completed.is_empty() {
+            *completed = newly_completed;
+        } else {
+            completed.extend(newly_completed);
         }
 
-        if !found.is_empty() {
-            longer.append(&mut found);
+        if self.runs.len() >= self.merge_threshold.max(MERGED_RUNS_MIN) {
+            self.merge_equivalent_runs(automaton, rows, evaluator)?;
         }
+        self.refresh_cached_summary();
+        Ok(())
+    }
 
-        let found = longer;
-        // A partial match takes its last transition in place, and is copied for the others.
-        let mut rest = next.as_slice();
-        let mut number = 0;
-        let mut copies = Vec::new();
-
-        runs.retain_mut(|run| {
-            let own;
-            (own, rest) = rest.split_at(rest.iter().take_while(|next| next.run == number).count());
-            number += 1;
-            let continues = found.is_empty() || run.without(&found);
-
-            for (at, RunTransition { place, .. }) in own.iter().enumerate() {
-                let sums = sums.next().unwrap_or_default();
-                if continues {
-                    let mut copy = (at + 1 < own.len()).then(|| run.clone());
-                    let to = copy.as_mut().unwrap_or(run);
-                    to.push(place.variable);
-                    (to.sums, to.waits) = (sums, place.stage == MatchStage::Waiting);
-                    copies.extend(copy);
+    /// Returns the matches that the newest row completes, by their first row.
+    #[inline]
+    fn find_completed_matches(&self, transitions: &[RunTransition]) -> BTreeMap<u64, MatchPath> {
+        // A waiting partial match is complete if the row does not extend it.
+        let mut ended_before_row = BTreeMap::new();
+        for (index, run) in self.runs.iter().enumerate() {
+            if run.is_waiting && transitions.binary_search_by_key(&index, |transition| transition.run).is_err() {
+                for path in run.paths() {
+                    keep_preferred_path(&mut ended_before_row, path);
                 }
             }
-            continues && !own.is_empty()
+        }
+
+        let mut completed = BTreeMap::new();
+        for RunTransition { run, position } in transitions {
+            if position.stage == MatchStage::Complete {
+                for mut path in self.runs[*run].paths() {
+                    path.push(position.variable);
+                    keep_preferred_path(&mut completed, path);
+                }
+            }
+        }
+
+        // Of two matches that start at the same row, the shorter replaces the longer.
+        if !ended_before_row.is_empty() {
+            completed.append(&mut ended_before_row);
+        }
+        completed
+    }
+
+    /// Extends each partial match by its transitions, and removes those that have none.
+    #[inline]
+    fn apply_transitions(
+        &mut self,
+        transitions: &[RunTransition],
+        aggregate_states: Vec<RunAggregateStates>,
+        completed: &BTreeMap<u64, MatchPath>,
+    ) {
+        let mut aggregate_states = aggregate_states.into_iter();
+        let mut remaining = transitions;
+        let mut run_index = 0;
+        let mut copies = Vec::new();
+
+        self.runs.retain_mut(|run| {
+            let count = remaining.iter().take_while(|transition| transition.run == run_index).count();
+            let (run_transitions, later_transitions) = remaining.split_at(count);
+            remaining = later_transitions;
+            run_index += 1;
+
+            // A partial match that has completed is not extended: any longer match from it would start at the same row.
+            let is_open = completed.is_empty() || run.remove_completed_paths(completed);
+            for (index, transition) in run_transitions.iter().enumerate() {
+                let states = aggregate_states.next().unwrap_or_default();
+                if !is_open {
+                    continue;
+                }
+
+                // A partial match takes its last transition in place, and is copied for the others.
+                if index + 1 == count {
+                    run.advance_to(transition.position, states);
+                } else {
+                    let mut copy = run.clone();
+                    copy.advance_to(transition.position, states);
+                    copies.push(copy);
+                }
+            }
+            is_open && count > 0
         });
 
-        runs.extend(copies);
-        if done.is_empty() {
-            *done = found
-        } else {
-            done.extend(found)
-        }
-
-        *judge.transitions() = next;
-        if self.runs.len() >= self.join_at.max(FEW) {
-            self.join(rules, rows, judge)?;
-        }
-
-        self.update_summary();
-        Ok(())
+        self.runs.extend(copies);
     }
 
     /// Merges partial matches that the conditions cannot distinguish.
-    fn join(
+    fn merge_equivalent_runs(
         &mut self,
-        rules: &PatternAutomaton,
+        automaton: &PatternAutomaton,
         rows: &mut PatternRowBuffer,
-        judge: &mut dyn ConditionEvaluator,
+        evaluator: &mut dyn ConditionEvaluator,
     ) -> Result<()> {
-        let readable = judge.readable(rows, &self.runs.iter().collect::<Vec<_>>())?;
-        let mut known = HashMap::new();
-        let mut joined: VecDeque<PartialMatch> = VecDeque::new();
-        for (run, readable) in std::mem::take(&mut self.runs).into_iter().zip(readable) {
+        let condition_inputs = evaluator.encode_condition_inputs(rows, &self.runs.iter().collect::<Vec<_>>())?;
+        let mut index_by_behaviour = HashMap::new();
+        let mut merged: VecDeque<PartialMatch> = VecDeque::new();
+        for (run, condition_inputs) in std::mem::take(&mut self.runs).into_iter().zip(condition_inputs) {
             let last = run.path.parts.last().copied();
-            let place = last.map(|(variable, count)| (variable, rules.counted(variable.into(), count)));
-            let at = *known.entry((place, readable)).or_insert(joined.len());
-            match joined.get_mut(at) {
-                Some(equal) => equal.join(run),
-                None => joined.push_back(run),
+            let position = last.map(|(variable, count)| (variable, automaton.cap_repeat_count(variable.into(), count)));
+            let index = *index_by_behaviour.entry((position, condition_inputs)).or_insert(merged.len());
+            match merged.get_mut(index) {
+                Some(equivalent) => equivalent.merge(run),
+                None => merged.push_back(run),
             }
         }
 
-        self.runs = joined;
-        self.join_at = 2 * self.runs.len();
+        self.runs = merged;
+        self.merge_threshold = 2 * self.runs.len();
         Ok(())
     }
 
+    #[deprecated(note = "RENAME oldest oldest_start_row")]
     pub fn oldest(&self) -> Option<u64> {
-        self.oldest
+        self.oldest_start
     }
 
     pub fn iter(&self) -> impl Iterator<Item = &PartialMatch> {
@@ -280,65 +344,66 @@ impl IndividualPartialMatches {
         self.runs.iter_mut()
     }
 
-    /// Removes the partial matches that started before row `until`. If they timed out (`is_late`), those that already
-    /// satisfy the pattern and only waited for more rows become matches.
-    pub fn forget(&mut self, until: u64, is_late: bool, done: &mut BTreeMap<u64, MatchPath>) {
-        if self.oldest.is_none_or(|oldest| oldest >= until) {
+    /// Removes the partial matches that started before row `until`. If they timed out (`has_timed_out`), those that
+    /// already satisfy the pattern and only waited for more rows become matches.
+    pub fn remove_started_before(&mut self, until: u64, has_timed_out: bool, completed: &mut BTreeMap<u64, MatchPath>) {
+        if self.oldest_start.is_none_or(|oldest| oldest >= until) {
             return;
         }
 
         self.runs.retain_mut(|run| {
-            let is_over = run.path.start < until;
-            if run.older.is_empty() && !is_late {
-                return !is_over;
+            let is_removed = run.path.start < until;
+            if run.merged_paths.is_empty() && !has_timed_out {
+                return !is_removed;
             }
-            let newer = if is_over { BTreeMap::new() } else { run.older.split_off(&until) };
-            if is_late && run.waits {
-                run.paths().filter(|path| path.start < until).for_each(|path| first_choice(done, path));
+            let newer = if is_removed { BTreeMap::new() } else { run.merged_paths.split_off(&until) };
+            if has_timed_out && run.is_waiting {
+                run.paths().filter(|path| path.start < until).for_each(|path| keep_preferred_path(completed, path));
             }
-            run.older = newer;
-            !is_over
+            run.merged_paths = newer;
+            !is_removed
         });
-        self.update_summary();
+        self.refresh_cached_summary();
     }
 
     pub fn heap_bytes(&self) -> usize {
         // Estimate the memory from the first and last partial match: they are all similar in size, and measuring each
         // for every row is too expensive.
-        let one =
-            |run: &PartialMatch| run.path.parts.len() * 8 + run.sums.iter().map(|sum| sum.len() + 16).sum::<usize>();
-        let older: usize = self.runs.iter().map(|run| run.older.len()).sum();
-        let more = self.runs.back().map_or(0, one).max(self.runs.front().map_or(0, one));
-        self.runs.len() * (size_of::<PartialMatch>() + more) + older * (size_of::<MatchPath>() + 32)
+        let merged_count: usize = self.runs.iter().map(|run| run.merged_paths.len()).sum();
+        let bytes_per_run = self
+            .runs
+            .back()
+            .map_or(0, PartialMatch::heap_bytes)
+            .max(self.runs.front().map_or(0, PartialMatch::heap_bytes));
+        self.runs.len() * (size_of::<PartialMatch>() + bytes_per_run) + merged_count * (size_of::<MatchPath>() + 32)
     }
 }
 
 /// The variable of a partial match's last row, and its number of rows.
-fn last_part(path: &MatchPath) -> (usize, u32) {
+fn last_variable_and_count(path: &MatchPath) -> (usize, u32) {
     path.parts.last().map_or((0, 0), |(variable, count)| (usize::from(*variable), *count))
 }
 
-/// Appends the transitions of one partial match on the newest row, like [`PatternAutomaton::next`].
-fn transitions_of(
-    rules: &PatternAutomaton,
+/// Appends the transitions of one partial match on the newest row, like [`PatternAutomaton::append_successors`].
+#[inline]
+fn append_run_transitions(
+    automaton: &PatternAutomaton,
     rows: &PatternRowBuffer,
-    (run, path): (usize, &MatchPath),
-    judge: &dyn ConditionEvaluator,
-    next: &mut Vec<RunTransition>,
+    run: usize,
+    path: &MatchPath,
+    evaluator: &dyn ConditionEvaluator,
+    transitions: &mut Vec<RunTransition>,
 ) {
-    let (first, mut count) = last_part(path);
-    for variable in first..rules.variables() {
-        let can_repeat = rules.can_repeat(variable, count);
-        let fits = (can_repeat || rules.is_greedy(variable)) && judge.fits_one(variable, rows, path);
-        if fits && can_repeat {
-            let stage = rules.stage(variable, count + 1);
-            next.push(RunTransition {
-                run,
-                place: PatternPosition { variable: variable as u8, count: count + 1, stage },
-            });
+    let (first_variable, mut count) = last_variable_and_count(path);
+    for variable in first_variable..automaton.variables() {
+        let can_repeat = automaton.can_repeat(variable, count);
+        let needs_condition = can_repeat || automaton.is_greedy(variable);
+        let is_satisfied = needs_condition && evaluator.evaluate_condition_for_run(variable, rows, path);
+        if is_satisfied && can_repeat {
+            transitions.push(RunTransition::new(automaton, run, variable, count));
         }
 
-        if !rules.continues(variable, count, fits) {
+        if !automaton.can_skip_to_next_variable(variable, count, is_satisfied) {
             break;
         }
         count = 0;
@@ -346,61 +411,78 @@ fn transitions_of(
 }
 
 /// Appends the transitions of all partial matches, ordered by match. Evaluates one variable at a time for all of them.
-fn transitions_of_all(
-    rules: &PatternAutomaton,
+fn append_all_transitions(
+    automaton: &PatternAutomaton,
     rows: &mut PatternRowBuffer,
     runs: &VecDeque<PartialMatch>,
-    judge: &mut dyn ConditionEvaluator,
-    next: &mut Vec<RunTransition>,
+    evaluator: &mut dyn ConditionEvaluator,
+    transitions: &mut Vec<RunTransition>,
 ) -> Result<()> {
-    // For each partial match, the variable to try next and its row count for that variable.
-    let mut tries: Vec<(usize, u32)> = runs.iter().map(|run| last_part(&run.path)).collect();
-    for variable in 0..rules.variables() {
-        let matters = |(at, count): (usize, u32)| {
-            at == variable && (rules.can_repeat(variable, count) || rules.is_greedy(variable))
-        };
-        let asking: Vec<usize> = (0..tries.len()).filter(|run| matters(tries[*run])).collect();
-        let of: Vec<&PartialMatch> = asking.iter().map(|run| &runs[*run]).collect();
-        let fits = if of.is_empty() { vec![] } else { judge.fits(variable, rows, &of)? };
-        let mut answers = asking.into_iter().zip(fits).peekable();
+    const NO_VARIABLE: usize = usize::MAX;
 
-        for (run, to) in tries.iter_mut().enumerate().filter(|(_, to)| to.0 == variable) {
-            let fits = answers.next_if(|(asking, _)| *asking == run).is_some_and(|(_, fits)| fits);
-            let count = to.1;
-            if fits && rules.can_repeat(variable, count) {
-                let stage = rules.stage(variable, count + 1);
-                next.push(RunTransition {
-                    run,
-                    place: PatternPosition { variable: variable as u8, count: count + 1, stage },
-                });
+    // For each partial match, the variable to try next and its row count for that variable.
+    let mut cursors: Vec<(usize, u32)> = runs.iter().map(|run| last_variable_and_count(&run.path)).collect();
+    for variable in 0..automaton.variables() {
+        // Evaluate the condition only for the partial matches for which it makes a difference.
+        let mut tested_indexes = Vec::new();
+        for (run, &(next_variable, count)) in cursors.iter().enumerate() {
+            if next_variable == variable && (automaton.can_repeat(variable, count) || automaton.is_greedy(variable)) {
+                tested_indexes.push(run);
             }
-            *to = if rules.continues(variable, count, fits) { (variable + 1, 0) } else { (usize::MAX, 0) };
+        }
+        let tested_runs: Vec<&PartialMatch> = tested_indexes.iter().map(|run| &runs[*run]).collect();
+        let results =
+            if tested_runs.is_empty() { vec![] } else { evaluator.evaluate_condition(variable, rows, &tested_runs)? };
+
+        let mut results_by_run = tested_indexes.into_iter().zip(results).peekable();
+        for (run, (next_variable, count)) in cursors.iter_mut().enumerate() {
+            if *next_variable != variable {
+                continue;
+            }
+
+            let is_satisfied = results_by_run.next_if(|(tested, _)| *tested == run).is_some_and(|(_, result)| result);
+            if is_satisfied && automaton.can_repeat(variable, *count) {
+                transitions.push(RunTransition::new(automaton, run, variable, *count));
+            }
+
+            let can_skip = automaton.can_skip_to_next_variable(variable, *count, is_satisfied);
+            *next_variable = if can_skip { variable + 1 } else { NO_VARIABLE };
+            *count = 0;
         }
     }
 
-    next.sort_by_key(|next| next.run);
+    transitions.sort_by_key(|transition| transition.run);
     Ok(())
 }
 
 /// Computes the aggregate states of each partial match after the current row has extended it. Empty if no condition
 /// reads an aggregate.
-fn sums(
-    rules: &PatternAutomaton,
+#[inline]
+fn compute_aggregate_states(
+    automaton: &PatternAutomaton,
     rows: &PatternRowBuffer,
     runs: &VecDeque<PartialMatch>,
-    next: &[RunTransition],
-    judge: &mut dyn ConditionEvaluator,
+    transitions: &[RunTransition],
+    evaluator: &mut dyn ConditionEvaluator,
 ) -> Result<Vec<RunAggregateStates>> {
-    if !judge.adds_up() {
+    if !evaluator.conditions_read_aggregates() {
         return Ok(Vec::new());
     }
-    let mut sums = vec![RunAggregateStates::new(); next.len()];
-    for variable in 0..rules.variables() {
-        let with: Vec<usize> = (0..next.len()).filter(|at| usize::from(next[*at].place.variable) == variable).collect();
-        let of: Vec<&PartialMatch> = with.iter().map(|at| &runs[next[*at].run]).collect();
-        if !of.is_empty() {
-            with.into_iter().zip(judge.sums(variable, rows, &of)?).for_each(|(at, made)| sums[at] = made);
+
+    let mut states_by_transition = vec![RunAggregateStates::new(); transitions.len()];
+    for variable in 0..automaton.variables() {
+        let indexes: Vec<usize> = (0..transitions.len())
+            .filter(|index| usize::from(transitions[*index].position.variable) == variable)
+            .collect();
+        if indexes.is_empty() {
+            continue;
+        }
+
+        let extended_runs: Vec<&PartialMatch> = indexes.iter().map(|index| &runs[transitions[*index].run]).collect();
+        let new_states = evaluator.advance_aggregate_states(variable, rows, &extended_runs)?;
+        for (index, states) in indexes.into_iter().zip(new_states) {
+            states_by_transition[index] = states;
         }
     }
-    Ok(sums)
+    Ok(states_by_transition)
 }

@@ -1,4 +1,5 @@
-//! Evaluates a pattern's conditions from their inputs (items): values of a partial match's rows, and aggregates over them.
+//! Evaluates a pattern's conditions from their inputs (items): values of a partial match's rows, and aggregates over
+//! them.
 
 use super::individual_runs::{ConditionEvaluator, PartialMatch, RunAggregateStates, RunTransition};
 use super::rows::{BufferedPatternRow, DecodedPatternColumns, MatchPath, PatternRowBuffer};
@@ -18,23 +19,26 @@ use arrow_select::concat::concat;
 use arrow_select::interleave::interleave;
 use ef_columns::select::take;
 use ef_proto::expr::Expr;
-use ef_proto::plan::{Match, NavigationColumn, PatternItem, PatternItemKind};
+use ef_proto::plan::{Match, PatternItem, PatternItemKind};
 use ef_proto::schema::{Field, Schema};
 use std::collections::BTreeSet;
+
+const CANNOT_READ_VALUES: &str = "cannot read the values of a MATCH_RECOGNIZE pattern";
 
 /// Evaluates the DEFINE conditions of a `MATCH_RECOGNIZE`.
 pub struct PatternExpressions {
     items: Vec<PatternItem>,
     /// A one-element NULL array for each item (a column value or aggregate that a condition or measure reads).
     nulls: Vec<ArrayRef>,
-    converter: RowFormat,
+    row_format: RowFormat,
     /// The aggregates that the pattern's conditions and measures read, in the plan's order.
     aggregates: Vec<PatternAggregate>,
     conditions: Vec<Condition>,
     /// The input columns that conditions read from earlier rows.
-    looked_at: BTreeSet<usize>,
-    /// For each variable whose condition reads earlier rows, that condition. None unless all of them can be interpreted.
-    scalar: Option<Vec<Option<ScalarExpr>>>,
+    navigated_columns: BTreeSet<usize>,
+    /// For each variable whose condition reads earlier rows, that condition. None unless all of them can be
+    /// interpreted.
+    scalar_conditions: Option<Vec<Option<ScalarExpr>>>,
     /// A reused buffer.
     transitions: Vec<RunTransition>,
 }
@@ -42,26 +46,51 @@ pub struct PatternExpressions {
 struct PatternAggregate {
     item: usize,
     accumulators: GroupAccumulators,
-    /// Whether a condition reads this aggregate, so that each partial match carries its state. Other aggregates are computed from
-    /// a match's rows.
-    kept: bool,
+    /// Whether a condition reads this aggregate, so that each partial match carries its state. Other aggregates are
+    /// computed from a match's rows.
+    is_read_by_condition: bool,
 }
 
 enum Condition {
     Always,
     /// A DEFINE condition that reads only the current row.
-    Row(CompiledExpr),
+    CurrentRow(CompiledExpr),
     /// A condition that depends on earlier rows of the partial match, with the indexes of the column values and
     /// aggregates that it reads.
-    Run(CompiledExpr, BTreeSet<usize>),
+    PerRun(CompiledExpr, BTreeSet<usize>),
+}
+
+/// The indexes of the items that are read by conditions which depend on earlier rows.
+fn items_read_per_run(conditions: &[Condition]) -> BTreeSet<usize> {
+    let mut items = BTreeSet::new();
+    for condition in conditions {
+        if let Condition::PerRun(_, read_items) = condition {
+            items.extend(read_items);
+        }
+    }
+    items
+}
+
+/// Whether an item in the condition of `variable` is a column of the row that is being matched.
+fn is_current_row_item(item: &PatternItem, variable: usize) -> bool {
+    item.variable.is_none_or(|item_variable| item_variable == variable)
+        && matches!(&item.kind, PatternItemKind::Last(navigation) if navigation.offset == 0)
+}
+
+/// The input column that a FIRST or LAST reads. None for an aggregate.
+fn input_column_read_by(item: &PatternItem) -> Option<usize> {
+    match &item.kind {
+        PatternItemKind::First(navigation) | PatternItemKind::Last(navigation) => Some(navigation.column),
+        PatternItemKind::Aggregate(_) => None,
+    }
 }
 
 /// With at least this many partial matches, their rows are decoded into columns once instead of being read one by one.
 /// Lower in tests.
-pub const MANY: usize = if cfg!(test) { 4 } else { 64 };
+pub const MANY_MATCHES: usize = if cfg!(test) { 4 } else { 64 };
 
 /// Newly decoded rows are collected separately, and appended to the older decoded columns once there are this many.
-const RECENT: u64 = if cfg!(test) { 8 } else { 1024 };
+const RECENT_ROWS_MAX: u64 = if cfg!(test) { 8 } else { 1024 };
 
 /// The index of the pattern variable that the current row is tentatively assigned to while a condition is evaluated.
 /// None if there is no current row.
@@ -73,169 +102,205 @@ pub fn item_schema(pattern: &Match, input: &Schema) -> Schema {
 }
 
 /// The indexes of the items that an expression reads.
-pub fn read_items(expr: &Expr) -> BTreeSet<usize> {
-    let mut read = BTreeSet::new();
-    expr.visit_columns(&mut |item| _ = read.insert(item));
-    read
+pub fn items_read_by(expr: &Expr) -> BTreeSet<usize> {
+    let mut items = BTreeSet::new();
+    expr.visit_columns(&mut |item| _ = items.insert(item));
+    items
 }
 
 impl PatternExpressions {
     pub fn new(pattern: &Match, input: &Schema) -> Result<PatternExpressions> {
         let schema = item_schema(pattern, input);
         let mut conditions = Vec::new();
-        for (number, variable) in pattern.variables.iter().enumerate() {
-            let is_current = |item: &usize| {
-                let PatternItem { variable, kind } = &pattern.items[*item];
-                variable.is_none_or(|of| of == number)
-                    && matches!(kind, PatternItemKind::Last(picked) if picked.offset == 0)
+        for (index, variable) in pattern.variables.iter().enumerate() {
+            let Some(expr) = &variable.condition else {
+                conditions.push(Condition::Always);
+                continue;
             };
-            conditions.push(match &variable.condition {
-                None => Condition::Always,
-                Some(expr) if read_items(expr).iter().all(is_current) => {
-                    Condition::Row(CompiledExpr::compile(expr, &schema)?)
-                }
-                Some(expr) => Condition::Run(CompiledExpr::compile(expr, &schema)?, read_items(expr)),
-            });
-        }
 
-        let mut aggregates = Vec::new();
-        for (item, PatternItem { kind, .. }) in pattern.items.iter().enumerate() {
-            if let PatternItemKind::Aggregate(aggregate) = kind {
-                let reads =
-                    |condition: &Condition| matches!(condition, Condition::Run(_, read) if read.contains(&item));
-                let accumulators = GroupAccumulators::new(std::slice::from_ref(aggregate), false)?;
-                aggregates.push(PatternAggregate { item, accumulators, kept: conditions.iter().any(reads) });
+            let compiled = CompiledExpr::compile(expr, &schema)?;
+            let read_items = items_read_by(expr);
+            if read_items.iter().all(|item| is_current_row_item(&pattern.items[*item], index)) {
+                conditions.push(Condition::CurrentRow(compiled));
+            } else {
+                conditions.push(Condition::PerRun(compiled, read_items));
             }
         }
 
-        let reads = conditions.iter().filter_map(|condition| match condition {
-            Condition::Run(_, read) => Some(read),
-            Condition::Always | Condition::Row(_) => None,
-        });
-        let column = |item: &usize| match &pattern.items[*item].kind {
-            PatternItemKind::First(picked) | PatternItemKind::Last(picked) => Some(picked.column),
-            PatternItemKind::Aggregate(_) => None,
-        };
-        let looked_at = reads.flatten().filter_map(column).collect();
-        let scalar = conditions.iter().zip(&pattern.variables).map(|(condition, variable)| match condition {
-            Condition::Run(..) => ScalarExpr::compile(variable.condition.as_ref()?, &pattern.items, input).map(Some),
-            Condition::Always | Condition::Row(_) => Some(None),
-        });
+        let per_run_items = items_read_per_run(&conditions);
+        let mut aggregates = Vec::new();
+        for (item, PatternItem { kind, .. }) in pattern.items.iter().enumerate() {
+            if let PatternItemKind::Aggregate(aggregate) = kind {
+                let accumulators = GroupAccumulators::new(std::slice::from_ref(aggregate), false)?;
+                aggregates.push(PatternAggregate {
+                    item,
+                    accumulators,
+                    is_read_by_condition: per_run_items.contains(&item),
+                });
+            }
+        }
+
+        let scalar_conditions =
+            conditions.iter().zip(&pattern.variables).map(|(condition, variable)| match condition {
+                Condition::PerRun(..) => {
+                    ScalarExpr::compile(variable.condition.as_ref()?, &pattern.items, input).map(Some)
+                }
+                Condition::Always | Condition::CurrentRow(_) => Some(None),
+            });
 
         Ok(PatternExpressions {
             items: pattern.items.clone(),
             nulls: schema.fields.iter().map(|field| new_null_array(&field.ty.to_arrow(), 1)).collect(),
-            converter: RowFormat::of(&input.fields)
+            row_format: RowFormat::of(&input.fields)
                 .invalid(|| "rows with these columns cannot be stored in the state of MATCH_RECOGNIZE".into())?,
             aggregates,
-            scalar: scalar.collect(),
+            scalar_conditions: scalar_conditions.collect(),
             conditions,
-            looked_at,
+            navigated_columns: per_run_items
+                .iter()
+                .filter_map(|item| input_column_read_by(&pattern.items[*item]))
+                .collect(),
             transitions: Vec::new(),
         })
     }
 
     /// Whether all conditions read only the current row.
-    pub fn are_simple(&self) -> bool {
-        self.conditions.len() <= 64 && !self.conditions.iter().any(|condition| matches!(condition, Condition::Run(..)))
+    pub fn conditions_read_only_current_row(&self) -> bool {
+        self.conditions.len() <= 64
+            && !self.conditions.iter().any(|condition| matches!(condition, Condition::PerRun(..)))
     }
 
     /// Filters the states of all the pattern's aggregates down to those that DEFINE conditions read, which each partial
     /// match must carry.
-    pub fn kept(&self, sums: RunAggregateStates) -> RunAggregateStates {
-        sums.into_iter().zip(&self.aggregates).filter_map(|(sum, aggregate)| aggregate.kept.then_some(sum)).collect()
+    pub fn retain_condition_aggregates(&self, aggregate_states: RunAggregateStates) -> RunAggregateStates {
+        aggregate_states
+            .into_iter()
+            .zip(&self.aggregates)
+            .filter_map(|(state, aggregate)| aggregate.is_read_by_condition.then_some(state))
+            .collect()
     }
 
     /// Evaluates, for all rows, the conditions that read only the current row.
-    pub fn simple(&mut self, columns: &[ArrayRef], rows: usize, now_ms: i64) -> Result<RowConditionResults> {
-        let of_row = |item: &PatternItem| match &item.kind {
-            PatternItemKind::First(picked) | PatternItemKind::Last(picked) => columns[picked.column].clone(),
-            // Any column will do as a placeholder: a condition on a single row never reads an aggregate.
-            PatternItemKind::Aggregate(_) => columns[0].clone(),
-        };
-        let columns: Vec<ArrayRef> = self.items.iter().map(of_row).collect();
+    pub fn evaluate_row_conditions(
+        &mut self,
+        columns: &[ArrayRef],
+        row_count: usize,
+        now_ms: i64,
+    ) -> Result<RowConditionResults> {
+        // Any column will do as the placeholder of an aggregate: a condition on a single row never reads one.
+        let item_columns: Vec<ArrayRef> =
+            self.items.iter().map(|item| columns[input_column_read_by(item).unwrap_or(0)].clone()).collect();
 
-        let evaluate = |condition: &mut Condition| match condition {
-            Condition::Row(program) => {
-                let fits = program.evaluate_columns(&columns, rows, &EvalContext::at(now_ms))?;
-                Ok(ConditionResult::Rows(known_as(fits.as_boolean(), true)))
-            }
-            Condition::Always => Ok(ConditionResult::Always),
-            Condition::Run(..) => Ok(ConditionResult::Unknown),
-        };
-        Ok(RowConditionResults(self.conditions.iter_mut().map(evaluate).collect::<Result<_>>()?))
+        let mut by_variable = Vec::with_capacity(self.conditions.len());
+        for condition in &mut self.conditions {
+            by_variable.push(match condition {
+                Condition::CurrentRow(compiled) => {
+                    let result = compiled.evaluate_columns(&item_columns, row_count, &EvalContext::at(now_ms))?;
+                    ConditionResult::Rows(known_as(result.as_boolean(), true))
+                }
+                Condition::Always => ConditionResult::Always,
+                Condition::PerRun(..) => ConditionResult::Unknown,
+            });
+        }
+        Ok(RowConditionResults { by_variable })
     }
 
     /// Recomputes which variables' conditions each row satisfies, for rows restored from state format version 1, which
     /// did not store that.
-    pub fn judge_again(&mut self, rows: &mut PatternRowBuffer, now_ms: i64) -> Result<()> {
-        let columns = self.decode(rows.iter())?;
-        let simple = self.simple(&columns, rows.len(), now_ms)?;
-        rows.iter_mut().enumerate().for_each(|(at, row)| row.fits = simple.bits(at));
+    pub fn recompute_variable_masks(&mut self, rows: &mut PatternRowBuffer, now_ms: i64) -> Result<()> {
+        let columns = self.decode_rows(rows.iter())?;
+        let results = self.evaluate_row_conditions(&columns, rows.len(), now_ms)?;
+        for (index, row) in rows.iter_mut().enumerate() {
+            row.variable_mask = results.variable_mask(index);
+        }
         Ok(())
     }
 
     /// Encodes rows in Arrow's row format.
+    #[deprecated(note = "RENAME encode encode_rows")]
     pub fn encode(&self, batch: &RecordBatch) -> Result<arrow_row::Rows> {
-        self.converter.encode(batch.columns(), "encoding rows")
+        self.row_format.encode(batch.columns(), "encoding rows")
     }
 
-    fn decode<'a>(&self, rows: impl Iterator<Item = &'a BufferedPatternRow>) -> Result<Vec<ArrayRef>> {
-        self.converter.decode(rows.map(|row| &*row.bytes), "cannot read the rows of a MATCH_RECOGNIZE pattern")
+    fn decode_rows<'a>(&self, rows: impl Iterator<Item = &'a BufferedPatternRow>) -> Result<Vec<ArrayRef>> {
+        self.row_format.decode(rows.map(|row| &*row.bytes), "cannot read the rows of a MATCH_RECOGNIZE pattern")
     }
+}
 
+/// The values that a FIRST or LAST item reads for several matches.
+struct ItemRead {
+    item: usize,
+    column: usize,
+    /// For each match, the row to read; None if it has no such row.
+    row_numbers: Vec<Option<u64>>,
+}
+
+impl PatternExpressions {
     /// Returns one column for each input of the pattern's conditions and measures. A `wanted` input that is not an
     /// aggregate gets one value per match; the others get a single NULL.
-    fn picked(
+    fn read_navigation_values(
         &self,
         wanted: &BTreeSet<usize>,
         rows: &mut PatternRowBuffer,
         paths: &[&MatchPath],
-        next: NextRowVariable,
+        next_row_variable: NextRowVariable,
     ) -> Result<Vec<ArrayRef>> {
-        let mut picked = Vec::new();
-        for item in wanted {
-            if let PatternItemKind::First(NavigationColumn { column, .. })
-            | PatternItemKind::Last(NavigationColumn { column, .. }) = &self.items[*item].kind
-            {
-                let from: Vec<Option<u64>> = paths.iter().map(|path| path.row_of(&self.items[*item], next)).collect();
-                picked.push((*item, *column, from));
+        let mut reads = Vec::new();
+        for &item in wanted {
+            if let Some(column) = input_column_read_by(&self.items[item]) {
+                let row_numbers =
+                    paths.iter().map(|path| path.find_item_row(&self.items[item], next_row_variable)).collect();
+                reads.push(ItemRead { item, column, row_numbers });
             }
         }
+
+        if next_row_variable.is_some() && paths.len() >= MANY_MATCHES {
+            self.read_from_column_cache(&reads, rows)
+        } else {
+            self.read_from_encoded_rows(&reads, rows)
+        }
+    }
+
+    fn read_from_column_cache(&self, reads: &[ItemRead], rows: &mut PatternRowBuffer) -> Result<Vec<ArrayRef>> {
+        let cache = self.update_column_cache(rows)?;
 
         let mut values = self.nulls.clone();
-        if next.is_some() && paths.len() >= MANY {
-            let DecodedPatternColumns { from: first, middle, old, new, .. } = self.columns(rows)?;
-            let place = |row: &Option<u64>| match row {
-                None => (0, 0),
-                Some(row) if row < middle => (1, (row - first) as usize),
-                Some(row) => (2, (row - middle) as usize),
-            };
-            for (item, column, from) in &picked {
-                let parts = [&*self.nulls[*item], &*old[*column], &*new[*column]];
-                let places: Vec<(usize, usize)> = from.iter().map(place).collect();
-                values[*item] = interleave(&parts, &places)
-                    .internal(|| "cannot read the values of a MATCH_RECOGNIZE pattern".into())?;
-            }
-            return Ok(values);
+        for ItemRead { item, column, row_numbers } in reads {
+            let arrays = [&*self.nulls[*item], &*cache.older[*column], &*cache.recent[*column]];
+            // For each value, which of these arrays has it, and where.
+            let sources: Vec<(usize, usize)> = row_numbers
+                .iter()
+                .map(|row| match *row {
+                    None => (0, 0),
+                    Some(row) if row < cache.recent_start => (1, (row - cache.start) as usize),
+                    Some(row) => (2, (row - cache.recent_start) as usize),
+                })
+                .collect();
+            values[*item] = interleave(&arrays, &sources).internal(|| CANNOT_READ_VALUES.into())?;
         }
+        Ok(values)
+    }
 
-        let mut needed: Vec<u64> = picked.iter().flat_map(|(.., from)| from).flatten().copied().collect();
-        needed.sort_unstable();
-        needed.dedup();
-        let columns = self.decode(needed.iter().map(|row| rows.get(*row)))?;
+    fn read_from_encoded_rows(&self, reads: &[ItemRead], rows: &PatternRowBuffer) -> Result<Vec<ArrayRef>> {
+        let mut needed_rows: Vec<u64> = reads.iter().flat_map(|read| &read.row_numbers).flatten().copied().collect();
+        needed_rows.sort_unstable();
+        needed_rows.dedup();
+        let columns = self.decode_rows(needed_rows.iter().map(|row| rows.get(*row)))?;
+        let decoded_index = |row: u64| needed_rows.partition_point(|needed| *needed < row);
 
-        for (item, column, from) in &picked {
-            let place = |row: u64| needed.partition_point(|needed| *needed < row);
-            values[*item] = match from.as_slice() {
+        let mut values = self.nulls.clone();
+        for ItemRead { item, column, row_numbers } in reads {
+            values[*item] = match row_numbers.as_slice() {
                 // Fast path: there is usually one match, and its values need no copy.
                 [None] => continue,
-                [Some(row)] => columns[*column].slice(place(*row), 1),
-                from if from.iter().all(Option::is_none) => new_null_array(values[*item].data_type(), from.len()),
-                from => {
-                    let at: UInt32Array = from.iter().map(|row| row.map(|row| place(row) as u32)).collect();
-                    take(&columns[*column], &at)
-                        .internal(|| "cannot read the values of a MATCH_RECOGNIZE pattern".into())?
+                [Some(row)] => columns[*column].slice(decoded_index(*row), 1),
+                _ if row_numbers.iter().all(Option::is_none) => {
+                    new_null_array(values[*item].data_type(), row_numbers.len())
+                }
+                _ => {
+                    let indexes: UInt32Array =
+                        row_numbers.iter().map(|row| row.map(|row| decoded_index(row) as u32)).collect();
+                    take(&columns[*column], &indexes).internal(|| CANNOT_READ_VALUES.into())?
                 }
             };
         }
@@ -243,89 +308,97 @@ impl PatternExpressions {
     }
 
     /// Returns the cached columns that conditions read, for all retained rows. Only new rows are decoded.
-    fn columns<'a>(&self, rows: &'a mut PatternRowBuffer) -> Result<&'a DecodedPatternColumns> {
+    fn update_column_cache<'a>(&self, rows: &'a mut PatternRowBuffer) -> Result<&'a DecodedPatternColumns> {
         let first = rows.first;
         let end = rows.end();
-        let known = rows.columns.take().filter(|known| known.end >= first);
-        let from = known.as_ref().map_or(first, |known| known.end);
-        let mut more = self.decode((from..end).map(|row| rows.get(row)))?;
-        for (_, more) in more.iter_mut().enumerate().filter(|(column, _)| !self.looked_at.contains(column)) {
-            *more = more.slice(0, 0);
+        let cache = rows.decoded_columns.take().filter(|cache| cache.end >= first);
+
+        let first_new_row = cache.as_ref().map_or(first, |cache| cache.end);
+        let mut new_columns = self.decode_rows((first_new_row..end).map(|row| rows.get(row)))?;
+        for (index, column) in new_columns.iter_mut().enumerate() {
+            if !self.navigated_columns.contains(&index) {
+                *column = column.slice(0, 0);
+            }
         }
 
-        let joined = |a: &[ArrayRef], b: &[ArrayRef]| {
-            let join = |(a, b): (&ArrayRef, &ArrayRef)| {
-                concat(&[&**a, &**b]).internal(|| "cannot read the rows of a MATCH_RECOGNIZE pattern".into())
-            };
-            a.iter().zip(b).map(join).collect::<Result<Vec<ArrayRef>>>()
+        let Some(mut cache) = cache else {
+            let recent = empty_columns_like(&new_columns);
+            let cache = DecodedPatternColumns { start: first, recent_start: end, end, older: new_columns, recent };
+            return Ok(rows.decoded_columns.insert(cache));
         };
+        cache.recent = concat_columns(&cache.recent, &new_columns)?;
+        cache.end = end;
 
-        let nothing = |of: &[ArrayRef]| of.iter().map(|column| column.slice(0, 0)).collect();
-        let columns = match known {
-            None => DecodedPatternColumns { from: first, middle: end, end, new: nothing(&more), old: more },
-            Some(DecodedPatternColumns { from, middle, old, new, .. }) => {
-                let new = joined(&new, &more)?;
-                if end - middle <= RECENT {
-                    DecodedPatternColumns { from, middle, end, old, new }
-                } else {
-                    // Drop the values before the first retained row.
-                    let rest = |column: &ArrayRef| {
-                        let gone = ((first - from) as usize).min(column.len());
-                        column.slice(gone, column.len() - gone)
-                    };
-                    let old = joined(&old, &new)?.iter().map(rest).collect();
-                    DecodedPatternColumns { from: first, middle: end, end, old, new: nothing(&new) }
-                }
+        if end - cache.recent_start > RECENT_ROWS_MAX {
+            // Move the recent values to the older ones, and drop those before the first retained row.
+            cache.older = concat_columns(&cache.older, &cache.recent)?;
+            for column in &mut cache.older {
+                let dropped = ((first - cache.start) as usize).min(column.len());
+                *column = column.slice(dropped, column.len() - dropped);
             }
-        };
-        Ok(rows.columns.insert(columns))
+            cache.recent = empty_columns_like(&cache.recent);
+            cache.start = first;
+            cache.recent_start = end;
+        }
+        Ok(rows.decoded_columns.insert(cache))
     }
 
-    /// Encodes everything that conditions can read from each partial match; see [`ConditionEvaluator::readable`].
-    fn readable(&self, rows: &mut PatternRowBuffer, runs: &[&PartialMatch]) -> Result<Vec<Vec<u8>>> {
-        let read = self.conditions.iter().filter_map(|condition| match condition {
-            Condition::Run(_, read) => Some(read),
-            Condition::Always | Condition::Row(_) => None,
-        });
-        let read: BTreeSet<usize> = read.flatten().copied().collect();
+    /// Encodes everything that conditions can read from each partial match. Partial matches with equal encodings behave
+    /// identically.
+    fn encode_condition_inputs(&self, rows: &mut PatternRowBuffer, runs: &[&PartialMatch]) -> Result<Vec<Vec<u8>>> {
+        let read_items = items_read_per_run(&self.conditions);
         let paths: Vec<&MatchPath> = runs.iter().map(|run| &run.path).collect();
-        let values = self.picked(&read, rows, &paths, None)?;
-        let mut readable = vec![Vec::new(); runs.len()];
-        for (run, out) in runs.iter().zip(&mut readable) {
-            run.sums.iter().for_each(|sum| put_bytes(sum, out));
+        let values = self.read_navigation_values(&read_items, rows, &paths, None)?;
+        let mut encodings = vec![Vec::new(); runs.len()];
+        for (run, out) in runs.iter().zip(&mut encodings) {
+            run.aggregate_states.iter().for_each(|state| put_bytes(state, out));
         }
 
-        for item in read {
+        for item in read_items {
             let PatternItem { variable, kind } = &self.items[item];
             let (offset, is_first) = match kind {
-                PatternItemKind::First(picked) => (picked.offset, true),
-                PatternItemKind::Last(picked) => (picked.offset, false),
+                PatternItemKind::First(navigation) => (navigation.offset, true),
+                PatternItemKind::Last(navigation) => (navigation.offset, false),
                 PatternItemKind::Aggregate(_) => continue,
             };
-            let converter = RowConverter::new(vec![SortField::new(values[item].data_type().clone())]);
-            let encoded = converter.and_then(|converter| converter.convert_columns(&values[item..=item]));
-            let encoded = encoded.internal(|| "cannot read the values of a MATCH_RECOGNIZE pattern".into())?;
+            let encoded = RowConverter::new(vec![SortField::new(values[item].data_type().clone())])
+                .and_then(|converter| converter.convert_columns(&values[item..=item]))
+                .internal(|| CANNOT_READ_VALUES.into())?;
 
-            for (number, (path, out)) in paths.iter().zip(&mut readable).enumerate() {
+            for (run_index, (path, out)) in paths.iter().zip(&mut encodings).enumerate() {
                 let rows = path.rows(*variable, None);
                 let count = rows.end - rows.start;
-                let last = path.parts.last().map(|(last, _)| usize::from(*last));
-                let is_past = variable.is_some_and(|variable| last > Some(variable));
+                let last_variable = path.parts.last().map(|(last_variable, _)| usize::from(*last_variable));
+                let is_past_variable = variable.is_some_and(|variable| last_variable > Some(variable));
 
                 // The value is final if the match has moved past this pattern variable, or if it is a FIRST value whose
                 // row has arrived. Otherwise it comes from the newest rows, which all partial matches share, so only
                 // their row counts differ.
-                let is_known = is_past || (is_first && count > offset);
-                out.push(u8::from(is_known));
-                if is_known {
-                    put_bytes(encoded.row(number).as_ref(), out)
+                let is_final = is_past_variable || (is_first && count > offset);
+                out.push(u8::from(is_final));
+                if is_final {
+                    put_bytes(encoded.row(run_index).as_ref(), out)
                 } else {
                     out.extend_from_slice(&count.min(offset + 1).to_le_bytes())
                 }
             }
         }
-        Ok(readable)
+        Ok(encodings)
     }
+}
+
+fn concat_columns(front: &[ArrayRef], back: &[ArrayRef]) -> Result<Vec<ArrayRef>> {
+    front
+        .iter()
+        .zip(back)
+        .map(|(front, back)| {
+            concat(&[&**front, &**back]).internal(|| "cannot read the rows of a MATCH_RECOGNIZE pattern".into())
+        })
+        .collect()
+}
+
+fn empty_columns_like(columns: &[ArrayRef]) -> Vec<ArrayRef> {
+    columns.iter().map(|column| column.slice(0, 0)).collect()
 }
 
 enum ConditionResult {
@@ -336,105 +409,142 @@ enum ConditionResult {
 }
 
 /// The result of each pattern variable's single-row condition for the rows of a batch.
-pub struct RowConditionResults(Vec<ConditionResult>);
+pub struct RowConditionResults {
+    by_variable: Vec<ConditionResult>,
+}
 
 impl RowConditionResults {
-    fn get(&self, variable: usize, row: usize) -> Option<bool> {
-        match &self.0[variable] {
+    /// None if the result depends on the partial match.
+    #[inline]
+    fn is_satisfied(&self, variable: usize, row: usize) -> Option<bool> {
+        match &self.by_variable[variable] {
             ConditionResult::Always => Some(true),
-            ConditionResult::Rows(fits) => Some(fits.value(row)),
+            ConditionResult::Rows(results) => Some(results.value(row)),
             ConditionResult::Unknown => None,
         }
     }
 
     /// Returns a bit mask of the pattern variables, among the first 64, that the row may match.
-    pub fn bits(&self, row: usize) -> u64 {
-        let bit = |variable: usize| u64::from(self.get(variable, row) != Some(false)) << variable;
-        (0..self.0.len().min(64)).map(bit).sum()
+    pub fn variable_mask(&self, row: usize) -> u64 {
+        let mut mask = 0;
+        for variable in 0..self.by_variable.len().min(64) {
+            let may_match = self.is_satisfied(variable, row) != Some(false);
+            mask |= u64::from(may_match) << variable;
+        }
+        mask
     }
 }
 
 /// The batch row that is currently being matched against the pattern variables.
 pub struct CurrentPatternRow<'a> {
-    pub items: &'a mut PatternExpressions,
+    pub expressions: &'a mut PatternExpressions,
     pub batch: &'a RecordBatch,
     pub row: usize,
-    pub simple: &'a RowConditionResults,
+    pub row_results: &'a RowConditionResults,
     pub now_ms: i64,
 }
 
 impl ConditionEvaluator for CurrentPatternRow<'_> {
-    fn fits(&mut self, variable: usize, rows: &mut PatternRowBuffer, runs: &[&PartialMatch]) -> Result<Vec<bool>> {
-        if let Some(fits) = self.simple.get(variable, self.row) {
-            return Ok(vec![fits; runs.len()]);
+    fn evaluate_condition(
+        &mut self,
+        variable: usize,
+        rows: &mut PatternRowBuffer,
+        runs: &[&PartialMatch],
+    ) -> Result<Vec<bool>> {
+        if let Some(is_satisfied) = self.row_results.is_satisfied(variable, self.row) {
+            return Ok(vec![is_satisfied; runs.len()]);
         }
 
-        let mut condition = std::mem::replace(&mut self.items.conditions[variable], Condition::Always);
-        let Condition::Run(program, wanted) = &mut condition else { return Ok(vec![true; runs.len()]) };
-        let paths: Vec<&MatchPath> = runs.iter().map(|run| &run.path).collect();
-        let fits = self.items.picked(wanted, rows, &paths, Some(variable)).and_then(|mut values| {
-            self.add(variable, rows, runs, wanted)?;
-            let groups: Vec<u32> = (0..runs.len() as u32).collect();
-            for PatternAggregate { item, accumulators, .. } in
-                self.items.aggregates.iter().filter(|of| wanted.contains(&of.item))
-            {
-                values[*item] = accumulators.finish(&groups)?.swap_remove(0);
-            }
-            let fits = program.evaluate_columns(&values, runs.len(), &EvalContext::at(self.now_ms))?;
-            let fits = fits.as_boolean();
-            Ok((0..runs.len()).map(|run| fits.is_valid(run) && fits.value(run)).collect())
-        });
+        // Take the condition out while it is evaluated, because reading its items borrows all the expressions.
+        let mut condition = std::mem::replace(&mut self.expressions.conditions[variable], Condition::Always);
+        let Condition::PerRun(compiled, read_items) = &mut condition else { return Ok(vec![true; runs.len()]) };
+        let evaluated = self
+            .read_item_values(variable, rows, runs, read_items)
+            .and_then(|values| compiled.evaluate_columns(&values, runs.len(), &EvalContext::at(self.now_ms)));
+        self.expressions.conditions[variable] = condition;
 
-        self.items.conditions[variable] = condition;
-        fits
+        let column = evaluated?;
+        let results = column.as_boolean();
+        Ok((0..runs.len()).map(|run| results.is_valid(run) && results.value(run)).collect())
     }
 
-    fn is_scalar(&self) -> bool {
-        self.items.scalar.is_some()
+    fn can_interpret_all_conditions(&self) -> bool {
+        self.expressions.scalar_conditions.is_some()
     }
 
-    fn fits_one(&self, variable: usize, rows: &PatternRowBuffer, path: &MatchPath) -> bool {
-        match self.items.scalar.as_ref().and_then(|conditions| conditions[variable].as_ref()) {
-            Some(condition) => condition.holds(rows, path, variable),
-            None => self.simple.get(variable, self.row) == Some(true),
+    fn evaluate_condition_for_run(&self, variable: usize, rows: &PatternRowBuffer, path: &MatchPath) -> bool {
+        match self.expressions.scalar_conditions.as_ref().and_then(|conditions| conditions[variable].as_ref()) {
+            Some(condition) => condition.is_satisfied(rows, path, variable),
+            None => self.row_results.is_satisfied(variable, self.row) == Some(true),
         }
     }
 
-    fn transitions(&mut self) -> &mut Vec<RunTransition> {
-        &mut self.items.transitions
+    fn transition_buffer(&mut self) -> &mut Vec<RunTransition> {
+        &mut self.expressions.transitions
     }
 
-    fn adds_up(&self) -> bool {
-        self.items.aggregates.iter().any(|of| of.kept)
+    fn conditions_read_aggregates(&self) -> bool {
+        self.expressions.aggregates.iter().any(|aggregate| aggregate.is_read_by_condition)
     }
 
-    fn sums(
+    fn advance_aggregate_states(
         &mut self,
         variable: usize,
         rows: &PatternRowBuffer,
         runs: &[&PartialMatch],
     ) -> Result<Vec<RunAggregateStates>> {
-        let kept: BTreeSet<usize> = self.items.aggregates.iter().filter(|of| of.kept).map(|of| of.item).collect();
-        let mut sums = vec![RunAggregateStates::new(); runs.len()];
-        self.add(variable, rows, runs, &kept)?;
-        for PatternAggregate { accumulators, .. } in self.items.aggregates.iter().filter(|of| of.kept) {
-            for (run, sums) in sums.iter_mut().enumerate() {
+        let carried_items: BTreeSet<usize> = self
+            .expressions
+            .aggregates
+            .iter()
+            .filter(|aggregate| aggregate.is_read_by_condition)
+            .map(|aggregate| aggregate.item)
+            .collect();
+        let mut aggregate_states = vec![RunAggregateStates::new(); runs.len()];
+        self.accumulate_current_row(variable, rows, runs, &carried_items)?;
+
+        for PatternAggregate { accumulators, .. } in
+            self.expressions.aggregates.iter().filter(|aggregate| aggregate.is_read_by_condition)
+        {
+            for (run, aggregate_states) in aggregate_states.iter_mut().enumerate() {
                 let mut bytes = Vec::new();
                 accumulators.put(run as u32, &mut bytes);
-                sums.push(bytes.into());
+                aggregate_states.push(bytes.into());
             }
         }
-        Ok(sums)
+        Ok(aggregate_states)
     }
 
-    fn readable(&mut self, rows: &mut PatternRowBuffer, runs: &[&PartialMatch]) -> Result<Vec<Vec<u8>>> {
-        self.items.readable(rows, runs)
+    fn encode_condition_inputs(&mut self, rows: &mut PatternRowBuffer, runs: &[&PartialMatch]) -> Result<Vec<Vec<u8>>> {
+        self.expressions.encode_condition_inputs(rows, runs)
     }
 }
 
 impl CurrentPatternRow<'_> {
+    /// Returns a column for each item. The `wanted` ones have a value for each partial match, extended by the current
+    /// row.
+    fn read_item_values(
+        &mut self,
+        variable: usize,
+        rows: &mut PatternRowBuffer,
+        runs: &[&PartialMatch],
+        wanted: &BTreeSet<usize>,
+    ) -> Result<Vec<ArrayRef>> {
+        let paths: Vec<&MatchPath> = runs.iter().map(|run| &run.path).collect();
+        let mut values = self.expressions.read_navigation_values(wanted, rows, &paths, Some(variable))?;
+
+        self.accumulate_current_row(variable, rows, runs, wanted)?;
+        let groups: Vec<u32> = (0..runs.len() as u32).collect();
+        for PatternAggregate { item, accumulators, .. } in &self.expressions.aggregates {
+            if wanted.contains(item) {
+                values[*item] = accumulators.finish(&groups)?.swap_remove(0);
+            }
+        }
+        Ok(values)
+    }
+
     /// Computes the `wanted` aggregates over each partial match's rows plus the current row.
-    fn add(
+    fn accumulate_current_row(
         &mut self,
         variable: usize,
         rows: &PatternRowBuffer,
@@ -442,27 +552,32 @@ impl CurrentPatternRow<'_> {
         wanted: &BTreeSet<usize>,
     ) -> Result<()> {
         let groups: Vec<u32> = (0..runs.len() as u32).collect();
-        let same = UInt32Array::from(vec![self.row as u32; runs.len()]);
+        let repeated_row = UInt32Array::from(vec![self.row as u32; runs.len()]);
         let mut columns = None;
-        let kept = self.items.aggregates.iter_mut().filter(|of| of.kept).enumerate();
+        let carried_aggregates =
+            self.expressions.aggregates.iter_mut().filter(|aggregate| aggregate.is_read_by_condition).enumerate();
 
-        for (place, PatternAggregate { item, accumulators, .. }) in kept.filter(|(_, of)| wanted.contains(&of.item)) {
+        for (state_index, PatternAggregate { item, accumulators, .. }) in carried_aggregates {
+            if !wanted.contains(item) {
+                continue;
+            }
+
+            // Load each partial match's state into a group of its own.
             accumulators.resize(runs.len());
             for (run, group) in runs.iter().zip(&groups) {
                 accumulators.reset(*group);
-                if let Some(sum) = run.sums.get(place) {
-                    accumulators.merge_bytes(*group, &mut &**sum)?;
+                if let Some(state) = run.aggregate_states.get(state_index) {
+                    accumulators.merge_bytes(*group, &mut &**state)?;
                 }
             }
 
-            if self.items.items[*item].variable.is_none_or(|of| of == variable) {
+            if self.expressions.items[*item].variable.is_none_or(|item_variable| item_variable == variable) {
                 if columns.is_none() {
-                    columns =
-                        Some(pick(self.batch.columns(), &same, "cannot read the values of a MATCH_RECOGNIZE pattern")?);
+                    columns = Some(pick(self.batch.columns(), &repeated_row, CANNOT_READ_VALUES)?);
                 }
-                let at = vec![0; runs.len()];
+                let row_offsets = vec![0; runs.len()];
                 let columns = columns.as_deref().unwrap_or_default();
-                accumulators.update(&groups, columns, None, rows.end() - 1, RowSelection::Some(&at))?;
+                accumulators.update(&groups, columns, None, rows.end() - 1, RowSelection::Some(&row_offsets))?;
             }
         }
         Ok(())

@@ -1,6 +1,7 @@
-//! Collects completed matches with the rows that their measures read, and evaluates the measures for all of them at once.
+//! Collects completed matches with the rows that their measures read, and evaluates the measures for all of them at
+//! once.
 
-use super::items::{MANY, item_schema, read_items};
+use super::items::{MANY_MATCHES, item_schema, items_read_by};
 use super::rows::{MatchPath, PatternRowBuffer};
 use crate::error::{ErrorContext, Result};
 use crate::expr::{CompiledExpr, EvalContext};
@@ -23,14 +24,14 @@ pub struct PendingMatches {
     measures: Vec<CompiledExpr>,
     /// A placeholder for each item of the pattern.
     nulls: Vec<ArrayRef>,
-    measured: Vec<MeasuredItem>,
-    converter: RowFormat,
+    measured_items: Vec<MeasuredItem>,
+    row_format: RowFormat,
     /// For each match, the slot of its key, and whether it was completed together with many others of that key.
     slots: Vec<u32>,
     is_among_many: Vec<bool>,
     /// The copied rows, and the end of each.
-    bytes: Vec<u8>,
-    ends: Vec<usize>,
+    row_bytes: Vec<u8>,
+    row_ends: Vec<usize>,
 }
 
 /// A column value or an aggregate that a measure reads.
@@ -45,29 +46,29 @@ struct MeasuredItem {
 impl PendingMatches {
     pub fn new(pattern: &Match, input: &Schema) -> Result<PendingMatches> {
         let schema = item_schema(pattern, input);
-        let measured = |index: usize| {
+        let measures =
+            pattern.measures.iter().map(|expr| CompiledExpr::compile(expr, &schema)).collect::<Result<_>>()?;
+
+        let item_indexes: BTreeSet<usize> = pattern.measures.iter().flat_map(items_read_by).collect();
+        let mut measured_items = Vec::new();
+        for index in item_indexes {
             let item = pattern.items[index].clone();
             let accumulators = match &item.kind {
                 PatternItemKind::Aggregate(call) => Some(GroupAccumulators::new(std::slice::from_ref(call), false)?),
                 PatternItemKind::First(_) | PatternItemKind::Last(_) => None,
             };
-            Ok(MeasuredItem { index, item, accumulators, rows: Vec::new() })
-        };
+            measured_items.push(MeasuredItem { index, item, accumulators, rows: Vec::new() });
+        }
 
-        let read: BTreeSet<usize> = pattern.measures.iter().flat_map(read_items).collect();
         Ok(PendingMatches {
-            measures: pattern
-                .measures
-                .iter()
-                .map(|expr| CompiledExpr::compile(expr, &schema))
-                .collect::<Result<_>>()?,
+            measures,
             nulls: schema.fields.iter().map(|field| new_null_array(&field.ty.to_arrow(), 1)).collect(),
-            measured: read.into_iter().map(measured).collect::<Result<_>>()?,
-            converter: RowFormat::of(&input.fields).invalid(|| CANNOT_READ.into())?,
+            measured_items,
+            row_format: RowFormat::of(&input.fields).invalid(|| CANNOT_READ.into())?,
             slots: Vec::new(),
             is_among_many: Vec::new(),
-            bytes: Vec::new(),
-            ends: Vec::new(),
+            row_bytes: Vec::new(),
+            row_ends: Vec::new(),
         })
     }
 
@@ -76,90 +77,107 @@ impl PendingMatches {
     }
 
     pub fn is_full(&self) -> bool {
-        self.slots.len() >= BATCH_ROWS || self.bytes.len() >= BATCH_BYTES
+        self.slots.len() >= BATCH_ROWS || self.row_bytes.len() >= BATCH_BYTES
     }
 
     /// Adds the matches that one row or timer has completed for the key in `slot`.
+    #[deprecated(note = "RENAME add add_completed_matches")]
     pub fn add(&mut self, slot: u32, rows: &PatternRowBuffer, matches: &[MatchPath]) {
-        let Some(first) = matches.iter().map(|path| path.start).min() else { return };
+        let Some(first_row) = matches.iter().map(|path| path.start).min() else { return };
         self.slots.resize(self.slots.len() + matches.len(), slot);
-        self.is_among_many.resize(self.slots.len(), matches.len() >= MANY);
-        let base = self.ends.len() as u32;
-        let mut copy = |row: u64| {
-            self.bytes.extend_from_slice(&rows.get(row).bytes);
-            self.ends.push(self.bytes.len());
-            self.ends.len() as u32 - 1..self.ends.len() as u32
+        self.is_among_many.resize(self.slots.len(), matches.len() >= MANY_MATCHES);
+
+        let first_copy = self.row_ends.len() as u32;
+        let mut copy_row = |row: u64| {
+            self.row_bytes.extend_from_slice(&rows.get(row).bytes);
+            self.row_ends.push(self.row_bytes.len());
+            let copied_count = self.row_ends.len() as u32;
+            copied_count - 1..copied_count
         };
 
         // Aggregates read all rows. Otherwise a long match needs only a few of them.
-        let copies_all = self.measured.iter().any(|of| of.accumulators.is_some());
+        let copies_all = self.measured_items.iter().any(|item| item.accumulators.is_some());
         if copies_all {
-            (first..matches.iter().map(MatchPath::end).max().unwrap_or(first)).for_each(|row| _ = copy(row));
+            let end_row = matches.iter().map(MatchPath::end).max().unwrap_or(first_row);
+            for row in first_row..end_row {
+                copy_row(row);
+            }
         }
 
-        let copied = |rows: Range<u64>| base + (rows.start - first) as u32..base + (rows.end - first) as u32;
-        for MeasuredItem { item, accumulators, rows, .. } in &mut self.measured {
-            rows.extend(matches.iter().map(|path| match path.row_of(item, None) {
-                _ if accumulators.is_some() => copied(path.rows(item.variable, None)),
-                Some(row) if copies_all => copied(row..row + 1),
-                Some(row) => copy(row),
+        let to_copied_range =
+            |rows: Range<u64>| first_copy + (rows.start - first_row) as u32..first_copy + (rows.end - first_row) as u32;
+        for MeasuredItem { item, accumulators, rows, .. } in &mut self.measured_items {
+            rows.extend(matches.iter().map(|path| match path.find_item_row(item, None) {
+                _ if accumulators.is_some() => to_copied_range(path.rows(item.variable, None)),
+                Some(row) if copies_all => to_copied_range(row..row + 1),
+                Some(row) => copy_row(row),
                 None => 0..0,
             }));
         }
     }
 
     /// Removes all matches, and returns the slots of their keys and a column for each measure.
+    #[deprecated(note = "RENAME take drain_and_evaluate_measures")]
     pub fn take(&mut self, now_ms: i64) -> Result<(Vec<u32>, Vec<ArrayRef>)> {
         let slots = std::mem::take(&mut self.slots);
         let is_among_many = std::mem::take(&mut self.is_among_many);
-        let bytes = std::mem::take(&mut self.bytes);
-        let ends = std::mem::take(&mut self.ends);
-        let starts = std::iter::once(&0).chain(&ends);
-        let columns = self.converter.decode(starts.zip(&ends).map(|(start, end)| &bytes[*start..*end]), CANNOT_READ)?;
+        let bytes = std::mem::take(&mut self.row_bytes);
+        let row_ends = std::mem::take(&mut self.row_ends);
+
+        let starts = std::iter::once(&0).chain(&row_ends);
+        let columns =
+            self.row_format.decode(starts.zip(&row_ends).map(|(start, end)| &bytes[*start..*end]), CANNOT_READ)?;
         let mut values = self.nulls.clone();
 
-        for MeasuredItem { index, item, accumulators, rows } in &mut self.measured {
+        for MeasuredItem { index, item, accumulators, rows } in &mut self.measured_items {
             let rows = std::mem::take(rows);
             values[*index] = match (&item.kind, accumulators) {
-                (PatternItemKind::First(picked) | PatternItemKind::Last(picked), _) => {
-                    let at: UInt32Array = rows.into_iter().map(|mut rows| rows.next()).collect();
-                    take(&columns[picked.column], &at).internal(|| CANNOT_READ.into())?
+                (PatternItemKind::First(navigation) | PatternItemKind::Last(navigation), _) => {
+                    let row_indexes: UInt32Array = rows.into_iter().map(|mut rows| rows.next()).collect();
+                    take(&columns[navigation.column], &row_indexes).internal(|| CANNOT_READ.into())?
                 }
                 (PatternItemKind::Aggregate(call), Some(accumulators)) => {
                     // A user-defined aggregate may depend on the order of its rows.
-                    aggregate(accumulators, &columns, &rows, &|at| is_among_many[at] && call.own.is_none())?
+                    aggregate_row_ranges(accumulators, &columns, &rows, &|index| {
+                        is_among_many[index] && call.own.is_none()
+                    })?
                 }
                 (PatternItemKind::Aggregate(_), None) => continue,
             };
         }
 
-        let evaluate =
-            |measure: &mut CompiledExpr| measure.evaluate_columns(&values, slots.len(), &EvalContext::at(now_ms));
-        let measures = self.measures.iter_mut().map(evaluate).collect::<Result<_>>()?;
+        let measures = self
+            .measures
+            .iter_mut()
+            .map(|measure| measure.evaluate_columns(&values, slots.len(), &EvalContext::at(now_ms)))
+            .collect::<Result<_>>()?;
         Ok((slots, measures))
     }
 }
 
-/// Computes an aggregate over each range of rows. If a range ends where the next, shorter one does, and `shares` allows
-/// it, it reuses that one's state. So each row is added once, however many matches end at the same row.
-fn aggregate(
+/// Computes an aggregate over each range of rows. If a range ends where the next, shorter one does, and `may_share`
+/// allows it, it reuses that one's state. So each row is added once, however many matches end at the same row.
+fn aggregate_row_ranges(
     accumulators: &mut GroupAccumulators,
     columns: &[ArrayRef],
     ranges: &[Range<u32>],
-    shares: &dyn Fn(usize) -> bool,
+    may_share: &dyn Fn(usize) -> bool,
 ) -> Result<ArrayRef> {
-    let longer = |at: usize| {
-        let own = &ranges[at];
-        let next = ranges.get(at + 1)?;
-        (shares(at) && next.end == own.end && next.start >= own.start).then_some(next.start)
+    let reuses_next_state = |index: usize| {
+        let range = &ranges[index];
+        ranges.get(index + 1).is_some_and(|next| may_share(index) && next.end == range.end && next.start >= range.start)
     };
     accumulators.resize(ranges.len());
 
-    let own_rows =
-        |at: usize| (ranges[at].start..longer(at).unwrap_or(ranges[at].end)).map(move |row| (at as u32, row));
-    let mut pairs = (0..ranges.len()).flat_map(own_rows).peekable();
-    while pairs.peek().is_some() {
-        let (groups, rows): (Vec<u32>, Vec<u32>) = pairs.by_ref().take(BATCH_ROWS).unzip();
+    // Add to each range's group the rows that it does not share with the next range.
+    let mut group_rows = (0..ranges.len())
+        .flat_map(|index| {
+            let end = if reuses_next_state(index) { ranges[index + 1].start } else { ranges[index].end };
+            (ranges[index].start..end).map(move |row| (index as u32, row))
+        })
+        .peekable();
+    while group_rows.peek().is_some() {
+        let (groups, rows): (Vec<u32>, Vec<u32>) = group_rows.by_ref().take(BATCH_ROWS).unzip();
         let rows = UInt32Array::from(rows);
         accumulators.update(
             &groups,
@@ -170,11 +188,12 @@ fn aggregate(
         )?;
     }
 
+    // Merge the shared states, from the shortest range to the longest.
     let mut state = Vec::new();
-    for at in (0..ranges.len()).rev().filter(|at| longer(*at).is_some()) {
+    for index in (0..ranges.len()).rev().filter(|index| reuses_next_state(*index)) {
         state.clear();
-        accumulators.put(at as u32 + 1, &mut state);
-        accumulators.merge_bytes(at as u32, &mut state.as_slice())?;
+        accumulators.put(index as u32 + 1, &mut state);
+        accumulators.merge_bytes(index as u32, &mut state.as_slice())?;
     }
 
     let results = accumulators.finish(&(0..ranges.len() as u32).collect::<Vec<_>>())?.swap_remove(0);

@@ -8,122 +8,132 @@ use super::rows::{MatchPath, PatternRowBuffer};
 use super::rules::{MatchStage, PatternAutomaton, PatternPosition};
 use std::collections::BTreeMap;
 
-/// How the remaining rows of a `MATCH_RECOGNIZE` match are assigned to pattern variables, from a given position in the pattern.
+/// How the remaining rows of a `MATCH_RECOGNIZE` match are assigned to pattern variables, from a given position in the
+/// pattern.
 #[derive(Clone, Copy)]
 enum PathContinuation {
     /// No assignment of the remaining rows to pattern variables reaches the end of the match.
-    Dead,
+    DeadEnd,
     /// All remaining rows belong to the same pattern variable.
-    Same,
+    SameVariable,
     /// The next pattern variable starts at this row.
-    Turn(u64, PatternPosition),
+    NextVariable(u64, PatternPosition),
 }
 
 /// Reconstructs which rows of a completed match belong to which pattern variable.
 pub struct MatchPathFinder<'a> {
-    rules: &'a PatternAutomaton,
+    automaton: &'a PatternAutomaton,
     rows: &'a PatternRowBuffer,
-    finish: MatchEnd,
+    match_end: MatchEnd,
     /// Memoizes how the match continues, by row number and the position in the pattern reached with that row.
-    known: BTreeMap<(u64, PatternPosition), PathContinuation>,
+    memo: BTreeMap<(u64, PatternPosition), PathContinuation>,
 }
 
 /// A stack frame of the depth-first search that assigns a match's rows to pattern variables. It holds a position in the
 /// pattern and its untried successors, the preferred one last.
 struct PathSearchFrame {
     row: u64,
-    place: PatternPosition,
-    next: Vec<PatternPosition>,
+    position: PatternPosition,
+    untried: Vec<PatternPosition>,
 }
 
 impl<'a> MatchPathFinder<'a> {
-    pub fn new(rules: &'a PatternAutomaton, rows: &'a PatternRowBuffer, finish: MatchEnd) -> MatchPathFinder<'a> {
-        MatchPathFinder { rules, rows, finish, known: BTreeMap::new() }
+    pub fn new(
+        automaton: &'a PatternAutomaton,
+        rows: &'a PatternRowBuffer,
+        match_end: MatchEnd,
+    ) -> MatchPathFinder<'a> {
+        MatchPathFinder { automaton, rows, match_end, memo: BTreeMap::new() }
     }
 
     /// Returns the assignment of rows to pattern variables for the match that starts at this row, or None if there is
     /// no such match.
-    pub fn path(&mut self, start: u64) -> Option<MatchPath> {
-        let mut path = MatchPath::begin(start);
-        let mut from = (start, self.behind(start, None).into_iter().find(|place| self.ends(start, *place))?);
+    pub fn find_path(&mut self, start_row: u64) -> Option<MatchPath> {
+        let mut path = MatchPath::starting_at(start_row);
+        let mut row = start_row;
+        let mut position =
+            self.successor_positions(row, None).into_iter().find(|position| self.can_reach_end(row, *position))?;
+
+        // The search has memoized the whole path, so follow it one variable at a time.
         loop {
-            let (row, place) = from;
-            let rest = self.known.get(&from).copied().unwrap_or(PathContinuation::Dead);
-            let until = match rest {
-                PathContinuation::Dead => return None,
-                PathContinuation::Same => self.finish.last + 1,
-                PathContinuation::Turn(next, _) => next,
-            };
-            path.parts.push((place.variable, (until - row) as u32));
-            match rest {
-                PathContinuation::Turn(next, place) => from = (next, place),
-                _ => return Some(path),
+            match *self.memo.get(&(row, position))? {
+                PathContinuation::DeadEnd => return None,
+                PathContinuation::SameVariable => {
+                    path.parts.push((position.variable, (self.match_end.last_row + 1 - row) as u32));
+                    return Some(path);
+                }
+                PathContinuation::NextVariable(next_row, next_position) => {
+                    path.parts.push((position.variable, (next_row - row) as u32));
+                    row = next_row;
+                    position = next_position;
+                }
             }
         }
     }
 
     /// The pattern positions that a partial match at position `from` can reach with `row`.
-    fn behind(&self, row: u64, from: Option<PatternPosition>) -> Vec<PatternPosition> {
-        let mut next = Vec::new();
-        self.rules.next(from, self.rows.get(row).fits, &mut next);
-        next
+    fn successor_positions(&self, row: u64, from: Option<PatternPosition>) -> Vec<PatternPosition> {
+        let mut successors = Vec::new();
+        self.automaton.next(from, self.rows.get(row).variable_mask, &mut successors);
+        successors
     }
 
     /// Whether the end of the match is reachable from this position. Iterative, because a match may have many rows.
-    fn ends(&mut self, row: u64, place: PatternPosition) -> bool {
-        let mut open = Vec::new();
-        let mut found = self.look(row, place, &mut open);
-        while let Some(PathSearchFrame { row, place, next }) = open.last_mut() {
-            let row = *row;
-            let place = *place;
-            match found.take() {
-                // The end of the match is reachable from the pattern position that was just tried.
-                Some((next, rest)) if !matches!(rest, PathContinuation::Dead) => {
-                    let rest =
-                        if next.variable == place.variable { rest } else { PathContinuation::Turn(row + 1, next) };
-                    self.known.insert((row, place), rest);
-                    found = Some((place, rest));
-                    open.pop();
-                }
-                _ => match next.pop() {
-                    Some(next) => found = self.look(row + 1, next, &mut open),
-                    None => {
-                        self.known.insert((row, place), PathContinuation::Dead);
-                        found = Some((place, PathContinuation::Dead));
-                        open.pop();
+    fn can_reach_end(&mut self, row: u64, position: PatternPosition) -> bool {
+        let mut stack = Vec::new();
+        // The result for the position that was tried last. None if that position has just been pushed.
+        let mut resolved = self.resolve_or_push_position(row, position, &mut stack);
+
+        while let Some(frame) = stack.last_mut() {
+            let PathSearchFrame { row, position, .. } = *frame;
+            let continuation = match resolved {
+                None | Some((_, PathContinuation::DeadEnd)) => {
+                    if let Some(successor) = frame.untried.pop() {
+                        resolved = self.resolve_or_push_position(row + 1, successor, &mut stack);
+                        continue;
                     }
-                },
-            }
+                    PathContinuation::DeadEnd
+                }
+                // The end of the match is reachable from the successor that was just tried.
+                Some((successor, continuation)) if successor.variable == position.variable => continuation,
+                Some((successor, _)) => PathContinuation::NextVariable(row + 1, successor),
+            };
+
+            self.memo.insert((row, position), continuation);
+            resolved = Some((position, continuation));
+            stack.pop();
         }
-        matches!(found, Some((_, PathContinuation::Same | PathContinuation::Turn(..))))
+        matches!(resolved, Some((_, PathContinuation::SameVariable | PathContinuation::NextVariable(..))))
     }
 
     /// Returns how the match continues from a pattern position, if that is memoized or immediately known. Otherwise
-    /// pushes the position onto the search stack `open` and returns None.
-    fn look(
+    /// pushes the position onto the search stack and returns None.
+    fn resolve_or_push_position(
         &mut self,
         row: u64,
-        place: PatternPosition,
-        open: &mut Vec<PathSearchFrame>,
+        position: PatternPosition,
+        stack: &mut Vec<PathSearchFrame>,
     ) -> Option<(PatternPosition, PathContinuation)> {
-        if let Some(rest) = self.known.get(&(row, place)) {
-            return Some((place, *rest));
+        if let Some(continuation) = self.memo.get(&(row, position)) {
+            return Some((position, *continuation));
         }
 
-        if row < self.finish.last {
-            let mut next = self.behind(row + 1, Some(place));
-            next.reverse();
-            open.push(PathSearchFrame { row, place, next });
+        if row < self.match_end.last_row {
+            let mut untried = self.successor_positions(row + 1, Some(position));
+            untried.reverse();
+            stack.push(PathSearchFrame { row, position, untried });
             return None;
         }
 
-        let is_end = match self.finish.by {
-            MatchEndCause::Itself => place.stage == MatchStage::Complete,
-            MatchEndCause::Next => place.stage == MatchStage::Waiting && self.behind(row + 1, Some(place)).is_empty(),
-            MatchEndCause::Time => place.stage == MatchStage::Waiting,
+        let is_end = match self.match_end.cause {
+            MatchEndCause::LastRow => position.stage == MatchStage::Complete,
+            MatchEndCause::NextRow => {
+                position.stage == MatchStage::Waiting && self.successor_positions(row + 1, Some(position)).is_empty()
+            }
+            MatchEndCause::Timeout => position.stage == MatchStage::Waiting,
         };
-        let rest = if is_end { PathContinuation::Same } else { PathContinuation::Dead };
-        self.known.insert((row, place), rest);
-        Some((place, rest))
+        let continuation = if is_end { PathContinuation::SameVariable } else { PathContinuation::DeadEnd };
+        self.memo.insert((row, position), continuation);
+        Some((position, continuation))
     }
 }

@@ -1,23 +1,25 @@
 //! A key's buffer of the rows that partial and completed matches need, each stored once, and the path (assignment of
 //! rows to variables) of a match.
 
+use super::rules::PatternAutomaton;
 use crate::error::{Error, Result};
 use crate::operator::inline_bytes::InlineBytes;
 use crate::operator::time_order::reserve_first;
 use arrow_array::{Array, ArrayRef};
-use ef_proto::plan::{PatternItem, PatternItemKind};
+use ef_proto::plan::{MatchSkipStrategy, PatternItem, PatternItemKind};
 use smallvec::SmallVec;
 use std::collections::VecDeque;
 use std::ops::Range;
 
 /// The estimated memory per row, without the allocation of a long one.
-const OVERHEAD: usize = 96;
+const ROW_OVERHEAD_BYTES: usize = 96;
 
 /// A row that `MATCH_RECOGNIZE` retains for partial or pending matches.
 pub struct BufferedPatternRow {
     pub time_ms: i64,
-    /// A bit for each pattern variable whose condition the row satisfies. Used if all conditions read only the current row.
-    pub fits: u64,
+    /// A bit for each pattern variable whose condition the row satisfies. Used if all conditions read only the current
+    /// row.
+    pub variable_mask: u64,
     /// The row in Arrow's row format.
     pub bytes: InlineBytes<46>,
 }
@@ -28,32 +30,33 @@ pub struct PatternRowBuffer {
     /// The sequence number of the first retained row.
     pub first: u64,
     rows: VecDeque<BufferedPatternRow>,
-    heap: usize,
-    pub columns: Option<DecodedPatternColumns>,
+    row_bytes: usize,
+    pub decoded_columns: Option<DecodedPatternColumns>,
 }
 
 /// A range of the rows buffered by `MATCH_RECOGNIZE`, decoded into columns. They are cached because many partial
 /// matches may read them on every new row.
 pub struct DecodedPatternColumns {
-    pub from: u64,
-    /// The number of the first row in the recently decoded columns (`new`); earlier rows are in `old`.
-    pub middle: u64,
+    pub start: u64,
+    /// The number of the first row in the recently decoded columns (`recent`); earlier rows are in `older`.
+    pub recent_start: u64,
     pub end: u64,
-    pub old: Vec<ArrayRef>,
-    /// The columns of the most recent rows. They are kept apart so that appending a row rarely copies the columns of older rows.
-    pub new: Vec<ArrayRef>,
+    pub older: Vec<ArrayRef>,
+    /// The columns of the most recent rows. They are kept apart so that appending a row rarely copies the columns of
+    /// older rows.
+    pub recent: Vec<ArrayRef>,
 }
 
 impl PatternRowBuffer {
     /// Creates an empty buffer whose next row gets the number `first`.
-    pub fn begin(first: u64) -> PatternRowBuffer {
+    pub fn starting_at(first: u64) -> PatternRowBuffer {
         PatternRowBuffer { first, ..PatternRowBuffer::default() }
     }
 
     pub fn push(&mut self, mut row: BufferedPatternRow) {
         // Keep times monotonic: the processing clock may jump back.
         row.time_ms = self.rows.back().map_or(row.time_ms, |last| last.time_ms.max(row.time_ms));
-        self.heap += row.bytes.allocated_bytes() + OVERHEAD;
+        self.row_bytes += row.bytes.allocated_bytes() + ROW_OVERHEAD_BYTES;
         reserve_first(&mut self.rows);
         self.rows.push_back(row);
     }
@@ -79,39 +82,40 @@ impl PatternRowBuffer {
     }
 
     /// The sequence number that the next row will get.
+    #[deprecated(note = "RENAME end next_row_number")]
     pub fn end(&self) -> u64 {
         self.first + self.rows.len() as u64
     }
 
-    /// The number of the first row that is less than `than_ms` old at `now_ms`.
-    pub fn younger(&self, than_ms: u64, now_ms: i64) -> u64 {
-        let is_over = |row: &BufferedPatternRow| row.time_ms.saturating_add_unsigned(than_ms) <= now_ms;
+    /// The number of the first row that is less than `age_ms` old at `now_ms`.
+    pub fn first_row_younger_than(&self, age_ms: u64, now_ms: i64) -> u64 {
+        let is_too_old = |row: &BufferedPatternRow| row.time_ms.saturating_add_unsigned(age_ms) <= now_ms;
         // Check the oldest row first: usually no row has expired, or all have.
         match self.rows.front() {
-            Some(first) if is_over(first) => self.first + self.rows.partition_point(is_over) as u64,
+            Some(first) if is_too_old(first) => self.first + self.rows.partition_point(is_too_old) as u64,
             _ => self.first,
         }
     }
 
-    /// Drops the rows before row number `needed`.
-    pub fn trim(&mut self, needed: u64) {
-        while self.first < needed
+    /// Drops the rows before row number `first_needed`.
+    #[deprecated(note = "RENAME trim drop_rows_before")]
+    pub fn trim(&mut self, first_needed: u64) {
+        while self.first < first_needed
             && let Some(row) = self.rows.pop_front()
         {
-            self.heap -= row.bytes.allocated_bytes() + OVERHEAD;
+            self.row_bytes -= row.bytes.allocated_bytes() + ROW_OVERHEAD_BYTES;
             self.first += 1;
         }
         if self.rows.is_empty() {
             // The empty row buffer need not be shrunk: it is freed when its key is removed, after the batch.
-            self.columns = None;
+            self.decoded_columns = None;
         }
     }
 
     pub fn heap_bytes(&self) -> usize {
-        let bytes = |of: &DecodedPatternColumns| {
-            of.old.iter().chain(&of.new).map(|column| column.get_array_memory_size()).sum::<usize>()
-        };
-        self.heap + self.columns.as_ref().map_or(0, bytes)
+        let Some(decoded) = &self.decoded_columns else { return self.row_bytes };
+        let columns = decoded.older.iter().chain(&decoded.recent);
+        self.row_bytes + columns.map(|column| column.get_array_memory_size()).sum::<usize>()
     }
 }
 
@@ -126,22 +130,26 @@ pub struct MatchPath {
 }
 
 impl MatchPath {
-    pub fn begin(start: u64) -> MatchPath {
+    pub fn starting_at(start: u64) -> MatchPath {
         MatchPath { start, parts: SmallVec::new() }
     }
 
+    #[deprecated(note = "RENAME end end_row")]
     pub fn end(&self) -> u64 {
         self.start + self.parts.iter().map(|(_, count)| u64::from(*count)).sum::<u64>()
     }
 
     /// Assigns more rows to the last pattern variable, so that the match's row range ends at `end`.
-    pub fn up_to(mut self, end: u64) -> MatchPath {
-        let more = end - self.end();
-        self.parts.last_mut().into_iter().for_each(|(_, count)| *count += more as u32);
+    pub fn extended_to(mut self, end: u64) -> MatchPath {
+        let extra_rows = end - self.end();
+        if let Some((_, count)) = self.parts.last_mut() {
+            *count += extra_rows as u32;
+        }
         self
     }
 
     /// Appends one row that matched `variable`.
+    #[deprecated(note = "RENAME push push_row")]
     pub fn push(&mut self, variable: u8) {
         match self.parts.last_mut() {
             Some((last, count)) if *last == variable => *count += 1,
@@ -149,25 +157,27 @@ impl MatchPath {
         }
     }
 
-    /// The numbers of the rows assigned to pattern variable `of`, or of all the match's rows if None. If `next` is set,
-    /// one more row counts as assigned to that variable.
-    pub fn rows(&self, of: Option<usize>, next: Option<usize>) -> Range<u64> {
-        let Some(of) = of else { return self.start..self.end() + u64::from(next.is_some()) };
-        let more = u64::from(next == Some(of));
-        let mut from = self.start;
-        for (variable, count) in &self.parts {
-            if usize::from(*variable) == of {
-                return from..from + u64::from(*count) + more;
+    /// The numbers of the rows assigned to a pattern variable, or of all the match's rows if None. If
+    /// `next_row_variable` is set, one more row counts as assigned to that variable.
+    #[deprecated(note = "RENAME rows variable_row_range")]
+    pub fn rows(&self, variable: Option<usize>, next_row_variable: Option<usize>) -> Range<u64> {
+        let Some(variable) = variable else { return self.start..self.end() + u64::from(next_row_variable.is_some()) };
+        let extra_rows = u64::from(next_row_variable == Some(variable));
+        let mut part_start = self.start;
+        for (part_variable, count) in &self.parts {
+            if usize::from(*part_variable) == variable {
+                return part_start..part_start + u64::from(*count) + extra_rows;
             }
-            from += u64::from(*count);
+            part_start += u64::from(*count);
         }
-        from..from + more
+        part_start..part_start + extra_rows
     }
 
-    /// The number of the row that a FIRST or LAST item reads; see [`MatchPath::rows`] for `next`.
+    /// The number of the row that a FIRST or LAST item reads; see [`MatchPath::variable_row_range`] for
+    /// `next_row_variable`.
     #[inline]
-    pub fn row_of(&self, item: &PatternItem, next: Option<usize>) -> Option<u64> {
-        let rows = self.rows(item.variable, next);
+    pub fn find_item_row(&self, item: &PatternItem, next_row_variable: Option<usize>) -> Option<u64> {
+        let rows = self.rows(item.variable, next_row_variable);
         match &item.kind {
             PatternItemKind::First(first) => rows.start.checked_add(first.offset).filter(|row| *row < rows.end),
             PatternItemKind::Last(last) => (last.offset < rows.end - rows.start).then(|| rows.end - 1 - last.offset),
@@ -176,10 +186,9 @@ impl MatchPath {
     }
 
     /// The first row at which the next match may start, by AFTER MATCH SKIP.
-    pub fn next_start(&self, rules: &super::rules::PatternAutomaton) -> Result<u64> {
-        use ef_proto::plan::MatchSkipStrategy;
-        let rows = self.rows(rules.skip_variable, None);
-        let at = match rules.skip {
+    pub fn next_match_start(&self, automaton: &PatternAutomaton) -> Result<u64> {
+        let rows = self.rows(automaton.skip_variable, None);
+        let next_start = match automaton.skip {
             MatchSkipStrategy::PastLast => return Ok(self.end()),
             MatchSkipStrategy::ToNext => return Ok(self.start + 1),
             MatchSkipStrategy::ToFirst | MatchSkipStrategy::ToLast if rows.is_empty() => {
@@ -189,11 +198,11 @@ impl MatchPath {
             MatchSkipStrategy::ToLast => rows.end - 1,
         };
 
-        if at == self.start {
-            let what = "AFTER MATCH SKIP TO the first row of a match is not possible: the same match would be found \
+        if next_start == self.start {
+            let message = "AFTER MATCH SKIP TO the first row of a match is not possible: the same match would be found \
              endlessly";
-            return Err(Error::invalid(what));
+            return Err(Error::invalid(message));
         }
-        Ok(at)
+        Ok(next_start)
     }
 }

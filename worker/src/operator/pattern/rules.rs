@@ -11,7 +11,7 @@ use ef_proto::plan::{Match, MatchSkipStrategy};
 pub struct PatternPosition {
     /// The index of the pattern variable that the last row matched.
     pub variable: u8,
-    /// The number of rows matched to the current pattern variable, capped by [`PatternAutomaton::counted`].
+    /// The number of rows matched to the current pattern variable, capped by [`PatternAutomaton::cap_repeat_count`].
     pub count: u32,
     pub stage: MatchStage,
 }
@@ -30,18 +30,19 @@ pub enum MatchStage {
 /// A pattern variable's quantifier.
 #[derive(Clone, Copy, Debug)]
 struct VariableQuantifier {
-    least: u32,
-    most: Option<u32>,
-    greedy: bool,
+    min_rows: u32,
+    max_rows: Option<u32>,
+    is_greedy: bool,
 }
 
 /// A `MATCH_RECOGNIZE` pattern as a state machine over its variables and their quantifiers.
 pub struct PatternAutomaton {
-    variables: Vec<VariableQuantifier>,
-    /// For each pattern variable, how close a partial match is to complete once that variable has its minimum number of rows.
+    quantifiers: Vec<VariableQuantifier>,
+    /// For each pattern variable, how close a partial match is to complete once that variable has its minimum number of
+    /// rows.
     stages: Vec<MatchStage>,
     /// A bit mask of the pattern variables with which a match can start. 0 if one of them is beyond the first 64.
-    first: u64,
+    start_mask: u64,
     pub within_ms: Option<u64>,
     pub skip: MatchSkipStrategy,
     pub skip_variable: Option<usize>,
@@ -49,83 +50,102 @@ pub struct PatternAutomaton {
 
 impl PatternAutomaton {
     pub fn new(pattern: &Match) -> PatternAutomaton {
-        let variables: Vec<VariableQuantifier> = pattern
+        let quantifiers: Vec<VariableQuantifier> = pattern
             .variables
             .iter()
-            .map(|of| VariableQuantifier {
-                least: of.least,
-                most: of.most,
-                greedy: of.greedy && of.most != Some(of.least),
+            .map(|variable| VariableQuantifier {
+                min_rows: variable.least,
+                max_rows: variable.most,
+                is_greedy: variable.greedy && variable.most != Some(variable.least),
             })
             .collect();
 
-        let last_needed = variables.iter().rposition(|of| of.least > 0).unwrap_or(0);
-        let before_last = variables.len().saturating_sub(1);
-        let stage = |at: usize| match at < last_needed {
-            true => MatchStage::Open,
-            false if variables[at..before_last].iter().any(|later| later.greedy) => MatchStage::Waiting,
-            false => MatchStage::Complete,
-        };
-        let first_needed = variables.iter().take_while(|of| of.least == 0).count();
+        let last_required = quantifiers.iter().rposition(|quantifier| quantifier.min_rows > 0).unwrap_or(0);
+        let last_variable = quantifiers.len().saturating_sub(1);
+        let stages = (0..quantifiers.len())
+            .map(|variable| {
+                if variable < last_required {
+                    MatchStage::Open
+                } else if quantifiers[variable..last_variable].iter().any(|quantifier| quantifier.is_greedy) {
+                    MatchStage::Waiting
+                } else {
+                    MatchStage::Complete
+                }
+            })
+            .collect();
+
+        // A match can start with any variable up to the first required one.
+        let first_required = quantifiers.iter().take_while(|quantifier| quantifier.min_rows == 0).count();
+        let start_mask = if first_required < 64 { u64::MAX >> (63 - first_required) } else { 0 };
 
         PatternAutomaton {
-            stages: (0..variables.len()).map(stage).collect(),
-            first: if first_needed < 64 { u64::MAX >> (63 - first_needed) } else { 0 },
-            variables,
+            quantifiers,
+            stages,
+            start_mask,
             within_ms: pattern.within_ms,
             skip: pattern.skip,
             skip_variable: pattern.skip_variable,
         }
     }
 
+    #[deprecated(note = "RENAME variables variable_count")]
     pub fn variables(&self) -> usize {
-        self.variables.len()
+        self.quantifiers.len()
     }
 
     pub fn is_greedy(&self, variable: usize) -> bool {
-        self.variables[variable].greedy
+        self.quantifiers[variable].is_greedy
     }
 
     /// Whether the pattern variable may take another row after `count` rows.
     pub fn can_repeat(&self, variable: usize, count: u32) -> bool {
-        self.variables[variable].most.is_none_or(|most| count < most)
+        self.quantifiers[variable].max_rows.is_none_or(|max_rows| count < max_rows)
     }
 
-    /// Whether later pattern variables may take the next row. `fits` is whether the row satisfies this variable's condition.
-    pub fn continues(&self, variable: usize, count: u32, fits: bool) -> bool {
-        count >= self.variables[variable].least && !(self.variables[variable].greedy && fits)
+    /// Whether later pattern variables may take the next row. `is_satisfied` is whether the row satisfies this
+    /// variable's condition.
+    pub fn can_skip_to_next_variable(&self, variable: usize, count: u32, is_satisfied: bool) -> bool {
+        count >= self.quantifiers[variable].min_rows && !(self.quantifiers[variable].is_greedy && is_satisfied)
     }
 
     /// Caps a pattern variable's row count at the value beyond which more rows make no difference.
-    pub fn counted(&self, variable: usize, count: u32) -> u32 {
-        let VariableQuantifier { least, most, .. } = self.variables[variable];
-        if most.is_none() { count.min(least.max(1)) } else { count }
+    pub fn cap_repeat_count(&self, variable: usize, count: u32) -> u32 {
+        let VariableQuantifier { min_rows, max_rows, .. } = self.quantifiers[variable];
+        if max_rows.is_none() { count.min(min_rows.max(1)) } else { count }
     }
 
     /// How close to complete a partial match is whose last row is the `count`-th row of this pattern variable.
+    #[deprecated(note = "RENAME stage match_stage_after")]
     pub fn stage(&self, variable: usize, count: u32) -> MatchStage {
-        if count < self.variables[variable].least { MatchStage::Open } else { self.stages[variable] }
+        if count < self.quantifiers[variable].min_rows { MatchStage::Open } else { self.stages[variable] }
     }
 
-    /// Whether a row can start a partial match. `fits` has a bit for each variable that the row may match.
-    pub fn begins(&self, fits: u64) -> bool {
-        self.first == 0 || fits & self.first != 0
+    /// Whether a row can start a partial match. `variable_mask` has a bit for each variable that the row may match.
+    pub fn can_start_match(&self, variable_mask: u64) -> bool {
+        self.start_mask == 0 || variable_mask & self.start_mask != 0
     }
 
-    /// Appends a partial match's transitions on a row, in order of preference. `from` is None for a new match; `fits`
-    /// has a bit for each variable whose condition the row satisfies.
-    pub fn next(&self, from: Option<PatternPosition>, fits: u64, into: &mut Vec<PatternPosition>) {
-        let fits = |variable: usize| fits >> variable & 1 == 1;
-        let (mut at, mut count) = from.map_or((0, 0), |place| (usize::from(place.variable), place.count));
-        while at < self.variables.len() {
-            if self.can_repeat(at, count) && fits(at) {
-                let stage = self.stage(at, count + 1);
-                into.push(PatternPosition { variable: at as u8, count: self.counted(at, count + 1), stage });
+    /// Appends a partial match's transitions on a row, in order of preference. `from` is None for a new match;
+    /// `variable_mask` has a bit for each variable whose condition the row satisfies.
+    #[deprecated(note = "RENAME next append_successors")]
+    pub fn next(&self, from: Option<PatternPosition>, variable_mask: u64, successors: &mut Vec<PatternPosition>) {
+        let first_variable = from.map_or(0, |position| usize::from(position.variable));
+        let mut count = from.map_or(0, |position| position.count);
+
+        for variable in first_variable..self.quantifiers.len() {
+            let is_satisfied = (variable_mask >> variable) & 1 == 1;
+            if self.can_repeat(variable, count) && is_satisfied {
+                successors.push(PatternPosition {
+                    variable: variable as u8,
+                    count: self.cap_repeat_count(variable, count + 1),
+                    stage: self.stage(variable, count + 1),
+                });
             }
-            if !self.continues(at, count, fits(at)) {
+
+            if !self.can_skip_to_next_variable(variable, count, is_satisfied) {
                 break;
             }
-            (at, count) = (at + 1, 0);
+            count = 0;
         }
     }
 }

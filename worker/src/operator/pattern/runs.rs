@@ -15,105 +15,124 @@ use crate::frame::END_OF_TIME;
 use std::collections::BTreeMap;
 
 /// The time that marks the end of input. `END_OF_TIME` itself is reserved for entries that are never due.
-const NO_MORE: i64 = END_OF_TIME - 1;
+const END_OF_INPUT_MS: i64 = END_OF_TIME - 1;
 
 /// One key's `MATCH_RECOGNIZE` state: its partial matches, its pending matches and their rows.
 #[derive(Default)]
 pub struct PatternKeyState {
     pub rows: PatternRowBuffer,
-    pub kind: PartialMatchStorage,
+    pub storage: PartialMatchStorage,
     /// A copy of the pattern's WITHIN, needed to compute when a partial match expires.
     pub within_ms: Option<u64>,
-    /// Whether a match is complete, or could be, but is still held back. It is emitted at the end of input at the latest.
-    pub is_awaited: bool,
+    /// Whether a match is complete, or could be, but is still held back. It is emitted at the end of input at the
+    /// latest.
+    pub has_held_match: bool,
 }
 
-/// The form in which a key's partial matches are currently held.
+/// The form in which a key's partial matches are currently held. The maps have the completed matches that are not
+/// emitted yet, by their first row.
 #[derive(Default)]
 pub enum PartialMatchStorage {
     /// No row has arrived yet.
     #[default]
     New,
     /// All conditions read only the current row, so partial matches at the same pattern positions are grouped.
-    Together(GroupedPartialMatches, BTreeMap<u64, MatchEnd>),
+    Grouped(GroupedPartialMatches, BTreeMap<u64, MatchEnd>),
     /// Restored state that holds only rows, starting with the first row of the oldest partial match. The partial
     /// matches must be rebuilt from them.
-    Rows,
-    Apart(IndividualPartialMatches, BTreeMap<u64, MatchPath>),
-    /// Partial matches restored from state format version 1, which stored each one separately, with the states of all aggregates.
-    Earlier(IndividualPartialMatches, BTreeMap<u64, MatchPath>),
+    RowsOnly,
+    /// A condition reads earlier rows, so each partial match keeps its own path.
+    Individual(IndividualPartialMatches, BTreeMap<u64, MatchPath>),
+    /// Partial matches restored from state format version 1, which stored each one separately, with the states of all
+    /// aggregates.
+    Version1(IndividualPartialMatches, BTreeMap<u64, MatchPath>),
 }
 
 impl PatternKeyState {
-    /// Converts a key's new or restored pattern state to the form needed for matching. Must be called before any other update.
-    pub fn wake(&mut self, rules: &PatternAutomaton, items: &mut PatternExpressions, now_ms: i64) -> Result<()> {
-        if matches!(self.kind, PartialMatchStorage::Together(..) | PartialMatchStorage::Apart(..)) {
+    /// Converts a key's new or restored pattern state to the form needed for matching. Must be called before any other
+    /// update.
+    pub fn prepare_for_matching(
+        &mut self,
+        automaton: &PatternAutomaton,
+        expressions: &mut PatternExpressions,
+        now_ms: i64,
+    ) -> Result<()> {
+        if matches!(self.storage, PartialMatchStorage::Grouped(..) | PartialMatchStorage::Individual(..)) {
             return Ok(());
         }
 
-        match std::mem::take(&mut self.kind) {
-            PartialMatchStorage::Earlier(mut runs, done) if !items.are_simple() => {
-                runs.iter_mut().for_each(|run| run.sums = items.kept(std::mem::take(&mut run.sums)));
-                self.kind = PartialMatchStorage::Apart(runs, done);
+        match std::mem::take(&mut self.storage) {
+            PartialMatchStorage::Version1(mut runs, completed) if !expressions.conditions_read_only_current_row() => {
+                for run in runs.iter_mut() {
+                    run.aggregate_states =
+                        expressions.retain_condition_aggregates(std::mem::take(&mut run.aggregate_states));
+                }
+                self.storage = PartialMatchStorage::Individual(runs, completed);
             }
-            PartialMatchStorage::Earlier(..) => {
-                items.judge_again(&mut self.rows, now_ms)?;
-                self.begin_again(rules);
+            PartialMatchStorage::Version1(..) => {
+                expressions.recompute_variable_masks(&mut self.rows, now_ms)?;
+                self.rebuild_runs_from_rows(automaton);
             }
-            PartialMatchStorage::Rows => self.begin_again(rules),
-            PartialMatchStorage::New if items.are_simple() => {
-                self.kind = PartialMatchStorage::Together(GroupedPartialMatches::default(), BTreeMap::new())
+            PartialMatchStorage::RowsOnly => self.rebuild_runs_from_rows(automaton),
+            PartialMatchStorage::New if expressions.conditions_read_only_current_row() => {
+                self.storage = PartialMatchStorage::Grouped(GroupedPartialMatches::default(), BTreeMap::new())
             }
             PartialMatchStorage::New => {
-                self.kind = PartialMatchStorage::Apart(IndividualPartialMatches::default(), BTreeMap::new())
+                self.storage = PartialMatchStorage::Individual(IndividualPartialMatches::default(), BTreeMap::new())
             }
-            awake @ (PartialMatchStorage::Together(..) | PartialMatchStorage::Apart(..)) => self.kind = awake,
+            prepared @ (PartialMatchStorage::Grouped(..) | PartialMatchStorage::Individual(..)) => {
+                self.storage = prepared
+            }
         }
 
-        self.within_ms = rules.within_ms;
+        self.within_ms = automaton.within_ms;
         Ok(())
     }
 
     /// Rebuilds the partial matches from the retained rows.
-    fn begin_again(&mut self, rules: &PatternAutomaton) {
+    fn rebuild_runs_from_rows(&mut self, automaton: &PatternAutomaton) {
         let mut runs = GroupedPartialMatches::default();
-        let mut done = BTreeMap::new();
-        for (row, number) in self.rows.iter().zip(self.rows.first..) {
-            runs.step(rules, number, row.fits, &mut done);
+        let mut completed = BTreeMap::new();
+        for (row, row_number) in self.rows.iter().zip(self.rows.first..) {
+            runs.step(automaton, row_number, row.variable_mask, &mut completed);
         }
-        self.kind = PartialMatchStorage::Together(runs, done);
+        self.storage = PartialMatchStorage::Grouped(runs, completed);
     }
 
     /// Processes the next row and returns the matches that are now complete. Their rows stay available until
-    /// [`PatternKeyState::trim`].
+    /// [`PatternKeyState::drop_unneeded_rows`].
+    #[deprecated(note = "RENAME step process_row")]
     pub fn step(
         &mut self,
-        rules: &PatternAutomaton,
+        automaton: &PatternAutomaton,
         row: BufferedPatternRow,
-        judge: &mut dyn ConditionEvaluator,
+        evaluator: &mut dyn ConditionEvaluator,
     ) -> Result<Vec<MatchPath>> {
-        let mut complete = self.expire(rules, row.time_ms)?;
-        let number = self.rows.end();
-        let fits = row.fits;
+        let mut released = self.expire(automaton, row.time_ms)?;
+        let row_number = self.rows.end();
+        let variable_mask = row.variable_mask;
         self.rows.push(row);
-        match &mut self.kind {
-            PartialMatchStorage::Together(runs, done) => runs.step(rules, number, fits, done),
-            PartialMatchStorage::Apart(runs, done) => runs.step(rules, &mut self.rows, judge, done)?,
-            PartialMatchStorage::New | PartialMatchStorage::Rows | PartialMatchStorage::Earlier(..) => {
-                return Err(asleep());
+        match &mut self.storage {
+            PartialMatchStorage::Grouped(runs, completed) => runs.step(automaton, row_number, variable_mask, completed),
+            PartialMatchStorage::Individual(runs, completed) => {
+                runs.step(automaton, &mut self.rows, evaluator, completed)?
+            }
+            PartialMatchStorage::New | PartialMatchStorage::RowsOnly | PartialMatchStorage::Version1(..) => {
+                return Err(uninitialized_error());
             }
         }
 
-        self.release(rules, &mut complete)?;
-        Ok(complete)
+        self.release_completed_matches(automaton, &mut released)?;
+        Ok(released)
     }
 
-    /// Removes the partial matches that exceed WITHIN, given that no row will arrive before `now_ms`. Returns the matches that
-    /// this completes.
-    pub fn expire(&mut self, rules: &PatternAutomaton, now_ms: i64) -> Result<Vec<MatchPath>> {
-        let until = match rules.within_ms {
-            _ if now_ms >= NO_MORE => self.rows.end(),
-            Some(within) => self.rows.younger(within, now_ms),
+    /// Removes the partial matches that exceed WITHIN, given that no row will arrive before `now_ms`. Returns the
+    /// matches that this completes.
+    #[deprecated(note = "RENAME expire expire_partial_matches")]
+    pub fn expire(&mut self, automaton: &PatternAutomaton, now_ms: i64) -> Result<Vec<MatchPath>> {
+        let until = match automaton.within_ms {
+            _ if now_ms >= END_OF_INPUT_MS => self.rows.end(),
+            Some(within_ms) => self.rows.first_row_younger_than(within_ms, now_ms),
             None => self.rows.first,
         };
         if until == self.rows.first {
@@ -121,108 +140,128 @@ impl PatternKeyState {
         }
 
         let last = self.rows.end() - 1;
-        match &mut self.kind {
-            PartialMatchStorage::Together(runs, done) => runs.forget(until, Some(last), done),
-            PartialMatchStorage::Apart(runs, done) => runs.forget(until, true, done),
-            PartialMatchStorage::New | PartialMatchStorage::Rows | PartialMatchStorage::Earlier(..) => {
-                return Err(asleep());
+        match &mut self.storage {
+            PartialMatchStorage::Grouped(runs, completed) => runs.remove_started_before(until, Some(last), completed),
+            PartialMatchStorage::Individual(runs, completed) => runs.remove_started_before(until, true, completed),
+            PartialMatchStorage::New | PartialMatchStorage::RowsOnly | PartialMatchStorage::Version1(..) => {
+                return Err(uninitialized_error());
             }
         }
 
-        let mut complete = Vec::new();
-        self.release(rules, &mut complete)?;
-        Ok(complete)
+        let mut released = Vec::new();
+        self.release_completed_matches(automaton, &mut released)?;
+        Ok(released)
     }
 
-    /// Appends the completed matches that can be emitted, because no older partial match can take priority over them any more.
-    fn release(&mut self, rules: &PatternAutomaton, complete: &mut Vec<MatchPath>) -> Result<()> {
-        match &mut self.kind {
-            PartialMatchStorage::Together(_, done) if done.is_empty() => {}
-            PartialMatchStorage::Together(runs, done) => {
-                let mut ways: BTreeMap<MatchEnd, MatchPathFinder<'_>> = BTreeMap::new();
-                while let Some(start) = next(done, || runs.oldest())
-                    && let Some(finish) = done.get(&start).copied()
+    /// Appends the completed matches that can be emitted, because no older partial match can take priority over them
+    /// any more.
+    fn release_completed_matches(&mut self, automaton: &PatternAutomaton, released: &mut Vec<MatchPath>) -> Result<()> {
+        match &mut self.storage {
+            PartialMatchStorage::Grouped(_, completed) if completed.is_empty() => {}
+            PartialMatchStorage::Grouped(runs, completed) => {
+                let mut finders: BTreeMap<MatchEnd, MatchPathFinder<'_>> = BTreeMap::new();
+                while let Some(start) = first_releasable_start(completed, || runs.oldest())
+                    && let Some(match_end) = completed.get(&start).copied()
                 {
-                    let ways = ways.entry(finish).or_insert_with(|| MatchPathFinder::new(rules, &self.rows, finish));
-                    let path = ways.path(start).ok_or_else(|| {
-                        internal("the rows of a MATCH_RECOGNIZE match cannot be assigned to its pattern variables")
+                    let finder = finders
+                        .entry(match_end)
+                        .or_insert_with(|| MatchPathFinder::new(automaton, &self.rows, match_end));
+                    let path = finder.find_path(start).ok_or_else(|| {
+                        internal_error(
+                            "the rows of a MATCH_RECOGNIZE match cannot be assigned to its pattern variables",
+                        )
                     })?;
-                    let from = path.next_start(rules)?;
-                    runs.forget(from, None, done);
-                    forget(done, from);
-                    complete.push(path);
+
+                    let next_start = path.next_match_start(automaton)?;
+                    runs.remove_started_before(next_start, None, completed);
+                    remove_started_before(completed, next_start);
+                    released.push(path);
                 }
             }
-            PartialMatchStorage::Apart(runs, done) => {
-                while next(done, || runs.oldest()).is_some()
-                    && let Some((_, path)) = done.pop_first()
+            PartialMatchStorage::Individual(runs, completed) => {
+                while first_releasable_start(completed, || runs.oldest()).is_some()
+                    && let Some((_, path)) = completed.pop_first()
                 {
-                    let from = path.next_start(rules)?;
-                    runs.forget(from, false, done);
-                    forget(done, from);
-                    complete.push(path);
+                    let next_start = path.next_match_start(automaton)?;
+                    runs.remove_started_before(next_start, false, completed);
+                    remove_started_before(completed, next_start);
+                    released.push(path);
                 }
             }
-            PartialMatchStorage::New | PartialMatchStorage::Rows | PartialMatchStorage::Earlier(..) => {
-                return Err(asleep());
+            PartialMatchStorage::New | PartialMatchStorage::RowsOnly | PartialMatchStorage::Version1(..) => {
+                return Err(uninitialized_error());
             }
         }
         Ok(())
     }
 
-    /// The numbers of the first rows of the oldest partial match and of the oldest completed match that is not emitted yet.
-    fn oldest(&self) -> (Option<u64>, Option<u64>) {
-        let first = || self.rows.iter().next().map(|_| self.rows.first);
-        match &self.kind {
-            PartialMatchStorage::New | PartialMatchStorage::Rows => (first(), None),
-            PartialMatchStorage::Together(runs, done) => (runs.oldest(), done.keys().next().copied()),
-            PartialMatchStorage::Apart(runs, done) | PartialMatchStorage::Earlier(runs, done) => {
-                (runs.oldest(), done.keys().next().copied())
+    /// The number of the first row of the oldest partial match.
+    fn oldest_run_start(&self) -> Option<u64> {
+        match &self.storage {
+            PartialMatchStorage::New | PartialMatchStorage::RowsOnly => {
+                (!self.rows.is_empty()).then_some(self.rows.first)
+            }
+            PartialMatchStorage::Grouped(runs, _) => runs.oldest(),
+            PartialMatchStorage::Individual(runs, _) | PartialMatchStorage::Version1(runs, _) => runs.oldest(),
+        }
+    }
+
+    /// The number of the first row of the oldest completed match that is not emitted yet.
+    fn oldest_completed_start(&self) -> Option<u64> {
+        match &self.storage {
+            PartialMatchStorage::New | PartialMatchStorage::RowsOnly => None,
+            PartialMatchStorage::Grouped(_, completed) => completed.keys().next().copied(),
+            PartialMatchStorage::Individual(_, completed) | PartialMatchStorage::Version1(_, completed) => {
+                completed.keys().next().copied()
             }
         }
     }
 
     /// Forgets rows that no partial match needs.
-    pub fn trim(&mut self) {
-        let (runs, done) = self.oldest();
-        self.rows.trim(runs.into_iter().chain(done).min().unwrap_or(self.rows.end()));
-        self.is_awaited = match &self.kind {
-            PartialMatchStorage::Together(runs, _) => done.is_some() || runs.waits(),
-            PartialMatchStorage::Apart(runs, _) => done.is_some() || runs.waits,
-            PartialMatchStorage::New | PartialMatchStorage::Rows | PartialMatchStorage::Earlier(..) => self.is_awaited,
+    pub fn drop_unneeded_rows(&mut self) {
+        let completed_start = self.oldest_completed_start();
+        let first_needed = self.oldest_run_start().into_iter().chain(completed_start).min();
+        self.rows.trim(first_needed.unwrap_or(self.rows.end()));
+
+        self.has_held_match = match &self.storage {
+            PartialMatchStorage::Grouped(runs, _) => completed_start.is_some() || runs.is_waiting(),
+            PartialMatchStorage::Individual(runs, _) => completed_start.is_some() || runs.is_waiting,
+            PartialMatchStorage::New | PartialMatchStorage::RowsOnly | PartialMatchStorage::Version1(..) => {
+                self.has_held_match
+            }
         };
     }
 
     /// A time that the last row of no held-back match precedes. None if no match is held back.
-    pub fn held_since_ms(&self) -> Option<i64> {
-        if !self.is_awaited {
+    pub fn earliest_held_match_ms(&self) -> Option<i64> {
+        if !self.has_held_match {
             return None;
         }
 
         // A match that only waits for the next row ends with the newest one.
-        let number = match self.kind {
-            PartialMatchStorage::Rows => self.rows.first,
-            _ => self.oldest().1.unwrap_or(self.rows.end() - 1),
+        let row_number = match self.storage {
+            PartialMatchStorage::RowsOnly => self.rows.first,
+            _ => self.oldest_completed_start().unwrap_or(self.rows.end() - 1),
         };
-        Some(self.rows.get(number).time_ms)
+        Some(self.rows.get(row_number).time_ms)
     }
 
     /// The time at which the oldest partial match expires.
-    pub fn due_ms(&self) -> Option<i64> {
-        match (self.oldest().0, self.within_ms) {
-            (Some(first), Some(within)) => {
-                Some(self.rows.get(first).time_ms.saturating_add_unsigned(within).min(NO_MORE))
+    pub fn next_expiry_ms(&self) -> Option<i64> {
+        match (self.oldest_run_start(), self.within_ms) {
+            (Some(first), Some(within_ms)) => {
+                Some(self.rows.get(first).time_ms.saturating_add_unsigned(within_ms).min(END_OF_INPUT_MS))
             }
-            _ => self.is_awaited.then_some(NO_MORE),
+            _ => self.has_held_match.then_some(END_OF_INPUT_MS),
         }
     }
 
     pub fn heap_bytes(&self) -> usize {
-        let runs = match &self.kind {
-            PartialMatchStorage::New | PartialMatchStorage::Rows => 0,
-            PartialMatchStorage::Together(runs, done) => runs.heap_bytes() + done.len() * 40,
-            PartialMatchStorage::Apart(runs, done) | PartialMatchStorage::Earlier(runs, done) => {
-                runs.heap_bytes() + done.len() * 80
+        let runs = match &self.storage {
+            PartialMatchStorage::New | PartialMatchStorage::RowsOnly => 0,
+            PartialMatchStorage::Grouped(runs, completed) => runs.heap_bytes() + completed.len() * 40,
+            PartialMatchStorage::Individual(runs, completed) | PartialMatchStorage::Version1(runs, completed) => {
+                runs.heap_bytes() + completed.len() * 80
             }
         };
         self.rows.heap_bytes() + runs
@@ -230,21 +269,24 @@ impl PatternKeyState {
 }
 
 /// The first row of the oldest completed match. None if a partial match is at least as old and so still has priority.
-fn next<T>(done: &BTreeMap<u64, T>, oldest: impl FnOnce() -> Option<u64>) -> Option<u64> {
-    let start = *done.first_key_value()?.0;
-    oldest().is_none_or(|oldest| oldest > start).then_some(start)
+fn first_releasable_start<T>(
+    completed: &BTreeMap<u64, T>,
+    oldest_run_start: impl FnOnce() -> Option<u64>,
+) -> Option<u64> {
+    let (&start, _) = completed.first_key_value()?;
+    oldest_run_start().is_none_or(|oldest| oldest > start).then_some(start)
 }
 
-fn forget<T>(done: &mut BTreeMap<u64, T>, until: u64) {
-    while done.first_key_value().is_some_and(|(start, _)| *start < until) {
-        done.pop_first();
+fn remove_started_before<T>(completed: &mut BTreeMap<u64, T>, until: u64) {
+    while completed.first_key_value().is_some_and(|(start, _)| *start < until) {
+        completed.pop_first();
     }
 }
 
-fn asleep() -> Error {
-    internal("the partial matches of a MATCH_RECOGNIZE pattern have not been initialized")
+fn uninitialized_error() -> Error {
+    internal_error("the partial matches of a MATCH_RECOGNIZE pattern have not been initialized")
 }
 
-fn internal(what: &str) -> Error {
-    Error::new(ErrorCode::Internal, what)
+fn internal_error(message: &str) -> Error {
+    Error::new(ErrorCode::Internal, message)
 }

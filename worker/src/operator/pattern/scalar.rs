@@ -1,7 +1,7 @@
 //! Evaluates a DEFINE condition for one partial match, directly on the encoded rows that it reads.
 //!
-//! Building arrays for a few values costs many times more than comparing them. So the usual conditions (comparisons, logic
-//! and simple arithmetic) are interpreted here, with the results of [`CompiledExpr`], which evaluates all others.
+//! Building arrays for a few values costs many times more than comparing them. So the usual conditions (comparisons,
+//! logic and simple arithmetic) are interpreted here, with the results of [`CompiledExpr`], which evaluates all others.
 
 use super::rows::{MatchPath, PatternRowBuffer};
 use crate::expr::{CompiledExpr, EvalContext};
@@ -14,12 +14,15 @@ use std::cmp::Ordering;
 
 /// An expression over the values that FIRST and LAST read from a partial match. It cannot fail.
 pub enum ScalarExpr {
+    /// A column of the row that a FIRST or LAST selects.
     Item {
         item: PatternItem,
-        before: Vec<FieldEncoding>,
+        preceding_fields: Vec<FieldEncoding>,
         encoding: FieldEncoding,
     },
+    /// A literal number, or NULL.
     Number(ScalarValue<'static>),
+    /// A literal string or decimal.
     Encoded(Box<[u8]>),
     Unary(UnaryOp, Box<ScalarExpr>),
     Binary(BinaryOp, Box<[ScalarExpr; 2]>),
@@ -56,7 +59,7 @@ pub enum FieldEncoding {
 }
 
 impl FieldEncoding {
-    fn of(ty: &DataType) -> Option<FieldEncoding> {
+    fn from_data_type(ty: &DataType) -> Option<FieldEncoding> {
         Some(match ty {
             DataType::Boolean => FieldEncoding::Boolean,
             DataType::Int8 => FieldEncoding::Int(1),
@@ -73,7 +76,7 @@ impl FieldEncoding {
 
     /// The length of the value at the start of `bytes`.
     #[inline]
-    fn length(self, bytes: &[u8]) -> usize {
+    fn value_length(self, bytes: &[u8]) -> usize {
         match self {
             FieldEncoding::Boolean => 2,
             FieldEncoding::Int(width) => 1 + width,
@@ -92,98 +95,143 @@ impl FieldEncoding {
     }
 
     #[inline]
-    fn read(self, bytes: &[u8]) -> ScalarValue<'_> {
-        let int = |width: usize| match bytes[1..].first_chunk() {
-            Some(eight) => (i64::from_be_bytes(*eight) ^ i64::MIN) >> (64 - 8 * width),
-            None => {
-                bytes[2..=width].iter().fold(i64::from((bytes[1] ^ 0x80) as i8), |n, byte| n << 8 | i64::from(*byte))
-            }
-        };
+    fn decode_value(self, bytes: &[u8]) -> ScalarValue<'_> {
+        if bytes[0] == 0 {
+            return Null;
+        }
 
-        // Negative floats are stored with all other bits inverted.
-        let float = |bits: i64, others: i64| bits ^ (bits >> 63) & others;
         match self {
-            _ if bytes[0] == 0 => Null,
             FieldEncoding::Boolean => Int(bytes[1].into()),
-            FieldEncoding::Int(width) => Int(int(width)),
-            FieldEncoding::Float32 => Float(f32::from_bits(float(int(4), i32::MAX.into()) as u32).into()),
-            FieldEncoding::Float64 => Float(f64::from_bits(float(int(8), i64::MAX) as u64)),
-            FieldEncoding::Decimal | FieldEncoding::Bytes => Encoded(&bytes[..self.length(bytes)]),
+            FieldEncoding::Int(width) => Int(decode_integer(bytes, width)),
+            FieldEncoding::Float32 => {
+                let bits = restore_float_bits(decode_integer(bytes, 4), i32::MAX.into());
+                Float(f32::from_bits(bits as u32).into())
+            }
+            FieldEncoding::Float64 => {
+                let bits = restore_float_bits(decode_integer(bytes, 8), i64::MAX);
+                Float(f64::from_bits(bits as u64))
+            }
+            FieldEncoding::Decimal | FieldEncoding::Bytes => Encoded(&bytes[..self.value_length(bytes)]),
         }
     }
 }
 
+/// Decodes the integer of `width` bytes that follows the null marker.
+#[inline]
+fn decode_integer(bytes: &[u8], width: usize) -> i64 {
+    // Fast path: read eight bytes at once, and shift out those of later columns.
+    if let Some(word) = bytes[1..].first_chunk() {
+        return (i64::from_be_bytes(*word) ^ i64::MIN) >> (64 - 8 * width);
+    }
+
+    let high_byte = i64::from((bytes[1] ^ 0x80) as i8);
+    bytes[2..=width].iter().fold(high_byte, |value, byte| value << 8 | i64::from(*byte))
+}
+
+/// Negative floats are stored with all bits but the sign inverted.
+#[inline]
+fn restore_float_bits(stored: i64, magnitude_mask: i64) -> i64 {
+    stored ^ ((stored >> 63) & magnitude_mask)
+}
+
 /// The number of bits of an integer type.
 fn integer_bits(ty: &DataType) -> Option<u32> {
-    let types = [DataType::Int8, DataType::Int16, DataType::Int32, DataType::Int64];
-    types.iter().position(|integer| integer == ty).map(|at| 8 << at)
+    match ty {
+        DataType::Int8 => Some(8),
+        DataType::Int16 => Some(16),
+        DataType::Int32 => Some(32),
+        DataType::Int64 => Some(64),
+        _ => None,
+    }
 }
 
 impl ScalarExpr {
     /// None if the expression needs anything that is not implemented here.
-    pub fn compile(expr: &Expr, items: &[PatternItem], input: &Schema) -> Option<ScalarExpr> {
-        let compile = |expr: &Expr| ScalarExpr::compile(expr, items, input);
-        let boxed = |expr: &Expr| compile(expr).map(Box::new);
-        // Arithmetic is done in 64 bits. That gives the wrapped result of narrower integers, but not the rounding of FLOAT.
-        let arithmetic = |result: ScalarExpr| match integer_bits(&expr.ty) {
-            Some(bits) => Some(ScalarExpr::Narrow(64 - bits, Box::new(result))),
-            None => (expr.ty == DataType::Float64).then_some(result),
-        };
-
+    pub fn compile(expr: &Expr, items: &[PatternItem], schema: &Schema) -> Option<ScalarExpr> {
         match &expr.kind {
-            ExprKind::Column(item) => {
-                let item = items.get(*item)?.clone();
-                let (PatternItemKind::First(picked) | PatternItemKind::Last(picked)) = &item.kind else { return None };
-                let fields = input.fields.get(..=picked.column)?.iter();
-                let mut before: Vec<FieldEncoding> =
-                    fields.map(|field| FieldEncoding::of(&field.ty)).collect::<Option<_>>()?;
-                Some(ScalarExpr::Item { item, encoding: before.pop()?, before })
-            }
-            ExprKind::Literal(_) => ScalarExpr::literal(expr),
+            ExprKind::Column(item) => Self::compile_item(items.get(*item)?, schema),
+            ExprKind::Literal(_) => Self::compile_literal(expr),
             ExprKind::Cast { input, .. } => match (integer_bits(&input.ty), integer_bits(&expr.ty), &expr.ty) {
-                (Some(from), Some(to), _) if from <= to => compile(input),
-                (Some(_), _, DataType::Float64) => Some(ScalarExpr::ToDouble(boxed(input)?)),
+                (Some(from_bits), Some(to_bits), _) if from_bits <= to_bits => Self::compile(input, items, schema),
+                (Some(_), _, DataType::Float64) => {
+                    Some(ScalarExpr::ToDouble(Box::new(Self::compile(input, items, schema)?)))
+                }
                 _ => None,
             },
-            ExprKind::Unary { op: UnaryOp::Negate, input } => {
-                arithmetic(ScalarExpr::Unary(UnaryOp::Negate, boxed(input)?))
+            ExprKind::Unary { op, input } => {
+                let unary = ScalarExpr::Unary(*op, Box::new(Self::compile(input, items, schema)?));
+                if matches!(op, UnaryOp::Negate) { unary.narrow_to_type(&expr.ty) } else { Some(unary) }
             }
-            ExprKind::Unary { op, input } => Some(ScalarExpr::Unary(*op, boxed(input)?)),
-            ExprKind::Binary { op, left, right } => {
-                let binary = |right: ScalarExpr| Some(ScalarExpr::Binary(*op, Box::new([compile(left)?, right])));
-                match (op, &left.ty, &right.kind) {
-                    (
-                        BinaryOp::Add | BinaryOp::Sub,
-                        DataType::Timestamp(unit) | DataType::TimestampLtz(unit),
-                        ExprKind::Literal(LiteralValue::Interval { months: 0, days, nanos }),
-                    ) if expr.ty == left.ty && nanos % 1_000_000 == 0 => {
-                        let millis = i64::from(*days) * 86_400_000 + nanos / 1_000_000;
-                        binary(ScalarExpr::Number(Int(millis.checked_mul(unit.per_milli())?)))
-                    }
-                    _ if left.ty != right.ty => None,
-                    (BinaryOp::Add | BinaryOp::Sub | BinaryOp::Mul, ty, _)
-                    | (BinaryOp::Div, ty @ DataType::Float64, _)
-                        if *ty == expr.ty =>
-                    {
-                        arithmetic(binary(compile(right)?)?)
-                    }
-                    _ if op.is_comparison() || matches!(op, BinaryOp::And | BinaryOp::Or) => binary(compile(right)?),
-                    _ => None,
-                }
-            }
+            ExprKind::Binary { op, left, right } => Self::compile_binary(*op, left, right, &expr.ty, items, schema),
             ExprKind::Call { function, args } if function == Builtin::Abs.name() => {
-                arithmetic(ScalarExpr::Abs(boxed(args.first().filter(|arg| arg.ty == expr.ty)?)?))
+                let argument = args.first().filter(|argument| argument.ty == expr.ty)?;
+                ScalarExpr::Abs(Box::new(Self::compile(argument, items, schema)?)).narrow_to_type(&expr.ty)
             }
             _ => None,
         }
     }
 
-    fn literal(expr: &Expr) -> Option<ScalarExpr> {
-        let encoding = FieldEncoding::of(&expr.ty)?;
+    fn compile_item(item: &PatternItem, schema: &Schema) -> Option<ScalarExpr> {
+        let (PatternItemKind::First(navigation) | PatternItemKind::Last(navigation)) = &item.kind else { return None };
+        let fields = schema.fields.get(..=navigation.column)?;
+        let mut encodings: Vec<FieldEncoding> =
+            fields.iter().map(|field| FieldEncoding::from_data_type(&field.ty)).collect::<Option<_>>()?;
+
+        let encoding = encodings.pop()?;
+        Some(ScalarExpr::Item { item: item.clone(), preceding_fields: encodings, encoding })
+    }
+
+    fn compile_binary(
+        op: BinaryOp,
+        left: &Expr,
+        right: &Expr,
+        result_type: &DataType,
+        items: &[PatternItem],
+        schema: &Schema,
+    ) -> Option<ScalarExpr> {
+        // A timestamp plus or minus a fixed interval is integer arithmetic in the timestamp's unit.
+        if matches!(op, BinaryOp::Add | BinaryOp::Sub)
+            && let DataType::Timestamp(unit) | DataType::TimestampLtz(unit) = &left.ty
+            && let ExprKind::Literal(LiteralValue::Interval { months: 0, days, nanos }) = &right.kind
+            && *result_type == left.ty
+            && nanos % 1_000_000 == 0
+        {
+            let millis = i64::from(*days) * 86_400_000 + nanos / 1_000_000;
+            let interval = ScalarExpr::Number(Int(millis.checked_mul(unit.per_milli())?));
+            return Some(ScalarExpr::Binary(op, Box::new([Self::compile(left, items, schema)?, interval])));
+        }
+
+        let is_arithmetic = left.ty == *result_type
+            && matches!(
+                (op, &left.ty),
+                (BinaryOp::Add | BinaryOp::Sub | BinaryOp::Mul, _) | (BinaryOp::Div, DataType::Float64)
+            );
+        let is_predicate = op.is_comparison() || matches!(op, BinaryOp::And | BinaryOp::Or);
+        if left.ty != right.ty || !(is_arithmetic || is_predicate) {
+            return None;
+        }
+
+        let operands = [Self::compile(left, items, schema)?, Self::compile(right, items, schema)?];
+        let binary = ScalarExpr::Binary(op, Box::new(operands));
+        if is_arithmetic { binary.narrow_to_type(result_type) } else { Some(binary) }
+    }
+
+    /// Arithmetic is done in 64 bits. That gives the wrapped result of narrower integers, but not the rounding of
+    /// FLOAT.
+    fn narrow_to_type(self, ty: &DataType) -> Option<ScalarExpr> {
+        match integer_bits(ty) {
+            Some(bits) => Some(ScalarExpr::Narrow(64 - bits, Box::new(self))),
+            None if *ty == DataType::Float64 => Some(self),
+            None => None,
+        }
+    }
+
+    fn compile_literal(expr: &Expr) -> Option<ScalarExpr> {
+        let encoding = FieldEncoding::from_data_type(&expr.ty)?;
         let mut constant = CompiledExpr::compile(expr, &Schema::new(Vec::new())).ok()?;
         let value = constant.evaluate_columns(&[], 1, &EvalContext::default()).ok()?;
         let rows = RowFormat::of([&Field::new("literal", expr.ty.clone(), true)]).ok()?.encode(&[value], "").ok()?;
-        Some(match encoding.read(rows.row(0).data()) {
+        Some(match encoding.decode_value(rows.row(0).data()) {
             Null => ScalarExpr::Number(Null),
             Int(number) => ScalarExpr::Number(Int(number)),
             Float(number) => ScalarExpr::Number(Float(number)),
@@ -192,28 +240,35 @@ impl ScalarExpr {
     }
 
     /// Whether the condition is TRUE if the newest row is added to `path` as a row of `variable`.
-    pub fn holds(&self, rows: &PatternRowBuffer, path: &MatchPath, variable: usize) -> bool {
-        let row_of = |item: &PatternItem| path.row_of(item, Some(variable)).map(|row| &*rows.get(row).bytes);
-        matches!(self.evaluate(&row_of), Int(1))
+    pub fn is_satisfied(&self, rows: &PatternRowBuffer, path: &MatchPath, variable: usize) -> bool {
+        let result = self.evaluate(&|item| path.find_item_row(item, Some(variable)).map(|row| &*rows.get(row).bytes));
+        matches!(result, Int(1))
     }
 
-    fn evaluate<'a>(&'a self, row_of: &impl Fn(&PatternItem) -> Option<&'a [u8]>) -> ScalarValue<'a> {
+    fn evaluate<'a>(&'a self, read_row: &impl Fn(&PatternItem) -> Option<&'a [u8]>) -> ScalarValue<'a> {
         match self {
-            ScalarExpr::Item { item, before, encoding } => row_of(item)
-                .map_or(Null, |row| encoding.read(before.iter().fold(row, |rest, field| &rest[field.length(rest)..]))),
+            ScalarExpr::Item { item, preceding_fields, encoding } => {
+                let Some(mut bytes) = read_row(item) else { return Null };
+                for field in preceding_fields {
+                    bytes = &bytes[field.value_length(bytes)..];
+                }
+                encoding.decode_value(bytes)
+            }
             ScalarExpr::Number(value) => *value,
             ScalarExpr::Encoded(bytes) => Encoded(bytes),
-            ScalarExpr::Unary(op, input) => unary(*op, input.evaluate(row_of)),
-            ScalarExpr::Binary(op, operands) => binary(*op, operands[0].evaluate(row_of), operands[1].evaluate(row_of)),
-            ScalarExpr::Narrow(bits, input) => match input.evaluate(row_of) {
+            ScalarExpr::Unary(op, input) => apply_unary_op(*op, input.evaluate(read_row)),
+            ScalarExpr::Binary(op, operands) => {
+                apply_binary_op(*op, operands[0].evaluate(read_row), operands[1].evaluate(read_row))
+            }
+            ScalarExpr::Narrow(bits, input) => match input.evaluate(read_row) {
                 Int(number) => Int(number << bits >> bits),
                 _ => Null,
             },
-            ScalarExpr::ToDouble(input) => match input.evaluate(row_of) {
+            ScalarExpr::ToDouble(input) => match input.evaluate(read_row) {
                 Int(number) => Float(number as f64),
                 _ => Null,
             },
-            ScalarExpr::Abs(input) => match input.evaluate(row_of) {
+            ScalarExpr::Abs(input) => match input.evaluate(read_row) {
                 Int(number) => Int(number.wrapping_abs()),
                 Float(number) => Float(number.abs()),
                 _ => Null,
@@ -222,7 +277,7 @@ impl ScalarExpr {
     }
 }
 
-fn unary(op: UnaryOp, value: ScalarValue<'_>) -> ScalarValue<'static> {
+fn apply_unary_op(op: UnaryOp, value: ScalarValue<'_>) -> ScalarValue<'static> {
     let truth = match (op, value) {
         (UnaryOp::Negate, Int(number)) => return Int(number.wrapping_neg()),
         (UnaryOp::Negate, Float(number)) => return Float(-number),
@@ -239,7 +294,7 @@ fn unary(op: UnaryOp, value: ScalarValue<'_>) -> ScalarValue<'static> {
 }
 
 #[inline]
-fn binary(op: BinaryOp, left: ScalarValue<'_>, right: ScalarValue<'_>) -> ScalarValue<'static> {
+fn apply_binary_op(op: BinaryOp, left: ScalarValue<'_>, right: ScalarValue<'_>) -> ScalarValue<'static> {
     let order = match (op, left, right) {
         (BinaryOp::And, Int(0), _) | (BinaryOp::And, _, Int(0)) | (BinaryOp::Or, Int(0), Int(0)) => return Int(0),
         (BinaryOp::Or, Int(1), _) | (BinaryOp::Or, _, Int(1)) | (BinaryOp::And, Int(1), Int(1)) => return Int(1),
@@ -256,7 +311,7 @@ fn binary(op: BinaryOp, left: ScalarValue<'_>, right: ScalarValue<'_>) -> Scalar
         _ => return Null,
     };
 
-    let test = match op {
+    let accepts_order = match op {
         BinaryOp::NotEq => return Int((order != Some(Ordering::Equal)).into()),
         BinaryOp::Lt => Ordering::is_lt,
         BinaryOp::LtEq => Ordering::is_le,
@@ -264,8 +319,8 @@ fn binary(op: BinaryOp, left: ScalarValue<'_>, right: ScalarValue<'_>) -> Scalar
         BinaryOp::GtEq => Ordering::is_ge,
         _ => Ordering::is_eq,
     };
-    Int(order.is_some_and(test).into())
+    Int(order.is_some_and(accepts_order).into())
 }
 
-#[cfg(test)]
+#[cfg(accepts_order)]
 mod tests;
