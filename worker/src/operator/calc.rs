@@ -10,39 +10,51 @@ use ef_proto::schema::Schema;
 
 /// The stateless operator that filters and projects rows, like Flink's Calc.
 pub struct CalcOperator {
-    program: CompiledCalc,
+    expressions: CompiledCalc,
     watermark_ms: Option<i64>,
-    failed: Option<FailedRows>,
+    failed_rows: Option<FailedRows>,
 }
 
 impl CalcOperator {
     pub fn new(plan: &plan::Calc, input: &Schema, output: &Schema) -> Result<CalcOperator> {
-        Ok(CalcOperator { program: CompiledCalc::compile(plan, input, output)?, watermark_ms: None, failed: None })
+        Ok(CalcOperator {
+            expressions: CompiledCalc::compile(plan, input, output)?,
+            watermark_ms: None,
+            failed_rows: None,
+        })
     }
 }
 
 impl StreamOperator for CalcOperator {
-    fn on_batch(&mut self, _input: usize, batch: RecordBatch, scope: &mut OperatorContext<'_>) -> Result<()> {
-        let context = EvalContext { now_ms: scope.now_ms, watermark_ms: self.watermark_ms };
-        let Some(failed) = &mut self.failed else {
-            return self.program.run(&batch, &context)?.map_or(Ok(()), |batch| scope.out.emit(batch));
+    fn on_batch(&mut self, _input: usize, batch: RecordBatch, context: &mut OperatorContext<'_>) -> Result<()> {
+        let eval_context = EvalContext { now_ms: context.now_ms, watermark_ms: self.watermark_ms };
+        let Some(failed_rows) = &mut self.failed_rows else {
+            if let Some(result) = self.expressions.run(&batch, &eval_context)? {
+                context.out.emit(result)?;
+            }
+            return Ok(());
         };
 
         let mut results = Vec::new();
-        failed.evaluate(batch.columns(), 0..batch.num_rows(), &mut |rows| {
-            results.extend(self.program.run(&batch.slice(rows.start, rows.len()), &context)?);
+        failed_rows.evaluate_skipping_failures(batch.columns(), 0..batch.num_rows(), &mut |rows| {
+            results.extend(self.expressions.run(&batch.slice(rows.start, rows.len()), &eval_context)?);
             Ok(())
         })?;
-        results.into_iter().try_for_each(|batch| scope.out.emit(batch))?;
-        failed.emit(scope)
+
+        for result in results {
+            context.out.emit(result)?;
+        }
+        failed_rows.emit(context)
     }
 
     fn divert_failed_rows(&mut self, rows: FailedRows) {
-        self.failed = Some(rows);
+        self.failed_rows = Some(rows);
     }
 
     fn count(&self, metrics: &OperatorMetrics) {
-        self.failed.iter().for_each(|failed| failed.count(metrics));
+        if let Some(failed_rows) = &self.failed_rows {
+            failed_rows.count(metrics);
+        }
     }
 
     fn on_watermark(&mut self, watermark: i64, _: &mut OperatorContext<'_>) -> Result<()> {

@@ -1,6 +1,7 @@
 //! `ML_CHANGE`: one change detector per key, fed with values in arrival order. A NULL or non-finite value is ignored
 //! and yields NULL. State: see [`KeyedEntryState`]; an entry is a protobuf-encoded [`ChangeDetectorState`].
 
+use super::batches::select_columns;
 use super::keyed::{KeyedEntryState, KeyedStateEntry};
 use super::state::AnyKeyedState;
 use super::{OperatorContext, StreamOperator, key_types};
@@ -9,7 +10,7 @@ use crate::keys::RowSelection;
 use crate::learn::detect::{AdwinDetector, PageHinkley};
 use arrow_array::cast::AsArray;
 use arrow_array::types::Float64Type;
-use arrow_array::{ArrayRef, BooleanArray, RecordBatch};
+use arrow_array::{BooleanArray, RecordBatch};
 use arrow_schema::SchemaRef;
 use ef_proto::plan::{self, ChangeDetectorKind};
 use ef_proto::schema::Schema;
@@ -65,33 +66,37 @@ impl ChangeDetectionOperator {
         let detectors = KeyedEntryState::new(key_types(&plan.keys, input)?, max_parallelism, plan.ttl_ms)?;
         Ok(ChangeDetectionOperator { plan: plan.clone(), detectors, schema: output.to_arrow() })
     }
+
+    /// Feeds a value to its key's detector, and returns whether the mean has changed. None if the value is not finite.
+    #[inline]
+    fn detect_change(&mut self, slot: u32, value: f64) -> Option<bool> {
+        if !value.is_finite() {
+            return None;
+        }
+
+        let plan::Change { detector, delta, threshold, .. } = self.plan;
+        Some(self.detectors.change(slot, |state| match detector {
+            ChangeDetectorKind::Adwin => state.adwin.get_or_insert_default().update(value, delta),
+            ChangeDetectorKind::PageHinkley => {
+                state.page_hinkley.get_or_insert_default().update(value, delta, threshold)
+            }
+        }))
+    }
 }
 
 impl StreamOperator for ChangeDetectionOperator {
-    fn on_batch(&mut self, _input: usize, batch: RecordBatch, scope: &mut OperatorContext<'_>) -> Result<()> {
-        let plan::Change { detector, value, delta, threshold, .. } = self.plan;
-        let keys: Vec<ArrayRef> = self.plan.keys.iter().map(|key| batch.column(*key).clone()).collect();
-        self.detectors.tick(scope.now_ms);
-        let slots = self.detectors.find(&keys, RowSelection::All(batch.num_rows()), scope.store)?;
+    fn on_batch(&mut self, _input: usize, batch: RecordBatch, context: &mut OperatorContext<'_>) -> Result<()> {
+        self.detectors.tick(context.now_ms);
+        let keys = select_columns(&batch, &self.plan.keys);
+        let slots = self.detectors.find(&keys, RowSelection::All(batch.num_rows()), context.store)?;
 
-        let update = |(value, slot): (Option<f64>, u32)| {
-            let value = value.filter(|value| value.is_finite())?;
-            Some(self.detectors.change(slot, |of_key| match detector {
-                ChangeDetectorKind::Adwin => of_key.adwin.get_or_insert_default().update(value, delta),
-                ChangeDetectorKind::PageHinkley => {
-                    of_key.page_hinkley.get_or_insert_default().update(value, delta, threshold)
-                }
-            }))
-        };
-
-        let changed: BooleanArray =
-            batch.column(value).as_primitive::<Float64Type>().iter().zip(slots).map(update).collect();
+        let values = batch.column(self.plan.value).as_primitive::<Float64Type>();
+        let has_changed: BooleanArray =
+            values.iter().zip(slots).map(|(value, slot)| self.detect_change(slot, value?)).collect();
         self.detectors.settle();
-        scope.emit(
-            &self.schema,
-            [batch.columns(), &[Arc::new(changed)]].concat(),
-            "cannot build the output of ML_CHANGE",
-        )
+
+        let columns = [batch.columns(), &[Arc::new(has_changed)]].concat();
+        context.emit(&self.schema, columns, "cannot build the output of ML_CHANGE")
     }
 
     fn keyed(&self) -> Option<&dyn AnyKeyedState> {

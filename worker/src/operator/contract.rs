@@ -28,14 +28,16 @@ pub trait OutputCollector {
         self.emit_to(EdgeOutput::Main, batch)
     }
 
-    /// The limit for one batch of this operator's output. An operator whose results can be far larger than its state checks
-    /// it while building them.
+    /// The limit for one batch of this operator's output. An operator whose results can be far larger than its state
+    /// checks it while building them.
+    #[deprecated(note = "RENAME budget batch_budget")]
     fn budget(&self) -> BatchBudget {
         BatchBudget::UNLIMITED
     }
 }
 
-/// The memory that one output batch may take, in bytes. A job that exceeds it fails, before it exhausts the worker's memory.
+/// The memory that one output batch may take, in bytes. A job that exceeds it fails, before it exhausts the worker's
+/// memory.
 #[derive(Clone, Copy, Debug)]
 pub struct BatchBudget(usize);
 
@@ -43,11 +45,13 @@ impl BatchBudget {
     pub const UNLIMITED: BatchBudget = BatchBudget(usize::MAX);
 
     /// The budget in a job that has this much of the worker's memory. A small share still allows an ordinary batch.
+    #[deprecated(note = "RENAME of_job from_job_memory")]
     pub fn of_job(memory_bytes: u64) -> BatchBudget {
         BatchBudget(usize::try_from(memory_bytes).unwrap_or(usize::MAX).max(64 << 20))
     }
 
     /// Raises the budget for an operator that receives a batch of this size: passing rows on is not its fault.
+    #[deprecated(note = "RENAME admit_input raise_for_input")]
     pub fn admit_input(&mut self, bytes: usize) {
         self.0 = self.0.max(bytes.saturating_mul(2));
     }
@@ -56,6 +60,7 @@ impl BatchBudget {
         self.0
     }
 
+    #[deprecated(note = "RENAME check check_fits")]
     pub fn check(self, bytes: usize) -> Result<()> {
         if bytes <= self.0 {
             return Ok(());
@@ -68,10 +73,11 @@ impl BatchBudget {
         Err(Error::new(ErrorCode::Unavailable, message))
     }
 
-    /// Takes the memory of these columns out of the budget, which `used` has already drawn on.
-    pub fn spend(self, used: &mut usize, columns: &[ArrayRef]) -> Result<()> {
-        *used += columns.iter().map(|column| column.get_buffer_memory_size()).sum::<usize>();
-        self.check(*used)
+    /// Takes the memory of these columns out of the budget, which `used_bytes` has already drawn on.
+    #[deprecated(note = "RENAME spend charge_columns")]
+    pub fn spend(self, used_bytes: &mut usize, columns: &[ArrayRef]) -> Result<()> {
+        *used_bytes += columns.iter().map(|column| column.get_buffer_memory_size()).sum::<usize>();
+        self.check(*used_bytes)
     }
 }
 
@@ -86,9 +92,9 @@ pub struct OperatorContext<'a> {
 }
 
 impl OperatorContext<'_> {
-    /// Emits columns to the main output. `what` is the prefix of the error message if they do not fit the schema.
-    pub fn emit(&mut self, schema: &SchemaRef, columns: Vec<ArrayRef>, what: &str) -> Result<()> {
-        self.out.emit(RecordBatch::try_new(schema.clone(), columns).internal(|| what.into())?)
+    /// Emits columns to the main output. `error_prefix` starts the error message if they do not fit the schema.
+    pub fn emit(&mut self, schema: &SchemaRef, columns: Vec<ArrayRef>, error_prefix: &str) -> Result<()> {
+        self.out.emit(RecordBatch::try_new(schema.clone(), columns).internal(|| error_prefix.into())?)
     }
 }
 
@@ -121,7 +127,8 @@ pub struct DownstreamState {
     pub expires: bool,
     /// The results of some depend on the order in which the rows of a key arrive.
     pub reads_order: bool,
-    /// Some depend on event time, and can wait for results that this operator holds back, because those have a time limit.
+    /// Some depend on event time, and can wait for results that this operator holds back, because those have a time
+    /// limit.
     pub awaits_results: bool,
 }
 
@@ -129,68 +136,80 @@ pub struct DownstreamState {
 pub trait CheckpointPublisher {
     /// Stages what is to be published and returns the operator's checkpoint blob. Called at each snapshot, also after
     /// the end of the input.
+    #[deprecated(note = "RENAME stage stage_for_checkpoint")]
     fn stage(&mut self, epoch: Epoch) -> Vec<u8>;
 
     /// Called when the checkpoint has completed: publishes everything staged up to it, now or in the background.
     fn commit(&mut self, epoch: Epoch);
 
+    /// Returns how far the publishing of committed checkpoints has come.
+    #[deprecated(note = "RENAME published poll_publish_progress")]
     fn published(&mut self) -> Result<PublishProgress>;
 }
 
 /// One parallel instance (subtask) of a stream operator, which its task calls with batches, watermarks and checkpoints.
 ///
-/// State rule: an operator whose store is [`crate::state::StateStoreKind::Memory`] keeps all its state in its own tables and
-/// puts all of it in every [`StreamOperator::snapshot`]; over a [`crate::state::StateStoreKind::Disk`] store its tables are a
-/// write-back cache: it puts what changed since the last snapshot (deletes included) and may evict after a put.
+/// State rule: an operator whose store is [`crate::state::StateStoreKind::Memory`] keeps all its state in its own
+/// tables and puts all of it in every [`StreamOperator::snapshot`]; over a [`crate::state::StateStoreKind::Disk`] store
+/// its tables are a write-back cache: it puts what changed since the last snapshot (deletes included) and may evict
+/// after a put.
 pub trait StreamOperator: Send {
-    /// Processes a batch of rows from input number `input`. If that input is a changelog, the last column is the row kind `_op`.
-    fn on_batch(&mut self, input: usize, batch: RecordBatch, scope: &mut OperatorContext<'_>) -> Result<()>;
+    /// Processes a batch of rows from input number `input`. If that input is a changelog, the last column is the row
+    /// kind `_op`.
+    fn on_batch(&mut self, input: usize, batch: RecordBatch, context: &mut OperatorContext<'_>) -> Result<()>;
 
     /// The operator's keyed state. If it is returned, the trait's default methods handle its expiry, snapshots,
     /// restoring, spilling and statistics.
+    #[deprecated(note = "RENAME keyed keyed_state")]
     fn keyed(&self) -> Option<&dyn AnyKeyedState> {
         None
     }
 
-    /// Mutable access to the operator's keyed state; see [`StreamOperator::keyed`].
+    /// Mutable access to the operator's keyed state; see [`StreamOperator::keyed_state`].
+    #[deprecated(note = "RENAME keyed_mut keyed_state_mut")]
     fn keyed_mut(&mut self) -> Option<&mut dyn AnyKeyedState> {
         None
     }
 
     /// Handles the input's watermark, in milliseconds: rows at or before it are late. It never decreases, and is
     /// `END_OF_TIME` at the end of a bounded input.
-    fn on_watermark(&mut self, _watermark: i64, _scope: &mut OperatorContext<'_>) -> Result<()> {
+    fn on_watermark(&mut self, _watermark: i64, _context: &mut OperatorContext<'_>) -> Result<()> {
         Ok(())
     }
 
-    /// Announces the input's next watermark, before the task approaches it in the steps of [`StreamOperator::next_stop`].
+    /// Announces the input's next watermark, before the task approaches it in the steps of
+    /// [`StreamOperator::next_watermark_step`].
+    #[deprecated(note = "RENAME approach announce_next_watermark")]
     fn approach(&mut self, _watermark: i64) {}
 
     /// For an operator that generates rows to fill gaps in time: the next watermark at which it does so. The task
     /// advances a large watermark jump in such steps, so that downstream operators need not buffer all generated rows
     /// at once.
+    #[deprecated(note = "RENAME next_stop next_watermark_step")]
     fn next_stop(&self) -> Option<i64> {
         None
     }
 
     /// The sources have no more rows for now, so the operator may emit rows with event time `time`. More rows with the
     /// same time may follow and are not late; older rows are.
-    fn on_settled(&mut self, _time: i64, _scope: &mut OperatorContext<'_>) -> Result<()> {
+    #[deprecated(note = "RENAME on_settled on_input_caught_up")]
+    fn on_settled(&mut self, _time: i64, _context: &mut OperatorContext<'_>) -> Result<()> {
         Ok(())
     }
 
-    /// Whether a result with event time `time` may wait for the next watermark. The task then does not forward that this
-    /// time has settled, or a temporal join would not wait for that version.
+    /// Whether a result with event time `time` may wait for the next watermark. The task then does not forward that it
+    /// has caught up to this time, or a temporal join would not wait for that version.
     fn may_hold_result_at(&self, _time: i64) -> bool {
         false
     }
 
-    /// The earliest time at which [`StreamOperator::on_settled`] has anything to do, or a window fires.
+    /// The earliest time at which [`StreamOperator::on_input_caught_up`] has anything to do, or a window fires.
     fn oldest_buffered_ms(&self) -> Option<i64> {
         None
     }
 
     /// The end of the last window that can have no further result. In a pause, it may be after the watermark.
+    #[deprecated(note = "RENAME closed_until_ms windows_closed_until_ms")]
     fn closed_until_ms(&self) -> Option<i64> {
         None
     }
@@ -201,6 +220,7 @@ pub trait StreamOperator: Send {
     }
 
     /// Output rows can be this much older than the input's watermark. The task lowers the forwarded watermark by it.
+    #[deprecated(note = "RENAME delay_ms watermark_delay_ms")]
     fn delay_ms(&self) -> u64 {
         0
     }
@@ -211,16 +231,18 @@ pub trait StreamOperator: Send {
     }
 
     /// Called once, before any input. By default it removes the restored state that has expired while the job was down.
-    fn on_start(&mut self, scope: &mut OperatorContext<'_>) -> Result<()> {
-        if self.clocked() { self.on_clock(scope) } else { Ok(()) }
+    fn on_start(&mut self, context: &mut OperatorContext<'_>) -> Result<()> {
+        if self.clocked() { self.on_clock(context) } else { Ok(()) }
     }
 
-    /// The processing clock has advanced (`scope.now_ms`). Called about every 10 ms between batches, if
-    /// [`StreamOperator::clocked`].
-    fn on_clock(&mut self, scope: &mut OperatorContext<'_>) -> Result<()> {
-        self.keyed_mut().map_or(Ok(()), |state| state.on_clock(scope.now_ms, scope.store))
+    /// The processing clock has advanced (`context.now_ms`). Called about every 10 ms between batches, if
+    /// [`StreamOperator::needs_clock_ticks`].
+    fn on_clock(&mut self, context: &mut OperatorContext<'_>) -> Result<()> {
+        self.keyed_mut().map_or(Ok(()), |state| state.on_clock(context.now_ms, context.store))
     }
 
+    /// Whether the task must call [`StreamOperator::on_clock`].
+    #[deprecated(note = "RENAME clocked needs_clock_ticks")]
     fn clocked(&self) -> bool {
         self.keyed().is_some_and(|state| state.clocked())
     }
@@ -236,26 +258,29 @@ pub trait StreamOperator: Send {
     /// All upstream tasks of this input have reached the end of time, so it gets no more rows in this run.
     fn on_input_end(&mut self, _input: usize, _now_ms: i64) {}
 
-    /// Called after a restore for each bounded input. It may have ended in an earlier run, and reports that again only later.
+    /// Called after a restore for each bounded input. It may have ended in an earlier run, and reports that again only
+    /// later.
     fn set_input_bounded(&mut self, _input: usize) {}
 
     /// Declares which output columns are read only by PERCENTILE. Called once, before the first row.
-    fn set_percentile_fractions(&mut self, _of_column: &ColumnFractions<'_>) {}
+    fn set_percentile_fractions(&mut self, _fractions: &ColumnFractions<'_>) {}
 
     /// Called once at the start with the operator's position among the job's stateful operators. That position
     /// determines how its event time advances while its input is idle.
-    fn set_position(&mut self, _pause: IdleEventTime) {}
+    #[deprecated(note = "RENAME set_position set_idle_event_time")]
+    fn set_position(&mut self, _idle_time: IdleEventTime) {}
 
     /// Called once, before the first row.
     fn set_downstream(&mut self, _downstream: DownstreamState) {}
 
     /// Notifies the operator that all its inputs have been idle since this processing time (None if unknown). They
     /// count as idle until the next watermark.
+    #[deprecated(note = "RENAME on_pause on_input_idle")]
     fn on_pause(&mut self, _since_ms: Option<i64>) {}
 
-    /// Called before a barrier, and before the input's idle status is forwarded: sends rows that must not come after it, such as
-    /// the partial results of a local aggregate.
-    fn before_barrier(&mut self, _scope: &mut OperatorContext<'_>) -> Result<()> {
+    /// Called before a barrier, and before the input's idle status is forwarded: sends rows that must not come after
+    /// it, such as the partial results of a local aggregate.
+    fn before_barrier(&mut self, _context: &mut OperatorContext<'_>) -> Result<()> {
         Ok(())
     }
 
@@ -269,15 +294,19 @@ pub trait StreamOperator: Send {
 
     /// Called after the snapshot at each barrier. The argument identifies the set of ML model versions that subsequent
     /// rows must use.
+    #[deprecated(note = "RENAME on_generation on_model_generation")]
     fn on_generation(&mut self, _generation: u32) -> Result<()> {
         Ok(())
     }
 
+    /// The operator's two-phase commit, if it publishes anything when a checkpoint completes.
+    #[deprecated(note = "RENAME publisher checkpoint_publisher")]
     fn publisher(&mut self) -> Option<&mut dyn CheckpointPublisher> {
         None
     }
 
     /// Updates the metrics that are specific to this kind of operator.
+    #[deprecated(note = "RENAME count report_metrics")]
     fn count(&self, _metrics: &OperatorMetrics) {}
 
     /// Called once at the start with the restored store (empty at a fresh start), and the non-keyed state (blobs) of
@@ -292,7 +321,7 @@ pub trait StreamOperator: Send {
 
     /// Called when all inputs have ended. The final watermark `END_OF_TIME` has already fired the windows, and only
     /// snapshots follow.
-    fn on_end(&mut self, _scope: &mut OperatorContext<'_>) -> Result<()> {
+    fn on_end(&mut self, _context: &mut OperatorContext<'_>) -> Result<()> {
         Ok(())
     }
 
@@ -312,31 +341,35 @@ pub trait StreamOperator: Send {
         None
     }
 
-    /// Called before [`StreamOperator::restore`] with the position that each grouping key had in the checkpoint, if new SQL
-    /// has reordered them. The store's keys are already migrated.
+    /// Called before [`StreamOperator::restore`] with the position that each grouping key had in the checkpoint, if new
+    /// SQL has reordered them. The store's keys are already migrated.
     fn set_stored_key_order(&mut self, _order: &[usize]) {}
 
     /// Restores the lowest [`StreamOperator::snapshot_watermark`] of the checkpointed subtasks, or the highest for
     /// `SET_EVENT_TIME`.
     fn restore_watermark(&mut self, _watermark: i64) {}
 
-    /// Called after a restore if the operator's time is read from the worker's clock. If that was ahead at the checkpoint, the
-    /// operator goes back to the present, so that new rows are not late.
+    /// Called after a restore if the operator's time is read from the worker's clock. If that was ahead at the
+    /// checkpoint, the operator goes back to the present, so that new rows are not late.
     fn rewind_to_clock(&mut self, _now_ms: i64) {}
 
     /// Makes the operator send the rows for which an expression fails to its error output.
     fn divert_failed_rows(&mut self, _rows: super::FailedRows) {}
 
-    /// A description of the state for the user, called after [`StreamOperator::snapshot`]. None: the operator has no state.
+    /// A description of the state for the user, called after [`StreamOperator::snapshot`]. None: the operator has no
+    /// state.
+    #[deprecated(note = "RENAME contents state_summary")]
     fn contents(&self) -> Option<StateSummary> {
         self.keyed().map(|state| state.contents())
     }
 
     /// Called once before the first batch with the flag that is set when the task is cancelled. A blocking call must
     /// fail soon after that.
+    #[deprecated(note = "RENAME set_cancelled set_cancellation_flag")]
     fn set_cancelled(&mut self, _flag: Arc<AtomicBool>) {}
 
     /// The counts of rows in this run that were late or had a NULL time.
+    #[deprecated(note = "RENAME untimely untimely_row_counts")]
     fn untimely(&self) -> UntimelyRowCounts {
         UntimelyRowCounts::default()
     }

@@ -1,11 +1,11 @@
 //! Deduplication: emits the first row of each key by time, once, and never retracts it. With processing time it is
 //! emitted at once; with event time only when the watermark reaches it, because an earlier row may still arrive.
 //!
-//! After a key's row is emitted, only the key is retained. State: see `KeyedEntryState`; an entry is a tag byte, followed for a
-//! buffered row by its time and the row. A job that started when deduplication was planned as a Top-N has Top-N state
-//! ([`super::top_n`]), whose rows all count as emitted.
+//! After a key's row is emitted, only the key is retained. State: see `KeyedEntryState`; an entry is a tag byte,
+//! followed for a buffered row by its time and the row. A job that started when deduplication was planned as a Top-N
+//! has Top-N state ([`super::top_n`]), whose rows all count as emitted.
 
-use super::batches::pick;
+use super::batches::{pick, select_columns};
 use super::keyed::{KeyedEntryState, KeyedStateEntry, put_bytes, take_bytes, take_i64};
 use super::row_format::RowFormat;
 use super::state::{AnyKeyedState, ChunkedStoreScan};
@@ -25,22 +25,24 @@ use std::sync::Arc;
 const VERSION: u8 = 2;
 /// The format version of the Top-N operator's checkpoint state. It identifies checkpoints of older jobs, which
 /// deduplicated with a Top-N.
-const TOP_N: u8 = 1;
+const TOP_N_VERSION: u8 = 1;
 
 /// The tag bytes that start a deduplication state entry. State written by the Top-N operator, which older jobs used for
 /// deduplication, starts with 0, 1 or 255 (the null marker of Arrow's row format), so the two cannot be confused.
-const WAITS: u8 = 2;
-const LEFT: u8 = 3;
+const BUFFERED_TAG: u8 = 2;
+const EMITTED_TAG: u8 = 3;
 
 /// The estimated memory per row in addition to its data.
-const OVERHEAD: usize = 16;
+const ROW_OVERHEAD_BYTES: usize = 16;
 
+/// What has become of a key's first row.
 #[derive(Default)]
 enum FirstRowState {
     #[default]
     None,
-    Waits(i64, Box<[u8]>),
-    Left,
+    /// The event time and the encoding of the earliest row so far, which waits for the watermark.
+    Buffered(i64, Box<[u8]>),
+    Emitted,
 }
 
 impl KeyedStateEntry for FirstRowState {
@@ -49,21 +51,21 @@ impl KeyedStateEntry for FirstRowState {
     fn put(&self, out: &mut Vec<u8>) {
         match self {
             FirstRowState::None => {}
-            FirstRowState::Waits(time_ms, row) => {
-                out.push(WAITS);
+            FirstRowState::Buffered(time_ms, row) => {
+                out.push(BUFFERED_TAG);
                 out.extend_from_slice(&time_ms.to_le_bytes());
                 put_bytes(row, out);
             }
-            FirstRowState::Left => out.push(LEFT),
+            FirstRowState::Emitted => out.push(EMITTED_TAG),
         }
     }
 
     fn get(bytes: &mut &[u8]) -> Result<FirstRowState> {
-        let Some((kind, rest)) = bytes.split_first() else { return Ok(FirstRowState::None) };
+        let Some((tag, rest)) = bytes.split_first() else { return Ok(FirstRowState::None) };
         *bytes = rest;
-        Ok(match *kind {
-            WAITS => FirstRowState::Waits(take_i64(bytes)?, take_bytes(bytes)?),
-            _ => FirstRowState::Left,
+        Ok(match *tag {
+            BUFFERED_TAG => FirstRowState::Buffered(take_i64(bytes)?, take_bytes(bytes)?),
+            _ => FirstRowState::Emitted,
         })
     }
 
@@ -72,28 +74,28 @@ impl KeyedStateEntry for FirstRowState {
     }
 
     fn heap_bytes(&self) -> usize {
-        if let FirstRowState::Waits(_, row) = self { row.len() + OVERHEAD } else { 0 }
+        if let FirstRowState::Buffered(_, row) = self { row.len() + ROW_OVERHEAD_BYTES } else { 0 }
     }
 
     fn rows(&self) -> usize {
-        usize::from(matches!(self, FirstRowState::Waits(..)))
+        usize::from(matches!(self, FirstRowState::Buffered(..)))
     }
 
     fn due_ms(&self) -> Option<i64> {
-        if let FirstRowState::Waits(time_ms, _) = self { Some(*time_ms) } else { None }
+        if let FirstRowState::Buffered(time_ms, _) = self { Some(*time_ms) } else { None }
     }
 }
 
 /// Emits the first row of each key by time, once.
 pub struct DeduplicateOperator {
-    keys: Vec<usize>,
+    key_columns: Vec<usize>,
     time: TimeDomain,
-    numbered: bool,
+    emits_row_number: bool,
     output: SchemaRef,
-    first: KeyedEntryState<FirstRowState>,
-    rows: RowFormat,
+    first_rows: KeyedEntryState<FirstRowState>,
+    row_format: RowFormat,
     /// The last batch, until the next watermark, batch or checkpoint.
-    pending: Option<TimedBatch>,
+    pending_batch: Option<TimedBatch>,
     watermark: i64,
     untimely: UntimelyRowCounts,
 }
@@ -107,195 +109,219 @@ impl DeduplicateOperator {
         max_parallelism: u16,
     ) -> Result<DeduplicateOperator> {
         Ok(DeduplicateOperator {
-            keys: plan.keys.clone(),
+            key_columns: plan.keys.clone(),
             time,
-            numbered: plan.numbered,
+            emits_row_number: plan.numbered,
             output: output.to_arrow(),
-            first: KeyedEntryState::new(key_types(&plan.keys, input)?, max_parallelism, plan.ttl_ms)?,
-            rows: RowFormat::of(&input.fields)
+            first_rows: KeyedEntryState::new(key_types(&plan.keys, input)?, max_parallelism, plan.ttl_ms)?,
+            row_format: RowFormat::of(&input.fields)
                 .invalid(|| "rows with these columns cannot be buffered for deduplication".into())?,
-            pending: None,
+            pending_batch: None,
             watermark: i64::MIN,
             untimely: UntimelyRowCounts::default(),
         })
     }
 
-    fn emit(&self, mut columns: Vec<ArrayRef>, rows: usize, scope: &mut OperatorContext<'_>) -> Result<()> {
-        if rows == 0 {
+    fn emit_inserts(
+        &self,
+        mut columns: Vec<ArrayRef>,
+        row_count: usize,
+        context: &mut OperatorContext<'_>,
+    ) -> Result<()> {
+        if row_count == 0 {
             return Ok(());
         }
-        if self.numbered {
-            columns.push(Arc::new(Int64Array::from_value(1, rows)));
+        if self.emits_row_number {
+            columns.push(Arc::new(Int64Array::from_value(1, row_count)));
         }
-        columns.push(Arc::new(Int8Array::from_value(RowKind::Insert as i8, rows)));
-        scope.emit(&self.output, columns, "cannot build the output of a deduplication")
+        columns.push(Arc::new(Int8Array::from_value(RowKind::Insert as i8, row_count)));
+        context.emit(&self.output, columns, "cannot build the output of a deduplication")
     }
 
     /// Deduplicates by processing time: emits each new key's first row immediately.
-    fn pass(&mut self, batch: &RecordBatch, ids: Vec<u32>, scope: &mut OperatorContext<'_>) -> Result<()> {
-        let mut leaving = Vec::new();
-        for (row, id) in (0..).zip(ids) {
-            if self.first.entry(id).is_empty() {
-                self.first.change(id, |first| *first = FirstRowState::Left);
-                leaving.push(row);
+    fn deduplicate_by_processing_time(&mut self, batch: &RecordBatch, context: &mut OperatorContext<'_>) -> Result<()> {
+        let keys = select_columns(batch, &self.key_columns);
+        let slots = self.first_rows.find(&keys, RowSelection::All(batch.num_rows()), context.store)?;
+
+        let mut new_rows: Vec<u32> = Vec::new();
+        for (row, slot) in (0..).zip(slots) {
+            if self.first_rows.entry(slot).is_empty() {
+                self.first_rows.change(slot, |first| *first = FirstRowState::Emitted);
+                new_rows.push(row);
             }
         }
-        let columns = picked(batch, leaving.clone())?;
-        self.emit(columns, leaving.len(), scope)
+
+        let row_count = new_rows.len();
+        let columns = if row_count == batch.num_rows() {
+            batch.columns().to_vec()
+        } else {
+            pick(batch.columns(), &UInt32Array::from(new_rows), CANNOT_SELECT)?
+        };
+        self.emit_inserts(columns, row_count, context)?;
+        self.first_rows.settle();
+        Ok(())
     }
 
-    /// Deduplicates the pending batch by event time. Buffers the earliest row of each key; on a tie, the one that arrived
-    /// first. Those up to `due_ms` are returned instead, in time order.
-    fn hold(&mut self, due_ms: Option<i64>, store: &mut dyn KeyedStateStore) -> Result<Option<TimedBatch>> {
-        let Some(TimedBatch { batch, rows }) = self.pending.take() else { return Ok(None) };
-        let keys: Vec<ArrayRef> = self.keys.iter().map(|key| batch.column(*key).clone()).collect();
-        let there: Vec<u32> = rows.iter().map(|(_, row)| *row).collect();
-        let mut candidates = Vec::with_capacity(rows.len());
-        let ids = self.first.find(&keys, RowSelection::Some(&there), store)?;
+    /// Makes this the pending batch, so that the rows which the next watermark releases need not be stored.
+    fn set_pending_batch(
+        &mut self,
+        batch: RecordBatch,
+        time_column: usize,
+        store: &mut dyn KeyedStateStore,
+    ) -> Result<()> {
+        let mut times = Vec::new();
+        times_ms(batch.column(time_column), &mut times)?;
+        let rows: Vec<(i64, u32)> = times.iter().zip(0..).filter_map(|(time, row)| Some(((*time)?, row))).collect();
+        self.untimely.null_time_rows += (times.len() - rows.len()) as u64;
 
-        for (at, (&(time_ms, row), &id)) in rows.iter().zip(&ids).enumerate() {
-            self.first.prefetch_after(&ids, at);
-            match self.first.entry(id) {
-                FirstRowState::Left => {}
+        let has_late_rows = rows.iter().any(|(time_ms, _)| *time_ms <= self.watermark);
+        self.pending_batch = Some(TimedBatch { batch, rows });
+        // Late rows are counted at once.
+        if has_late_rows {
+            self.deduplicate_pending_batch(None, store)?;
+        }
+        Ok(())
+    }
+
+    /// Deduplicates the pending batch by event time. Buffers the earliest row of each key; on a tie, the one that
+    /// arrived first. Those up to `due_ms` are returned instead, in time order.
+    fn deduplicate_pending_batch(
+        &mut self,
+        due_ms: Option<i64>,
+        store: &mut dyn KeyedStateStore,
+    ) -> Result<Option<TimedBatch>> {
+        let Some(TimedBatch { batch, rows }) = self.pending_batch.take() else { return Ok(None) };
+        let keys = select_columns(&batch, &self.key_columns);
+        let row_indexes: Vec<u32> = rows.iter().map(|(_, row)| *row).collect();
+        let mut candidates = Vec::with_capacity(rows.len());
+        let slots = self.first_rows.find(&keys, RowSelection::Some(&row_indexes), store)?;
+
+        for (index, (&(time_ms, row), &slot)) in rows.iter().zip(&slots).enumerate() {
+            self.first_rows.prefetch_after(&slots, index);
+            match self.first_rows.entry(slot) {
+                FirstRowState::Emitted => {}
                 // The row is late: rows with later times may already have been emitted.
                 _ if time_ms <= self.watermark => self.untimely.count_late(1, time_ms, self.watermark),
-                _ => candidates.push((time_ms, row, id)),
+                _ => candidates.push((time_ms, row, slot)),
             }
         }
 
         candidates.sort_unstable_by_key(|(time_ms, row, _)| (*time_ms, *row));
         let mut released = Vec::new();
         let mut waiting = Vec::new();
-        for (time_ms, row, id) in candidates {
-            let state = match self.first.entry(id) {
-                FirstRowState::Left => continue,
-                FirstRowState::Waits(known_ms, _) if *known_ms <= time_ms => continue,
+        for (time_ms, row, slot) in candidates {
+            let state = match self.first_rows.entry(slot) {
+                FirstRowState::Emitted => continue,
+                FirstRowState::Buffered(buffered_ms, _) if *buffered_ms <= time_ms => continue,
                 _ if Some(time_ms) <= due_ms => {
                     released.push((time_ms, row));
-                    FirstRowState::Left
+                    FirstRowState::Emitted
                 }
                 _ => {
-                    waiting.push((time_ms, row, id));
-                    FirstRowState::Waits(time_ms, Box::default())
+                    waiting.push((time_ms, row, slot));
+                    // The row is filled in below, where all waiting rows are encoded at once.
+                    FirstRowState::Buffered(time_ms, Box::default())
                 }
             };
-            self.first.change(id, |first| *first = state);
+            self.first_rows.change(slot, |first| *first = state);
         }
 
         let rows = UInt32Array::from_iter_values(waiting.iter().map(|(_, row, _)| *row));
-        let encoded = self.rows.encode(&pick(batch.columns(), &rows, SELECTING)?, "encoding rows")?;
-        for (row, (time_ms, _, id)) in encoded.iter().zip(waiting) {
-            self.first.change(id, |first| *first = FirstRowState::Waits(time_ms, row.data().into()));
+        let encoded = self.row_format.encode(&pick(batch.columns(), &rows, CANNOT_SELECT)?, "encoding rows")?;
+        for (row, (time_ms, _, slot)) in encoded.iter().zip(waiting) {
+            self.first_rows.change(slot, |first| *first = FirstRowState::Buffered(time_ms, row.data().into()));
         }
 
-        self.first.settle();
+        self.first_rows.settle();
         Ok(Some(TimedBatch { batch, rows: released }))
     }
 
-    /// Emits stored rows, and those that `hold` has released, in time order.
-    fn emit_due(
+    /// Emits stored rows, and those released from the pending batch, in time order.
+    fn emit_in_time_order(
         &self,
         stored: &[(i64, Box<[u8]>)],
         released: Option<TimedBatch>,
-        scope: &mut OperatorContext<'_>,
+        context: &mut OperatorContext<'_>,
     ) -> Result<()> {
-        let decoded = self.rows.decode(stored.iter().map(|(_, row)| &**row), "a deduplication")?;
+        let decoded = self.row_format.decode(stored.iter().map(|(_, row)| &**row), "a deduplication")?;
         match released.filter(|released| !released.rows.is_empty()) {
-            None => self.emit(decoded, stored.len(), scope),
+            None => self.emit_inserts(decoded, stored.len(), context),
             Some(released) => {
                 let columns = released.merged_with(&decoded, stored.iter().map(|(time_ms, _)| *time_ms))?;
-                self.emit(columns, stored.len() + released.rows.len(), scope)
+                self.emit_inserts(columns, stored.len() + released.rows.len(), context)
             }
         }
     }
 }
 
-const SELECTING: &str = "cannot select the rows of a deduplication";
-
-fn picked(batch: &RecordBatch, rows: Vec<u32>) -> Result<Vec<ArrayRef>> {
-    if rows.len() == batch.num_rows() {
-        return Ok(batch.columns().to_vec());
-    }
-    pick(batch.columns(), &UInt32Array::from(rows), SELECTING)
-}
+const CANNOT_SELECT: &str = "cannot select the rows of a deduplication";
 
 impl StreamOperator for DeduplicateOperator {
-    fn on_batch(&mut self, _input: usize, batch: RecordBatch, scope: &mut OperatorContext<'_>) -> Result<()> {
-        self.on_clock(scope)?;
+    fn on_batch(&mut self, _input: usize, batch: RecordBatch, context: &mut OperatorContext<'_>) -> Result<()> {
+        self.on_clock(context)?;
         match self.time {
-            TimeDomain::Processing => {
-                let keys: Vec<ArrayRef> = self.keys.iter().map(|key| batch.column(*key).clone()).collect();
-                let ids = self.first.find(&keys, RowSelection::All(batch.num_rows()), scope.store)?;
-                self.pass(&batch, ids, scope)?;
-                self.first.settle();
-            }
-            TimeDomain::Event { column } => {
-                let mut times = Vec::new();
-                times_ms(batch.column(column), &mut times)?;
-                let rows: Vec<(i64, u32)> =
-                    times.iter().zip(0..).filter_map(|(time, row)| Some(((*time)?, row))).collect();
-                self.untimely.null_time_rows += (times.len() - rows.len()) as u64;
-                let has_late = rows.iter().any(|(time_ms, _)| *time_ms <= self.watermark);
-                self.pending = Some(TimedBatch { batch, rows });
-                // Late rows are counted at once.
-                if has_late {
-                    self.hold(None, scope.store)?;
-                }
-            }
+            TimeDomain::Processing => self.deduplicate_by_processing_time(&batch, context),
+            TimeDomain::Event { column } => self.set_pending_batch(batch, column, context.store),
         }
-        Ok(())
     }
 
-    fn on_watermark(&mut self, watermark: i64, scope: &mut OperatorContext<'_>) -> Result<()> {
-        self.on_settled(self.watermark.max(watermark), scope)?;
+    fn on_watermark(&mut self, watermark: i64, context: &mut OperatorContext<'_>) -> Result<()> {
+        self.on_settled(self.watermark.max(watermark), context)?;
         self.watermark = self.watermark.max(watermark);
         Ok(())
     }
 
     fn oldest_buffered_ms(&self) -> Option<i64> {
-        self.first.first_due_ms()
+        self.first_rows.first_due_ms()
     }
 
-    fn on_settled(&mut self, time: i64, scope: &mut OperatorContext<'_>) -> Result<()> {
-        let mut released = self.hold(Some(time), scope.store)?;
-        while let Some(due) = self.first.due(time, scope.store)? {
-            let mut leaving = Vec::with_capacity(due.len());
-            for (at, &id) in due.iter().enumerate() {
-                self.first.prefetch_after(&due, at);
-                if let FirstRowState::Waits(time_ms, row) =
-                    self.first.change(id, |first| std::mem::replace(first, FirstRowState::Left))
-                {
-                    leaving.push((time_ms, row));
+    fn on_settled(&mut self, time_ms: i64, context: &mut OperatorContext<'_>) -> Result<()> {
+        let mut released = self.deduplicate_pending_batch(Some(time_ms), context.store)?;
+
+        while let Some(due_slots) = self.first_rows.due(time_ms, context.store)? {
+            let mut due_rows = Vec::with_capacity(due_slots.len());
+            for (index, &slot) in due_slots.iter().enumerate() {
+                self.first_rows.prefetch_after(&due_slots, index);
+                let previous = self.first_rows.change(slot, |first| std::mem::replace(first, FirstRowState::Emitted));
+                if let FirstRowState::Buffered(row_ms, row) = previous {
+                    due_rows.push((row_ms, row));
                 }
             }
-            self.first.settle();
-            let is_last = self.first.first_due_ms().is_none_or(|due_ms| due_ms > time);
-            self.emit_due(&leaving, released.take_if(|_| is_last), scope)?;
+            self.first_rows.settle();
+
+            // The pending batch's rows are merged into the last chunk of stored ones.
+            let is_last_chunk = self.first_rows.first_due_ms().is_none_or(|due_ms| due_ms > time_ms);
+            let batch_rows = if is_last_chunk { released.take() } else { None };
+            self.emit_in_time_order(&due_rows, batch_rows, context)?;
         }
-        if released.is_some() { self.emit_due(&[], released, scope) } else { Ok(()) }
+
+        if released.is_some() {
+            self.emit_in_time_order(&[], released, context)?;
+        }
+        Ok(())
     }
 
-    fn on_clock(&mut self, scope: &mut OperatorContext<'_>) -> Result<()> {
-        self.hold(None, scope.store)?;
-        self.first.on_clock(scope.now_ms, scope.store)
+    fn on_clock(&mut self, context: &mut OperatorContext<'_>) -> Result<()> {
+        self.deduplicate_pending_batch(None, context.store)?;
+        self.first_rows.on_clock(context.now_ms, context.store)
     }
 
     fn spill(&mut self, store: &mut dyn KeyedStateStore) -> Result<()> {
-        self.hold(None, store)?;
-        self.first.spill(store)
+        self.deduplicate_pending_batch(None, store)?;
+        self.first_rows.spill(store)
     }
 
     fn keyed(&self) -> Option<&dyn AnyKeyedState> {
-        Some(&self.first)
+        Some(&self.first_rows)
     }
 
     fn keyed_mut(&mut self) -> Option<&mut dyn AnyKeyedState> {
-        Some(&mut self.first)
+        Some(&mut self.first_rows)
     }
 
     fn snapshot(&mut self, store: &mut dyn KeyedStateStore) -> Result<Vec<u8>> {
-        self.hold(None, store)?;
-        self.first.write(store)?;
+        self.deduplicate_pending_batch(None, store)?;
+        self.first_rows.write(store)?;
         Ok([&[VERSION][..], &self.watermark.to_le_bytes()].concat())
     }
 
@@ -304,14 +330,16 @@ impl StreamOperator for DeduplicateOperator {
         for blob in blobs {
             match blob.split_first() {
                 Some((&VERSION, mut rest)) => watermarks.push(take_i64(&mut rest)?),
-                Some((&TOP_N, _)) if store.kind() == StateStoreKind::Disk => return self.take_over(store),
-                Some((&TOP_N, _)) => {}
-                _ => return Err(self.first.unknown_form()),
+                Some((&TOP_N_VERSION, _)) if store.kind() == StateStoreKind::Disk => {
+                    return self.migrate_top_n_state(store);
+                }
+                Some((&TOP_N_VERSION, _)) => {}
+                _ => return Err(self.first_rows.unknown_form()),
             }
         }
         // All checkpointed subtasks were at the same barrier, so any of their watermarks will do; take the lowest.
         self.watermark = watermarks.into_iter().min().unwrap_or(i64::MIN);
-        self.first.restore(store, blobs.is_empty())
+        self.first_rows.restore(store, blobs.is_empty())
     }
 
     fn rewind_to_clock(&mut self, now_ms: i64) {
@@ -327,18 +355,19 @@ impl StreamOperator for DeduplicateOperator {
 
 impl DeduplicateOperator {
     /// Converts the on-disk state of an older job, which deduplicated with a Top-N: each stored row becomes an entry
-    /// that marks its key as already emitted ([`LEFT`]). The entry keeps the time of the last change and has no timer.
-    fn take_over(&mut self, store: &mut dyn KeyedStateStore) -> Result<()> {
-        let mut pieces = ChunkedStoreScan::all();
-        while let Some(entries) = pieces.next(store, |_, _| Ok(true))? {
+    /// that marks its key as already emitted ([`EMITTED_TAG`]). The entry keeps the time of the last change and has no
+    /// timer.
+    fn migrate_top_n_state(&mut self, store: &mut dyn KeyedStateStore) -> Result<()> {
+        let mut scan = ChunkedStoreScan::all();
+        while let Some(entries) = scan.next(store, |_, _| Ok(true))? {
             for (key, value) in &entries {
-                let updated = value
+                let last_change = value
                     .get(..8)
                     .ok_or_else(|| Error::corrupt("a row of a Top-N is cut short in the restored state"))?;
-                store.put(key, &[updated, &i64::MAX.to_le_bytes(), &[LEFT]].concat())?;
+                store.put(key, &[last_change, &i64::MAX.to_le_bytes(), &[EMITTED_TAG]].concat())?;
             }
         }
-        self.first.restore(store, false)
+        self.first_rows.restore(store, false)
     }
 }
 

@@ -22,7 +22,7 @@ pub struct FailedRows {
     /// The columns of the operator's inputs: each one's name, and its cast to text if it has one.
     columns: Vec<(String, Option<CompiledExpr>)>,
     pending: ErrorRows,
-    total: u64,
+    total_rows: u64,
 }
 
 impl FailedRows {
@@ -33,31 +33,31 @@ impl FailedRows {
             let cast = Expr { kind: ExprKind::Cast { input, safe: true }, ty: DataType::String };
             (field.name.clone(), CompiledExpr::compile(&cast, &Schema::new(vec![field.clone()])).ok())
         });
-        FailedRows { table: table.into(), columns: columns.collect(), pending: ErrorRows::default(), total: 0 }
+        FailedRows { table: table.into(), columns: columns.collect(), pending: ErrorRows::default(), total_rows: 0 }
     }
 
     /// Evaluates the rows in order, and halves each range that fails until the rows at fault are found.
-    pub(super) fn evaluate(
+    pub(super) fn evaluate_skipping_failures(
         &mut self,
         columns: &[ArrayRef],
         rows: Range<usize>,
-        run: &mut RangeEvaluator<'_>,
+        evaluate_range: &mut RangeEvaluator<'_>,
     ) -> Result<()> {
-        match run(rows.clone()) {
+        match evaluate_range(rows.clone()) {
             Err(error) if error.code == ErrorCode::Invalid && rows.len() == 1 => {
-                self.record_row(columns, rows.start, error);
+                self.record_failed_row(columns, rows.start, error);
                 Ok(())
             }
             Err(error) if error.code == ErrorCode::Invalid && rows.len() > 1 => {
                 let middle = rows.start.midpoint(rows.end);
-                self.evaluate(columns, rows.start..middle, run)?;
-                self.evaluate(columns, middle..rows.end, run)
+                self.evaluate_skipping_failures(columns, rows.start..middle, evaluate_range)?;
+                self.evaluate_skipping_failures(columns, middle..rows.end, evaluate_range)
             }
             result => result,
         }
     }
 
-    fn record_row(&mut self, columns: &[ArrayRef], row: usize, error: Error) {
+    fn record_failed_row(&mut self, columns: &[ArrayRef], row: usize, error: Error) {
         let mut values = Vec::new();
         for ((name, cast), column) in self.columns.iter_mut().zip(columns) {
             let Some(cast) = cast else { continue };
@@ -67,14 +67,19 @@ impl FailedRows {
 
         let error = DecodeError::new(0, 0, None, error.message, values.join(", ").as_bytes());
         self.pending.push(&self.table, None, None, &error);
-        self.total += 1;
+        self.total_rows += 1;
     }
 
-    pub(super) fn emit(&mut self, scope: &mut OperatorContext<'_>) -> Result<()> {
-        self.pending.take()?.map_or(Ok(()), |rows| scope.out.emit_to(EdgeOutput::Errors, rows))
+    #[deprecated(note = "RENAME emit emit_to_error_output")]
+    pub(super) fn emit(&mut self, context: &mut OperatorContext<'_>) -> Result<()> {
+        match self.pending.take()? {
+            Some(rows) => context.out.emit_to(EdgeOutput::Errors, rows),
+            None => Ok(()),
+        }
     }
 
+    #[deprecated(note = "RENAME count report_metrics")]
     pub(super) fn count(&self, metrics: &OperatorMetrics) {
-        metrics.set(Counter::DroppedRows, self.total);
+        metrics.set(Counter::DroppedRows, self.total_rows);
     }
 }

@@ -1,5 +1,5 @@
-//! A string, bytes value or encoded row in an operator's state. Short ones, as most identifiers and sensor readings are,
-//! need no allocation, so that reading them in a large table or tree causes no further cache miss.
+//! A string, bytes value or encoded row in an operator's state. Short ones, as most identifiers and sensor readings
+//! are, need no allocation, so that reading them in a large table or tree causes no further cache miss.
 
 use std::cmp::Ordering;
 use std::ops::Deref;

@@ -1,4 +1,5 @@
-//! Reorders the grouping keys in the store keys of a GROUP BY or a window aggregate. That also changes their key groups.
+//! Reorders the grouping keys in the store keys of a GROUP BY or a window aggregate. That also changes their key
+//! groups.
 
 use super::state::KeySlots;
 use super::{session, window_aggregate};
@@ -11,7 +12,7 @@ use ef_proto::schema::DataType;
 
 const KEY_GROUP_BYTES: usize = 2;
 
-/// Whose store keys are migrated. The operators' modules describe the bytes.
+/// The kind of operator whose store keys are migrated. The operators' modules describe the bytes.
 #[derive(Clone, Copy, PartialEq)]
 enum KeyLayout {
     Groups,
@@ -23,13 +24,13 @@ enum KeyLayout {
 pub struct KeyMigration {
     layout: KeyLayout,
     /// For each grouping key, its position in the stored keys.
-    order: Vec<usize>,
+    old_positions: Vec<usize>,
     old_keys: KeySlots,
     new_keys: KeySlots,
 }
 
 impl KeyMigration {
-    pub fn new(operator: &PlanOperator, order: &[usize], max_parallelism: u16) -> Result<KeyMigration> {
+    pub fn new(operator: &PlanOperator, old_positions: &[usize], max_parallelism: u16) -> Result<KeyMigration> {
         let layout = match &operator.kind {
             OperatorKind::WindowAggregate(window) if matches!(window.window, WindowKind::Session { .. }) => {
                 KeyLayout::Sessions
@@ -38,15 +39,16 @@ impl KeyMigration {
             _ => KeyLayout::Groups,
         };
 
-        let new_types: Vec<DataType> = operator.schema.fields[..order.len()].iter().map(|key| key.ty.clone()).collect();
+        let new_types: Vec<DataType> =
+            operator.schema.fields[..old_positions.len()].iter().map(|key| key.ty.clone()).collect();
         let mut old_types = new_types.clone();
-        for (ty, old_position) in new_types.iter().zip(order) {
+        for (ty, old_position) in new_types.iter().zip(old_positions) {
             old_types[*old_position] = ty.clone();
         }
 
         Ok(KeyMigration {
             layout,
-            order: order.to_vec(),
+            old_positions: old_positions.to_vec(),
             old_keys: KeySlots::new(old_types, &[], max_parallelism)?,
             new_keys: KeySlots::new(new_types, &[], max_parallelism)?,
         })
@@ -62,6 +64,8 @@ impl KeyMigration {
                 None => return Ok(()),
             },
         };
+
+        // The key tables only decode and encode keys here, so they need not grow.
         if self.old_keys.len() >= BATCH_ROWS {
             self.old_keys.clear()?;
             self.new_keys.clear()?;
@@ -69,10 +73,12 @@ impl KeyMigration {
 
         let mut slots = self.old_keys.find_encoded(&[grouping_key])?;
         let old_columns = self.old_keys.export(&slots)?;
-        let new_columns: Vec<ArrayRef> = self.order.iter().map(|position| old_columns[*position].clone()).collect();
+        let new_columns: Vec<ArrayRef> =
+            self.old_positions.iter().map(|position| old_columns[*position].clone()).collect();
         slots.clear();
         self.new_keys.find(&new_columns, RowSelection::All(1), &mut slots)?;
 
+        // Write the new key group, the unchanged bytes that follow it, and the reordered grouping key.
         self.new_keys.store_key(slots[0], out);
         out.truncate(KEY_GROUP_BYTES);
         out.extend_from_slice(&key[KEY_GROUP_BYTES..key.len() - grouping_key.len()]);

@@ -19,14 +19,19 @@ pub trait KeyedStateEntry: Default {
     /// See [`KeyedValues::PREFIX`].
     const PREFIX: &'static [u8] = &[];
 
+    #[deprecated(note = "RENAME put encode_entry")]
     fn put(&self, out: &mut Vec<u8>);
+    #[deprecated(note = "RENAME get decode_entry")]
     fn get(bytes: &mut &[u8]) -> Result<Self>;
     /// Whether the entry holds no state and can be removed.
     fn is_empty(&self) -> bool;
     fn heap_bytes(&self) -> usize;
+    /// The event time of the entry's timer, if it has one.
+    #[deprecated(note = "RENAME due_ms next_timer_ms")]
     fn due_ms(&self) -> Option<i64>;
 
     /// The number of rows in the entry, for state statistics.
+    #[deprecated(note = "RENAME rows buffered_row_count")]
     fn rows(&self) -> usize {
         0
     }
@@ -38,7 +43,7 @@ pub type KeyedEntryState<E> = KeyedState<KeyedEntries<E>>;
 #[derive(Default)]
 struct EntrySlot<E> {
     entry: E,
-    heap: usize,
+    heap_bytes: usize,
     due_ms: Option<i64>,
 }
 
@@ -47,11 +52,11 @@ struct EntrySlot<E> {
 pub struct KeyedEntries<E> {
     slots: Vec<EntrySlot<E>>,
     /// The indexes of the keys in memory that have a timer, by the event time at which it is due.
-    due: BTreeSet<(i64, u32)>,
+    timers: BTreeSet<(i64, u32)>,
     /// The keys of state entries that were spilled to disk, by the event time at which their timers are due. An entry
     /// may have been reloaded since.
-    cold_due: BTreeMap<i64, Vec<Box<[u8]>>>,
-    heap: usize,
+    spilled_timers: BTreeMap<i64, Vec<Box<[u8]>>>,
+    heap_bytes: usize,
 }
 
 impl<E: KeyedStateEntry> KeyedValues for KeyedEntries<E> {
@@ -72,12 +77,12 @@ impl<E: KeyedStateEntry> KeyedValues for KeyedEntries<E> {
 
     fn load(&mut self, slot: u32, value: &[u8]) -> Result<()> {
         self.slots[slot as usize].entry = decode_entry(value)?;
-        self.measure(slot);
+        self.refresh_size_and_timer(slot);
         Ok(())
     }
 
-    fn is_over(&self, value: &[u8], lifetime: &StateTtl) -> Result<bool> {
-        Ok(due_ms(value)? == NEVER && lifetime.is_over(Self::changed_ms(value)?))
+    fn is_over(&self, value: &[u8], ttl: &StateTtl) -> Result<bool> {
+        Ok(decode_due_ms(value)? == NEVER && ttl.is_over(Self::changed_ms(value)?))
     }
 
     fn may_expire(&self, slot: u32) -> bool {
@@ -87,9 +92,9 @@ impl<E: KeyedStateEntry> KeyedValues for KeyedEntries<E> {
     /// Called on restore for each stored entry. Records when its timer is due and returns false, because no entry needs
     /// to be loaded into memory yet.
     fn is_needed(&mut self, key: &[u8], value: &[u8]) -> Result<bool> {
-        let due_ms = due_ms(value)?;
+        let due_ms = decode_due_ms(value)?;
         if due_ms != NEVER {
-            self.cold_due.entry(due_ms).or_default().push(key.into());
+            self.spilled_timers.entry(due_ms).or_default().push(key.into());
         }
         Ok(false)
     }
@@ -100,16 +105,17 @@ impl<E: KeyedStateEntry> KeyedValues for KeyedEntries<E> {
 
     fn reset(&mut self, slot: u32) {
         self.slots[slot as usize].entry = E::default();
-        self.measure(slot);
+        self.refresh_size_and_timer(slot);
     }
 
     fn clear(&mut self, keys: &KeySlots) -> Result<()> {
-        for (due_ms, slot) in std::mem::take(&mut self.due) {
+        for (due_ms, slot) in std::mem::take(&mut self.timers) {
             let mut key = Vec::new();
             keys.encode(slot, &mut key);
-            self.cold_due.entry(due_ms).or_default().push(key.into());
+            self.spilled_timers.entry(due_ms).or_default().push(key.into());
         }
-        (self.slots, self.heap) = Default::default();
+        self.slots = Vec::new();
+        self.heap_bytes = 0;
         Ok(())
     }
 
@@ -118,46 +124,46 @@ impl<E: KeyedStateEntry> KeyedValues for KeyedEntries<E> {
     }
 
     fn memory_bytes(&self) -> usize {
-        self.heap + self.slots.capacity() * size_of::<EntrySlot<E>>()
+        self.heap_bytes + self.slots.capacity() * size_of::<EntrySlot<E>>()
     }
 }
 
 impl<E: KeyedStateEntry> KeyedEntries<E> {
     /// Updates the recorded heap size and timer of a key whose state has changed.
-    fn measure(&mut self, slot: u32) {
-        let at = &mut self.slots[slot as usize];
-        let heap = at.entry.heap_bytes();
-        let due_ms = at.entry.due_ms();
-        self.heap = self.heap + heap - std::mem::replace(&mut at.heap, heap);
+    fn refresh_size_and_timer(&mut self, slot: u32) {
+        let entry_slot = &mut self.slots[slot as usize];
+        let heap_bytes = entry_slot.entry.heap_bytes();
+        let due_ms = entry_slot.entry.due_ms();
+        self.heap_bytes = self.heap_bytes + heap_bytes - std::mem::replace(&mut entry_slot.heap_bytes, heap_bytes);
 
-        let before = std::mem::replace(&mut at.due_ms, due_ms);
-        if before == due_ms {
+        let previous_ms = std::mem::replace(&mut entry_slot.due_ms, due_ms);
+        if previous_ms == due_ms {
             return;
         }
 
-        match before {
+        match previous_ms {
             // Most timers are removed because they are due, which needs no search.
-            Some(before) if self.due.first() == Some(&(before, slot)) => _ = self.due.pop_first(),
-            Some(before) => _ = self.due.remove(&(before, slot)),
+            Some(previous_ms) if self.timers.first() == Some(&(previous_ms, slot)) => _ = self.timers.pop_first(),
+            Some(previous_ms) => _ = self.timers.remove(&(previous_ms, slot)),
             None => {}
         }
 
         if let Some(due_ms) = due_ms {
-            self.due.insert((due_ms, slot));
+            self.timers.insert((due_ms, slot));
         }
     }
 
     /// Removes and returns up to one batch of keys that were spilled to disk with a timer due by `until_ms`.
-    fn take_cold_due(&mut self, until_ms: i64) -> Vec<Box<[u8]>> {
+    fn take_spilled_due_keys(&mut self, until_ms: i64) -> Vec<Box<[u8]>> {
         let mut keys = Vec::new();
         while keys.len() < BATCH_ROWS
-            && let Some(mut first) = self.cold_due.first_entry()
-            && *first.key() <= until_ms
+            && let Some(mut earliest) = self.spilled_timers.first_entry()
+            && *earliest.key() <= until_ms
         {
-            let from = first.get().len().saturating_sub(BATCH_ROWS - keys.len());
-            keys.extend(first.get_mut().drain(from..));
-            if first.get().is_empty() {
-                first.remove();
+            let start = earliest.get().len().saturating_sub(BATCH_ROWS - keys.len());
+            keys.extend(earliest.get_mut().drain(start..));
+            if earliest.get().is_empty() {
+                earliest.remove();
             }
         }
 
@@ -172,104 +178,114 @@ impl<E: KeyedStateEntry> KeyedState<KeyedEntries<E>> {
         &self.values.slots[slot as usize].entry
     }
 
-    /// Prefetches the entry that a loop over `slots` will need soon after the one at `at`.
+    /// Prefetches the entry that a loop over `slots` will need soon after the one at `index`.
     #[inline]
-    pub fn prefetch_after(&self, slots: &[u32], at: usize) {
-        if let Some(slot) = slots.get(at + AHEAD) {
+    #[deprecated(note = "RENAME prefetch_after prefetch_upcoming_entry")]
+    pub fn prefetch_after(&self, slots: &[u32], index: usize) {
+        if let Some(slot) = slots.get(index + PREFETCH_DISTANCE) {
             prefetch(&self.values.slots[*slot as usize]);
         }
     }
 
     #[inline]
-    pub fn change<R>(&mut self, slot: u32, change: impl FnOnce(&mut E) -> R) -> R {
-        let made = change(&mut self.values.slots[slot as usize].entry);
+    #[deprecated(note = "RENAME change update_entry")]
+    pub fn change<R>(&mut self, slot: u32, update: impl FnOnce(&mut E) -> R) -> R {
+        let result = update(&mut self.values.slots[slot as usize].entry);
         self.changed(slot);
-        self.values.measure(slot);
-        made
+        self.values.refresh_size_and_timer(slot);
+        result
     }
 
     /// The event time of the earliest timer of any key.
+    #[deprecated(note = "RENAME first_due_ms earliest_timer_ms")]
     pub fn first_due_ms(&self) -> Option<i64> {
-        self.values
-            .due
-            .first()
-            .map(|(due_ms, _)| due_ms)
-            .into_iter()
-            .chain(self.values.cold_due.keys().next())
-            .copied()
-            .min()
+        let in_memory_ms = self.values.timers.first().map(|(due_ms, _)| due_ms);
+        let spilled_ms = self.values.spilled_timers.keys().next();
+        in_memory_ms.into_iter().chain(spilled_ms).copied().min()
     }
 
     /// Returns the next chunk of keys whose timers are due by `until_ms`, so that state larger than memory is processed
-    /// in chunks. Before calling again, the operator must postpone each of these timers and call `settle`, which
-    /// removes empty keys. When no more are due, this calls `settle` itself and returns None.
+    /// in chunks. Before calling again, the operator must postpone each of these timers and call `remove_empty_keys`.
+    /// When no more are due, this removes the empty keys itself and returns None.
+    #[deprecated(note = "RENAME due next_due_slots")]
     pub fn due(&mut self, until_ms: i64, store: &mut dyn KeyedStateStore) -> Result<Option<Vec<u32>>> {
         loop {
-            let slots = self.values.due.range(..=(until_ms, u32::MAX)).map(|(_, slot)| *slot);
-            let slots: Vec<u32> = slots.take(BATCH_ROWS).collect();
+            let due = self.values.timers.range(..=(until_ms, u32::MAX));
+            let slots: Vec<u32> = due.map(|(_, slot)| *slot).take(BATCH_ROWS).collect();
             if !slots.is_empty() {
                 return Ok(Some(slots));
             }
-            let keys = self.values.take_cold_due(until_ms);
-            if keys.is_empty() {
+
+            if !self.load_spilled_due_keys(until_ms, store)? {
                 self.settle();
                 return Ok(None);
             }
-            let keys: Vec<&[u8]> = keys.iter().map(|key| &**key).collect();
-            self.find_stored(&keys, store)?;
         }
     }
 
     /// Removes the entries that are due by `until_ms`.
     #[cfg(feature = "vision")]
+    #[deprecated(note = "RENAME remove_due remove_due_entries")]
     pub fn remove_due(&mut self, until_ms: i64, store: &mut dyn KeyedStateStore) -> Result<()> {
         while let Some(slots) = self.due(until_ms, store)? {
-            slots.into_iter().for_each(|slot| self.change(slot, |entry| *entry = E::default()));
+            for slot in slots {
+                self.change(slot, |entry| *entry = E::default());
+            }
             self.settle();
         }
         Ok(())
     }
 
-    /// Like [`due`](Self::due), but returns the earliest keys first, with a time before which no other key is due. An
-    /// operator that handles these keys only up to that time handles all timers in order.
+    /// Like [`Self::next_due_slots`], but returns the earliest keys first, with a time before which no other key is
+    /// due. An operator that handles these keys only up to that time handles all timers in order.
+    #[deprecated(note = "RENAME due_in_order next_due_slots_in_order")]
     pub fn due_in_order(&mut self, until_ms: i64, store: &mut dyn KeyedStateStore) -> Result<Option<(Vec<u32>, i64)>> {
         loop {
-            let due = self.values.due.range(..=(until_ms, u32::MAX));
+            let due = self.values.timers.range(..=(until_ms, u32::MAX));
             let (times, slots): (Vec<i64>, Vec<u32>) = due.copied().take(BATCH_ROWS).unzip();
             let until_ms = times.get(BATCH_ROWS - 1).copied().unwrap_or(until_ms);
-            let is_cold_first = self.values.cold_due.keys().next().is_some_and(|cold_ms| *cold_ms < until_ms);
-            if !slots.is_empty() && !is_cold_first {
+            let is_spilled_key_earlier =
+                self.values.spilled_timers.keys().next().is_some_and(|spilled_ms| *spilled_ms < until_ms);
+            if !slots.is_empty() && !is_spilled_key_earlier {
                 return Ok(Some((slots, until_ms)));
             }
 
-            let keys = self.values.take_cold_due(until_ms);
-            if keys.is_empty() {
+            if !self.load_spilled_due_keys(until_ms, store)? {
                 self.settle();
                 return Ok(None);
             }
-
-            let keys: Vec<&[u8]> = keys.iter().map(|key| &**key).collect();
-            self.find_stored(&keys, store)?;
         }
+    }
+
+    /// Loads up to one batch of spilled keys whose timers are due by `until_ms`. Returns false if there are none.
+    fn load_spilled_due_keys(&mut self, until_ms: i64, store: &mut dyn KeyedStateStore) -> Result<bool> {
+        let due_keys = self.values.take_spilled_due_keys(until_ms);
+        if due_keys.is_empty() {
+            return Ok(false);
+        }
+
+        let keys: Vec<&[u8]> = due_keys.iter().map(|key| &**key).collect();
+        self.find_stored(&keys, store)?;
+        Ok(true)
     }
 }
 
 /// The size of a stored value's header, which holds the time of the last change and the time of the key's timer.
-const HEAD: usize = 16;
+const HEADER_BYTES: usize = 16;
 
 /// How many keys ahead an entry is prefetched.
-const AHEAD: usize = 16;
+const PREFETCH_DISTANCE: usize = 16;
 
 const NEVER: i64 = i64::MAX;
 
 /// Decodes the entry in a stored value.
 pub fn decode_entry<E: KeyedStateEntry>(value: &[u8]) -> Result<E> {
-    E::get(&mut value.get(HEAD..).ok_or_else(damaged)?)
+    E::get(&mut value.get(HEADER_BYTES..).ok_or_else(truncated_value_error)?)
 }
 
 /// Reads the time of the key's timer from its stored value.
-fn due_ms(value: &[u8]) -> Result<i64> {
-    take_i64(&mut value.get(8..).ok_or_else(damaged)?)
+fn decode_due_ms(value: &[u8]) -> Result<i64> {
+    take_i64(&mut value.get(8..).ok_or_else(truncated_value_error)?)
 }
 
 /// Appends length-prefixed bytes.
@@ -278,23 +294,23 @@ pub fn put_bytes(bytes: &[u8], out: &mut Vec<u8>) {
     out.extend_from_slice(bytes);
 }
 
-pub fn take_bytes(from: &mut &[u8]) -> Result<Box<[u8]>> {
-    take_slice(from).map(Box::from)
+pub fn take_bytes(input: &mut &[u8]) -> Result<Box<[u8]>> {
+    take_slice(input).map(Box::from)
 }
 
-pub fn take_slice<'a>(from: &mut &'a [u8]) -> Result<&'a [u8]> {
-    let length = take_u32(from)? as usize;
-    from.split_off(..length).ok_or_else(damaged)
+pub fn take_slice<'a>(input: &mut &'a [u8]) -> Result<&'a [u8]> {
+    let length = take_u32(input)? as usize;
+    input.split_off(..length).ok_or_else(truncated_value_error)
 }
 
-pub fn take_u32(from: &mut &[u8]) -> Result<u32> {
-    from.try_get_u32_le().map_err(|_| damaged())
+pub fn take_u32(input: &mut &[u8]) -> Result<u32> {
+    input.try_get_u32_le().map_err(|_| truncated_value_error())
 }
 
-pub fn take_i64(from: &mut &[u8]) -> Result<i64> {
-    from.try_get_i64_le().map_err(|_| damaged())
+pub fn take_i64(input: &mut &[u8]) -> Result<i64> {
+    input.try_get_i64_le().map_err(|_| truncated_value_error())
 }
 
-fn damaged() -> Error {
+fn truncated_value_error() -> Error {
     Error::corrupt("a value of an operator's state is cut short")
 }

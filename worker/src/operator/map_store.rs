@@ -20,6 +20,7 @@ impl SortedMapStore {
     }
 
     /// Returns the entries that a checkpoint would contain.
+    #[deprecated(note = "RENAME checkpoint take_checkpoint_entries")]
     pub fn checkpoint(&mut self) -> BTreeMap<Vec<u8>, Vec<u8>> {
         match self.kind {
             StateStoreKind::Memory => std::mem::take(&mut self.entries),
@@ -51,8 +52,8 @@ impl KeyedStateStore for SortedMapStore {
         Ok(())
     }
 
-    fn get_many(&mut self, keys: &[&[u8]], each: &mut dyn FnMut(usize, Option<&[u8]>) -> Result<()>) -> Result<()> {
-        keys.iter().enumerate().try_for_each(|(i, key)| each(i, self.entries.get(*key).map(Vec::as_slice)))
+    fn get_many(&mut self, keys: &[&[u8]], visit: &mut dyn FnMut(usize, Option<&[u8]>) -> Result<()>) -> Result<()> {
+        keys.iter().enumerate().try_for_each(|(index, key)| visit(index, self.entries.get(*key).map(Vec::as_slice)))
     }
 
     fn scan(&mut self, from: &[u8], to: &[u8], visit: StoreVisitor<'_>) -> Result<()> {

@@ -1,27 +1,28 @@
-//! Materializes a changelog for an upsert sink. When an update moves a row to another subtask of a join, its retraction may
-//! arrive after the new row. So all rows of a PRIMARY KEY are kept until they are retracted, and the sink gets the newest.
+//! Materializes a changelog for an upsert sink. When an update moves a row to another subtask of a join, its retraction
+//! may arrive after the new row. So all rows of a PRIMARY KEY are kept until they are retracted, and the sink gets the
+//! newest.
 //!
 //! The operator may start empty in a running job: a retraction for a key without rows deletes that key.
 //!
 //! State: see `KeyedEntryState`; an entry has for each row its length (u32), and the row in Arrow's row format with the
 //! volatile columns last.
 
-use super::batches::take_retractions;
+use super::batches::{select_columns, take_retractions};
 use super::keyed::{KeyedEntryState, KeyedStateEntry, put_bytes, take_bytes};
 use super::row_format::RowFormat;
 use super::state::AnyKeyedState;
 use super::{OperatorContext, StreamOperator, key_types};
 use crate::error::{ErrorContext, Result};
 use crate::keys::RowSelection;
-use arrow_array::{ArrayRef, Int8Array, RecordBatch};
+use arrow_array::{Int8Array, RecordBatch};
 use arrow_schema::SchemaRef;
 use ef_proto::plan;
 use ef_proto::schema::{RowKind, Schema};
 use std::sync::Arc;
 
 /// The estimated memory per row in addition to its data.
-const OVERHEAD: usize = 32;
-const FAILED: &str = "cannot materialize the rows of a sink";
+const ROW_OVERHEAD_BYTES: usize = 32;
+const CANNOT_MATERIALIZE: &str = "cannot materialize the rows of a sink";
 
 /// The rows of one key, in the order of their arrival.
 #[derive(Default)]
@@ -33,20 +34,20 @@ struct LiveRows {
 }
 
 impl LiveRows {
-    fn add(&mut self, row: Box<[u8]>) {
+    fn add_row(&mut self, row: Box<[u8]>) {
         if self.rows.is_empty() {
             self.rows.reserve_exact(1);
         }
-        self.bytes += row.len() + OVERHEAD;
+        self.bytes += row.len() + ROW_OVERHEAD_BYTES;
         self.rows.push(row);
     }
 
     /// Removes the oldest row that begins with these columns, and returns whether the sink must be updated.
-    fn retract(&mut self, compared: &[u8]) -> bool {
-        let Some(index) = self.rows.iter().position(|row| row.starts_with(compared)) else {
+    fn retract_row(&mut self, compared_prefix: &[u8]) -> bool {
+        let Some(index) = self.rows.iter().position(|row| row.starts_with(compared_prefix)) else {
             return self.rows.is_empty();
         };
-        self.bytes -= self.rows.remove(index).len() + OVERHEAD;
+        self.bytes -= self.rows.remove(index).len() + ROW_OVERHEAD_BYTES;
         index == self.rows.len()
     }
 }
@@ -61,7 +62,7 @@ impl KeyedStateEntry for LiveRows {
     fn get(bytes: &mut &[u8]) -> Result<LiveRows> {
         let mut live = LiveRows::default();
         while !bytes.is_empty() {
-            live.add(take_bytes(bytes)?);
+            live.add_row(take_bytes(bytes)?);
         }
         Ok(live)
     }
@@ -81,11 +82,12 @@ impl KeyedStateEntry for LiveRows {
 
 /// Emits one upsert or delete for each key that a batch changes.
 pub struct MaterializeOperator {
-    keys: Vec<usize>,
+    key_columns: Vec<usize>,
     schema: SchemaRef,
-    /// The columns in stored order, of which the first `compared_columns` identify a row.
-    order: Vec<usize>,
-    compared_columns: usize,
+    /// The columns in stored order, of which the first `compared_count` identify a row. The others are
+    /// volatile: their values in a retraction may differ from those in the retracted row.
+    stored_columns: Vec<usize>,
+    compared_count: usize,
     stored_format: RowFormat,
     compared_format: RowFormat,
     state: KeyedEntryState<LiveRows>,
@@ -93,70 +95,83 @@ pub struct MaterializeOperator {
 
 impl MaterializeOperator {
     pub fn new(plan: &plan::TopN, schema: &Schema, max_parallelism: u16) -> Result<MaterializeOperator> {
-        let is_compared = |column: &usize| !plan.volatile.contains(column) || plan.keys.contains(column);
-        let (compared, volatile): (Vec<usize>, Vec<usize>) = (0..schema.len() - 1).partition(is_compared);
-        let order = [compared.as_slice(), &volatile].concat();
-        let format = |columns: &[usize]| {
-            RowFormat::of(columns.iter().map(|column| &schema.fields[*column])).invalid(|| FAILED.into())
-        };
+        let (compared, volatile): (Vec<usize>, Vec<usize>) =
+            (0..schema.len() - 1).partition(|column| !plan.volatile.contains(column) || plan.keys.contains(column));
+        let stored_columns = [compared.as_slice(), &volatile].concat();
 
         Ok(MaterializeOperator {
-            keys: plan.keys.clone(),
+            key_columns: plan.keys.clone(),
             schema: schema.to_arrow(),
-            compared_columns: compared.len(),
-            stored_format: format(&order)?,
-            compared_format: format(&compared)?,
+            compared_count: compared.len(),
+            stored_format: create_row_format(schema, &stored_columns)?,
+            compared_format: create_row_format(schema, &compared)?,
             state: KeyedEntryState::new(key_types(&plan.keys, schema)?, max_parallelism, plan.ttl_ms)?,
-            order,
+            stored_columns,
         })
+    }
+
+    #[inline]
+    fn newest_row(&self, slot: u32) -> Option<&[u8]> {
+        self.state.entry(slot).rows.last().map(|row| &**row)
     }
 }
 
+fn create_row_format(schema: &Schema, columns: &[usize]) -> Result<RowFormat> {
+    RowFormat::of(columns.iter().map(|column| &schema.fields[*column])).invalid(|| CANNOT_MATERIALIZE.into())
+}
+
 impl StreamOperator for MaterializeOperator {
-    fn on_batch(&mut self, _input: usize, mut batch: RecordBatch, scope: &mut OperatorContext<'_>) -> Result<()> {
-        self.state.tick(scope.now_ms);
-        let retracts = take_retractions(&mut batch, true)?;
-        let select = |columns: &[usize]| -> Vec<ArrayRef> {
-            columns.iter().map(|column| batch.column(*column).clone()).collect()
+    fn on_batch(&mut self, _input: usize, mut batch: RecordBatch, context: &mut OperatorContext<'_>) -> Result<()> {
+        self.state.tick(context.now_ms);
+        let is_retraction = take_retractions(&mut batch, true)?;
+        let keys = select_columns(&batch, &self.key_columns);
+        let slots = self.state.find(&keys, RowSelection::All(batch.num_rows()), context.store)?;
+
+        let stored_columns = select_columns(&batch, &self.stored_columns);
+        let rows = self.stored_format.encode(&stored_columns, CANNOT_MATERIALIZE)?;
+        let has_volatile_columns = self.compared_count < stored_columns.len();
+        let compared_prefixes = if has_volatile_columns {
+            &self.compared_format.encode(&stored_columns[..self.compared_count], CANNOT_MATERIALIZE)?
+        } else {
+            &rows
         };
-        let slots = self.state.find(&select(&self.keys), RowSelection::All(batch.num_rows()), scope.store)?;
-        let rows = self.stored_format.encode(&select(&self.order), FAILED)?;
-        let has_volatile = self.compared_columns < self.order.len();
-        let compared = has_volatile
-            .then(|| self.compared_format.encode(&select(&self.order[..self.compared_columns]), FAILED))
-            .transpose()?;
 
         // For each changed key, the first row that changed it.
         let mut changed = Vec::new();
-        for (index, slot) in slots.iter().enumerate() {
+        for (row, slot) in slots.iter().enumerate() {
             self.state.change(*slot, |live| {
-                if !retracts[index] {
-                    live.add(rows.row(index).data().into());
-                } else if !live.retract(compared.as_ref().unwrap_or(&rows).row(index).data()) {
-                    return;
-                }
-                if !std::mem::replace(&mut live.is_changed, true) {
-                    changed.push(index);
+                let changes_newest = if is_retraction[row] {
+                    live.retract_row(compared_prefixes.row(row).data())
+                } else {
+                    live.add_row(rows.row(row).data().into());
+                    true
+                };
+                if changes_newest && !live.is_changed {
+                    live.is_changed = true;
+                    changed.push(row);
                 }
             });
         }
 
-        let find_newest = |index: &usize| self.state.entry(slots[*index]).rows.last();
-        let newest = changed.iter().map(|index| find_newest(index).map_or(rows.row(*index).data(), |row| row));
+        // A changed key emits its newest row, or a delete if it has none left.
+        let output_rows = changed.iter().map(|row| self.newest_row(slots[*row]).unwrap_or(rows.row(*row).data()));
+        let decoded = self.stored_format.decode(output_rows, CANNOT_MATERIALIZE)?;
         let mut columns = batch.columns().to_vec();
-        for (column, values) in self.order.iter().zip(self.stored_format.decode(newest, FAILED)?) {
+        for (column, values) in self.stored_columns.iter().zip(decoded) {
             columns[*column] = values;
         }
-        let kinds =
-            changed.iter().map(|index| find_newest(index).map_or(RowKind::Delete, |_| RowKind::UpdateAfter) as i8);
+        let kinds = changed.iter().map(|row| match self.newest_row(slots[*row]) {
+            Some(_) => RowKind::UpdateAfter as i8,
+            None => RowKind::Delete as i8,
+        });
         columns.push(Arc::new(Int8Array::from_iter_values(kinds)));
 
-        for index in changed {
-            self.state.change(slots[index], |live| live.is_changed = false);
-            self.state.touch(slots[index]);
+        for row in changed {
+            self.state.change(slots[row], |live| live.is_changed = false);
+            self.state.touch(slots[row]);
         }
         self.state.settle();
-        scope.emit(&self.schema, columns, FAILED)
+        context.emit(&self.schema, columns, CANNOT_MATERIALIZE)
     }
 
     fn keyed(&self) -> Option<&dyn AnyKeyedState> {

@@ -1,4 +1,5 @@
-//! Operators: synchronous, single-threaded, without channels or I/O. Each has its own file; `build` creates one from its plan.
+//! Operators: synchronous, single-threaded, without channels or I/O. Each has its own file; `build` creates one from
+//! its plan.
 //!
 //! The task calls an operator with batches, watermarks and the clock, and the operator emits rows through
 //! [`OutputCollector`]. The task forwards watermarks itself, after the operator has emitted the rows that they trigger.
@@ -109,9 +110,13 @@ pub fn build(
     max_parallelism: u16,
     key_groups: Range<u16>,
 ) -> Result<Box<dyn StreamOperator>> {
-    let input = |i: usize| {
-        inputs.get(i).ok_or_else(|| Error::new(ErrorCode::Internal, format!("input {i} of the operator is missing")))
+    let input = |index: usize| {
+        inputs
+            .get(index)
+            .ok_or_else(|| Error::new(ErrorCode::Internal, format!("input {index} of the operator is missing")))
     };
+
+    // The first arm that matches decides, so the special cases of a kind come before its general operator.
     Ok(match kind {
         OperatorKind::TopN(spec) if spec.normalizes => {
             Box::new(normalize::NormalizeOperator::new(spec, output, max_parallelism)?)
@@ -119,6 +124,7 @@ pub fn build(
         OperatorKind::TopN(spec) if spec.materializes => {
             Box::new(materialize::MaterializeOperator::new(spec, output, max_parallelism)?)
         }
+        // Operators that this binary was built without.
         OperatorKind::Join(_) | OperatorKind::WindowJoin(_) | OperatorKind::TemporalJoin(_)
             if !Feature::Joins.is_built() =>
         {
@@ -137,6 +143,7 @@ pub fn build(
         OperatorKind::Figures(_) | OperatorKind::Resample(_) if !Feature::Readings.is_built() => {
             return Err(Feature::Readings.missing());
         }
+
         OperatorKind::Figures(spec) => Box::new(TimeSeriesOperator::new(spec, input(0)?, output, max_parallelism)?),
         OperatorKind::Resample(spec) => Box::new(ResampleOperator::new(spec, input(0)?, output, max_parallelism)?),
         OperatorKind::SetEventTime(spec) => Box::new(SetEventTimeOperator::new(spec)),
@@ -154,7 +161,8 @@ pub fn build(
         OperatorKind::Over(spec) => Box::new(OverWindowOperator::new(spec, input(0)?, output, max_parallelism)?),
         OperatorKind::Match(spec) => Box::new(MatchRecognizeOperator::new(spec, input(0)?, output, max_parallelism)?),
         OperatorKind::TemporalJoin(spec) if let Some(key) = &spec.shared => {
-            Box::new(BroadcastJoinOperator::new(spec, key, input(0)?, input(1)?, output, key_groups.start == 0)?)
+            let is_first_subtask = key_groups.start == 0;
+            Box::new(BroadcastJoinOperator::new(spec, key, input(0)?, input(1)?, output, is_first_subtask)?)
         }
         OperatorKind::TemporalJoin(spec) => {
             Box::new(TemporalJoinOperator::new(spec, input(0)?, input(1)?, output, max_parallelism)?)
@@ -232,7 +240,12 @@ pub fn build(
 }
 
 /// The types of an aggregate's key columns.
-fn key_types(keys: &[usize], input: &Schema) -> Result<Vec<DataType>> {
-    let missing = || Error::new(ErrorCode::Internal, "a key column of an aggregate is missing");
-    keys.iter().map(|key| input.fields.get(*key).map(|field| field.ty.clone()).ok_or_else(missing)).collect()
+fn key_types(key_columns: &[usize], input: &Schema) -> Result<Vec<DataType>> {
+    key_columns
+        .iter()
+        .map(|column| match input.fields.get(*column) {
+            Some(field) => Ok(field.ty.clone()),
+            None => Err(Error::new(ErrorCode::Internal, "a key column of an aggregate is missing")),
+        })
+        .collect()
 }

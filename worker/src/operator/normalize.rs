@@ -1,9 +1,11 @@
-//! Normalizes a changelog table: keeps the last row of each PRIMARY KEY, and retracts exactly that row when the key is updated
-//! or deleted. So an event needs no old row, and columns such as Kafka's timestamp may differ in it.
+//! Normalizes a changelog table: keeps the last row of each PRIMARY KEY, and retracts exactly that row when the key is
+//! updated or deleted. So an event needs no old row, and columns such as Kafka's timestamp may differ in it.
 //!
-//! State: see `KeyedEntryState`; an entry is the row's length (u32), and the row in Arrow's row format. With a TTL, a deleted key
-//! has a row of length 0 until it expires. A repeated delete would otherwise pass for that of an expired row.
+//! State: see `KeyedEntryState`; an entry is the row's length (u32), and the row in Arrow's row format. With a TTL, a
+//! deleted key has a row of length 0 until it expires. A repeated delete would otherwise pass for that of an expired
+//! row.
 
+use super::batches::select_columns;
 use super::keyed::{KeyedEntryState, KeyedStateEntry, put_bytes, take_bytes};
 use super::row_format::RowFormat;
 use super::state::AnyKeyedState;
@@ -14,35 +16,40 @@ use crate::keys::RowSelection;
 use crate::metrics::OperatorMetrics;
 use arrow_array::cast::AsArray;
 use arrow_array::types::Int8Type;
-use arrow_array::{ArrayRef, Int8Array, RecordBatch};
+use arrow_array::{Int8Array, RecordBatch};
 use arrow_schema::SchemaRef;
 use ef_proto::counters::Counter;
 use ef_proto::plan;
 use ef_proto::schema::{RowKind, Schema};
 use std::sync::Arc;
 
-const FAILED: &str = "cannot normalize a changelog";
+const CANNOT_NORMALIZE: &str = "cannot normalize a changelog";
 
+/// The current row of a key. It has no bytes if the key was deleted.
 #[derive(Default)]
-struct LastRow(Option<Box<[u8]>>);
+struct LastRow {
+    row: Option<Box<[u8]>>,
+}
 
 impl KeyedStateEntry for LastRow {
     const OWNER: &'static str = "a changelog table";
 
     fn put(&self, out: &mut Vec<u8>) {
-        self.0.iter().for_each(|row| put_bytes(row, out));
+        if let Some(row) = &self.row {
+            put_bytes(row, out);
+        }
     }
 
     fn get(bytes: &mut &[u8]) -> Result<LastRow> {
-        Ok(LastRow(Some(take_bytes(bytes)?)))
+        Ok(LastRow { row: Some(take_bytes(bytes)?) })
     }
 
     fn is_empty(&self) -> bool {
-        self.0.is_none()
+        self.row.is_none()
     }
 
     fn heap_bytes(&self) -> usize {
-        self.0.as_ref().map_or(0, |row| row.len() + 16)
+        self.row.as_ref().map_or(0, |row| row.len() + 16)
     }
 
     fn due_ms(&self) -> Option<i64> {
@@ -50,7 +57,7 @@ impl KeyedStateEntry for LastRow {
     }
 }
 
-/// Applies a table's changes by key.
+/// Applies a table's changes by key. `plan.replaces` means that the input may repeat its events.
 pub struct NormalizeOperator {
     plan: plan::TopN,
     schema: SchemaRef,
@@ -65,7 +72,7 @@ impl NormalizeOperator {
         Ok(NormalizeOperator {
             plan: plan.clone(),
             schema: schema.to_arrow(),
-            format: RowFormat::of(&schema.fields[..schema.len() - 1]).invalid(|| FAILED.into())?,
+            format: RowFormat::of(&schema.fields[..schema.len() - 1]).invalid(|| CANNOT_NORMALIZE.into())?,
             state: KeyedEntryState::new(key_types(&plan.keys, schema)?, max_parallelism, plan.ttl_ms)?,
             downstream: DownstreamState::default(),
             unmatched_retractions: 0,
@@ -79,40 +86,46 @@ impl NormalizeOperator {
 }
 
 impl StreamOperator for NormalizeOperator {
-    fn on_batch(&mut self, _input: usize, mut batch: RecordBatch, scope: &mut OperatorContext<'_>) -> Result<()> {
-        self.state.tick(scope.now_ms);
-        let kinds = batch.remove_column(batch.num_columns() - 1);
-        let kinds = kinds.as_primitive::<Int8Type>().values();
-        let keys: Vec<ArrayRef> = self.plan.keys.iter().map(|key| batch.column(*key).clone()).collect();
-        let slots = self.state.find(&keys, RowSelection::All(batch.num_rows()), scope.store)?;
-        let rows = self.format.encode(batch.columns(), FAILED)?;
+    fn on_batch(&mut self, _input: usize, mut batch: RecordBatch, context: &mut OperatorContext<'_>) -> Result<()> {
+        self.state.tick(context.now_ms);
+        let op_column = batch.remove_column(batch.num_columns() - 1);
+        let kinds = op_column.as_primitive::<Int8Type>().values();
+        let keys = select_columns(&batch, &self.plan.keys);
+        let slots = self.state.find(&keys, RowSelection::All(batch.num_rows()), context.store)?;
+        let rows = self.format.encode(batch.columns(), CANNOT_NORMALIZE)?;
 
         let mut changes: Vec<(RowKind, Box<[u8]>)> = Vec::with_capacity(slots.len());
         for (index, slot) in slots.iter().copied().enumerate() {
             let kind = RowKind::from_i8(kinds[index]).unwrap_or(RowKind::Insert);
             let row: Box<[u8]> = rows.row(index).data().into();
-            let mut previous = self.state.change(slot, |last| last.0.take());
+            let mut previous = self.state.change(slot, |last| last.row.take());
             let was_deleted = previous.take_if(|row| row.is_empty()).is_some();
 
+            // Before a temporal join, whose time column is volatile, a delete passes unchanged with its own time.
             if kind == RowKind::Delete && !self.plan.volatile.is_empty() {
                 changes.push((kind, row));
                 self.state.touch(slot);
                 continue;
             }
+
             if kind.retracts() {
                 if previous.is_none() && !self.plan.replaces {
-                    // Only a sink can delete by key. Other operators cannot tell an expired row from one that they never had.
+                    // Only a sink can delete by key. Other operators cannot tell an expired row from one that they
+                    // never had.
                     self.unmatched_retractions += u64::from(self.downstream.exists || was_deleted);
-                    previous = (self.forwards_unknown_rows() && !was_deleted).then_some(row);
+                    if self.forwards_unknown_rows() && !was_deleted {
+                        previous = Some(row);
+                    }
                 }
 
                 // The old row of an update is emitted with the new one.
                 if kind == RowKind::UpdateBefore && slots.get(index + 1) == Some(&slot) {
-                    self.state.change(slot, |last| last.0 = previous);
+                    self.state.change(slot, |last| last.row = previous);
                 } else {
                     changes.extend(previous.map(|row| (kind, row)));
                     if self.plan.ttl_ms.is_some() && !self.plan.replaces {
-                        self.state.change(slot, |last| last.0 = Some(Box::default()));
+                        // Remember the delete, so that a repeated one is recognized.
+                        self.state.change(slot, |last| last.row = Some(Box::default()));
                     }
                     self.state.touch(slot);
                 }
@@ -120,8 +133,9 @@ impl StreamOperator for NormalizeOperator {
             }
 
             let row = fill_unavailable(&self.format, batch.columns(), index, &|| previous.as_deref())?.unwrap_or(row);
-            self.state.change(slot, |last| last.0 = Some(row.clone()));
+            self.state.change(slot, |last| last.row = Some(row.clone()));
             match previous {
+                // A repeated row is dropped, unless it must refresh the TTL of downstream state.
                 Some(previous) if previous == row && self.plan.replaces && !self.downstream.expires => {}
                 Some(previous) => changes.extend([(RowKind::UpdateBefore, previous), (RowKind::UpdateAfter, row)]),
                 None => changes.push((RowKind::Insert, row)),
@@ -129,9 +143,9 @@ impl StreamOperator for NormalizeOperator {
         }
         self.state.settle();
 
-        let mut columns = self.format.decode(changes.iter().map(|(_, row)| &**row), FAILED)?;
+        let mut columns = self.format.decode(changes.iter().map(|(_, row)| &**row), CANNOT_NORMALIZE)?;
         columns.push(Arc::new(Int8Array::from_iter_values(changes.iter().map(|(kind, _)| *kind as i8))));
-        scope.emit(&self.schema, columns, FAILED)
+        context.emit(&self.schema, columns, CANNOT_NORMALIZE)
     }
 
     fn set_downstream(&mut self, downstream: DownstreamState) {

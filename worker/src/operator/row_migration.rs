@@ -8,7 +8,7 @@ use ef_proto::plan::OperatorKind;
 use ef_proto::schema::Field;
 use ef_proto::state_transfer::RowProjection;
 
-/// Whose stored values are migrated. The operators' modules describe the bytes.
+/// The kind of operator whose stored values are migrated. The operators' modules describe the bytes.
 #[derive(Clone, Copy, PartialEq)]
 enum RowLayout {
     Join,
@@ -19,8 +19,14 @@ enum RowLayout {
 /// Projects stored rows.
 pub struct RowMigration {
     layout: RowLayout,
-    /// For each input: the old format, the columns to keep, and the new format.
-    inputs: Vec<(RowFormat, Vec<usize>, RowFormat)>,
+    inputs: Vec<InputProjection>,
+}
+
+/// How the stored rows of one input change.
+struct InputProjection {
+    old_format: RowFormat,
+    kept_columns: Vec<usize>,
+    new_format: RowFormat,
 }
 
 const FAILED: &str = "cannot migrate the rows from before the job's SQL was changed";
@@ -36,21 +42,23 @@ impl RowMigration {
         let mut inputs = Vec::new();
         for RowProjection { written, kept } in projections {
             let fields: Vec<Field> = written.iter().map(|ty| Field::new("", ty.clone(), true)).collect();
-            let old = RowFormat::of(&fields).internal(|| FAILED.into())?;
-            let new = RowFormat::of(kept.iter().map(|column| &fields[*column])).internal(|| FAILED.into())?;
-            inputs.push((old, kept.clone(), new));
+            let old_format = RowFormat::of(&fields).internal(|| FAILED.into())?;
+            let new_format = RowFormat::of(kept.iter().map(|column| &fields[*column])).internal(|| FAILED.into())?;
+            inputs.push(InputProjection { old_format, kept_columns: kept.clone(), new_format });
         }
         Ok(RowMigration { layout, inputs })
     }
 
     pub fn migrate_value(&self, key: &[u8], mut value: &[u8], out: &mut Vec<u8>) -> Result<()> {
-        let (old, kept, new) = &self.inputs[if self.layout == RowLayout::Join { side::of_key(key)? } else { 0 }];
+        let input = if self.layout == RowLayout::Join { side::of_key(key)? } else { 0 };
+        let InputProjection { old_format, kept_columns, new_format } = &self.inputs[input];
+
         let header_bytes = match self.layout {
             RowLayout::Join => 4,
             RowLayout::TopN => 8,
             RowLayout::Normalizer => 16,
         };
-        out.extend_from_slice(take(&mut value, header_bytes)?);
+        out.extend_from_slice(take_prefix(&mut value, header_bytes)?);
 
         let is_deleted_key = self.layout == RowLayout::Normalizer && value == [0; 4];
         if is_deleted_key {
@@ -67,11 +75,13 @@ impl RowMigration {
                 RowLayout::Normalizer => 0,
             };
             let row_bytes = take_u32(&mut value)?;
-            rows.push((take(&mut value, attached_bytes)?, take(&mut value, row_bytes)?));
+            rows.push((take_prefix(&mut value, attached_bytes)?, take_prefix(&mut value, row_bytes)?));
         }
 
-        let columns = old.decode(rows.iter().map(|(_, row)| *row), FAILED)?;
-        let projected = new.encode(&kept.iter().map(|column| columns[*column].clone()).collect::<Vec<_>>(), FAILED)?;
+        let columns = old_format.decode(rows.iter().map(|(_, row)| *row), FAILED)?;
+        let new_columns: Vec<_> = kept_columns.iter().map(|column| columns[*column].clone()).collect();
+        let projected = new_format.encode(&new_columns, FAILED)?;
+
         for ((attached, _), row) in rows.iter().zip(&projected) {
             if self.layout == RowLayout::TopN {
                 out.extend_from_slice(&(attached.len() as u32).to_le_bytes());
@@ -84,6 +94,6 @@ impl RowMigration {
     }
 }
 
-fn take<'a>(value: &mut &'a [u8], bytes: u32) -> Result<&'a [u8]> {
-    value.split_off(..bytes as usize).ok_or_else(|| Error::corrupt(format!("{FAILED}: a value is cut short")))
+fn take_prefix<'a>(value: &mut &'a [u8], length: u32) -> Result<&'a [u8]> {
+    value.split_off(..length as usize).ok_or_else(|| Error::corrupt(format!("{FAILED}: a value is cut short")))
 }

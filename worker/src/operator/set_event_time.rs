@@ -24,12 +24,12 @@ impl SetEventTimeOperator {
 }
 
 impl StreamOperator for SetEventTimeOperator {
-    fn on_batch(&mut self, _input: usize, batch: RecordBatch, scope: &mut OperatorContext<'_>) -> Result<()> {
+    fn on_batch(&mut self, _input: usize, batch: RecordBatch, context: &mut OperatorContext<'_>) -> Result<()> {
         times_ms(batch.column(self.plan.column), &mut self.times_ms)?;
-        let plausible = self.times_ms.iter().copied().filter(|time_ms| *time_ms < Some(scope.now_ms + AHEAD_MS_MAX));
+        let plausible = self.times_ms.iter().copied().filter(|time_ms| *time_ms < Some(context.now_ms + AHEAD_MS_MAX));
         self.newest_ms = plausible.fold(self.newest_ms, Option::max);
 
-        scope.out.emit(batch)
+        context.out.emit(batch)
     }
 
     fn newest_result_ms(&self, _input_ms: i64) -> Option<i64> {

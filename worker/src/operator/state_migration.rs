@@ -21,15 +21,16 @@ impl StateMigration {
     pub fn new(operator: &PlanOperator, origin: &StateOrigin, max_parallelism: u16) -> Result<Option<StateMigration>> {
         let StateOrigin { inheritance, projections, key_order } = origin;
         let keys =
-            (!key_order.is_empty()).then(|| KeyMigration::new(operator, key_order, max_parallelism)).transpose()?;
-        let rows = (!projections.is_empty()).then(|| RowMigration::new(&operator.kind, projections)).transpose()?;
+            if key_order.is_empty() { None } else { Some(KeyMigration::new(operator, key_order, max_parallelism)?) };
+        let rows = if projections.is_empty() { None } else { Some(RowMigration::new(&operator.kind, projections)?) };
         let aggregates = AggregateMigration::new(&operator.kind, inheritance)?;
 
         let is_needed = keys.is_some() || rows.is_some() || aggregates.is_some();
         Ok(is_needed.then_some(StateMigration { keys, aggregates, rows }))
     }
 
-    /// Writes the migrated key and value of an entry into two empty buffers. The key stays empty if the entry is dropped.
+    /// Writes the migrated key and value of an entry into two empty buffers. The key stays empty if the entry is
+    /// dropped.
     pub fn migrate_entry(
         &mut self,
         key: &[u8],
@@ -54,56 +55,73 @@ impl StateMigration {
 /// Adds and removes the accumulators of aggregates.
 pub struct AggregateMigration {
     layout: StoredValueLayout,
-    rewrite: AccumulatorMigration,
+    accumulators: AccumulatorMigration,
 }
 
-/// The layout of an aggregate operator's value in the state store: the kind of header that precedes the accumulator state.
+/// The layout of an aggregate operator's value in the state store: the kind of header that precedes the accumulator
+/// state.
 enum StoredValueLayout {
     /// A header of this many bytes, then one group's state.
-    Head(usize),
+    FixedHeader(usize),
     /// The number of sessions, their times, and then each session's state.
     Sessions,
 }
 
 /// The header size of a group aggregate's value: the row count and the time of the last update.
-const GROUP_HEAD: usize = 16;
+const GROUP_HEADER_BYTES: usize = 16;
 
 impl AggregateMigration {
     /// Returns None if the state needs no migration.
-    pub fn new(kind: &OperatorKind, heir: &StateInheritance) -> Result<Option<AggregateMigration>> {
-        let Some(now) = kind.aggregates().filter(|_| heir.rewrites()) else { return Ok(None) };
-        let mut written = heir.written.clone();
-        let mut now = now.to_vec();
-        let mut from = heir.from.clone();
+    pub fn new(kind: &OperatorKind, inheritance: &StateInheritance) -> Result<Option<AggregateMigration>> {
+        let Some(aggregates) = kind.aggregates() else { return Ok(None) };
+        if !inheritance.rewrites() {
+            return Ok(None);
+        }
+
+        let mut old_aggregates = inheritance.written.clone();
+        let mut new_aggregates = aggregates.to_vec();
+        let mut old_positions = inheritance.from.clone();
 
         let (layout, retracting) = match kind {
-            OperatorKind::GroupAggregate(group) => (StoredValueLayout::Head(GROUP_HEAD), group.retracting),
+            OperatorKind::GroupAggregate(group) => {
+                (StoredValueLayout::FixedHeader(GROUP_HEADER_BYTES), group.retracting)
+            }
             OperatorKind::WindowAggregate(window) if matches!(window.window, WindowKind::Session { .. }) => {
                 (StoredValueLayout::Sessions, false)
             }
             OperatorKind::WindowAggregate(window) => {
                 if window.phase.keeps_slices() {
-                    written.push(ROWS);
-                    now.push(ROWS);
-                    from.push(written.len());
+                    // Each slice also stores its row count, as a last aggregate.
+                    old_aggregates.push(ROWS);
+                    new_aggregates.push(ROWS);
+                    old_positions.push(old_aggregates.len());
                 }
-                (StoredValueLayout::Head(0), false)
+                (StoredValueLayout::FixedHeader(0), false)
             }
             _ => return Ok(None),
         };
-        Ok(Some(AggregateMigration { layout, rewrite: AccumulatorMigration::new(&written, &now, &from, retracting)? }))
+        Ok(Some(AggregateMigration {
+            layout,
+            accumulators: AccumulatorMigration::new(&old_aggregates, &new_aggregates, &old_positions, retracting)?,
+        }))
     }
 
     /// Appends the migrated value of a key to `out`.
+    #[deprecated(note = "RENAME value migrate_value")]
     pub fn value(&mut self, key: &[u8], value: &[u8], out: &mut Vec<u8>) -> Result<()> {
-        let (head, groups) = match self.layout {
-            StoredValueLayout::Head(bytes) => (bytes, 1),
+        let (header_bytes, group_count) = match self.layout {
+            StoredValueLayout::FixedHeader(bytes) => (bytes, 1),
             StoredValueLayout::Sessions => session::head(key, value)?,
         };
-        let cut_short = || Error::corrupt("a value in the state from before the job's SQL was changed is cut short");
-        let (head, mut rest) = value.split_at_checked(head).ok_or_else(cut_short)?;
-        out.extend_from_slice(head);
-        (0..groups).try_for_each(|_| self.rewrite.group(&mut rest, out))
+        let Some((header, mut group_states)) = value.split_at_checked(header_bytes) else {
+            return Err(Error::corrupt("a value in the state from before the job's SQL was changed is cut short"));
+        };
+
+        out.extend_from_slice(header);
+        for _ in 0..group_count {
+            self.accumulators.group(&mut group_states, out)?;
+        }
+        Ok(())
     }
 }
 

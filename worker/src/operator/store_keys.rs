@@ -1,11 +1,14 @@
-//! Sorts many store keys: they share one buffer and are compared by a 16-byte prefix, which nearly always decides the order.
+//! Sorts many store keys: they share one buffer and are compared by a 16-byte prefix, which nearly always decides the
+//! order.
 
 use std::ops::Range;
 
 #[derive(Clone, Copy)]
 struct StoreKeyEntry {
-    head: u128,
-    from: usize,
+    /// The first 16 bytes of the key, without those that all keys have in common.
+    prefix: u128,
+    /// The key's position in the shared buffer.
+    offset: usize,
     len: u32,
     group: u32,
 }
@@ -21,39 +24,44 @@ pub struct SortedStoreKeys {
 
 impl SortedStoreKeys {
     /// Creates a list for keys that all have the same bytes in the range `common`.
+    #[deprecated(note = "RENAME with_common with_common_byte_range")]
     pub fn with_common(common: Range<usize>) -> SortedStoreKeys {
         SortedStoreKeys { common, ..SortedStoreKeys::default() }
     }
 
-    /// Adds the key that `write` appends.
+    /// Adds the key that `write_key` appends.
     #[inline]
-    pub fn push(&mut self, group: u32, write: impl FnOnce(&mut Vec<u8>)) {
-        let from = self.bytes.len();
-        write(&mut self.bytes);
-        let key = &self.bytes[from..];
-        let mut head = [0; 16];
-        let before = &key[..self.common.start];
-        let after = &key[self.common.end..];
-        let after = &after[..after.len().min(16 - before.len())];
-        head[..before.len()].copy_from_slice(before);
-        head[before.len()..before.len() + after.len()].copy_from_slice(after);
-        self.entries.push(StoreKeyEntry { head: u128::from_be_bytes(head), from, len: key.len() as u32, group });
+    pub fn push(&mut self, group: u32, write_key: impl FnOnce(&mut Vec<u8>)) {
+        let offset = self.bytes.len();
+        write_key(&mut self.bytes);
+        let key = &self.bytes[offset..];
+
+        let before_common = &key[..self.common.start];
+        let after_common = &key[self.common.end..];
+        let after_len = after_common.len().min(16 - before_common.len());
+        let mut prefix = [0; 16];
+        prefix[..before_common.len()].copy_from_slice(before_common);
+        prefix[before_common.len()..before_common.len() + after_len].copy_from_slice(&after_common[..after_len]);
+
+        self.entries.push(StoreKeyEntry { prefix: u128::from_be_bytes(prefix), offset, len: key.len() as u32, group });
     }
 
     pub fn sort(&mut self) {
         let bytes = &self.bytes;
-        self.entries.sort_unstable_by(|a, b| a.head.cmp(&b.head).then_with(|| key_of(bytes, a).cmp(key_of(bytes, b))));
+        self.entries.sort_unstable_by(|a, b| {
+            a.prefix.cmp(&b.prefix).then_with(|| key_bytes(bytes, a).cmp(key_bytes(bytes, b)))
+        });
     }
 
     /// Iterates over the store keys, each with the index of its aggregation group.
     pub fn iter(&self) -> impl Iterator<Item = (&[u8], u32)> {
-        self.entries.iter().map(|entry| (key_of(&self.bytes, entry), entry.group))
+        self.entries.iter().map(|entry| (key_bytes(&self.bytes, entry), entry.group))
     }
 }
 
 #[inline(always)]
-fn key_of<'a>(bytes: &'a [u8], entry: &StoreKeyEntry) -> &'a [u8] {
-    &bytes[entry.from..entry.from + entry.len as usize]
+fn key_bytes<'a>(bytes: &'a [u8], entry: &StoreKeyEntry) -> &'a [u8] {
+    &bytes[entry.offset..entry.offset + entry.len as usize]
 }
 
 #[cfg(test)]
@@ -72,7 +80,8 @@ mod tests {
             for group in 0..200 {
                 let mut key: Vec<u8> = vec![0, rng.random_range(0..3)];
                 key.resize(2 + common.len(), 7);
-                // Use few distinct bytes, including zero, to get long common prefixes and keys that are prefixes of others.
+                // Use few distinct bytes, including zero, to get long common prefixes and keys that are prefixes of
+                // others.
                 key.extend((0..rng.random_range(0..24)).map(|_| rng.random_range(0..2u8)));
                 keys.push(group, |out| out.extend_from_slice(&key));
                 plain.push((key, group));

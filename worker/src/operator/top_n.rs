@@ -1,7 +1,8 @@
 //! Top-N: the first rows of each key in a sort order, as in `ROW_NUMBER() … WHERE n <= 3`. The output is a changelog
 //! with the net changes after each input batch.
 //!
-//! Ties go to the row that arrived first, except when selecting each key's newest row by time, where the last arrival wins.
+//! Ties go to the row that arrived first, except when selecting each key's newest row by time, where the last arrival
+//! wins.
 //!
 //! With append-only input, rows that drop out of the top N are discarded. With a changelog all rows are retained,
 //! because any may re-enter the top N. There are two exceptions: if its events may be duplicated, a key keeps only its
@@ -18,7 +19,7 @@ pub use best_row::BestRowOperator;
 pub use rising::ranks_only_rise;
 
 use super::DownstreamState;
-use super::batches::{pick, take_retractions};
+use super::batches::{pick, select_columns, take_retractions};
 use super::row_format::RowFormat;
 use super::state::{AnyKeyedState, KeySlots, KeyedState, KeyedValues};
 use super::{OperatorContext, StreamOperator, key_types};
@@ -39,17 +40,20 @@ use std::collections::HashSet;
 use std::sync::Arc;
 
 /// The estimated memory per row in addition to its data.
-const OVERHEAD: usize = 112;
+const ROW_OVERHEAD_BYTES: usize = 112;
+
+const CANNOT_SORT: &str = "rows cannot be sorted by these columns in a Top-N";
 
 /// Restored rows are numbered from 0, and new ones from here.
 const FIRST_ARRIVAL: i64 = 1 << 40;
 
-/// The in-memory state of a Top-N operator: each key's rows in sort order. Rows that compare equal are in arrival order.
+/// The in-memory state of a Top-N operator: each key's rows in sort order. Rows that compare equal are in arrival
+/// order.
 struct TopNValues {
     rows: Vec<RankedRows>,
     order: RowOrder,
     /// The most rows of a key that are loaded from the store.
-    loaded_max: usize,
+    loaded_rows_max: usize,
     bytes: usize,
 }
 
@@ -62,16 +66,17 @@ impl KeyedValues for TopNValues {
 
     fn put(&self, slot: u32, changed_ms: i64, out: &mut Vec<u8>) {
         out.extend_from_slice(&changed_ms.to_le_bytes());
-        self.rows[slot as usize].for_each(self.order, &mut |entry| put_row(&entry.bytes, entry.order, out));
+        self.rows[slot as usize]
+            .for_each(self.order, &mut |entry| encode_stored_row(&entry.bytes, entry.sort_key_len, out));
     }
 
     fn load(&mut self, slot: u32, value: &[u8]) -> Result<()> {
-        let mut value = value.get(8..).ok_or_else(damaged)?;
-        while !value.is_empty() && self.rows[slot as usize].len() < self.loaded_max {
-            let (bytes, order) = take_row(&mut value)?;
-            self.bytes += bytes.len() + OVERHEAD;
+        let mut value = value.get(8..).ok_or_else(truncated_value_error)?;
+        while !value.is_empty() && self.rows[slot as usize].len() < self.loaded_rows_max {
+            let (bytes, sort_key_len) = decode_stored_row(&mut value)?;
+            self.bytes += bytes.len() + ROW_OVERHEAD_BYTES;
             let rows = &mut self.rows[slot as usize];
-            rows.insert(RankedRow::new(bytes.into(), order, rows.len() as i64), self.order);
+            rows.insert(RankedRow::new(bytes.into(), sort_key_len, rows.len() as i64), self.order);
         }
         Ok(())
     }
@@ -81,12 +86,13 @@ impl KeyedValues for TopNValues {
     }
 
     fn reset(&mut self, slot: u32) {
-        let gone = std::mem::take(&mut self.rows[slot as usize]);
-        gone.for_each(self.order, &mut |entry| self.bytes -= entry.bytes.len() + OVERHEAD);
+        let removed = std::mem::take(&mut self.rows[slot as usize]);
+        removed.for_each(self.order, &mut |entry| self.bytes -= entry.bytes.len() + ROW_OVERHEAD_BYTES);
     }
 
     fn clear(&mut self, _keys: &KeySlots) -> Result<()> {
-        (self.rows, self.bytes) = (Vec::new(), 0);
+        self.rows = Vec::new();
+        self.bytes = 0;
         Ok(())
     }
 
@@ -95,10 +101,23 @@ impl KeyedValues for TopNValues {
     }
 }
 
+/// A row of the output changelog.
 struct TopNOutputChange {
     kind: RowKind,
     entry: RankedRow,
-    number: i64,
+    rank: i64,
+}
+
+impl TopNOutputChange {
+    #[inline]
+    fn new(kind: RowKind, entry: &RankedRow, position: usize) -> TopNOutputChange {
+        TopNOutputChange { kind, entry: entry.clone(), rank: position as i64 + 1 }
+    }
+
+    #[inline]
+    fn update_pair(old: &RankedRow, new: &RankedRow, position: usize) -> [TopNOutputChange; 2] {
+        [Self::new(RowKind::UpdateBefore, old, position), Self::new(RowKind::UpdateAfter, new, position)]
+    }
 }
 
 /// Keeps the first N rows of each key in a sort order, and emits their changes as a changelog.
@@ -107,12 +126,12 @@ pub struct TopNOperator {
     limit: usize,
     output: SchemaRef,
     state: KeyedState<TopNValues>,
-    orders: RowFormat,
-    rows: RowFormat,
+    sort_key_format: RowFormat,
+    row_format: RowFormat,
     /// The number of the last row that arrived.
-    arrived: i64,
+    last_arrival: i64,
     /// Whether a row that has left the top N can never return to it.
-    is_final: bool,
+    keeps_only_top_rows: bool,
     /// Whether a key with new rows emits its result even if that is unchanged, so that it does not expire downstream.
     repeats_results: bool,
     unmatched_retractions: u64,
@@ -120,92 +139,174 @@ pub struct TopNOperator {
 
 impl TopNOperator {
     pub fn new(plan: &plan::TopN, input: &Schema, output: &Schema, max_parallelism: u16) -> Result<TopNOperator> {
-        let cannot = || "rows cannot be sorted by these columns in a Top-N".to_string();
-        let columns = input.len() - usize::from(plan.retracting);
-        // In processing time the newest arrival goes first, without comparing times, because the clock may have jumped back.
+        let data_columns = input.len() - usize::from(plan.retracting);
+        // In processing time the newest arrival goes first, without comparing times, because the clock may have jumped
+        // back.
         let order = if plan.time == Some(TimeDomain::Processing) { BY_ARRIVAL } else { BY_SORT_KEY };
-        let values = TopNValues { rows: Vec::new(), order, loaded_max: usize::MAX, bytes: 0 };
+        let values = TopNValues { rows: Vec::new(), order, loaded_rows_max: usize::MAX, bytes: 0 };
 
         Ok(TopNOperator {
-            arrived: FIRST_ARRIVAL,
-            is_final: !plan.retracting,
+            last_arrival: FIRST_ARRIVAL,
+            keeps_only_top_rows: !plan.retracting,
             repeats_results: false,
             unmatched_retractions: 0,
             limit: usize::try_from(plan.limit).unwrap_or(usize::MAX),
             output: output.to_arrow(),
             state: KeyedState::of(values, key_types(&plan.keys, input)?, max_parallelism, plan.ttl_ms)?,
-            orders: RowFormat::ordered(&plan.order, input).invalid(cannot)?,
-            rows: RowFormat::of(&input.fields[..columns]).invalid(cannot)?,
+            sort_key_format: RowFormat::ordered(&plan.order, input).invalid(|| CANNOT_SORT.into())?,
+            row_format: RowFormat::of(&input.fields[..data_columns]).invalid(|| CANNOT_SORT.into())?,
             plan: plan.clone(),
         })
     }
 
     /// Keeps only the top N of a changelog for which [`ranks_only_rise`] holds.
     pub fn with_rising_ranks(mut self) -> TopNOperator {
-        (self.is_final, self.state.values.loaded_max) = (true, self.limit);
+        self.keeps_only_top_rows = true;
+        self.state.values.loaded_rows_max = self.limit;
         self
     }
 
     /// The key's current top N rows.
-    fn top(&mut self, slot: u32) -> Vec<RankedRow> {
+    fn top_rows(&mut self, slot: u32) -> Vec<RankedRow> {
         let TopNValues { rows, order, .. } = &mut self.state.values;
-        rows[slot as usize].top(self.limit, *order)
+        rows[slot as usize].top_rows(self.limit, *order)
     }
 
     /// The batch's rows, without those that sort after a full top N and so cannot change it.
-    fn candidates(&self, slots: &[u32], orders: &Rows) -> Vec<u32> {
-        let may_skip = self.is_final && !self.plan.strict && self.plan.time != Some(TimeDomain::Processing);
-        let is_outside = |at: &u32| {
-            let held = &self.state.values.rows[slots[*at as usize] as usize];
-            held.len() >= self.limit && held.last().is_some_and(|last| last.order() < orders.row(*at as usize).data())
-        };
-        (0..slots.len() as u32).filter(|at| !(may_skip && is_outside(at))).collect()
+    fn select_candidate_rows(&self, slots: &[u32], sort_keys: &Rows) -> Vec<u32> {
+        let may_skip = self.keeps_only_top_rows && !self.plan.strict && self.plan.time != Some(TimeDomain::Processing);
+        (0..slots.len() as u32)
+            .filter(|&row| {
+                !may_skip || !self.sorts_after_full_top(slots[row as usize], sort_keys.row(row as usize).data())
+            })
+            .collect()
     }
 
-    /// Appends the changes between a key's previous and current top N rows.
-    fn compare(&self, before: &[RankedRow], after: &[RankedRow], changes: &mut Vec<TopNOutputChange>) {
-        let mut change = |kind, entry: &RankedRow, at: usize| {
-            changes.push(TopNOutputChange { kind, entry: entry.clone(), number: at as i64 + 1 });
-        };
-        if self.plan.numbered {
-            for at in 0..before.len().max(after.len()) {
-                match (before.get(at), after.get(at)) {
-                    (Some(old), Some(new)) if old.row() == new.row() && !self.repeats_results => {}
-                    (Some(old), Some(new)) => {
-                        change(RowKind::UpdateBefore, old, at);
-                        change(RowKind::UpdateAfter, new, at);
-                    }
-                    (Some(old), None) => change(RowKind::Delete, old, at),
-                    (None, Some(new)) => change(RowKind::Insert, new, at),
-                    (None, None) => {}
-                }
-            }
-            return;
+    #[inline]
+    fn sorts_after_full_top(&self, slot: u32, sort_key: &[u8]) -> bool {
+        let key_rows = &self.state.values.rows[slot as usize];
+        key_rows.len() >= self.limit && key_rows.last().is_some_and(|last| last.sort_key() < sort_key)
+    }
+
+    /// Whether a new row must be stored. Fails if it is one more than a subquery may return.
+    #[inline]
+    fn should_insert_row(&self, slot: u32, sort_key: &[u8]) -> Result<bool> {
+        let key_rows = &self.state.values.rows[slot as usize];
+        if !self.keeps_only_top_rows || key_rows.len() < self.limit {
+            return Ok(true);
         }
-        let lacks = |rows: &[RankedRow], entry: &RankedRow| {
-            rows.binary_search_by(|other| (self.state.values.order)(other, entry)).is_err()
+        if self.plan.strict {
+            return Err(self.too_many_rows_error());
+        }
+        Ok(key_rows.last().is_some_and(|last| !new_row_ranks_after_old(self.plan.time, last.sort_key(), sort_key)))
+    }
+
+    /// Adds a row to its key, and drops the row that it pushes out of the top N if that can never return.
+    #[inline]
+    fn insert_row(&mut self, slot: u32, sort_key: &[u8], data: &[u8], buffer: &mut Vec<u8>) {
+        buffer.clear();
+        buffer.extend_from_slice(sort_key);
+        buffer.extend_from_slice(data);
+        self.last_arrival += 1;
+        let tie_breaker = if self.plan.time.is_some() { -self.last_arrival } else { self.last_arrival };
+
+        let values = &mut self.state.values;
+        let key_rows = &mut values.rows[slot as usize];
+        values.bytes += buffer.len() + ROW_OVERHEAD_BYTES;
+        key_rows.insert(RankedRow::new(buffer.as_slice().into(), sort_key.len() as u32, tie_breaker), values.order);
+
+        if (self.keeps_only_top_rows || self.plan.replaces)
+            && key_rows.len() > self.limit
+            && let Some(last) = key_rows.last().cloned()
+        {
+            values.bytes -= key_rows.remove(last, values.order) + ROW_OVERHEAD_BYTES;
+        }
+    }
+
+    /// Removes a row from its key. Returns false if it is missing, for example because the state TTL has removed it.
+    #[inline]
+    fn retract_row(&mut self, slot: u32, data: &[u8]) -> bool {
+        let values = &mut self.state.values;
+        let key_rows = &mut values.rows[slot as usize];
+        let removed_bytes = if self.plan.replaces {
+            key_rows.first().cloned().map(|first| key_rows.remove(first, values.order))
+        } else {
+            key_rows.retract_row(data, values.order)
         };
-        for kept in before.iter().filter(|old| self.repeats_results && !lacks(after, old)) {
-            change(RowKind::UpdateBefore, kept, 0);
-            change(RowKind::UpdateAfter, kept, 0);
+
+        if let Some(bytes) = removed_bytes {
+            values.bytes -= bytes + ROW_OVERHEAD_BYTES;
+        } else if !self.keeps_only_top_rows && !self.plan.replaces {
+            self.unmatched_retractions += 1;
+        }
+        removed_bytes.is_some()
+    }
+
+    /// Emits how the top N of these keys differ from their previous ones.
+    fn emit_top_differences(
+        &mut self,
+        previous_tops: &[(u32, Vec<RankedRow>)],
+        context: &mut OperatorContext<'_>,
+    ) -> Result<()> {
+        let rows = &self.state.values.rows;
+        if self.plan.strict && previous_tops.iter().any(|(slot, _)| rows[*slot as usize].len() > self.limit) {
+            return Err(self.too_many_rows_error());
         }
 
-        let mut gone = before.iter().filter(|old| lacks(after, old));
-        for new in after.iter().filter(|new| lacks(before, new)) {
-            match gone.next() {
+        let mut changes = Vec::new();
+        for (slot, old_top) in previous_tops {
+            let new_top = self.top_rows(*slot);
+            if self.plan.numbered {
+                self.diff_by_rank(old_top, &new_top, &mut changes);
+            } else {
+                self.diff_by_membership(old_top, &new_top, &mut changes);
+            }
+        }
+        self.emit_changes(&changes, context)
+    }
+
+    /// Appends a change for each rank whose row differs. Used if the output includes the rank.
+    fn diff_by_rank(&self, old_top: &[RankedRow], new_top: &[RankedRow], changes: &mut Vec<TopNOutputChange>) {
+        for position in 0..old_top.len().max(new_top.len()) {
+            match (old_top.get(position), new_top.get(position)) {
+                (Some(old), Some(new)) if old.row_data() == new.row_data() && !self.repeats_results => {}
+                (Some(old), Some(new)) => changes.extend(TopNOutputChange::update_pair(old, new, position)),
+                (Some(old), None) => changes.push(TopNOutputChange::new(RowKind::Delete, old, position)),
+                (None, Some(new)) => changes.push(TopNOutputChange::new(RowKind::Insert, new, position)),
+                (None, None) => {}
+            }
+        }
+    }
+
+    /// Appends changes for the rows that have entered or left the top N. Used if the output does not include the rank.
+    fn diff_by_membership(&self, old_top: &[RankedRow], new_top: &[RankedRow], changes: &mut Vec<TopNOutputChange>) {
+        if self.repeats_results {
+            for unchanged in old_top.iter().filter(|old| self.contains_row(new_top, old)) {
+                changes.extend(TopNOutputChange::update_pair(unchanged, unchanged, 0));
+            }
+        }
+
+        let mut removed = old_top.iter().filter(|old| !self.contains_row(new_top, old));
+        for new in new_top.iter().filter(|new| !self.contains_row(old_top, new)) {
+            match removed.next() {
                 // A duplicate row is suppressed, unless there is a TTL: then it must refresh downstream state.
-                Some(old) if old.row() == new.row() && self.plan.ttl_ms.is_none() && !self.repeats_results => {}
-                Some(old) => {
-                    change(RowKind::UpdateBefore, old, 0);
-                    change(RowKind::UpdateAfter, new, 0);
-                }
-                None => change(RowKind::Insert, new, 0),
+                Some(old)
+                    if old.row_data() == new.row_data() && self.plan.ttl_ms.is_none() && !self.repeats_results => {}
+                Some(old) => changes.extend(TopNOutputChange::update_pair(old, new, 0)),
+                None => changes.push(TopNOutputChange::new(RowKind::Insert, new, 0)),
             }
         }
-        gone.for_each(|old| change(RowKind::Delete, old, 0));
+        for old in removed {
+            changes.push(TopNOutputChange::new(RowKind::Delete, old, 0));
+        }
     }
 
-    fn too_many(&self) -> Error {
+    #[inline]
+    fn contains_row(&self, sorted_rows: &[RankedRow], row: &RankedRow) -> bool {
+        sorted_rows.binary_search_by(|other| (self.state.values.order)(other, row)).is_ok()
+    }
+
+    fn too_many_rows_error(&self) -> Error {
         let message = match self.limit {
             1 => "a scalar subquery gives more than one row".to_string(),
             limit => format!("a subquery gives more than {limit} rows"),
@@ -213,105 +314,80 @@ impl TopNOperator {
         Error::invalid(message)
     }
 
-    fn emit(&self, changes: &[TopNOutputChange], scope: &mut OperatorContext<'_>) -> Result<()> {
-        for piece in changes.chunks(BATCH_ROWS) {
-            let mut columns =
-                self.rows.decode(piece.iter().map(|change| change.entry.row()), "cannot read the rows of a Top-N")?;
+    fn emit_changes(&self, changes: &[TopNOutputChange], context: &mut OperatorContext<'_>) -> Result<()> {
+        for chunk in changes.chunks(BATCH_ROWS) {
+            let mut columns = self
+                .row_format
+                .decode(chunk.iter().map(|change| change.entry.row_data()), "cannot read the rows of a Top-N")?;
             if self.plan.numbered {
-                columns.push(Arc::new(Int64Array::from_iter_values(piece.iter().map(|change| change.number))));
+                columns.push(Arc::new(Int64Array::from_iter_values(chunk.iter().map(|change| change.rank))));
             }
-            columns.push(Arc::new(Int8Array::from_iter_values(piece.iter().map(|change| change.kind as i8))));
-            scope.emit(&self.output, columns, "cannot build the output of a Top-N")?;
+            columns.push(Arc::new(Int8Array::from_iter_values(chunk.iter().map(|change| change.kind as i8))));
+            context.emit(&self.output, columns, "cannot build the output of a Top-N")?;
         }
         Ok(())
     }
 }
 
 impl StreamOperator for TopNOperator {
-    fn on_batch(&mut self, _input: usize, mut batch: RecordBatch, scope: &mut OperatorContext<'_>) -> Result<()> {
+    fn on_batch(&mut self, _input: usize, mut batch: RecordBatch, context: &mut OperatorContext<'_>) -> Result<()> {
         if batch.num_rows() == 0 {
             return Ok(());
         }
-        self.state.tick(scope.now_ms);
-        let retracts = take_retractions(&mut batch, self.plan.retracting)?;
-        let columns: Vec<ArrayRef> = self.plan.keys.iter().map(|key| batch.column(*key).clone()).collect();
-        let slots = self.state.find(&columns, RowSelection::All(batch.num_rows()), scope.store)?;
-        let by: Vec<ArrayRef> = self.plan.order.iter().map(|order| batch.column(order.column).clone()).collect();
-        let orders = self.orders.encode(&by, "encoding an order")?;
-        let candidates = UInt32Array::from(self.candidates(&slots, &orders));
-        let rows = if candidates.len() == slots.len() {
-            self.rows.encode(batch.columns(), "encoding rows")?
-        } else {
-            self.rows.encode(&pick(batch.columns(), &candidates, "selecting rows")?, "encoding rows")?
-        };
-        // The keys whose rows changed, each with its previous top N.
-        let mut touched: Vec<(u32, Vec<RankedRow>)> = Vec::new();
-        let mut known: HashSet<u32, RandomState> = HashSet::default();
-        let mut bytes = Vec::new();
-        for (at, row) in candidates.values().iter().map(|at| *at as usize).zip(&rows) {
-            let slot = slots[at];
-            let order = orders.row(at).data();
-            let row = row.data();
-            let held = &self.state.values.rows[slot as usize];
 
-            if self.is_final && !retracts[at] && held.len() >= self.limit {
-                if self.plan.strict {
-                    return Err(self.too_many());
-                }
-                if held.last().is_none_or(|last| ranks_after(self.plan.time, last.order(), order)) {
-                    continue;
-                }
+        self.state.tick(context.now_ms);
+        let is_retraction = take_retractions(&mut batch, self.plan.retracting)?;
+        let keys = select_columns(&batch, &self.plan.keys);
+        let slots = self.state.find(&keys, RowSelection::All(batch.num_rows()), context.store)?;
+
+        let sort_keys = encode_sort_keys(&self.plan, &self.sort_key_format, &batch)?;
+        let candidates = UInt32Array::from(self.select_candidate_rows(&slots, &sort_keys));
+        let encoded_rows = if candidates.len() == slots.len() {
+            self.row_format.encode(batch.columns(), "encoding rows")?
+        } else {
+            self.row_format.encode(&pick(batch.columns(), &candidates, "selecting rows")?, "encoding rows")?
+        };
+
+        // The keys whose rows changed, each with its previous top N.
+        let mut previous_tops: Vec<(u32, Vec<RankedRow>)> = Vec::new();
+        let mut changed_slots: HashSet<u32, RandomState> = HashSet::default();
+        let mut buffer = Vec::new();
+        for (row, encoded) in candidates.values().iter().map(|row| *row as usize).zip(&encoded_rows) {
+            let slot = slots[row];
+            let sort_key = sort_keys.row(row).data();
+            if !is_retraction[row] && !self.should_insert_row(slot, sort_key)? {
+                continue;
             }
 
-            let before = (!known.contains(&slot)).then(|| self.top(slot));
-            let TopNValues { rows: held, bytes: held_bytes, order: by, .. } = &mut self.state.values;
-            let held = &mut held[slot as usize];
-            let gone = match retracts[at] {
-                true if self.plan.replaces => held.first().cloned().map(|first| held.remove(first, *by)),
-                true => held.retract(row, *by),
-                false => {
-                    bytes.clear();
-                    bytes.extend_from_slice(order);
-                    bytes.extend_from_slice(row);
-                    *held_bytes += bytes.len() + OVERHEAD;
-                    self.arrived += 1;
-                    let tie = if self.plan.time.is_some() { -self.arrived } else { self.arrived };
-                    held.insert(RankedRow::new(bytes.as_slice().into(), order.len() as u32, tie), *by);
-                    let forgets = (self.is_final || self.plan.replaces) && held.len() > self.limit;
-                    forgets.then(|| held.last().cloned()).flatten().map(|last| held.remove(last, *by))
-                }
+            let previous_top = if changed_slots.contains(&slot) { None } else { Some(self.top_rows(slot)) };
+            let has_changed = if is_retraction[row] {
+                self.retract_row(slot, encoded.data())
+            } else {
+                self.insert_row(slot, sort_key, encoded.data(), &mut buffer);
+                true
             };
 
-            *held_bytes -= gone.map_or(0, |bytes| bytes + OVERHEAD);
-            self.unmatched_retractions +=
-                u64::from(retracts[at] && gone.is_none() && !self.is_final && !self.plan.replaces);
-
-            // The row to retract may be missing because the state TTL has removed it.
-            if let Some(before) = before.filter(|_| gone.is_some() || !retracts[at]) {
-                known.insert(slot);
-                touched.push((slot, before));
+            if has_changed && let Some(previous_top) = previous_top {
+                changed_slots.insert(slot);
+                previous_tops.push((slot, previous_top));
                 self.state.changed(slot);
             }
         }
-        if self.repeats_results || self.plan.ttl_ms.is_some() && !self.plan.inserts {
+
+        if self.repeats_results || (self.plan.ttl_ms.is_some() && !self.plan.inserts) {
             // A key is not idle just because its rows stay outside the top N.
-            for slot in slots.iter().filter(|slot| known.insert(**slot)) {
-                touched.push((*slot, self.top(*slot)));
-                self.state.changed(*slot);
+            for &slot in &slots {
+                if changed_slots.insert(slot) {
+                    previous_tops.push((slot, self.top_rows(slot)));
+                    self.state.changed(slot);
+                }
             }
         }
 
-        let held = &self.state.values.rows;
-        if self.plan.strict && touched.iter().any(|(slot, _)| held[*slot as usize].len() > self.limit) {
-            return Err(self.too_many());
+        self.emit_top_differences(&previous_tops, context)?;
+        for (slot, _) in &previous_tops {
+            self.state.touch(*slot);
         }
-        let mut changes = Vec::new();
-        for (slot, before) in &touched {
-            let after = self.top(*slot);
-            self.compare(before, &after, &mut changes);
-        }
-        self.emit(&changes, scope)?;
-        touched.iter().for_each(|(slot, _)| self.state.touch(*slot));
         self.state.settle();
         Ok(())
     }
@@ -333,30 +409,36 @@ impl StreamOperator for TopNOperator {
     }
 }
 
-/// Appends a row to a stored value. `bytes` begin with its sort key of `order` bytes.
-fn put_row(bytes: &[u8], order: u32, out: &mut Vec<u8>) {
-    out.extend_from_slice(&order.to_le_bytes());
-    out.extend_from_slice(&(bytes.len() as u32 - order).to_le_bytes());
+/// Appends a row to a stored value. `bytes` begin with its sort key of `sort_key_len` bytes.
+fn encode_stored_row(bytes: &[u8], sort_key_len: u32, out: &mut Vec<u8>) {
+    out.extend_from_slice(&sort_key_len.to_le_bytes());
+    out.extend_from_slice(&(bytes.len() as u32 - sort_key_len).to_le_bytes());
     out.extend_from_slice(bytes);
 }
 
-fn take_row<'a>(value: &mut &'a [u8]) -> Result<(&'a [u8], u32)> {
-    let mut number = || value.try_get_u32_le().map_err(|_| damaged());
-    let order = number()?;
-    let row = number()?;
-    Ok((value.split_off(..order as usize + row as usize).ok_or_else(damaged)?, order))
+/// Takes the next row from a stored value. Returns its bytes and the length of the sort key with which they begin.
+fn decode_stored_row<'a>(value: &mut &'a [u8]) -> Result<(&'a [u8], u32)> {
+    let sort_key_len = value.try_get_u32_le().map_err(|_| truncated_value_error())?;
+    let data_len = value.try_get_u32_le().map_err(|_| truncated_value_error())?;
+    let bytes = value.split_off(..sort_key_len as usize + data_len as usize).ok_or_else(truncated_value_error)?;
+    Ok((bytes, sort_key_len))
 }
 
-/// Whether a new row with the sort key `new` ranks after an older one.
-fn ranks_after(time: Option<TimeDomain>, old: &[u8], new: &[u8]) -> bool {
+fn encode_sort_keys(plan: &plan::TopN, format: &RowFormat, batch: &RecordBatch) -> Result<Rows> {
+    let columns: Vec<ArrayRef> = plan.order.iter().map(|sort| batch.column(sort.column).clone()).collect();
+    format.encode(&columns, "encoding an order")
+}
+
+/// Whether a new row ranks after an older one. If rows are sorted by time, the new one wins a tie.
+fn new_row_ranks_after_old(time: Option<TimeDomain>, old_sort_key: &[u8], new_sort_key: &[u8]) -> bool {
     match time {
-        None => old <= new,
-        Some(TimeDomain::Event { .. }) => old < new,
+        None => old_sort_key <= new_sort_key,
+        Some(TimeDomain::Event { .. }) => old_sort_key < new_sort_key,
         Some(TimeDomain::Processing) => false,
     }
 }
 
-fn damaged() -> Error {
+fn truncated_value_error() -> Error {
     Error::corrupt("a value of a Top-N's state is cut short")
 }
 

@@ -6,9 +6,10 @@ use crate::error::{Error, ErrorContext, Result};
 use arrow_array::builder::UInt32Builder;
 use arrow_array::cast::AsArray;
 use arrow_array::types::Int64Type;
-use arrow_array::{Array, ArrayRef, Int32Array, RecordBatch, UInt32Array};
+use arrow_array::{Array, ArrayRef, BooleanArray, Int32Array, Int64Array, RecordBatch, StructArray, UInt32Array};
 use arrow_buffer::OffsetBuffer;
 use arrow_schema::SchemaRef;
+use arrow_select::nullif::nullif;
 use ef_proto::plan;
 use ef_proto::schema::{DataType, Schema};
 use std::sync::Arc;
@@ -35,26 +36,51 @@ impl UnnestOperator {
     }
 
     /// Emits the collected output rows, combining batch rows with their elements.
-    fn emit(
+    fn flush_output_rows(
         &self,
         batch: &RecordBatch,
-        items: &UnnestElements,
-        rows: &mut UnnestOutputRows,
-        scope: &mut OperatorContext<'_>,
+        elements: &UnnestElements,
+        output: &mut UnnestOutputRows,
+        context: &mut OperatorContext<'_>,
     ) -> Result<()> {
-        let UnnestOutputRows { of, mut at, numbers, .. } = std::mem::take(rows);
-        let of = UInt32Array::from(of);
-        let at = at.finish();
-        let what = "cannot read the rows of an UNNEST";
-        let mut columns = pick(&batch.columns()[..self.spec.column], &of, what)?;
-        columns.extend(pick(&items.columns, &at, what)?);
+        const CANNOT_READ: &str = "cannot read the rows of an UNNEST";
+        if output.input_rows.is_empty() {
+            return Ok(());
+        }
+
+        let UnnestOutputRows { input_rows, mut element_indexes, ordinals, .. } = std::mem::take(output);
+        let input_rows = UInt32Array::from(input_rows);
+
+        let mut columns = pick(&batch.columns()[..self.spec.column], &input_rows, CANNOT_READ)?;
+        columns.extend(pick(&elements.columns, &element_indexes.finish(), CANNOT_READ)?);
         if self.spec.numbered {
-            columns.push(Arc::new(Int32Array::from(numbers)));
+            columns.push(Arc::new(Int32Array::from(ordinals)));
         }
         if self.spec.changelog {
-            columns.extend(pick(&batch.columns()[batch.num_columns() - 1..], &of, what)?);
+            columns.extend(pick(&batch.columns()[batch.num_columns() - 1..], &input_rows, CANNOT_READ)?);
         }
-        scope.emit(&self.schema, columns, "cannot build the output of an UNNEST")
+        context.emit(&self.schema, columns, "cannot build the output of an UNNEST")
+    }
+
+    /// Emits each row as often as its count demands.
+    fn repeat_rows(
+        &self,
+        batch: &RecordBatch,
+        counts: &Int64Array,
+        row_sizes: &[usize],
+        context: &mut OperatorContext<'_>,
+    ) -> Result<()> {
+        let no_elements = UnnestElements { columns: vec![], offsets: OffsetBuffer::new_empty() };
+        let mut output = UnnestOutputRows::default();
+
+        for (row, count) in counts.iter().enumerate() {
+            for _ in 0..count.unwrap_or_default().max(0) {
+                if output.add_and_check_full(row, row_sizes[row]) {
+                    self.flush_output_rows(batch, &no_elements, &mut output, context)?;
+                }
+            }
+        }
+        self.flush_output_rows(batch, &no_elements, &mut output, context)
     }
 }
 
@@ -66,6 +92,7 @@ pub(super) struct UnnestElements {
 }
 
 impl UnnestElements {
+    #[deprecated(note = "RENAME of from_list_or_map")]
     pub fn of(array: &ArrayRef) -> Result<UnnestElements> {
         if let Some(map) = array.as_map_opt() {
             return Ok(UnnestElements {
@@ -76,78 +103,78 @@ impl UnnestElements {
 
         let list = array.as_list::<i32>();
         let columns = match list.values().as_struct_opt() {
-            // If the array's elements are of type ROW, a NULL element yields NULL in all its fields.
-            Some(rows) => {
-                let masked = |column: &ArrayRef| match rows.nulls() {
-                    Some(nulls) => {
-                        let is_null = arrow_array::BooleanArray::new(!nulls.inner(), None);
-                        arrow_select::nullif::nullif(column, &is_null)
-                            .internal(|| "cannot build the fields of a NULL element in an UNNEST".into())
-                    }
-                    None => Ok(column.clone()),
-                };
-                rows.columns().iter().map(masked).collect::<Result<_>>()?
-            }
+            Some(structs) => flatten_struct_fields(structs)?,
             None => vec![list.values().clone()],
         };
         Ok(UnnestElements { columns, offsets: list.offsets().clone() })
     }
 }
 
+/// Returns a column for each field of elements of type ROW. A NULL element yields NULL in all its fields.
+fn flatten_struct_fields(structs: &StructArray) -> Result<Vec<ArrayRef>> {
+    let Some(nulls) = structs.nulls() else { return Ok(structs.columns().to_vec()) };
+
+    let is_null = BooleanArray::new(!nulls.inner(), None);
+    structs
+        .columns()
+        .iter()
+        .map(|column| {
+            nullif(column, &is_null).internal(|| "cannot build the fields of a NULL element in an UNNEST".into())
+        })
+        .collect()
+}
+
 /// The rows that UNNEST is about to emit, as indexes of input rows and of their elements.
 #[derive(Default)]
 struct UnnestOutputRows {
-    of: Vec<u32>,
+    input_rows: Vec<u32>,
     /// The element index of each output row; NULL if the input row has no elements.
-    at: UInt32Builder,
-    numbers: Vec<Option<i32>>,
+    element_indexes: UInt32Builder,
+    ordinals: Vec<Option<i32>>,
     bytes: usize,
 }
 
 impl UnnestOutputRows {
-    /// Adds a copy of an input row of this size. True: the batch is full.
-    fn add(&mut self, row: usize, bytes: usize) -> bool {
-        self.of.push(row as u32);
+    /// Adds a copy of an input row of this size. Returns whether the batch is now full.
+    fn add_and_check_full(&mut self, row: usize, bytes: usize) -> bool {
+        self.input_rows.push(row as u32);
         self.bytes += bytes;
-        self.of.len() >= ROWS_MAX || self.bytes >= OUTPUT_BYTES
+        self.input_rows.len() >= ROWS_MAX || self.bytes >= OUTPUT_BYTES
     }
 }
 
 impl StreamOperator for UnnestOperator {
-    fn on_batch(&mut self, _input: usize, batch: RecordBatch, scope: &mut OperatorContext<'_>) -> Result<()> {
+    fn on_batch(&mut self, _input: usize, batch: RecordBatch, context: &mut OperatorContext<'_>) -> Result<()> {
         let array = batch.column(self.spec.column);
-        let mut rows = UnnestOutputRows::default();
-        let sizes = row_bytes(&batch.columns()[..self.spec.column], batch.num_rows());
-        if let Some(times) = array.as_primitive_opt::<Int64Type>() {
-            let none = UnnestElements { columns: vec![], offsets: OffsetBuffer::new_empty() };
-            for (row, times) in times.iter().enumerate() {
-                for _ in 0..times.unwrap_or_default().max(0) {
-                    if rows.add(row, sizes[row]) {
-                        self.emit(&batch, &none, &mut rows, scope)?;
-                    }
-                }
-            }
-            return if rows.of.is_empty() { Ok(()) } else { self.emit(&batch, &none, &mut rows, scope) };
+        let row_sizes = row_bytes(&batch.columns()[..self.spec.column], batch.num_rows());
+        if let Some(counts) = array.as_primitive_opt::<Int64Type>() {
+            return self.repeat_rows(&batch, counts, &row_sizes, context);
         }
 
-        let items = UnnestElements::of(array)?;
-        for (row, size) in sizes.into_iter().enumerate() {
-            let places = if array.is_null(row) { 0..0 } else { items.offsets[row]..items.offsets[row + 1] };
-            if places.is_empty() && self.spec.outer {
-                rows.of.push(row as u32);
-                rows.at.append_null();
-                rows.numbers.extend(self.spec.numbered.then_some(None));
+        let elements = UnnestElements::of(array)?;
+        let mut output = UnnestOutputRows::default();
+        for (row, row_size) in row_sizes.into_iter().enumerate() {
+            let element_range =
+                if array.is_null(row) { 0..0 } else { elements.offsets[row]..elements.offsets[row + 1] };
+            if element_range.is_empty() && self.spec.outer {
+                output.input_rows.push(row as u32);
+                output.element_indexes.append_null();
+                if self.spec.numbered {
+                    output.ordinals.push(None);
+                }
             }
 
-            for (number, at) in (1..).zip(places) {
-                rows.at.append_value(at as u32);
-                rows.numbers.extend(self.spec.numbered.then_some(Some(number)));
-                if rows.add(row, size) {
-                    self.emit(&batch, &items, &mut rows, scope)?;
+            for (ordinal, element) in (1..).zip(element_range) {
+                output.element_indexes.append_value(element as u32);
+                if self.spec.numbered {
+                    output.ordinals.push(Some(ordinal));
+                }
+                if output.add_and_check_full(row, row_size) {
+                    self.flush_output_rows(&batch, &elements, &mut output, context)?;
                 }
             }
         }
-        if rows.of.is_empty() { Ok(()) } else { self.emit(&batch, &items, &mut rows, scope) }
+        self.flush_output_rows(&batch, &elements, &mut output, context)
     }
 }
 

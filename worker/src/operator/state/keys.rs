@@ -18,11 +18,11 @@ pub struct KeySlots {
     prefix: &'static [u8],
     max_parallelism: u16,
     table: KeyTable,
-    disk: bool,
+    is_on_disk: bool,
     /// Whether the state store may hold keys that are not in the in-memory key table.
-    cold: bool,
+    has_keys_only_on_disk: bool,
     /// The keys to delete from the state store before it is next read or written.
-    deleted: Vec<Vec<u8>>,
+    pending_deletes: Vec<Vec<u8>>,
     sweep: StoreSweep,
     hashes: Vec<u64>,
 }
@@ -34,32 +34,36 @@ impl KeySlots {
             types,
             prefix,
             max_parallelism,
-            disk: false,
-            cold: false,
-            deleted: Vec::new(),
+            is_on_disk: false,
+            has_keys_only_on_disk: false,
+            pending_deletes: Vec::new(),
             sweep: StoreSweep::default(),
             hashes: Vec::new(),
         })
     }
 
     /// Returns in `slots` the slot (index in the key table) of each row's key, allocating slots for new keys.
+    #[deprecated(note = "RENAME find assign_slots")]
     pub fn find(&mut self, keys: &[ArrayRef], rows: RowSelection<'_>, slots: &mut Vec<u32>) -> Result<()> {
         hash_rows(keys, &mut self.hashes)?;
         self.table.intern(keys, &self.hashes, rows, slots)
     }
 
     /// Returns each key's index in the key table (its slot), adding keys that are new. The keys are encoded by
-    /// [`KeySlots::encode`].
+    /// [`KeySlots::encode_key`].
+    #[deprecated(note = "RENAME find_encoded assign_slots_to_encoded")]
     pub fn find_encoded(&mut self, keys: &[&[u8]]) -> Result<Vec<u32>> {
         self.table.intern_encoded(keys, &mut self.hashes)
     }
 
-    /// The indexes of the keys that the last call of `find` or `find_encoded` added.
+    /// The indexes of the keys that the last call of `assign_slots` or `assign_slots_to_encoded` added.
+    #[deprecated(note = "RENAME fresh newly_added_slots")]
     pub fn fresh(&self) -> impl ExactSizeIterator<Item = u32> {
         self.table.fresh().iter().map(|(slot, _)| *slot)
     }
 
     /// An exclusive upper bound on the indexes (slots) of the keys in the key table.
+    #[deprecated(note = "RENAME slots slot_bound")]
     pub fn slots(&self) -> usize {
         self.table.bound()
     }
@@ -69,14 +73,17 @@ impl KeySlots {
     }
 
     /// Returns the keys at these key table indexes (slots) as columns.
+    #[deprecated(note = "RENAME export export_key_columns")]
     pub fn export(&self, slots: &[u32]) -> Result<Vec<ArrayRef>> {
         self.table.export(slots)
     }
 
+    #[deprecated(note = "RENAME encode encode_key")]
     pub fn encode(&self, slot: u32, out: &mut Vec<u8>) {
         self.table.encode(slot, out);
     }
 
+    #[deprecated(note = "RENAME store_key encode_store_key")]
     pub fn store_key(&self, slot: u32, out: &mut Vec<u8>) {
         out.extend_from_slice(&key_group(self.table.hash_of(slot), self.max_parallelism).to_be_bytes());
         out.extend_from_slice(self.prefix);
@@ -84,15 +91,17 @@ impl KeySlots {
     }
 
     /// Extracts the grouping key from a state store key. None if its prefix shows that the entry is of another kind.
+    #[deprecated(note = "RENAME of_store_key strip_store_key_prefix")]
     pub fn of_store_key<'a>(&self, key: &'a [u8]) -> Result<Option<&'a [u8]>> {
         let key = key.get(2..).ok_or_else(|| Error::corrupt("a key of an operator's state is cut short"))?;
         Ok(key.strip_prefix(self.prefix))
     }
 
-    /// Whether the keys that the last `find` added in memory must be looked up in the state store, which may have
-    /// values for them.
+    /// Whether the keys that the last `assign_slots` added in memory must be looked up in the state store, which may
+    /// have values for them.
+    #[deprecated(note = "RENAME must_look_up prepare_store_lookup")]
     pub fn must_look_up(&mut self, store: &mut dyn KeyedStateStore) -> Result<bool> {
-        if !self.cold || self.table.fresh().is_empty() {
+        if !self.has_keys_only_on_disk || self.table.fresh().is_empty() {
             return Ok(false);
         }
         // Apply pending deletes first, so that removed keys are not read back.
@@ -106,53 +115,59 @@ impl KeySlots {
     }
 
     /// Schedules the deletion of a store entry.
+    #[deprecated(note = "RENAME delete_later schedule_delete")]
     pub fn delete_later(&mut self, key: Vec<u8>) {
-        self.deleted.push(key);
+        self.pending_deletes.push(key);
     }
 
     /// Applies the scheduled deletions. Must be called before writing to the store.
+    #[deprecated(note = "RENAME delete apply_pending_deletes")]
     pub fn delete(&mut self, store: &mut dyn KeyedStateStore) -> Result<()> {
-        self.deleted.drain(..).try_for_each(|key| store.delete(&key))
+        self.pending_deletes.drain(..).try_for_each(|key| store.delete(&key))
     }
 
     /// Runs one step of the scan that deletes expired entries from a disk store. See [`StoreSweep`] for its pace.
+    #[deprecated(note = "RENAME sweep sweep_expired_entries")]
     pub fn sweep(
         &mut self,
         now_ms: i64,
         ttl_ms: u64,
         store: &mut dyn KeyedStateStore,
-        is_over: &dyn Fn(&[u8], &[u8]) -> Result<bool>,
+        is_expired: &dyn Fn(&[u8], &[u8]) -> Result<bool>,
     ) -> Result<()> {
-        if !self.cold {
+        if !self.has_keys_only_on_disk {
             return Ok(());
         }
         self.delete(store)?;
-        self.sweep.step(now_ms, ttl_ms, store, is_over)
+        self.sweep.step(now_ms, ttl_ms, store, is_expired)
     }
 
-    /// Initializes the key table before the first row. `fresh` means that the job has no state yet.
-    pub fn restore(&mut self, store: &dyn KeyedStateStore, fresh: bool) {
-        self.disk = store.kind() == StateStoreKind::Disk;
-        self.cold = self.disk && !fresh;
+    /// Initializes the key table before the first row. `is_fresh_start` means that the job has no state yet.
+    #[deprecated(note = "RENAME restore init_for_store")]
+    pub fn restore(&mut self, store: &dyn KeyedStateStore, is_fresh_start: bool) {
+        self.is_on_disk = store.kind() == StateStoreKind::Disk;
+        self.has_keys_only_on_disk = self.is_on_disk && !is_fresh_start;
     }
 
     /// Removes all keys from memory after they were spilled to the disk store.
+    #[deprecated(note = "RENAME clear clear_after_spill")]
     pub fn clear(&mut self) -> Result<()> {
         // Allocate a new hash table: the old one's capacity would count as used memory and make the next batch spill
         // again. Regrowing it is cheap compared with the disk lookup that each key now needs.
         self.table = KeyTable::new(&self.types)?;
-        self.cold = true;
+        self.has_keys_only_on_disk = true;
         Ok(())
     }
 
     /// Whether the store is on disk and retains its entries. A memory store gets all state again at each checkpoint.
     pub fn is_on_disk(&self) -> bool {
-        self.disk
+        self.is_on_disk
     }
 
     /// Whether the state store may hold keys that are not in memory.
+    #[deprecated(note = "RENAME is_cold may_have_keys_only_on_disk")]
     pub fn is_cold(&self) -> bool {
-        self.cold
+        self.has_keys_only_on_disk
     }
 
     pub fn memory_bytes(&self) -> usize {
@@ -174,11 +189,13 @@ impl ChunkedStoreScan {
         ChunkedStoreScan { from, to }
     }
 
+    #[deprecated(note = "RENAME all over_all_keys")]
     pub fn all() -> ChunkedStoreScan {
         ChunkedStoreScan::new(Vec::new(), vec![0xff; 32])
     }
 
     /// Returns the next chunk of entries that `is_wanted` accepts, or None at the end.
+    #[deprecated(note = "RENAME next next_chunk")]
     pub fn next(
         &mut self,
         store: &mut dyn KeyedStateStore,

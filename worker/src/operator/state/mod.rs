@@ -4,8 +4,8 @@
 //! in memory are a write-back cache: a checkpoint writes the changed ones, a spill moves all to the store, and keys
 //! that are not in memory are read from it.
 //!
-//! An operator looks up the indexes ("slots") of a batch's keys, updates their values and calls `settle`. If a value
-//! spans several store entries, as in joins, the operator manages its values itself and uses only [`KeySlots`].
+//! An operator looks up the indexes ("slots") of a batch's keys, updates their values and calls `remove_empty_keys`. If
+//! a value spans several store entries, as in joins, the operator manages its values itself and uses only [`KeySlots`].
 
 mod keys;
 mod sweep;
@@ -32,34 +32,42 @@ pub trait KeyedValues {
 
     /// Whether stored values always record the time of their last change. If false, they record it only when a state
     /// TTL is set, and 0 otherwise.
+    #[deprecated(note = "RENAME DATED ALWAYS_RECORDS_CHANGE_TIME")]
     const DATED: bool = true;
 
-    /// Whether some values must be loaded from disk when the job is restored, which needs a scan; see [`KeyedValues::is_needed`].
+    /// Whether some values must be loaded from disk when the job is restored, which needs a scan; see
+    /// [`KeyedValues::must_load_on_restore`].
+    #[deprecated(note = "RENAME NEEDED SCANS_ON_RESTORE")]
     const NEEDED: bool = false;
 
     /// Grows the storage to hold the values of `slots` keys.
     fn resize(&mut self, slots: usize);
 
     /// Appends the encoded value of the key with index `slot` to `out`. `changed_ms` is the time of its last change.
+    #[deprecated(note = "RENAME put encode_slot_value")]
     fn put(&self, slot: u32, changed_ms: i64, out: &mut Vec<u8>);
 
     /// Loads a stored value for the key with index `slot`, which has no value in memory yet.
+    #[deprecated(note = "RENAME load load_slot_value")]
     fn load(&mut self, slot: u32, value: &[u8]) -> Result<()>;
 
     /// Reads the time of the last change from a stored value.
+    #[deprecated(note = "RENAME changed_ms decode_last_change_ms")]
     fn changed_ms(value: &[u8]) -> Result<i64> {
         let time = value.first_chunk().ok_or_else(|| Error::corrupt("a value of an operator's state is cut short"))?;
         Ok(i64::from_le_bytes(*time))
     }
 
     /// Whether a stored value should be left in the store instead of being loaded.
+    #[deprecated(note = "RENAME is_unwanted should_skip_loading")]
     fn is_unwanted(&self, _value: &[u8]) -> Result<bool> {
         Ok(false)
     }
 
     /// Whether a stored value has expired.
-    fn is_over(&self, value: &[u8], lifetime: &StateTtl) -> Result<bool> {
-        Ok(lifetime.is_over(Self::changed_ms(value)?))
+    #[deprecated(note = "RENAME is_over is_stored_value_expired")]
+    fn is_over(&self, value: &[u8], ttl: &StateTtl) -> Result<bool> {
+        Ok(ttl.is_over(Self::changed_ms(value)?))
     }
 
     /// Whether the state TTL may remove this key. It may not while the key has rows that wait for the watermark.
@@ -68,11 +76,13 @@ pub trait KeyedValues {
     }
 
     /// Whether this value must be loaded when the job is restored with a disk store.
+    #[deprecated(note = "RENAME is_needed must_load_on_restore")]
     fn is_needed(&mut self, _key: &[u8], _value: &[u8]) -> Result<bool> {
         Ok(false)
     }
 
     /// Whether all keys with a value are in memory, so that the store need not be read.
+    #[deprecated(note = "RENAME is_complete are_all_keys_in_memory")]
     fn is_complete(&self) -> bool {
         false
     }
@@ -83,6 +93,7 @@ pub trait KeyedValues {
     }
 
     /// Clears the value of the key with index `slot`, so that another key can reuse the index.
+    #[deprecated(note = "RENAME reset reset_slot")]
     fn reset(&mut self, slot: u32);
 
     /// Drops all values and frees their memory after they were written to the store. `keys` maps the values' indexes to
@@ -90,6 +101,7 @@ pub trait KeyedValues {
     fn clear(&mut self, keys: &KeySlots) -> Result<()>;
 
     /// The number of rows in memory, for state statistics.
+    #[deprecated(note = "RENAME rows buffered_row_count")]
     fn rows(&self) -> usize {
         0
     }
@@ -97,28 +109,33 @@ pub trait KeyedValues {
     fn memory_bytes(&self) -> usize;
 }
 
-/// The operations on an operator's keyed state that do not depend on its value type: expiry, checkpoints and spilling to disk.
+/// The operations on an operator's keyed state that do not depend on its value type: expiry, checkpoints and spilling
+/// to disk.
 pub trait AnyKeyedState {
     /// Forgets the keys that have expired.
     fn on_clock(&mut self, now_ms: i64, store: &mut dyn KeyedStateStore) -> Result<()>;
 
     /// Whether [`AnyKeyedState::on_clock`] has anything to do.
+    #[deprecated(note = "RENAME clocked needs_clock_ticks")]
     fn clocked(&self) -> bool;
 
     /// Writes the values that the store does not have yet.
+    #[deprecated(note = "RENAME write write_to_store")]
     fn write(&mut self, store: &mut dyn KeyedStateStore) -> Result<()>;
 
-    /// Restores the state before the first row. `fresh` means that the job has no state yet.
-    fn restore(&mut self, store: &mut dyn KeyedStateStore, fresh: bool) -> Result<()>;
+    /// Restores the state before the first row. `is_fresh_start` means that the job has no state yet.
+    fn restore(&mut self, store: &mut dyn KeyedStateStore, is_fresh_start: bool) -> Result<()>;
 
     /// Moves all values to the store.
     fn spill(&mut self, store: &mut dyn KeyedStateStore) -> Result<()>;
 
+    #[deprecated(note = "RENAME contents state_summary")]
     fn contents(&self) -> StateSummary;
 
     fn memory_bytes(&self) -> usize;
 
     /// Returns the error for a checkpoint blob that the operator cannot read.
+    #[deprecated(note = "RENAME unknown_form unknown_format_error")]
     fn unknown_form(&self) -> Error;
 }
 
@@ -127,15 +144,16 @@ pub trait AnyKeyedState {
 pub struct StateTtl {
     ttl_ms: Option<u64>,
     /// The processing time at which the operator was started or last restored.
-    began_ms: i64,
+    started_ms: i64,
     now_ms: i64,
 }
 
 impl StateTtl {
     /// Whether a key has expired. A key written without a TTL has `changed_ms` 0, and its TTL counts from when the
     /// operator was started or last restored.
+    #[deprecated(note = "RENAME is_over is_expired")]
     pub fn is_over(&self, changed_ms: i64) -> bool {
-        let since_ms = if changed_ms == 0 { self.began_ms } else { changed_ms };
+        let since_ms = if changed_ms == 0 { self.started_ms } else { changed_ms };
         self.ttl_ms.is_some_and(|ttl_ms| since_ms.saturating_add_unsigned(ttl_ms) <= self.now_ms)
     }
 }
@@ -157,9 +175,10 @@ pub struct KeyedState<V> {
     flags: Vec<u8>,
     /// The time at which each key's value last changed. Empty if the times are not needed.
     changed_ms: Vec<i64>,
-    /// The indexes of the keys to check for removal after the batch: they are new, or their values may have become empty.
-    touched: Vec<u32>,
-    lifetime: StateTtl,
+    /// The indexes of the keys to check for removal after the batch: they are new, or their values may have become
+    /// empty.
+    maybe_empty_slots: Vec<u32>,
+    ttl: StateTtl,
     next_expiry_ms: i64,
 }
 
@@ -170,20 +189,22 @@ impl<V: KeyedValues + Default> KeyedState<V> {
 }
 
 impl<V: KeyedValues> KeyedState<V> {
+    #[deprecated(note = "RENAME of with_values")]
     pub fn of(values: V, key_types: Vec<DataType>, max_parallelism: u16, ttl_ms: Option<u64>) -> Result<KeyedState<V>> {
         Ok(KeyedState {
             values,
             keys: KeySlots::new(key_types, V::PREFIX, max_parallelism)?,
             flags: Vec::new(),
             changed_ms: Vec::new(),
-            touched: Vec::new(),
-            lifetime: StateTtl { ttl_ms, began_ms: 0, now_ms: 0 },
+            maybe_empty_slots: Vec::new(),
+            ttl: StateTtl { ttl_ms, started_ms: 0, now_ms: 0 },
             next_expiry_ms: 0,
         })
     }
 
     /// Returns the slot (index in the key table) of each row's key. Keys that are not in memory get a new slot and are
     /// loaded from the store.
+    #[deprecated(note = "RENAME find find_or_load_slots")]
     pub fn find(
         &mut self,
         keys: &[ArrayRef],
@@ -197,6 +218,7 @@ impl<V: KeyedValues> KeyedState<V> {
 
     /// Writes the index of each row's key into a reusable buffer. Keys that are not in memory are added and loaded from
     /// the state store.
+    #[deprecated(note = "RENAME find_into find_or_load_slots_into")]
     pub fn find_into(
         &mut self,
         keys: &[ArrayRef],
@@ -205,59 +227,69 @@ impl<V: KeyedValues> KeyedState<V> {
         store: &mut dyn KeyedStateStore,
     ) -> Result<()> {
         self.keys.find(keys, rows, slots)?;
-        self.look_up(store)
+        self.load_new_keys_from_store(store)
     }
 
     /// Returns each key's index in the key table, loading keys that are not in memory from the store. The keys are
-    /// encoded by [`KeySlots::encode`].
+    /// encoded by [`KeySlots::encode_key`].
+    #[deprecated(note = "RENAME find_stored find_or_load_encoded_keys")]
     pub fn find_stored(&mut self, keys: &[&[u8]], store: &mut dyn KeyedStateStore) -> Result<Vec<u32>> {
         let slots = self.keys.find_encoded(keys)?;
-        self.look_up(store)?;
+        self.load_new_keys_from_store(store)?;
         Ok(slots)
     }
 
-    /// Loads from the state store the values of the keys that the last `find` added in memory.
-    fn look_up(&mut self, store: &mut dyn KeyedStateStore) -> Result<()> {
+    /// Loads from the state store the values of the keys that the last lookup added in memory.
+    fn load_new_keys_from_store(&mut self, store: &mut dyn KeyedStateStore) -> Result<()> {
         self.allocate_slots();
         if self.values.is_complete() || !self.keys.must_look_up(store)? {
             return Ok(());
         }
+
         let mut sorted = SortedStoreKeys::default();
-        self.keys.fresh().for_each(|slot| sorted.push(slot, |out| self.keys.store_key(slot, out)));
+        for slot in self.keys.fresh() {
+            sorted.push(slot, |out| self.keys.store_key(slot, out));
+        }
         sorted.sort();
+
         let (keys, slots): (Vec<&[u8]>, Vec<u32>) = sorted.iter().unzip();
-        store.get_many(&keys, &mut |i, value| value.map_or(Ok(()), |value| self.load(slots[i], value)))
+        store.get_many(&keys, &mut |index, value| match value {
+            Some(value) => self.load_stored_value(slots[index], value),
+            None => Ok(()),
+        })
     }
 
-    /// Allocates storage for the values of the keys that the last `find` added.
+    /// Allocates storage for the values of the keys that the last lookup added.
     fn allocate_slots(&mut self) {
         let bound = self.keys.slots();
         if self.flags.len() < bound {
             self.values.resize(bound);
             self.flags.resize(bound, 0);
-            if V::DATED || self.lifetime.ttl_ms.is_some() {
+            if V::DATED || self.ttl.ttl_ms.is_some() {
                 self.changed_ms.resize(bound, 0);
             }
         }
         for slot in self.keys.fresh() {
             self.flags[slot as usize] = USED;
-            self.touched.push(slot);
+            self.maybe_empty_slots.push(slot);
         }
     }
 
-    fn load(&mut self, slot: u32, value: &[u8]) -> Result<()> {
-        let at = slot as usize;
+    fn load_stored_value(&mut self, slot: u32, value: &[u8]) -> Result<()> {
+        let index = slot as usize;
         if self.values.is_unwanted(value)? {
             return Ok(());
         }
 
-        self.flags[at] |= if self.keys.is_on_disk() { STORED } else { 0 };
-        if self.values.is_over(value, &self.lifetime)? {
+        if self.keys.is_on_disk() {
+            self.flags[index] |= STORED;
+        }
+        if self.values.is_over(value, &self.ttl)? {
             return Ok(());
         }
 
-        self.flags[at] |= LIVE;
-        if let Some(changed_ms) = self.changed_ms.get_mut(at) {
+        self.flags[index] |= LIVE;
+        if let Some(changed_ms) = self.changed_ms.get_mut(index) {
             *changed_ms = V::changed_ms(value)?;
         }
         self.values.load(slot, value)
@@ -265,16 +297,18 @@ impl<V: KeyedValues> KeyedState<V> {
 
     /// Marks the value of the key with index `slot` as new or changed.
     #[inline]
+    #[deprecated(note = "RENAME changed mark_changed")]
     pub fn changed(&mut self, slot: u32) {
         self.flags[slot as usize] |= LIVE | DIRTY;
         if let Some(changed_ms) = self.changed_ms.get_mut(slot as usize) {
-            *changed_ms = self.lifetime.now_ms;
+            *changed_ms = self.ttl.now_ms;
         }
     }
 
-    /// Notes that the value of the key with index `slot` may have become empty, in which case `settle` removes the key.
+    /// Notes that the value of the key with index `slot` may have become empty, so that `remove_empty_keys` checks it.
+    #[deprecated(note = "RENAME touch mark_maybe_empty")]
     pub fn touch(&mut self, slot: u32) {
-        self.touched.push(slot);
+        self.maybe_empty_slots.push(slot);
     }
 
     /// Forgets a key.
@@ -289,60 +323,106 @@ impl<V: KeyedValues> KeyedState<V> {
     }
 
     /// Removes the keys that got no value or whose value became empty. Must be called after each batch and watermark.
+    #[deprecated(note = "RENAME settle remove_empty_keys")]
     pub fn settle(&mut self) {
-        while let Some(slot) = self.touched.pop() {
+        while let Some(slot) = self.maybe_empty_slots.pop() {
             let flags = self.flags[slot as usize];
-            if flags & LIVE == 0 && flags & USED != 0 || flags & LIVE != 0 && self.values.is_empty(slot) {
+            let is_empty_key = if flags & LIVE != 0 { self.values.is_empty(slot) } else { flags & USED != 0 };
+            if is_empty_key {
                 self.remove(slot);
             }
         }
     }
 
     /// Advances the TTL clock. Must be called before rows are processed, so that expired state is not visible.
+    #[deprecated(note = "RENAME tick advance_ttl_clock")]
     pub fn tick(&mut self, now_ms: i64) {
-        self.lifetime.now_ms = self.lifetime.now_ms.max(now_ms);
-        if self.lifetime.began_ms == 0 {
-            self.lifetime.began_ms = self.lifetime.now_ms;
+        self.ttl.now_ms = self.ttl.now_ms.max(now_ms);
+        if self.ttl.started_ms == 0 {
+            self.ttl.started_ms = self.ttl.now_ms;
         }
     }
 
     /// Runs one step of the scan that deletes expired keys from the store.
+    #[deprecated(note = "RENAME sweep sweep_expired_entries")]
     pub fn sweep(&mut self, ttl_ms: u64, store: &mut dyn KeyedStateStore) -> Result<()> {
         let values = &self.values;
-        let lifetime = &self.lifetime;
-        self.keys.sweep(lifetime.now_ms, ttl_ms, store, &|_, value| values.is_over(value, lifetime))
+        let ttl = &self.ttl;
+        self.keys.sweep(ttl.now_ms, ttl_ms, store, &|_, value| values.is_over(value, ttl))
     }
 
     #[inline]
+    #[deprecated(note = "RENAME is_live has_value")]
     pub fn is_live(&self, slot: u32) -> bool {
         self.flags[slot as usize] & LIVE != 0
     }
 
-    fn put(&self, slot: u32, out: &mut Vec<u8>) {
+    fn encode_stored_value(&self, slot: u32, out: &mut Vec<u8>) {
         self.values.put(slot, self.changed_ms.get(slot as usize).copied().unwrap_or(0), out);
     }
 
-    fn take_in(&mut self, entries: &[(Vec<u8>, Vec<u8>)]) -> Result<()> {
+    fn load_store_entries(&mut self, entries: &[(Vec<u8>, Vec<u8>)]) -> Result<()> {
         let keys = entries.iter().filter_map(|(key, _)| self.keys.of_store_key(key).transpose());
         let slots = self.keys.find_encoded(&keys.collect::<Result<Vec<_>>>()?)?;
         self.allocate_slots();
-        slots.iter().zip(entries).try_for_each(|(slot, (_, value))| self.load(*slot, value))?;
+        for (slot, (_, value)) in slots.iter().zip(entries) {
+            self.load_stored_value(*slot, value)?;
+        }
         self.settle();
         Ok(())
     }
 
     /// Spills all values to the store, but keeps the keys with the indexes `slots` in memory as well.
+    #[deprecated(note = "RENAME spill_but spill_and_retain")]
     pub fn spill_but(&mut self, slots: impl IntoIterator<Item = u32>, store: &mut dyn KeyedStateStore) -> Result<()> {
-        let entry = |slot| {
+        let mut retained_entries = Vec::new();
+        for slot in slots {
             let mut key = Vec::new();
             let mut value = Vec::new();
             self.keys.store_key(slot, &mut key);
-            self.put(slot, &mut value);
-            (key, value)
-        };
-        let kept: Vec<_> = slots.into_iter().map(entry).collect();
+            self.encode_stored_value(slot, &mut value);
+            retained_entries.push((key, value));
+        }
+
         self.spill(store)?;
-        self.take_in(&kept)
+        self.load_store_entries(&retained_entries)
+    }
+
+    fn write_all_values(&self, store: &mut dyn KeyedStateStore) -> Result<()> {
+        let mut key = Vec::new();
+        let mut value = Vec::new();
+        for slot in (0..self.flags.len() as u32).filter(|slot| self.is_live(*slot)) {
+            key.clear();
+            value.clear();
+            self.keys.store_key(slot, &mut key);
+            self.encode_stored_value(slot, &mut value);
+            store.put(&key, &value)?;
+        }
+        Ok(())
+    }
+
+    fn write_changed_values(&mut self, store: &mut dyn KeyedStateStore) -> Result<()> {
+        let mut sorted = SortedStoreKeys::default();
+        for slot in 0..self.flags.len() as u32 {
+            if self.flags[slot as usize] & (LIVE | DIRTY) == LIVE | DIRTY {
+                sorted.push(slot, |out| self.keys.store_key(slot, out));
+            }
+        }
+        sorted.sort();
+
+        let mut value = Vec::new();
+        for (key, slot) in sorted.iter() {
+            value.clear();
+            self.encode_stored_value(slot, &mut value);
+            store.put(key, &value)?;
+            self.flags[slot as usize] = USED | LIVE | STORED;
+        }
+        Ok(())
+    }
+
+    fn should_restore_entry(&mut self, store_key: &[u8], value: &[u8]) -> Result<bool> {
+        let Some(key) = self.keys.of_store_key(store_key)? else { return Ok(false) };
+        Ok(!self.keys.is_on_disk() || self.values.is_needed(key, value)?)
     }
 
     pub fn keys(&self) -> &KeySlots {
@@ -350,18 +430,18 @@ impl<V: KeyedValues> KeyedState<V> {
     }
 
     pub fn now_ms(&self) -> i64 {
-        self.lifetime.now_ms
+        self.ttl.now_ms
     }
 }
 
 impl<V: KeyedValues> AnyKeyedState for KeyedState<V> {
     fn on_clock(&mut self, now_ms: i64, store: &mut dyn KeyedStateStore) -> Result<()> {
         self.tick(now_ms);
-        let StateTtl { ttl_ms: Some(ttl_ms), now_ms, .. } = self.lifetime else { return Ok(()) };
+        let StateTtl { ttl_ms: Some(ttl_ms), now_ms, .. } = self.ttl else { return Ok(()) };
         if now_ms >= self.next_expiry_ms {
             for slot in 0..self.flags.len() as u32 {
-                let is_over = self.is_live(slot) && self.lifetime.is_over(self.changed_ms[slot as usize]);
-                if is_over && self.values.may_expire(slot) {
+                let is_expired = self.is_live(slot) && self.ttl.is_over(self.changed_ms[slot as usize]);
+                if is_expired && self.values.may_expire(slot) {
                     self.remove(slot);
                 }
             }
@@ -371,53 +451,23 @@ impl<V: KeyedValues> AnyKeyedState for KeyedState<V> {
     }
 
     fn clocked(&self) -> bool {
-        self.lifetime.ttl_ms.is_some()
+        self.ttl.ttl_ms.is_some()
     }
 
     fn write(&mut self, store: &mut dyn KeyedStateStore) -> Result<()> {
         self.keys.delete(store)?;
-        let slots = 0..self.flags.len() as u32;
-        let mut value = Vec::new();
-        if !self.keys.is_on_disk() {
-            let mut key = Vec::new();
-            for slot in slots.filter(|slot| self.is_live(*slot)) {
-                key.clear();
-                value.clear();
-                self.keys.store_key(slot, &mut key);
-                self.put(slot, &mut value);
-                store.put(&key, &value)?;
-            }
-            return Ok(());
-        }
-
-        let mut sorted = SortedStoreKeys::default();
-        for slot in slots.filter(|slot| self.flags[*slot as usize] & (LIVE | DIRTY) == LIVE | DIRTY) {
-            sorted.push(slot, |out| self.keys.store_key(slot, out));
-        }
-
-        sorted.sort();
-        for (key, slot) in sorted.iter() {
-            value.clear();
-            self.put(slot, &mut value);
-            store.put(key, &value)?;
-            self.flags[slot as usize] = USED | LIVE | STORED;
-        }
-        Ok(())
+        if self.keys.is_on_disk() { self.write_changed_values(store) } else { self.write_all_values(store) }
     }
 
-    fn restore(&mut self, store: &mut dyn KeyedStateStore, fresh: bool) -> Result<()> {
-        self.keys.restore(store, fresh);
-        let is_on_disk = self.keys.is_on_disk();
-        let mut pieces = ChunkedStoreScan::all();
-        if is_on_disk && (fresh || !V::NEEDED) {
+    fn restore(&mut self, store: &mut dyn KeyedStateStore, is_fresh_start: bool) -> Result<()> {
+        self.keys.restore(store, is_fresh_start);
+        if self.keys.is_on_disk() && (is_fresh_start || !V::NEEDED) {
             return Ok(());
         }
 
-        while let Some(entries) = pieces.next(store, |key, value| {
-            let key = self.keys.of_store_key(key)?;
-            key.map_or(Ok(false), |key| Ok(!is_on_disk || self.values.is_needed(key, value)?))
-        })? {
-            self.take_in(&entries)?;
+        let mut scan = ChunkedStoreScan::all();
+        while let Some(entries) = scan.next(store, |key, value| self.should_restore_entry(key, value))? {
+            self.load_store_entries(&entries)?;
         }
 
         store.forget_restored();
@@ -428,7 +478,9 @@ impl<V: KeyedValues> AnyKeyedState for KeyedState<V> {
         self.write(store)?;
         self.values.clear(&self.keys)?;
         self.keys.clear()?;
-        (self.flags, self.changed_ms, self.touched) = Default::default();
+        self.flags = Vec::new();
+        self.changed_ms = Vec::new();
+        self.maybe_empty_slots = Vec::new();
         Ok(())
     }
 

@@ -10,8 +10,8 @@ use crate::state::KeyedStateStore;
 pub struct StoreSweep {
     /// The store key at which the scan resumes.
     cursor: Vec<u8>,
-    next_step: i64,
-    next_walk: i64,
+    next_step_ms: i64,
+    next_scan_ms: i64,
 }
 
 /// The number of entries that one step reads.
@@ -19,42 +19,47 @@ const STEP_ENTRIES: usize = 1 << 16;
 
 impl StoreSweep {
     /// Runs one step if it is due. `is_expired` gets an entry's key and value.
+    #[deprecated(note = "RENAME step delete_next_expired_entries")]
     pub fn step(
         &mut self,
-        now: i64,
-        ttl: u64,
+        now_ms: i64,
+        ttl_ms: u64,
         store: &mut dyn KeyedStateStore,
         is_expired: &dyn Fn(&[u8], &[u8]) -> Result<bool>,
     ) -> Result<()> {
-        if now < self.next_step {
+        if now_ms < self.next_step_ms {
             return Ok(());
         }
         if self.cursor.is_empty() {
-            self.next_walk = now.saturating_add_unsigned((ttl / 4).max(1000));
+            self.next_scan_ms = now_ms.saturating_add_unsigned((ttl_ms / 4).max(1000));
         }
 
-        let mut seen = 0;
-        let mut last = Vec::new();
-        let mut expired = Vec::new();
+        let mut entries_read = 0;
+        let mut last_key = Vec::new();
+        let mut expired_keys = Vec::new();
         store.scan(&self.cursor, &[0xff; 32], &mut |key, value| {
             if is_expired(key, value)? {
-                expired.push(key.to_vec());
+                expired_keys.push(key.to_vec());
             }
-            seen += 1;
-            if seen == STEP_ENTRIES {
-                last = key.to_vec();
+            entries_read += 1;
+            if entries_read == STEP_ENTRIES {
+                last_key = key.to_vec();
             }
-            Ok(seen < STEP_ENTRIES)
+            Ok(entries_read < STEP_ENTRIES)
         })?;
 
-        expired.iter().try_for_each(|key| store.delete(key))?;
-        self.cursor = last;
+        for key in &expired_keys {
+            store.delete(key)?;
+        }
+
+        // There is no last key if the scan has reached the end of the store.
+        self.cursor = last_key;
         if self.cursor.is_empty() {
-            self.next_step = self.next_walk;
+            self.next_step_ms = self.next_scan_ms;
         } else {
             // Resume at the smallest key after the last one.
             self.cursor.push(0);
-            self.next_step = now.saturating_add(1000);
+            self.next_step_ms = now_ms.saturating_add(1000);
         }
         Ok(())
     }

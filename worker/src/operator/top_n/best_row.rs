@@ -1,17 +1,19 @@
 //! The Top-1 of append-only rows, such as each device's latest reading. It has the results and the stored format of
 //! [`super::TopNOperator`], but keeps each key's row in place, and changes it at most once for each batch.
 
-use super::{damaged, put_row, ranks_after, take_row};
+use super::{
+    CANNOT_SORT, decode_stored_row, encode_sort_keys, encode_stored_row, new_row_ranks_after_old, truncated_value_error,
+};
 use crate::error::{ErrorContext, Result};
 use crate::frame::BATCH_ROWS;
 use crate::keys::{RowSelection, prefetch};
 use crate::operator::DownstreamState;
-use crate::operator::batches::pick;
+use crate::operator::batches::{pick, select_columns};
 use crate::operator::inline_bytes::InlineBytes;
 use crate::operator::row_format::RowFormat;
 use crate::operator::state::{AnyKeyedState, KeySlots, KeyedState, KeyedValues};
 use crate::operator::{OperatorContext, StreamOperator, key_types};
-use arrow_array::{ArrayRef, Int8Array, Int64Array, RecordBatch, UInt32Array};
+use arrow_array::{Int8Array, Int64Array, RecordBatch, UInt32Array};
 use arrow_row::Rows;
 use arrow_schema::SchemaRef;
 use ef_proto::plan;
@@ -20,18 +22,36 @@ use std::num::NonZeroU32;
 use std::sync::Arc;
 
 /// How many rows ahead a key's row is prefetched.
-const AHEAD: usize = 16;
+const PREFETCH_DISTANCE: usize = 16;
 
 #[derive(Default)]
 struct BestRow {
     /// The encoded sort key and data.
     bytes: Option<InlineBytes<70>>,
     /// The length of the sort key.
-    order: u32,
-    /// While a batch is read: the key's place among those with a better row in it, counted from 1.
+    sort_key_len: u32,
+    /// While a batch is read: the key's position among those with a better row in it, counted from 1.
     winner: Option<NonZeroU32>,
 }
 
+impl BestRow {
+    #[inline]
+    fn sort_key(&self) -> Option<&[u8]> {
+        self.bytes.as_ref().map(|bytes| &bytes[..self.sort_key_len as usize])
+    }
+
+    #[inline]
+    fn row_data(&self) -> Option<&[u8]> {
+        self.bytes.as_ref().map(|bytes| &bytes[self.sort_key_len as usize..])
+    }
+
+    #[inline]
+    fn allocated_bytes(&self) -> usize {
+        self.bytes.as_ref().map_or(0, InlineBytes::allocated_bytes)
+    }
+}
+
+/// The best row of each key, by slot.
 #[derive(Default)]
 struct BestRows {
     rows: Vec<BestRow>,
@@ -39,10 +59,10 @@ struct BestRows {
 }
 
 impl BestRows {
-    fn replace(&mut self, slot: u32, bytes: Option<&[u8]>, order: u32) -> BestRow {
-        let allocated = |row: &BestRow| row.bytes.as_ref().map_or(0, InlineBytes::allocated_bytes);
-        let new = BestRow { bytes: bytes.map(Into::into), order, winner: None };
-        self.allocated_bytes = self.allocated_bytes + allocated(&new) - allocated(&self.rows[slot as usize]);
+    fn replace_row(&mut self, slot: u32, bytes: Option<&[u8]>, sort_key_len: u32) -> BestRow {
+        let new = BestRow { bytes: bytes.map(Into::into), sort_key_len, winner: None };
+        self.allocated_bytes =
+            self.allocated_bytes + new.allocated_bytes() - self.rows[slot as usize].allocated_bytes();
         std::mem::replace(&mut self.rows[slot as usize], new)
     }
 }
@@ -55,16 +75,18 @@ impl KeyedValues for BestRows {
     }
 
     fn put(&self, slot: u32, changed_ms: i64, out: &mut Vec<u8>) {
-        let BestRow { bytes, order, .. } = &self.rows[slot as usize];
+        let BestRow { bytes, sort_key_len, .. } = &self.rows[slot as usize];
         out.extend_from_slice(&changed_ms.to_le_bytes());
-        bytes.iter().for_each(|bytes| put_row(bytes, *order, out));
+        if let Some(bytes) = bytes {
+            encode_stored_row(bytes, *sort_key_len, out);
+        }
     }
 
     fn load(&mut self, slot: u32, value: &[u8]) -> Result<()> {
-        let mut rows = value.get(8..).ok_or_else(damaged)?;
+        let mut rows = value.get(8..).ok_or_else(truncated_value_error)?;
         if !rows.is_empty() {
-            let (bytes, order) = take_row(&mut rows)?;
-            self.replace(slot, Some(bytes), order);
+            let (bytes, sort_key_len) = decode_stored_row(&mut rows)?;
+            self.replace_row(slot, Some(bytes), sort_key_len);
         }
         Ok(())
     }
@@ -74,7 +96,7 @@ impl KeyedValues for BestRows {
     }
 
     fn reset(&mut self, slot: u32) {
-        self.replace(slot, None, 0);
+        self.replace_row(slot, None, 0);
     }
 
     fn clear(&mut self, _keys: &KeySlots) -> Result<()> {
@@ -92,32 +114,33 @@ pub struct BestRowOperator {
     plan: plan::TopN,
     output: SchemaRef,
     state: KeyedState<BestRows>,
-    orders: RowFormat,
-    rows: RowFormat,
+    sort_key_format: RowFormat,
+    row_format: RowFormat,
     /// Whether a key with new rows emits its result even if that is unchanged, so that it does not expire downstream.
     repeats_results: bool,
 }
 
 impl BestRowOperator {
     /// Whether this operator can run the Top-N.
+    #[deprecated(note = "RENAME runs supports_plan")]
     pub fn runs(plan: &plan::TopN) -> bool {
         plan.limit == 1 && !plan.retracting && !plan.strict
     }
 
     pub fn new(plan: &plan::TopN, input: &Schema, output: &Schema, max_parallelism: u16) -> Result<BestRowOperator> {
-        let cannot = || "rows cannot be sorted by these columns in a Top-N".to_string();
         Ok(BestRowOperator {
             output: output.to_arrow(),
             state: KeyedState::new(key_types(&plan.keys, input)?, max_parallelism, plan.ttl_ms)?,
-            orders: RowFormat::ordered(&plan.order, input).invalid(cannot)?,
-            rows: RowFormat::of(&input.fields).invalid(cannot)?,
+            sort_key_format: RowFormat::ordered(&plan.order, input).invalid(|| CANNOT_SORT.into())?,
+            row_format: RowFormat::of(&input.fields).invalid(|| CANNOT_SORT.into())?,
             plan: plan.clone(),
             repeats_results: false,
         })
     }
 
-    /// Restarts the TTL of the keys that have rows in the batch but no winner, and returns them. Empty if no state expires.
-    fn refresh_unchanged(&mut self, slots: &[u32]) -> Vec<u32> {
+    /// Restarts the TTL of the keys that have rows in the batch but no winner, and returns them. Empty if no state
+    /// expires.
+    fn refresh_ttl_of_unchanged_keys(&mut self, slots: &[u32]) -> Vec<u32> {
         if !self.repeats_results && (self.plan.ttl_ms.is_none() || self.plan.inserts) {
             return Vec::new();
         }
@@ -131,83 +154,98 @@ impl BestRowOperator {
     }
 
     /// Each key's best row in the batch, if it beats the stored one. Keys are in the order of their first such row.
-    fn winners(&mut self, slots: &[u32], orders: &Rows) -> Vec<u32> {
+    fn find_new_best_rows(&mut self, slots: &[u32], sort_keys: &Rows) -> Vec<u32> {
         let rows = &mut self.state.values.rows;
         let mut winners = Vec::<u32>::new();
-        for (at, slot) in slots.iter().enumerate() {
-            if let Some(ahead) = slots.get(at + AHEAD).map(|slot| &rows[*slot as usize]) {
-                prefetch(ahead);
-                prefetch(&ahead.order);
+        for (row, slot) in slots.iter().enumerate() {
+            if let Some(upcoming) = slots.get(row + PREFETCH_DISTANCE).map(|slot| &rows[*slot as usize]) {
+                prefetch(upcoming);
+                prefetch(&upcoming.sort_key_len);
             }
 
             let best = &mut rows[*slot as usize];
-            let beats = |old: &[u8]| !ranks_after(self.plan.time, old, orders.row(at).data());
-            match best.winner.map(|place| &mut winners[place.get() as usize - 1]) {
-                Some(winner) if beats(orders.row(*winner as usize).data()) => *winner = at as u32,
-                None if best.bytes.as_ref().is_none_or(|bytes| beats(&bytes[..best.order as usize])) => {
-                    winners.push(at as u32);
-                    best.winner = NonZeroU32::new(winners.len() as u32);
+            let sort_key = sort_keys.row(row).data();
+            if let Some(position) = best.winner {
+                // An earlier row of the batch has already beaten the stored one.
+                let winner = &mut winners[position.get() as usize - 1];
+                if !new_row_ranks_after_old(self.plan.time, sort_keys.row(*winner as usize).data(), sort_key) {
+                    *winner = row as u32;
                 }
-                _ => {}
+            } else if best.sort_key().is_none_or(|stored| !new_row_ranks_after_old(self.plan.time, stored, sort_key)) {
+                winners.push(row as u32);
+                best.winner = NonZeroU32::new(winners.len() as u32);
             }
         }
         winners
     }
-}
 
-impl StreamOperator for BestRowOperator {
-    fn on_batch(&mut self, _input: usize, batch: RecordBatch, scope: &mut OperatorContext<'_>) -> Result<()> {
-        self.state.tick(scope.now_ms);
-        let keys: Vec<ArrayRef> = self.plan.keys.iter().map(|key| batch.column(*key).clone()).collect();
-        let slots = self.state.find(&keys, RowSelection::All(batch.num_rows()), scope.store)?;
-        let by: Vec<ArrayRef> = self.plan.order.iter().map(|order| batch.column(order.column).clone()).collect();
-        let orders = self.orders.encode(&by, "encoding an order")?;
-        let winners = UInt32Array::from(self.winners(&slots, &orders));
-        let rows = self.rows.encode(&pick(batch.columns(), &winners, "selecting rows")?, "encoding rows")?;
-        let unchanged = self.refresh_unchanged(&slots);
-        let mut replaced = Vec::with_capacity(winners.len());
-        let mut bytes = Vec::new();
+    /// Returns the changelog for the keys whose rows were replaced, and for the unchanged keys if results are repeated.
+    fn build_changelog<'a>(
+        &'a self,
+        old_rows: &'a [BestRow],
+        new_rows: &'a Rows,
+        unchanged_slots: &[u32],
+    ) -> Vec<(RowKind, &'a [u8])> {
+        // A duplicate row is suppressed, unless it must refresh the TTL of downstream state.
+        let suppresses_duplicates = (self.plan.numbered || self.plan.ttl_ms.is_none()) && !self.repeats_results;
 
-        for (at, row) in winners.values().iter().zip(&rows) {
-            let slot = slots[*at as usize];
-            let order = orders.row(*at as usize).data();
-            bytes.clear();
-            bytes.extend_from_slice(order);
-            bytes.extend_from_slice(row.data());
-            replaced.push(self.state.values.replace(slot, Some(&bytes), order.len() as u32));
-            self.state.changed(slot);
-        }
-
-        self.state.settle();
-        let mut changes: Vec<(RowKind, &[u8])> = Vec::with_capacity(2 * replaced.len());
-        for (old, new) in replaced.iter().zip(&rows) {
-            match old.bytes.as_ref().map(|bytes| &bytes[old.order as usize..]) {
-                // A duplicate row is suppressed, unless it must refresh the TTL of downstream state.
-                Some(old)
-                    if old == new.data()
-                        && (self.plan.numbered || self.plan.ttl_ms.is_none())
-                        && !self.repeats_results => {}
+        let mut changes = Vec::with_capacity(2 * old_rows.len());
+        for (old, new) in old_rows.iter().zip(new_rows) {
+            match old.row_data() {
+                Some(old) if suppresses_duplicates && old == new.data() => {}
                 Some(old) => changes.extend([(RowKind::UpdateBefore, old), (RowKind::UpdateAfter, new.data())]),
                 None => changes.push((RowKind::Insert, new.data())),
             }
         }
 
-        for best in
-            unchanged.iter().map(|slot| &self.state.values.rows[*slot as usize]).filter(|_| self.repeats_results)
-        {
-            let row = best.bytes.iter().map(|bytes| &bytes[best.order as usize..]);
-            changes.extend(row.flat_map(|row| [(RowKind::UpdateBefore, row), (RowKind::UpdateAfter, row)]));
-        }
-
-        for piece in changes.chunks(BATCH_ROWS) {
-            let mut columns = self.rows.decode(piece.iter().map(|(_, row)| *row), "cannot read the rows of a Top-N")?;
-            if self.plan.numbered {
-                columns.push(Arc::new(Int64Array::from_value(1, piece.len())));
+        if self.repeats_results {
+            for row in unchanged_slots.iter().filter_map(|slot| self.state.values.rows[*slot as usize].row_data()) {
+                changes.extend([(RowKind::UpdateBefore, row), (RowKind::UpdateAfter, row)]);
             }
-            columns.push(Arc::new(Int8Array::from_iter_values(piece.iter().map(|(kind, _)| *kind as i8))));
-            scope.emit(&self.output, columns, "cannot build the output of a Top-N")?;
+        }
+        changes
+    }
+
+    fn emit_changes(&self, changes: &[(RowKind, &[u8])], context: &mut OperatorContext<'_>) -> Result<()> {
+        for chunk in changes.chunks(BATCH_ROWS) {
+            let mut columns =
+                self.row_format.decode(chunk.iter().map(|(_, row)| *row), "cannot read the rows of a Top-N")?;
+            if self.plan.numbered {
+                columns.push(Arc::new(Int64Array::from_value(1, chunk.len())));
+            }
+            columns.push(Arc::new(Int8Array::from_iter_values(chunk.iter().map(|(kind, _)| *kind as i8))));
+            context.emit(&self.output, columns, "cannot build the output of a Top-N")?;
         }
         Ok(())
+    }
+}
+
+impl StreamOperator for BestRowOperator {
+    fn on_batch(&mut self, _input: usize, batch: RecordBatch, context: &mut OperatorContext<'_>) -> Result<()> {
+        self.state.tick(context.now_ms);
+        let keys = select_columns(&batch, &self.plan.keys);
+        let slots = self.state.find(&keys, RowSelection::All(batch.num_rows()), context.store)?;
+
+        let sort_keys = encode_sort_keys(&self.plan, &self.sort_key_format, &batch)?;
+        let winners = UInt32Array::from(self.find_new_best_rows(&slots, &sort_keys));
+        let new_rows = self.row_format.encode(&pick(batch.columns(), &winners, "selecting rows")?, "encoding rows")?;
+        let unchanged_slots = self.refresh_ttl_of_unchanged_keys(&slots);
+
+        let mut old_rows = Vec::with_capacity(winners.len());
+        let mut buffer = Vec::new();
+        for (winner, new_row) in winners.values().iter().zip(&new_rows) {
+            let slot = slots[*winner as usize];
+            let sort_key = sort_keys.row(*winner as usize).data();
+            buffer.clear();
+            buffer.extend_from_slice(sort_key);
+            buffer.extend_from_slice(new_row.data());
+            old_rows.push(self.state.values.replace_row(slot, Some(&buffer), sort_key.len() as u32));
+            self.state.changed(slot);
+        }
+        self.state.settle();
+
+        let changes = self.build_changelog(&old_rows, &new_rows, &unchanged_slots);
+        self.emit_changes(&changes, context)
     }
 
     fn set_downstream(&mut self, downstream: DownstreamState) {

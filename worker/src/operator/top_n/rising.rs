@@ -8,32 +8,45 @@ use ef_proto::ids::OperatorId;
 use ef_proto::plan::{AggregateFunction, OperatorKind, Plan, TopN};
 
 /// Whether each retraction that reaches this Top-N is followed by a row of the same partition that ranks higher.
-pub fn ranks_only_rise(plan: &Plan, id: OperatorId, top: &TopN) -> bool {
-    let is_plain = top.calls.is_empty() && top.window_end.is_none() && top.time.is_none() && top.ttl_ms.is_none();
-    let count =
-        top.order.first().filter(|by| by.descending && is_plain && top.retracting && !top.replaces && !top.strict);
-    count.and_then(|count| counts(plan, id, count.column, top.keys.clone())) == Some(true)
+pub fn ranks_only_rise(plan: &Plan, id: OperatorId, top_n: &TopN) -> bool {
+    let is_plain =
+        top_n.calls.is_empty() && top_n.window_end.is_none() && top_n.time.is_none() && top_n.ttl_ms.is_none();
+    if !is_plain || !top_n.retracting || top_n.replaces || top_n.strict {
+        return false;
+    }
+
+    let Some(sort) = top_n.order.first() else { return false };
+    sort.descending && is_rising_count(plan, id, sort.column, top_n.keys.clone()) == Some(true)
 }
 
-/// Whether the input column `count` of an operator is a rising count, and the columns `keys` are among its grouping keys.
-fn counts(plan: &Plan, id: OperatorId, count: usize, keys: Vec<usize>) -> Option<bool> {
+/// Whether an operator's input column is a count that only rises, and `key_columns` are among its grouping keys.
+fn is_rising_count(plan: &Plan, id: OperatorId, count_column: usize, key_columns: Vec<usize>) -> Option<bool> {
     let mut inputs = plan.inputs_of(id);
-    let input = inputs.next().filter(|_| inputs.next().is_none())?.from;
+    let input = inputs.next()?.from;
+    if inputs.next().is_some() {
+        return None;
+    }
+
     match &plan.operator(input)?.kind {
         // A filter could drop the new row of an update.
         OperatorKind::Calc(calc) if calc.filter.is_none() => {
-            let source = |column: usize| match calc.project.get(column)?.kind {
-                ExprKind::Column(source) => Some(source),
+            let source_column = |column: usize| match calc.project.get(column)?.kind {
+                ExprKind::Column(source_column) => Some(source_column),
                 _ => None,
             };
-            counts(plan, input, source(count)?, keys.into_iter().map(source).collect::<Option<_>>()?)
+            is_rising_count(
+                plan,
+                input,
+                source_column(count_column)?,
+                key_columns.into_iter().map(source_column).collect::<Option<_>>()?,
+            )
         }
         OperatorKind::GroupAggregate(group) if !group.retracting && group.ttl_ms.is_none() => {
-            let call = group.aggregates.get(count.checked_sub(group.keys.len())?)?;
+            let call = group.aggregates.get(count_column.checked_sub(group.keys.len())?)?;
             // Otherwise another aggregate could change while the count stays.
-            let always_changes = group.aggregates.len() == 1 || call.arg.is_none() && call.filter.is_none();
+            let always_changes = group.aggregates.len() == 1 || (call.arg.is_none() && call.filter.is_none());
             let is_count = call.function == AggregateFunction::Count;
-            Some(is_count && always_changes && keys.iter().all(|key| *key < group.keys.len()))
+            Some(is_count && always_changes && key_columns.iter().all(|key| *key < group.keys.len()))
         }
         _ => None,
     }

@@ -1,7 +1,7 @@
 //! The rows that a Top-N retains for one key, in rank order.
 //!
-//! Most rows of a large changelog are retracted before they come near the top. So the Top-N keeps only the best sorted, and
-//! the others are in a hash table. Moving the boundary takes linear time, and is needed only after as many changes.
+//! Most rows of a large changelog are retracted before they come near the top. So the Top-N keeps only the best sorted,
+//! and the others are in a hash table. Moving the boundary takes linear time, and is needed only after as many changes.
 
 use crate::operator::counted_tree::CountedTree;
 use foldhash::fast::FixedState;
@@ -15,61 +15,69 @@ use std::sync::Arc;
 const SCANNED_MAX: usize = 32;
 
 /// When the boundary moves, this fraction of the rows is sorted in addition to the top N.
-const SORTED_PART: usize = 32;
+const SORTED_FRACTION: usize = 32;
 
 /// The bytes of a sort key that are compared without reading the row's memory.
-const HEAD_BYTES: usize = 15;
+const PREFIX_BYTES: usize = 15;
 
 /// A Top-N row: its encoded sort key followed by its encoded data.
 #[derive(Clone)]
 pub struct RankedRow {
     /// The start of the sort key, and a last byte that is 1 if it is longer.
-    head: [u64; 2],
+    sort_prefix: [u64; 2],
     /// Orders rows with equal sort keys. Unique among the rows of a key.
-    tie: i64,
+    tie_breaker: i64,
     pub bytes: Arc<[u8]>,
     /// The length of the sort key.
-    pub order: u32,
+    pub sort_key_len: u32,
 }
 
 impl RankedRow {
-    pub fn new(bytes: Arc<[u8]>, order: u32, tie: i64) -> RankedRow {
-        RankedRow { head: head_of(&bytes[..order as usize]), tie, bytes, order }
+    pub fn new(bytes: Arc<[u8]>, sort_key_len: u32, tie_breaker: i64) -> RankedRow {
+        RankedRow {
+            sort_prefix: pack_sort_key_prefix(&bytes[..sort_key_len as usize]),
+            tie_breaker,
+            bytes,
+            sort_key_len,
+        }
     }
 
-    pub fn order(&self) -> &[u8] {
-        &self.bytes[..self.order as usize]
+    pub fn sort_key(&self) -> &[u8] {
+        &self.bytes[..self.sort_key_len as usize]
     }
 
-    pub fn row(&self) -> &[u8] {
-        &self.bytes[self.order as usize..]
+    pub fn row_data(&self) -> &[u8] {
+        &self.bytes[self.sort_key_len as usize..]
     }
 }
 
 /// No sort key is a prefix of another, so padding does not change their order.
-fn head_of(order: &[u8]) -> [u64; 2] {
-    let mut head = [0; 16];
-    let length = order.len().min(HEAD_BYTES);
-    head[..length].copy_from_slice(&order[..length]);
-    head[HEAD_BYTES] = u8::from(order.len() > HEAD_BYTES);
-    let head = u128::from_be_bytes(head);
-    [(head >> 64) as u64, head as u64]
+fn pack_sort_key_prefix(sort_key: &[u8]) -> [u64; 2] {
+    let mut sort_prefix = [0; 16];
+    let length = sort_key.len().min(PREFIX_BYTES);
+    sort_prefix[..length].copy_from_slice(&sort_key[..length]);
+    sort_prefix[PREFIX_BYTES] = u8::from(sort_key.len() > PREFIX_BYTES);
+    let sort_prefix = u128::from_be_bytes(sort_prefix);
+    [(sort_prefix >> 64) as u64, sort_prefix as u64]
 }
 
 /// A total order of the rows of one key.
 pub type RowOrder = fn(&RankedRow, &RankedRow) -> Ordering;
 
 pub const BY_SORT_KEY: RowOrder = |a, b| {
-    let rest = || if a.head[1] & 1 == 0 { Ordering::Equal } else { a.order().cmp(b.order()) };
-    a.head.cmp(&b.head).then_with(rest).then(a.tie.cmp(&b.tie))
+    let is_prefix_whole_key = a.sort_prefix[1] & 1 == 0;
+    a.sort_prefix
+        .cmp(&b.sort_prefix)
+        .then_with(|| if is_prefix_whole_key { Ordering::Equal } else { a.sort_key().cmp(b.sort_key()) })
+        .then(a.tie_breaker.cmp(&b.tie_breaker))
 };
-pub const BY_ARRIVAL: RowOrder = |a, b| a.tie.cmp(&b.tie);
+pub const BY_ARRIVAL: RowOrder = |a, b| a.tie_breaker.cmp(&b.tie_breaker);
 
 /// The rows of one key of a Top-N.
 #[derive(Default)]
 pub struct RankedRows {
     /// All rows, or those up to the boundary of the index.
-    ranked: CountedTree<RankedRow>,
+    sorted_rows: CountedTree<RankedRow>,
     len: usize,
     /// Built for the first retraction among many rows.
     index: Option<Box<RowIndex>>,
@@ -83,53 +91,58 @@ struct RowIndex {
     boundary: Option<RankedRow>,
 }
 
-/// Rows with the same data: the one with the lowest tie, and the ties of the others.
+/// Rows with the same data: the one with the lowest tie breaker, and the tie breakers of the others.
 struct EqualRows {
     hash: u64,
     first: RankedRow,
     #[expect(clippy::box_collection, reason = "most rows are unique, and a small entry means fewer cache misses")]
-    others: Option<Box<BTreeSet<i64>>>,
+    other_tie_breakers: Option<Box<BTreeSet<i64>>>,
 }
 
-fn hash_of(data: &[u8]) -> u64 {
+fn hash_row_data(data: &[u8]) -> u64 {
     FixedState::default().hash_one(data)
 }
 
 impl RowIndex {
     fn insert(&mut self, row: RankedRow) {
-        let hash = hash_of(row.row());
-        match self.rows.find_mut(hash, |equal| equal.hash == hash && equal.first.row() == row.row()) {
-            Some(EqualRows { first, others, .. }) => {
-                others.get_or_insert_default().insert(first.tie.max(row.tie));
-                first.tie = first.tie.min(row.tie);
+        let hash = hash_row_data(row.row_data());
+        match self.rows.find_mut(hash, |equal| equal.hash == hash && equal.first.row_data() == row.row_data()) {
+            Some(EqualRows { first, other_tie_breakers, .. }) => {
+                other_tie_breakers.get_or_insert_default().insert(first.tie_breaker.max(row.tie_breaker));
+                first.tie_breaker = first.tie_breaker.min(row.tie_breaker);
             }
-            None => _ = self.rows.insert_unique(hash, EqualRows { hash, first: row, others: None }, |equal| equal.hash),
+            None => {
+                _ = self
+                    .rows
+                    .insert_unique(hash, EqualRows { hash, first: row, other_tie_breakers: None }, |equal| equal.hash)
+            }
         }
     }
 
     /// Removes the first row with this data.
     fn remove(&mut self, data: &[u8]) -> Option<RankedRow> {
-        let hash = hash_of(data);
-        let mut entry = self.rows.find_entry(hash, |equal| equal.hash == hash && equal.first.row() == data).ok()?;
-        let EqualRows { first, others, .. } = entry.get_mut();
-        Some(match others.as_mut().and_then(|others| others.pop_first()) {
-            Some(next) => RankedRow { tie: std::mem::replace(&mut first.tie, next), ..first.clone() },
+        let hash = hash_row_data(data);
+        let mut entry =
+            self.rows.find_entry(hash, |equal| equal.hash == hash && equal.first.row_data() == data).ok()?;
+        let EqualRows { first, other_tie_breakers, .. } = entry.get_mut();
+        Some(match other_tie_breakers.as_mut().and_then(|other_tie_breakers| other_tie_breakers.pop_first()) {
+            Some(next) => RankedRow { tie_breaker: std::mem::replace(&mut first.tie_breaker, next), ..first.clone() },
             None => entry.remove().0.first,
         })
     }
 
-    fn all(&self) -> Vec<RankedRow> {
+    fn collect_all_rows(&self) -> Vec<RankedRow> {
         let mut rows = Vec::new();
-        for EqualRows { first, others, .. } in &self.rows {
+        for EqualRows { first, other_tie_breakers, .. } in &self.rows {
             rows.push(first.clone());
-            rows.extend(
-                others.iter().flat_map(|others| others.iter()).map(|tie| RankedRow { tie: *tie, ..first.clone() }),
-            );
+            if let Some(tie_breakers) = other_tie_breakers {
+                rows.extend(tie_breakers.iter().map(|&tie_breaker| RankedRow { tie_breaker, ..first.clone() }));
+            }
         }
         rows
     }
 
-    fn is_sorted(&self, row: &RankedRow, order: RowOrder) -> bool {
+    fn is_within_boundary(&self, row: &RankedRow, order: RowOrder) -> bool {
         self.boundary.as_ref().is_none_or(|boundary| order(row, boundary).is_le())
     }
 }
@@ -139,79 +152,96 @@ impl RankedRows {
         self.len
     }
 
-    /// Calls `each` for all rows in order.
-    pub fn for_each(&self, order: RowOrder, each: &mut dyn FnMut(&RankedRow)) {
+    /// Calls `visit` for all rows in order.
+    pub fn for_each(&self, order: RowOrder, visit: &mut dyn FnMut(&RankedRow)) {
         match &self.index {
-            Some(index) if index.boundary.is_some() => sorted(index.all(), order).iter().for_each(each),
-            _ => self.ranked.iter().for_each(|(row, _)| each(row)),
+            Some(index) if index.boundary.is_some() => {
+                sort_rows(index.collect_all_rows(), order).iter().for_each(visit)
+            }
+            _ => self.sorted_rows.iter().for_each(|(row, _)| visit(row)),
         }
     }
 
     /// The first `limit` rows. The limit must always be the same.
-    pub fn top(&mut self, limit: usize, order: RowOrder) -> Vec<RankedRow> {
-        if let Some(index) = &mut self.index {
-            let have = self.ranked.rows() as usize;
-            let wanted = limit.saturating_add(SCANNED_MAX + self.len / SORTED_PART);
-            if have < limit.min(self.len) || have / 4 > wanted {
-                let mut rows = index.all();
-                index.boundary = (wanted < rows.len()).then(|| rows.select_nth_unstable_by(wanted, order).1.clone());
-                rows.truncate(wanted.saturating_add(1));
-                self.ranked = CountedTree::default();
-                rows.into_iter().for_each(|row| _ = self.ranked.add(row, 1, order));
-            }
+    pub fn top_rows(&mut self, limit: usize, order: RowOrder) -> Vec<RankedRow> {
+        self.adjust_sorted_boundary(limit, order);
+        self.sorted_rows.iter().take(limit).map(|(row, _)| row.clone()).collect()
+    }
+
+    /// Moves the boundary if too few rows are sorted to know the first `limit`, or far more than needed.
+    #[inline]
+    fn adjust_sorted_boundary(&mut self, limit: usize, order: RowOrder) {
+        let Some(index) = &mut self.index else { return };
+        let sorted_count = self.sorted_rows.rows() as usize;
+        let target_count = limit.saturating_add(SCANNED_MAX + self.len / SORTED_FRACTION);
+        if sorted_count >= limit.min(self.len) && sorted_count / 4 <= target_count {
+            return;
         }
-        self.ranked.iter().take(limit).map(|(row, _)| row.clone()).collect()
+
+        let mut rows = index.collect_all_rows();
+        index.boundary = None;
+        if target_count < rows.len() {
+            let (_, boundary, _) = rows.select_nth_unstable_by(target_count, order);
+            index.boundary = Some(boundary.clone());
+            rows.truncate(target_count + 1);
+        }
+
+        self.sorted_rows = CountedTree::default();
+        for row in rows {
+            self.sorted_rows.add(row, 1, order);
+        }
     }
 
     /// The first and the last row. Only for a key that keeps no more than its top N, all of which are sorted.
     pub fn first(&self) -> Option<&RankedRow> {
-        self.ranked.at_rank(0).map(|(row, _)| row)
+        self.sorted_rows.at_rank(0).map(|(row, _)| row)
     }
 
     pub fn last(&self) -> Option<&RankedRow> {
-        self.ranked.last()
+        self.sorted_rows.last()
     }
 
     pub fn insert(&mut self, row: RankedRow, order: RowOrder) {
         self.len += 1;
-        match &mut self.index {
-            Some(index) if !index.is_sorted(&row, order) => index.insert(row),
-            index => {
-                index.iter_mut().for_each(|index| index.insert(row.clone()));
-                self.ranked.add(row, 1, order);
+        if let Some(index) = &mut self.index {
+            if !index.is_within_boundary(&row, order) {
+                index.insert(row);
+                return;
             }
+            index.insert(row.clone());
         }
+        self.sorted_rows.add(row, 1, order);
     }
 
     /// Removes a row that [`RankedRows::first`] or [`RankedRows::last`] has returned, and returns its size.
     pub fn remove(&mut self, row: RankedRow, order: RowOrder) -> usize {
         // The index gives up the first of several equal rows. They differ only in their arrival.
-        let row = self.index.as_mut().and_then(|index| index.remove(row.row())).unwrap_or(row);
-        self.remove_sorted(row, order)
+        let row = self.index.as_mut().and_then(|index| index.remove(row.row_data())).unwrap_or(row);
+        self.remove_from_sorted_rows(row, order)
     }
 
-    fn remove_sorted(&mut self, row: RankedRow, order: RowOrder) -> usize {
+    fn remove_from_sorted_rows(&mut self, row: RankedRow, order: RowOrder) -> usize {
         let bytes = row.bytes.len();
         self.len -= 1;
-        self.ranked.add(row, -1, order);
+        self.sorted_rows.add(row, -1, order);
         bytes
     }
 
     /// Removes the first row with this data, and returns its size.
-    pub fn retract(&mut self, data: &[u8], order: RowOrder) -> Option<usize> {
+    pub fn retract_row(&mut self, data: &[u8], order: RowOrder) -> Option<usize> {
         if self.index.is_none() && self.len <= SCANNED_MAX {
-            let row = self.ranked.iter().find(|(row, _)| row.row() == data)?.0.clone();
-            return Some(self.remove_sorted(row, order));
+            let row = self.sorted_rows.iter().map(|(row, _)| row).find(|row| row.row_data() == data)?.clone();
+            return Some(self.remove_from_sorted_rows(row, order));
         }
 
         let index = self.index.get_or_insert_with(|| {
             let mut index: Box<RowIndex> = Box::default();
-            self.ranked.iter().for_each(|(row, _)| index.insert(row.clone()));
+            self.sorted_rows.iter().for_each(|(row, _)| index.insert(row.clone()));
             index
         });
         let row = index.remove(data)?;
-        if index.is_sorted(&row, order) {
-            return Some(self.remove_sorted(row, order));
+        if index.is_within_boundary(&row, order) {
+            return Some(self.remove_from_sorted_rows(row, order));
         }
 
         self.len -= 1;
@@ -219,7 +249,7 @@ impl RankedRows {
     }
 }
 
-fn sorted(mut rows: Vec<RankedRow>, order: RowOrder) -> Vec<RankedRow> {
+fn sort_rows(mut rows: Vec<RankedRow>, order: RowOrder) -> Vec<RankedRow> {
     rows.sort_unstable_by(order);
     rows
 }
@@ -236,24 +266,24 @@ mod tests {
             let rng = &mut SmallRng::seed_from_u64(seed);
             let (mut rows, mut list, mut boundaries) =
                 (RankedRows::default(), Vec::<RankedRow>::new(), BTreeSet::new());
-            let ties = |rows: &[RankedRow]| rows.iter().map(|row| row.tie).collect::<Vec<_>>();
-            for tie in 0..3_000 {
-                if list.is_empty() || rng.random_bool(if tie < 1_200 { 0.8 } else { 0.3 }) {
+            let ties = |rows: &[RankedRow]| rows.iter().map(|row| row.tie_breaker).collect::<Vec<_>>();
+            for tie_breaker in 0..3_000 {
+                if list.is_empty() || rng.random_bool(if tie_breaker < 1_200 { 0.8 } else { 0.3 }) {
                     let key = format!("{prefix}{:04}", rng.random_range(0..20 << (seed / 2)));
-                    let row = RankedRow::new(key.repeat(2).as_bytes().into(), key.len() as u32, tie);
-                    list.insert(list.partition_point(|other| other.order() <= row.order()), row.clone());
+                    let row = RankedRow::new(key.repeat(2).as_bytes().into(), key.len() as u32, tie_breaker);
+                    list.insert(list.partition_point(|other| other.sort_key() <= row.sort_key()), row.clone());
                     rows.insert(row, BY_SORT_KEY);
                 } else {
                     let at = if rng.random_bool(0.5) { 0 } else { rng.random_range(0..list.len()) };
-                    let gone = list.remove(list.partition_point(|other| other.order() < list[at].order()));
-                    assert_eq!(rows.retract(gone.row(), BY_SORT_KEY), Some(gone.bytes.len()));
+                    let gone = list.remove(list.partition_point(|other| other.sort_key() < list[at].sort_key()));
+                    assert_eq!(rows.retract_row(gone.row_data(), BY_SORT_KEY), Some(gone.bytes.len()));
                 }
-                assert_eq!(rows.retract(b"unknown", BY_SORT_KEY), None);
-                assert_eq!(ties(&rows.top(5, BY_SORT_KEY)), ties(&list[..list.len().min(5)]), "seed {seed}");
-                boundaries.extend(rows.index.as_ref().and_then(|index| Some(index.boundary.as_ref()?.tie)));
-                if tie % 100 == 0 {
+                assert_eq!(rows.retract_row(b"unknown", BY_SORT_KEY), None);
+                assert_eq!(ties(&rows.top_rows(5, BY_SORT_KEY)), ties(&list[..list.len().min(5)]), "seed {seed}");
+                boundaries.extend(rows.index.as_ref().and_then(|index| Some(index.boundary.as_ref()?.tie_breaker)));
+                if tie_breaker % 100 == 0 {
                     let mut all = Vec::new();
-                    rows.for_each(BY_SORT_KEY, &mut |row| all.push(row.tie));
+                    rows.for_each(BY_SORT_KEY, &mut |row| all.push(row.tie_breaker));
                     assert_eq!((all, rows.len()), (ties(&list), list.len()), "seed {seed}");
                 }
             }
