@@ -6,22 +6,23 @@
 //!
 //! At a site, the table may be a copy from a higher tier. Its source then stores it, and sends each version whole.
 
+mod pairs;
 #[cfg(feature = "geo")]
 mod spatial;
 
-use super::batches::{null_keys, pick, row_bytes, select_columns};
+use super::batches::{null_keys, row_bytes, select_columns};
 use super::inline_bytes::InlineBytes;
 use super::keyed::{put_bytes, take_bytes, take_u32};
 use super::row_format::RowFormat;
 use super::unavailable_values::fill_unavailable;
 use super::{FailedRows, OperatorContext, StreamOperator};
 use crate::error::{Error, ErrorContext, Result};
-use crate::expr::{CompiledExpr, EvalContext};
+use crate::expr::CompiledExpr;
 use crate::metrics::OperatorMetrics;
 use crate::state::KeyedStateStore;
 use arrow_array::cast::AsArray;
 use arrow_array::types::Int8Type;
-use arrow_array::{Array, ArrayRef, RecordBatch, UInt32Array, new_null_array};
+use arrow_array::{ArrayRef, RecordBatch};
 use arrow_schema::SchemaRef;
 use ef_proto::checkpoint::StateSummary;
 use ef_proto::connector::COPY_BYTES_MAX;
@@ -29,10 +30,10 @@ use ef_proto::plan;
 use ef_proto::schema::{RowKind, Schema};
 use foldhash::fast::FixedState;
 use hashbrown::HashTable;
+use pairs::{CandidatePairs, PairEmitter};
 use smallvec::SmallVec;
 use std::collections::BTreeMap;
 use std::hash::BuildHasher;
-use std::ops::Range;
 
 /// The format version of the operator's checkpoint blob (its non-keyed state).
 const VERSION: u8 = 1;
@@ -69,15 +70,6 @@ impl BroadcastTable {
             None => &[],
         }
     }
-}
-
-/// The pairs of a stream row and a table row that wait for the join condition to be evaluated.
-#[derive(Default)]
-struct CandidatePairs {
-    stream_rows: Vec<u32>,
-    table_rows: Vec<u32>,
-    /// The size of all these rows.
-    bytes: usize,
 }
 
 fn hash_key(key: &[u8]) -> u64 {
@@ -319,85 +311,6 @@ impl BroadcastJoinOperator {
             emitter.emit_unmatched_rows(context)?;
         }
         Ok(())
-    }
-}
-
-/// Builds the output for one batch of the stream.
-struct PairEmitter<'a> {
-    output: &'a SchemaRef,
-    filter: &'a mut Option<CompiledExpr>,
-    failed_rows: &'a mut Option<FailedRows>,
-    batch: &'a RecordBatch,
-    table_columns: &'a [ArrayRef],
-    /// For each row of the batch, whether a pair with it has been emitted.
-    has_match: Vec<bool>,
-}
-
-impl PairEmitter<'_> {
-    /// Emits the pairs that satisfy the filter.
-    fn emit_matching_pairs(&mut self, pairs: CandidatePairs, context: &mut OperatorContext<'_>) -> Result<()> {
-        if pairs.stream_rows.is_empty() {
-            return Ok(());
-        }
-
-        let stream_rows = UInt32Array::from(pairs.stream_rows);
-        let table_rows = UInt32Array::from(pairs.table_rows);
-        let mut columns = pick(self.batch.columns(), &stream_rows, "cannot select the rows of a join")?;
-        columns.extend(pick(self.table_columns, &table_rows, "cannot select the rows of a join")?);
-
-        let matching = self.filter_pairs(&columns, stream_rows.len(), context)?;
-        for pair in &matching {
-            self.has_match[stream_rows.value(*pair as usize) as usize] = true;
-        }
-
-        if matching.len() < stream_rows.len() {
-            columns = pick(&columns, &UInt32Array::from(matching), "cannot select the rows of a join")?;
-        }
-        context.emit(self.output, columns, "cannot build the output of a broadcast join")
-    }
-
-    /// Returns the indexes of the pairs that satisfy the filter.
-    fn filter_pairs(
-        &mut self,
-        pair_columns: &[ArrayRef],
-        pair_count: usize,
-        context: &mut OperatorContext<'_>,
-    ) -> Result<Vec<u32>> {
-        let Some(filter) = self.filter.as_mut() else { return Ok((0..pair_count as u32).collect()) };
-
-        let eval_context = EvalContext::at(context.now_ms);
-        let mut matching = Vec::with_capacity(pair_count);
-        let mut filter_range = |pairs: Range<usize>| {
-            let columns: Vec<ArrayRef> =
-                pair_columns.iter().map(|column| column.slice(pairs.start, pairs.len())).collect();
-            let passes = filter.evaluate_columns(&columns, pairs.len(), &eval_context)?;
-            matching.extend(
-                pairs.zip(passes.as_boolean()).filter(|(_, passes)| *passes == Some(true)).map(|(pair, _)| pair as u32),
-            );
-            Ok(())
-        };
-
-        match self.failed_rows.as_mut() {
-            Some(failed_rows) => {
-                failed_rows.evaluate_skipping_failures(pair_columns, 0..pair_count, &mut filter_range)?;
-                failed_rows.emit(context)?;
-            }
-            None => filter_range(0..pair_count)?,
-        }
-        Ok(matching)
-    }
-
-    /// Emits the batch's rows that have no match, with NULLs for the table's columns.
-    fn emit_unmatched_rows(&self, context: &mut OperatorContext<'_>) -> Result<()> {
-        if !self.has_match.contains(&false) {
-            return Ok(());
-        }
-
-        let all_rows = 0..self.batch.num_rows() as u32;
-        let unmatched = UInt32Array::from_iter_values(all_rows.filter(|row| !self.has_match[*row as usize]));
-        let mut columns = pick(self.batch.columns(), &unmatched, "cannot select the rows of a join")?;
-        columns.extend(self.table_columns.iter().map(|column| new_null_array(column.data_type(), unmatched.len())));
-        context.emit(self.output, columns, "cannot build the output of a broadcast join")
     }
 }
 

@@ -8,22 +8,21 @@
 //! to predictions would thus report failures days before the healthy rows of the same time. So such a join keeps its
 //! matches in the state until their interval (the horizon) has passed, and emits all rows in order of time.
 
+mod probe;
 mod rows;
 
-use super::batches::{pick, select_columns};
+use super::batches::select_columns;
 use super::keyed::KeyedEntryState;
 use super::row_format::RowFormat;
-use super::search_from_end::{first_not, first_not_from_start};
 use super::state::AnyKeyedState;
 use super::time_order;
 use super::window_assign::times_ms;
 use super::{OperatorContext, StreamOperator, UntimelyRowCounts, key_types};
 use crate::error::{ErrorContext, Result};
-use crate::expr::{CompiledExpr, EvalContext};
+use crate::expr::CompiledExpr;
 use crate::frame::BATCH_ROWS;
 use crate::keys::{RowSelection, prefetch};
-use arrow_array::cast::AsArray;
-use arrow_array::{Array, ArrayRef, RecordBatch, UInt32Array, new_null_array};
+use arrow_array::{ArrayRef, RecordBatch, new_null_array};
 use arrow_row::Rows;
 use arrow_schema::SchemaRef;
 use ef_columns::select::interleave;
@@ -31,17 +30,6 @@ use ef_proto::plan::{self, JoinInterval, JoinKind};
 use ef_proto::schema::Schema;
 use rows::{BufferedJoinRow, HELD_MATCHES, IntervalJoinRows};
 use std::collections::VecDeque;
-use std::ops::Range;
-
-/// A pair of rows that an interval join tests for a match: a row of the input batch, and a buffered row of the other
-/// input.
-#[derive(Clone, Copy)]
-struct CandidateMatch {
-    batch_row: u32,
-    /// The slot of the join key, and the buffered row's index among that key's rows.
-    slot: u32,
-    buffered_row: u32,
-}
 
 /// A batch of one input while it is being joined.
 struct IntervalJoinInput<'a> {
@@ -129,155 +117,6 @@ impl IntervalJoinOperator {
 
     fn decode_rows<'a>(&self, side: usize, rows: impl Iterator<Item = &'a [u8]>) -> Result<Vec<ArrayRef>> {
         self.row_formats[side].decode(rows, "cannot read the rows of an interval join")
-    }
-
-    /// Joins a batch with the buffered rows of the other input. Returns for each row of the batch whether it has
-    /// matched.
-    fn probe_other_side(
-        &mut self,
-        input: &IntervalJoinInput<'_>,
-        context: &mut OperatorContext<'_>,
-    ) -> Result<Vec<bool>> {
-        let other_side = 1 - input.side;
-        let width_ms = self.retention_ms[0].saturating_add(self.retention_ms[1]);
-        // The matches of the side that is behind are among the oldest rows of the other.
-        let is_behind = self.newest_ms[input.side] < self.newest_ms[other_side];
-        let mut has_matched = vec![false; input.batch.num_rows()];
-        let mut candidates = Vec::new();
-
-        for (index, (&batch_row, &slot)) in input.joinable_rows.iter().zip(input.slots).enumerate() {
-            self.prefetch_upcoming_rows(
-                input.slots,
-                index,
-                other_side,
-                if is_behind { VecDeque::front } else { VecDeque::back },
-            );
-            let Some(time_ms) = input.times_ms[batch_row as usize] else { continue };
-            let key_rows = self.state.entry(slot);
-            let until_ms = time_ms.saturating_add(width_ms);
-            if key_rows.first_until_ms[other_side].is_none_or(|first_ms| first_ms > until_ms) {
-                continue;
-            }
-
-            let mut remaining = find_rows_in_interval(&key_rows.sides[other_side], time_ms, until_ms, is_behind);
-            while !remaining.is_empty() {
-                let chunk = remaining.start..remaining.end.min(remaining.start + BATCH_ROWS - candidates.len());
-                remaining.start = chunk.end;
-                candidates.extend(chunk.map(|row| CandidateMatch { batch_row, slot, buffered_row: row as u32 }));
-                if candidates.len() == BATCH_ROWS {
-                    self.join_candidates(input, &candidates, &mut has_matched, context)?;
-                    candidates.clear();
-                }
-            }
-        }
-
-        self.join_candidates(input, &candidates, &mut has_matched, context)?;
-        Ok(has_matched)
-    }
-
-    /// Emits or holds the pairs that satisfy the join condition, and marks their batch rows in `has_matched`.
-    fn join_candidates(
-        &mut self,
-        input: &IntervalJoinInput<'_>,
-        candidates: &[CandidateMatch],
-        has_matched: &mut [bool],
-        context: &mut OperatorContext<'_>,
-    ) -> Result<()> {
-        if candidates.is_empty() {
-            return Ok(());
-        }
-
-        let mut columns = self.build_pair_columns(input, candidates)?;
-        let mut selected: Vec<u32> = (0..candidates.len() as u32).collect();
-        if let Some(filter) = &mut self.filter {
-            let result = filter.evaluate_columns(&columns, candidates.len(), &EvalContext::at(context.now_ms))?;
-            let passes = result.as_boolean();
-            selected.retain(|index| passes.is_valid(*index as usize) && passes.value(*index as usize));
-        }
-
-        selected.retain(|index| self.record_match(1 - input.side, candidates[*index as usize], has_matched));
-        if selected.is_empty() {
-            return Ok(());
-        }
-
-        let selected = UInt32Array::from(selected);
-        if self.is_semi_or_anti() {
-            columns.truncate(self.input_schemas[0].fields().len());
-        }
-        if selected.len() < candidates.len() {
-            columns = pick(&columns, &selected, "cannot select the output rows of an interval join")?;
-        }
-
-        if self.horizon_side.is_none() {
-            return self.emit_columns(columns, context);
-        }
-        let matches = selected.values().iter().map(|index| candidates[*index as usize]);
-        self.hold_matches_until_horizon(input, matches, &columns)
-    }
-
-    /// Returns the left columns and then the right columns of these pairs.
-    fn build_pair_columns(&self, input: &IntervalJoinInput<'_>, pairs: &[CandidateMatch]) -> Result<Vec<ArrayRef>> {
-        let batch_rows: UInt32Array = pairs.iter().map(|pair| Some(pair.batch_row)).collect();
-        let batch_columns = pick(input.batch.columns(), &batch_rows, "cannot read the rows of an interval join")?;
-
-        let other_side = 1 - input.side;
-        let buffered_rows =
-            pairs.iter().map(|pair| &*self.state.entry(pair.slot).sides[other_side][pair.buffered_row as usize].row);
-        let buffered_columns = self.decode_rows(other_side, buffered_rows)?;
-
-        let left_and_right =
-            if input.side == 0 { [batch_columns, buffered_columns] } else { [buffered_columns, batch_columns] };
-        Ok(left_and_right.concat())
-    }
-
-    /// Marks both rows of a pair as matched, and returns whether the pair yields an output row.
-    #[inline]
-    fn record_match(&mut self, buffered_side: usize, pair: CandidateMatch, has_matched: &mut [bool]) -> bool {
-        let mut is_first_match = !std::mem::replace(&mut has_matched[pair.batch_row as usize], true);
-
-        if self.emits_unmatched_rows(buffered_side) || (self.kind == JoinKind::Semi && buffered_side == 0) {
-            let row = pair.buffered_row as usize;
-            let had_matched = self.state.entry(pair.slot).sides[buffered_side][row].has_matched;
-            if !had_matched {
-                self.state.change(pair.slot, |rows| rows.sides[buffered_side][row].has_matched = true);
-            }
-            if self.is_semi_or_anti() {
-                is_first_match = !had_matched;
-            }
-        }
-
-        match self.kind {
-            JoinKind::Anti => false,
-            // A semi join emits a left row only on its first match.
-            JoinKind::Semi => is_first_match,
-            _ => true,
-        }
-    }
-
-    /// Stores the output rows of these matches until their horizon has passed.
-    fn hold_matches_until_horizon(
-        &mut self,
-        input: &IntervalJoinInput<'_>,
-        matches: impl Iterator<Item = CandidateMatch>,
-        output: &[ArrayRef],
-    ) -> Result<()> {
-        let side = input.side;
-        let encoded = self.row_formats[HELD_MATCHES].encode(output, "encoding rows")?;
-        let mut out_of_order = Vec::new();
-
-        for (CandidateMatch { batch_row, slot, buffered_row }, output_row) in matches.zip(&encoded) {
-            let until_ms = match input.times_ms[batch_row as usize] {
-                Some(time_ms) if self.horizon_side == Some(side) => time_ms.saturating_add(self.retention_ms[side]),
-                _ => self.state.entry(slot).sides[1 - side][buffered_row as usize].until_ms,
-            };
-            let held = BufferedJoinRow { until_ms, has_matched: false, row: output_row.as_ref().into() };
-            if let Some(held) = self.state.change(slot, |rows| rows.insert_near_end(HELD_MATCHES, held)) {
-                out_of_order.push((slot, held));
-            }
-        }
-
-        self.merge_out_of_order_rows(HELD_MATCHES, out_of_order);
-        Ok(())
     }
 
     /// Buffers the batch's rows that can still match. Appends those that must be emitted as unmatched now to
@@ -407,23 +246,6 @@ impl IntervalJoinOperator {
 fn create_row_format(schema: &Schema) -> Result<RowFormat> {
     RowFormat::of(&schema.fields)
         .invalid(|| "rows with these columns cannot be stored in an interval join's state".into())
-}
-
-/// Returns the indexes of the rows whose retention time is between `from_ms` and `until_ms`, both included.
-#[inline]
-fn find_rows_in_interval(
-    rows: &VecDeque<BufferedJoinRow>,
-    from_ms: i64,
-    until_ms: i64,
-    searches_from_start: bool,
-) -> Range<usize> {
-    let first = if searches_from_start {
-        first_not_from_start(rows.len(), |index| rows[index].until_ms < from_ms)
-    } else {
-        first_not(rows.len(), |index| rows[index].until_ms < from_ms)
-    };
-    let count = first_not_from_start(rows.len() - first, |index| rows[first + index].until_ms <= until_ms);
-    first..first + count
 }
 
 impl StreamOperator for IntervalJoinOperator {

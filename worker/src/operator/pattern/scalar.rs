@@ -3,6 +3,8 @@
 //! Building arrays for a few values costs many times more than comparing them. So the usual conditions (comparisons,
 //! logic and simple arithmetic) are interpreted here, with the results of [`CompiledExpr`], which evaluates all others.
 
+mod encoding;
+
 use super::rows::{MatchPath, PatternRowBuffer};
 use crate::expr::{CompiledExpr, EvalContext};
 use crate::operator::row_format::RowFormat;
@@ -10,6 +12,7 @@ use ef_proto::expr::{BinaryOp, Expr, ExprKind, LiteralValue, UnaryOp};
 use ef_proto::function::Builtin;
 use ef_proto::plan::{PatternItem, PatternItemKind};
 use ef_proto::schema::{DataType, Field, Schema};
+use encoding::FieldEncoding;
 use std::cmp::Ordering;
 
 /// An expression over the values that FIRST and LAST read from a partial match. It cannot fail.
@@ -43,96 +46,6 @@ pub enum ScalarValue<'a> {
 }
 
 use ScalarValue::{Encoded, Float, Int, Null};
-
-/// How a column is laid out in Arrow's row format. Each value begins with a byte that is 0 for NULL.
-#[derive(Clone, Copy)]
-pub enum FieldEncoding {
-    Boolean,
-    /// This many bytes, big endian, with the sign bit inverted.
-    Int(usize),
-    Float32,
-    Float64,
-    Decimal,
-    /// 1 for an empty value. Otherwise 2, then four blocks of 8 bytes and any number of 32 bytes. The byte after each
-    /// block is 255 if another one follows.
-    Bytes,
-}
-
-impl FieldEncoding {
-    fn from_data_type(ty: &DataType) -> Option<FieldEncoding> {
-        Some(match ty {
-            DataType::Boolean => FieldEncoding::Boolean,
-            DataType::Int8 => FieldEncoding::Int(1),
-            DataType::Int16 => FieldEncoding::Int(2),
-            DataType::Int32 | DataType::Date | DataType::Time => FieldEncoding::Int(4),
-            DataType::Int64 | DataType::Timestamp(_) | DataType::TimestampLtz(_) => FieldEncoding::Int(8),
-            DataType::Float32 => FieldEncoding::Float32,
-            DataType::Float64 => FieldEncoding::Float64,
-            DataType::Decimal { .. } => FieldEncoding::Decimal,
-            DataType::String | DataType::Bytes => FieldEncoding::Bytes,
-            _ => return None,
-        })
-    }
-
-    /// The length of the value at the start of `bytes`.
-    #[inline]
-    fn value_length(self, bytes: &[u8]) -> usize {
-        match self {
-            FieldEncoding::Boolean => 2,
-            FieldEncoding::Int(width) => 1 + width,
-            FieldEncoding::Float32 => 5,
-            FieldEncoding::Float64 => 9,
-            FieldEncoding::Decimal => 17,
-            FieldEncoding::Bytes if bytes[0] < 2 => 1,
-            FieldEncoding::Bytes => {
-                let mut length = 10;
-                while bytes[length - 1] == 255 {
-                    length += if length < 37 { 9 } else { 33 };
-                }
-                length
-            }
-        }
-    }
-
-    #[inline]
-    fn decode_value(self, bytes: &[u8]) -> ScalarValue<'_> {
-        if bytes[0] == 0 {
-            return Null;
-        }
-
-        match self {
-            FieldEncoding::Boolean => Int(bytes[1].into()),
-            FieldEncoding::Int(width) => Int(decode_integer(bytes, width)),
-            FieldEncoding::Float32 => {
-                let bits = restore_float_bits(decode_integer(bytes, 4), i32::MAX.into());
-                Float(f32::from_bits(bits as u32).into())
-            }
-            FieldEncoding::Float64 => {
-                let bits = restore_float_bits(decode_integer(bytes, 8), i64::MAX);
-                Float(f64::from_bits(bits as u64))
-            }
-            FieldEncoding::Decimal | FieldEncoding::Bytes => Encoded(&bytes[..self.value_length(bytes)]),
-        }
-    }
-}
-
-/// Decodes the integer of `width` bytes that follows the null marker.
-#[inline]
-fn decode_integer(bytes: &[u8], width: usize) -> i64 {
-    // Fast path: read eight bytes at once, and shift out those of later columns.
-    if let Some(word) = bytes[1..].first_chunk() {
-        return (i64::from_be_bytes(*word) ^ i64::MIN) >> (64 - 8 * width);
-    }
-
-    let high_byte = i64::from((bytes[1] ^ 0x80) as i8);
-    bytes[2..=width].iter().fold(high_byte, |value, byte| value << 8 | i64::from(*byte))
-}
-
-/// Negative floats are stored with all bits but the sign inverted.
-#[inline]
-fn restore_float_bits(stored: i64, magnitude_mask: i64) -> i64 {
-    stored ^ ((stored >> 63) & magnitude_mask)
-}
 
 /// The number of bits of an integer type.
 fn integer_bits(ty: &DataType) -> Option<u32> {

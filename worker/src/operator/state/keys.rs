@@ -5,7 +5,6 @@
 
 use super::sweep::StoreSweep;
 use crate::error::{Error, Result};
-use crate::frame::BATCH_ROWS;
 use crate::keys::{KeyTable, RowSelection, hash_rows};
 use crate::state::{KeyedStateStore, StateStoreKind};
 use arrow_array::ArrayRef;
@@ -172,48 +171,5 @@ impl KeySlots {
 
     pub fn memory_bytes(&self) -> usize {
         self.table.memory_bytes()
-    }
-}
-
-/// Reads a key range of a state store in chunks, so that the operator can use the store between them.
-pub struct ChunkedStoreScan {
-    from: Vec<u8>,
-    to: Vec<u8>,
-}
-
-/// A chunk of key-value entries read from a state store.
-type StoreChunk = Vec<(Vec<u8>, Vec<u8>)>;
-
-impl ChunkedStoreScan {
-    pub fn new(from: Vec<u8>, to: Vec<u8>) -> ChunkedStoreScan {
-        ChunkedStoreScan { from, to }
-    }
-
-    #[deprecated(note = "RENAME all over_all_keys")]
-    pub fn all() -> ChunkedStoreScan {
-        ChunkedStoreScan::new(Vec::new(), vec![0xff; 32])
-    }
-
-    /// Returns the next chunk of entries that `is_wanted` accepts, or None at the end.
-    #[deprecated(note = "RENAME next next_chunk")]
-    pub fn next(
-        &mut self,
-        store: &mut dyn KeyedStateStore,
-        mut is_wanted: impl FnMut(&[u8], &[u8]) -> Result<bool>,
-    ) -> Result<Option<StoreChunk>> {
-        let mut entries = StoreChunk::new();
-        store.scan(&self.from, &self.to, &mut |key, value| {
-            if is_wanted(key, value)? {
-                entries.push((key.to_vec(), value.to_vec()));
-            }
-            Ok(entries.len() < BATCH_ROWS)
-        })?;
-
-        self.from = match entries.last() {
-            // Resume at the smallest key after the last one.
-            Some((last, _)) if entries.len() == BATCH_ROWS => [last, &[0][..]].concat(),
-            _ => self.to.clone(),
-        };
-        Ok((!entries.is_empty()).then_some(entries))
     }
 }

@@ -1,0 +1,161 @@
+//! Evaluates a pattern's conditions and aggregates for the current row, as the next row of each partial match (run).
+
+use super::{CANNOT_READ_VALUES, Condition, PatternAggregate, PatternExpressions, RowConditionResults};
+use crate::error::Result;
+use crate::expr::EvalContext;
+use crate::keys::RowSelection;
+use crate::operator::batches::pick;
+use crate::operator::pattern::individual_runs::{ConditionEvaluator, PartialMatch, RunAggregateStates, RunTransition};
+use crate::operator::pattern::rows::{MatchPath, PatternRowBuffer};
+use arrow_array::cast::AsArray;
+use arrow_array::{Array, ArrayRef, RecordBatch, UInt32Array};
+use std::collections::BTreeSet;
+
+/// The batch row that is currently being matched against the pattern variables.
+pub struct CurrentPatternRow<'a> {
+    pub expressions: &'a mut PatternExpressions,
+    pub batch: &'a RecordBatch,
+    pub row: usize,
+    pub row_results: &'a RowConditionResults,
+    pub now_ms: i64,
+}
+
+impl ConditionEvaluator for CurrentPatternRow<'_> {
+    fn evaluate_condition(
+        &mut self,
+        variable: usize,
+        rows: &mut PatternRowBuffer,
+        runs: &[&PartialMatch],
+    ) -> Result<Vec<bool>> {
+        if let Some(is_satisfied) = self.row_results.is_satisfied(variable, self.row) {
+            return Ok(vec![is_satisfied; runs.len()]);
+        }
+
+        // Take the condition out while it is evaluated, because reading its items borrows all the expressions.
+        let mut condition = std::mem::replace(&mut self.expressions.conditions[variable], Condition::Always);
+        let Condition::PerRun(compiled, read_items) = &mut condition else { return Ok(vec![true; runs.len()]) };
+        let evaluated = self
+            .read_item_values(variable, rows, runs, read_items)
+            .and_then(|values| compiled.evaluate_columns(&values, runs.len(), &EvalContext::at(self.now_ms)));
+        self.expressions.conditions[variable] = condition;
+
+        let column = evaluated?;
+        let results = column.as_boolean();
+        Ok((0..runs.len()).map(|run| results.is_valid(run) && results.value(run)).collect())
+    }
+
+    fn can_interpret_all_conditions(&self) -> bool {
+        self.expressions.scalar_conditions.is_some()
+    }
+
+    fn evaluate_condition_for_run(&self, variable: usize, rows: &PatternRowBuffer, path: &MatchPath) -> bool {
+        match self.expressions.scalar_conditions.as_ref().and_then(|conditions| conditions[variable].as_ref()) {
+            Some(condition) => condition.is_satisfied(rows, path, variable),
+            None => self.row_results.is_satisfied(variable, self.row) == Some(true),
+        }
+    }
+
+    fn transition_buffer(&mut self) -> &mut Vec<RunTransition> {
+        &mut self.expressions.transitions
+    }
+
+    fn conditions_read_aggregates(&self) -> bool {
+        self.expressions.aggregates.iter().any(|aggregate| aggregate.is_read_by_condition)
+    }
+
+    fn advance_aggregate_states(
+        &mut self,
+        variable: usize,
+        rows: &PatternRowBuffer,
+        runs: &[&PartialMatch],
+    ) -> Result<Vec<RunAggregateStates>> {
+        let carried_items: BTreeSet<usize> = self
+            .expressions
+            .aggregates
+            .iter()
+            .filter(|aggregate| aggregate.is_read_by_condition)
+            .map(|aggregate| aggregate.item)
+            .collect();
+        let mut aggregate_states = vec![RunAggregateStates::new(); runs.len()];
+        self.accumulate_current_row(variable, rows, runs, &carried_items)?;
+
+        for PatternAggregate { accumulators, .. } in
+            self.expressions.aggregates.iter().filter(|aggregate| aggregate.is_read_by_condition)
+        {
+            for (run, aggregate_states) in aggregate_states.iter_mut().enumerate() {
+                let mut bytes = Vec::new();
+                accumulators.put(run as u32, &mut bytes);
+                aggregate_states.push(bytes.into());
+            }
+        }
+        Ok(aggregate_states)
+    }
+
+    fn encode_condition_inputs(&mut self, rows: &mut PatternRowBuffer, runs: &[&PartialMatch]) -> Result<Vec<Vec<u8>>> {
+        self.expressions.encode_condition_inputs(rows, runs)
+    }
+}
+
+impl CurrentPatternRow<'_> {
+    /// Returns a column for each item. The `wanted` ones have a value for each partial match, extended by the current
+    /// row.
+    fn read_item_values(
+        &mut self,
+        variable: usize,
+        rows: &mut PatternRowBuffer,
+        runs: &[&PartialMatch],
+        wanted: &BTreeSet<usize>,
+    ) -> Result<Vec<ArrayRef>> {
+        let paths: Vec<&MatchPath> = runs.iter().map(|run| &run.path).collect();
+        let mut values = self.expressions.read_navigation_values(wanted, rows, &paths, Some(variable))?;
+
+        self.accumulate_current_row(variable, rows, runs, wanted)?;
+        let groups: Vec<u32> = (0..runs.len() as u32).collect();
+        for PatternAggregate { item, accumulators, .. } in &self.expressions.aggregates {
+            if wanted.contains(item) {
+                values[*item] = accumulators.finish(&groups)?.swap_remove(0);
+            }
+        }
+        Ok(values)
+    }
+
+    /// Computes the `wanted` aggregates over each partial match's rows plus the current row.
+    fn accumulate_current_row(
+        &mut self,
+        variable: usize,
+        rows: &PatternRowBuffer,
+        runs: &[&PartialMatch],
+        wanted: &BTreeSet<usize>,
+    ) -> Result<()> {
+        let groups: Vec<u32> = (0..runs.len() as u32).collect();
+        let repeated_row = UInt32Array::from(vec![self.row as u32; runs.len()]);
+        let mut columns = None;
+        let carried_aggregates =
+            self.expressions.aggregates.iter_mut().filter(|aggregate| aggregate.is_read_by_condition).enumerate();
+
+        for (state_index, PatternAggregate { item, accumulators, .. }) in carried_aggregates {
+            if !wanted.contains(item) {
+                continue;
+            }
+
+            // Load each partial match's state into a group of its own.
+            accumulators.resize(runs.len());
+            for (run, group) in runs.iter().zip(&groups) {
+                accumulators.reset(*group);
+                if let Some(state) = run.aggregate_states.get(state_index) {
+                    accumulators.merge_bytes(*group, &mut &**state)?;
+                }
+            }
+
+            if self.expressions.items[*item].variable.is_none_or(|item_variable| item_variable == variable) {
+                if columns.is_none() {
+                    columns = Some(pick(self.batch.columns(), &repeated_row, CANNOT_READ_VALUES)?);
+                }
+                let row_offsets = vec![0; runs.len()];
+                let columns = columns.as_deref().unwrap_or_default();
+                accumulators.update(&groups, columns, None, rows.end() - 1, RowSelection::Some(&row_offsets))?;
+            }
+        }
+        Ok(())
+    }
+}

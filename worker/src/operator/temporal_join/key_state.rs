@@ -1,0 +1,166 @@
+//! A temporal join's state for one key: the left rows that wait for the watermark, and the versions of the right row.
+
+use crate::error::Result;
+use crate::operator::keyed::{KeyedStateEntry, put_bytes, take_bytes, take_i64, take_u32};
+use crate::operator::search_from_end::first_not;
+use crate::operator::time_order;
+use std::collections::VecDeque;
+
+/// The placeholder time of a deletion that has no timestamp, such as a tombstone record. Such a deletion takes the time
+/// of its key's newest row version.
+pub(super) const TIME_OF_NEWEST_VERSION: i64 = i64::MAX;
+
+/// The estimated memory per row in addition to its data.
+const ROW_OVERHEAD_BYTES: usize = 32;
+
+/// A row of the left input, with its time.
+type LeftRow = (i64, Box<[u8]>);
+
+/// One version of a key's right row.
+pub(super) struct RowVersion {
+    pub(super) valid_from_ms: i64,
+    /// None means that the key is deleted from then on.
+    pub(super) row: Option<Box<[u8]>>,
+}
+
+impl RowVersion {
+    fn size_in_bytes(&self) -> usize {
+        self.row.as_ref().map_or(0, |row| row.len())
+    }
+}
+
+/// The rows of both inputs that a temporal join retains for one key.
+#[derive(Default)]
+pub(super) struct TemporalJoinKeyState {
+    /// The buffered left rows in time order; rows with equal times are in arrival order.
+    left_rows: VecDeque<LeftRow>,
+    /// The versions of the key's right row, oldest first.
+    pub(super) versions: VecDeque<RowVersion>,
+    /// The length of all rows.
+    bytes: usize,
+}
+
+impl KeyedStateEntry for TemporalJoinKeyState {
+    const OWNER: &'static str = "a temporal join";
+
+    fn put(&self, out: &mut Vec<u8>) {
+        out.extend_from_slice(&(self.left_rows.len() as u32).to_le_bytes());
+        for (time_ms, row) in &self.left_rows {
+            out.extend_from_slice(&time_ms.to_le_bytes());
+            put_bytes(row, out);
+        }
+
+        out.extend_from_slice(&(self.versions.len() as u32).to_le_bytes());
+        for RowVersion { valid_from_ms, row } in &self.versions {
+            out.extend_from_slice(&valid_from_ms.to_le_bytes());
+            out.extend_from_slice(&u32::from(row.is_some()).to_le_bytes());
+            if let Some(row) = row {
+                put_bytes(row, out);
+            }
+        }
+    }
+
+    fn get(bytes: &mut &[u8]) -> Result<TemporalJoinKeyState> {
+        let mut state = TemporalJoinKeyState::default();
+        for _ in 0..take_u32(bytes)? {
+            let out_of_order = state.add_left_row(take_i64(bytes)?, take_bytes(bytes)?);
+            state.merge_left_rows(out_of_order.into_iter().collect());
+        }
+        for _ in 0..take_u32(bytes)? {
+            let time_ms = take_i64(bytes)?;
+            let row = if take_u32(bytes)? == 1 { Some(take_bytes(bytes)?) } else { None };
+            state.set_version(time_ms, row);
+        }
+        Ok(state)
+    }
+
+    fn is_empty(&self) -> bool {
+        self.left_rows.is_empty() && self.versions.is_empty()
+    }
+
+    fn heap_bytes(&self) -> usize {
+        self.bytes + self.rows() * ROW_OVERHEAD_BYTES
+    }
+
+    fn rows(&self) -> usize {
+        self.left_rows.len() + self.versions.len()
+    }
+
+    /// The earliest time at which a left row can be emitted or a version of the right row can be dropped.
+    fn due_ms(&self) -> Option<i64> {
+        let row = self.left_rows.front().map(|(time_ms, _)| *time_ms);
+        let version = self.versions.get(1).map(|version| version.valid_from_ms);
+        row.into_iter().chain(version).min()
+    }
+}
+
+impl TemporalJoinKeyState {
+    /// Gives the row back if it is far out of order. It must then be passed to
+    /// [`TemporalJoinKeyState::merge_left_rows`].
+    pub(super) fn add_left_row(&mut self, time_ms: i64, row: Box<[u8]>) -> Option<LeftRow> {
+        self.bytes += row.len();
+        time_order::insert_near_end(&mut self.left_rows, (time_ms, row), |(time_ms, _)| *time_ms)
+    }
+
+    pub(super) fn merge_left_rows(&mut self, rows: Vec<LeftRow>) {
+        time_order::merge(&mut self.left_rows, rows, |(time_ms, _)| *time_ms);
+    }
+
+    /// Removes the left rows up to `until_ms`, and appends each to `joined` with the version that was valid at its
+    /// time.
+    #[inline]
+    pub(super) fn drain_left_rows(&mut self, until_ms: i64, joined: &mut Vec<RowWithVersion>) {
+        while let Some((time_ms, left_row)) = self.left_rows.pop_front_if(|(time_ms, _)| *time_ms <= until_ms) {
+            self.bytes -= left_row.len();
+            let valid_version =
+                self.versions.partition_point(|version| version.valid_from_ms <= time_ms).checked_sub(1);
+            let right_row = valid_version.and_then(|index| self.versions[index].row.clone());
+            joined.push(RowWithVersion { time_ms, left_row, right_row });
+        }
+    }
+
+    /// Records an update of the right row, or its deletion if `row` is None.
+    #[inline]
+    pub(super) fn apply_table_change(&mut self, time_ms: i64, row: Option<Box<[u8]>>, watermark: i64) {
+        let valid_from_ms = if time_ms == TIME_OF_NEWEST_VERSION {
+            let Some(newest) = self.versions.back() else { return };
+            newest.valid_from_ms
+        } else {
+            time_ms
+        };
+        self.set_version(valid_from_ms, row);
+
+        if self.left_rows.front().is_none_or(|(time_ms, _)| *time_ms > watermark) {
+            self.drop_obsolete_versions(watermark);
+        }
+    }
+
+    fn set_version(&mut self, valid_from_ms: i64, row: Option<Box<[u8]>>) {
+        let version = RowVersion { valid_from_ms, row };
+        self.bytes += version.size_in_bytes();
+
+        let index = first_not(self.versions.len(), |index| self.versions[index].valid_from_ms < valid_from_ms);
+        match self.versions.get_mut(index) {
+            Some(existing) if existing.valid_from_ms == valid_from_ms => {
+                self.bytes -= existing.size_in_bytes();
+                *existing = version;
+            }
+            _ => self.versions.insert(index, version),
+        }
+    }
+
+    /// Drops the versions of the right row that no left row at or after `from_ms` needs.
+    pub(super) fn drop_obsolete_versions(&mut self, from_ms: i64) {
+        while self.versions.get(1).is_some_and(|successor| successor.valid_from_ms <= from_ms) {
+            self.bytes -= self.versions.pop_front().map_or(0, |version| version.size_in_bytes());
+        }
+        self.versions.pop_front_if(|version| version.row.is_none() && version.valid_from_ms <= from_ms);
+    }
+}
+
+/// An output row of a temporal join: a left row, and the version of the right row at its time, if any.
+pub(super) struct RowWithVersion {
+    pub(super) time_ms: i64,
+    pub(super) left_row: Box<[u8]>,
+    pub(super) right_row: Option<Box<[u8]>>,
+}
