@@ -183,11 +183,9 @@ impl StreamOperator for MatchRecognizeOperator {
 
             let buffered_row = BufferedPatternRow { time_ms, variable_mask, bytes: encoded.row(row).as_ref().into() };
             self.update_key_state(slots[row], now_ms, |key_state, automaton, expressions| {
-                key_state.step(
-                    automaton,
-                    buffered_row,
-                    &mut CurrentPatternRow { expressions, batch: &batch, row, row_results: &row_results, now_ms },
-                )
+                let mut evaluator =
+                    CurrentPatternRow { expressions, batch: &batch, row, row_results: &row_results, now_ms };
+                key_state.step(automaton, buffered_row, &mut evaluator)
             })?;
 
             if self.pending_matches.is_full() {

@@ -113,8 +113,8 @@ fn changes_apply_at_the_next_barrier_and_survive_a_restart() {
     for join in &mut subtasks {
         assert_eq!(found(join, &mut world, 4), [TestValue::Int(20)]);
         join.on_batch(1, rules(&[(1, None)]), &mut world.at(5)).expect("a change");
-        join.on_clock(&mut world.at(5 + WAIT_MS)).expect("no barrier comes");
-        assert_eq!(found(join, &mut world, 6 + WAIT_MS), []);
+        join.on_clock(&mut world.at(5 + BARRIER_WAIT_MS_MAX)).expect("no barrier comes");
+        assert_eq!(found(join, &mut world, 6 + BARRIER_WAIT_MS_MAX), []);
     }
     for writes in [true, false, false] {
         let mut join = make(true, false, false, writes);

@@ -4,7 +4,7 @@
 use super::*;
 use crate::operator::testing::{OperatorTestEnv, TestValue, restart, rows_of, sorted};
 use crate::state::StateStoreKind;
-use arrow_array::{Int8Array, Int64Array};
+use arrow_array::{ArrayRef, Int8Array, Int64Array};
 use ef_proto::expr::{BinaryOp, Expr};
 use ef_proto::schema::{DataType, RowKind};
 use rand::rngs::SmallRng;

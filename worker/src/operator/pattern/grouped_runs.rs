@@ -102,17 +102,11 @@ impl GroupedPartialMatches {
 
             // A partial match that has completed is not extended: any longer match from it would start at the same row.
             if ended_before_row {
-                completed.extend(
-                    starts
-                        .iter()
-                        .map(|start| (start, MatchEnd { last_row: row_number - 1, cause: MatchEndCause::NextRow })),
-                );
+                let end = MatchEnd { last_row: row_number - 1, cause: MatchEndCause::NextRow };
+                completed.extend(starts.iter().map(|start| (start, end)));
             } else if has_position_in_stage(&successors, MatchStage::Complete) {
-                completed.extend(
-                    starts
-                        .iter()
-                        .map(|start| (start, MatchEnd { last_row: row_number, cause: MatchEndCause::LastRow })),
-                );
+                let end = MatchEnd { last_row: row_number, cause: MatchEndCause::LastRow };
+                completed.extend(starts.iter().map(|start| (start, end)));
             } else if !successors.is_empty() {
                 successors.sort_unstable();
                 successors.dedup();
@@ -175,9 +169,9 @@ impl GroupedPartialMatches {
         completed: &mut BTreeMap<u64, MatchEnd>,
     ) {
         self.groups.retain_mut(|(positions, starts)| {
-            let is_waiting = has_position_in_stage(positions, MatchStage::Waiting);
+            let completes_matches = last_row.is_some() && has_position_in_stage(positions, MatchStage::Waiting);
             starts.remove_started_before(until, |start| {
-                if is_waiting && let Some(last_row) = last_row {
+                if completes_matches && let Some(last_row) = last_row {
                     completed.insert(start, MatchEnd { last_row, cause: MatchEndCause::Timeout });
                 }
             })

@@ -235,5 +235,5 @@ fn apply_binary_op(op: BinaryOp, left: ScalarValue<'_>, right: ScalarValue<'_>) 
     Int(order.is_some_and(accepts_order).into())
 }
 
-#[cfg(accepts_order)]
+#[cfg(test)]
 mod tests;

@@ -37,6 +37,12 @@ pub struct WindowHashJoin {
     key_converter: Option<RowConverter>,
 }
 
+/// The row indexes of pairs with equal join keys, to which the filter has not been applied yet.
+struct CandidatePairs {
+    left_rows: Vec<u32>,
+    right_rows: Vec<u32>,
+}
+
 /// Marks the end of a linked list of right rows with equal join keys.
 const END_OF_CHAIN: u32 = u32::MAX;
 
@@ -112,8 +118,8 @@ impl WindowHashJoin {
         let mut has_matched = [vec![false; left.num_rows()], vec![false; right.num_rows()]];
         // For a semi or anti join without a filter, one match is enough.
         let needs_only_first_match = self.filter.is_none() && matches!(self.kind, JoinKind::Semi | JoinKind::Anti);
-        let mut left_candidates = Vec::with_capacity(BATCH_ROWS);
-        let mut right_candidates = Vec::with_capacity(BATCH_ROWS);
+        let mut candidates =
+            CandidatePairs { left_rows: Vec::with_capacity(BATCH_ROWS), right_rows: Vec::with_capacity(BATCH_ROWS) };
 
         for (row, key) in left_keys.iter().enumerate() {
             let mut right_row = key.as_ref().and_then(|key| chain_heads.get(key)).copied().unwrap_or(END_OF_CHAIN);
@@ -123,24 +129,16 @@ impl WindowHashJoin {
             }
 
             while right_row != END_OF_CHAIN {
-                left_candidates.push(row as u32);
-                right_candidates.push(right_row);
+                candidates.left_rows.push(row as u32);
+                candidates.right_rows.push(right_row);
                 right_row = next_in_chain[right_row as usize];
-                if left_candidates.len() == BATCH_ROWS {
-                    self.flush_candidates(
-                        left,
-                        right,
-                        &mut left_candidates,
-                        &mut right_candidates,
-                        &mut has_matched,
-                        now_ms,
-                        out,
-                    )?;
+                if candidates.left_rows.len() == BATCH_ROWS {
+                    self.flush_candidates(left, right, &mut candidates, &mut has_matched, now_ms, out)?;
                 }
             }
         }
 
-        self.flush_candidates(left, right, &mut left_candidates, &mut right_candidates, &mut has_matched, now_ms, out)?;
+        self.flush_candidates(left, right, &mut candidates, &mut has_matched, now_ms, out)?;
         match self.kind {
             JoinKind::Inner => Ok(()),
             JoinKind::Left => self.emit_unmatched_rows(left, &has_matched[0], 0, out),
@@ -155,23 +153,21 @@ impl WindowHashJoin {
     }
 
     /// Filters the candidate pairs, marks the matched rows and emits the pairs.
-    #[allow(clippy::too_many_arguments)]
     fn flush_candidates(
         &mut self,
         left: &RecordBatch,
         right: &RecordBatch,
-        left_candidates: &mut Vec<u32>,
-        right_candidates: &mut Vec<u32>,
+        candidates: &mut CandidatePairs,
         has_matched: &mut [Vec<bool>; 2],
         now_ms: i64,
         out: &mut dyn OutputCollector,
     ) -> Result<()> {
-        if left_candidates.is_empty() {
+        if candidates.left_rows.is_empty() {
             return Ok(());
         }
 
-        let left_rows = UInt32Array::from(std::mem::take(left_candidates));
-        let right_rows = UInt32Array::from(std::mem::take(right_candidates));
+        let left_rows = UInt32Array::from(std::mem::take(&mut candidates.left_rows));
+        let right_rows = UInt32Array::from(std::mem::take(&mut candidates.right_rows));
         let mut columns = pick(left.columns(), &left_rows, "cannot select the rows of a join")?;
         columns.extend(pick(right.columns(), &right_rows, "cannot select the rows of a join")?);
 
@@ -193,8 +189,8 @@ impl WindowHashJoin {
         }
 
         // The buffers were moved into the index arrays, so allocate new ones of the same size.
-        left_candidates.reserve(BATCH_ROWS.min(left_rows.len()));
-        right_candidates.reserve(BATCH_ROWS.min(right_rows.len()));
+        candidates.left_rows.reserve(BATCH_ROWS.min(left_rows.len()));
+        candidates.right_rows.reserve(BATCH_ROWS.min(right_rows.len()));
         if matches!(self.kind, JoinKind::Semi | JoinKind::Anti) || pairs.num_rows() == 0 {
             return Ok(());
         }
