@@ -11,6 +11,7 @@ mod lasting_alarms;
 mod monitor;
 #[cfg(feature = "vision")]
 mod patches;
+mod periods;
 mod policy;
 mod publisher;
 mod registry_writer;

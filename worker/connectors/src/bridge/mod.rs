@@ -26,6 +26,7 @@ mod identity;
 mod listener;
 mod open_log;
 mod options;
+mod progress;
 mod rate;
 mod read_order;
 mod receiver;

@@ -7,97 +7,22 @@
 //! receiver assigns) is fenced, and so is a log that a new disk has replaced. A generation is
 //! sent to a site only when a completed checkpoint holds it, so that no restart loses it.
 
-use super::history::{LogReadPosition, agreed, follows, is_related, remember};
+mod cursor;
+
+pub use cursor::{LogRewrite, SiteCursor};
+
+use super::history::{LogReadPosition, follows};
 use super::{CHUNK_BYTES_MAX, WINDOW_BYTES};
 use bytes::Bytes;
 use ef_proto::connector::BridgeGapPolicy;
 use ef_proto::ids::Epoch;
 use ef_proto::wire::generated::bridge::down::Answer;
-use ef_proto::wire::generated::bridge::{Acked, Hello, Span, Start};
-use serde::{Deserialize, Serialize};
+use ef_proto::wire::generated::bridge::{Acked, Hello, Span};
 use std::collections::{BTreeMap, VecDeque};
 
 /// Read positions are retained for at least this many completed checkpoints, because the newest checkpoint may turn out
 /// to be unreadable.
 const RETAINED: usize = 2;
-
-/// How many old read positions are remembered for a child site. One is added when the site rewrites its log after a restore.
-const GIVEN_UP: usize = 16;
-
-/// The position up to which the parent site's job has read the rows of one child site.
-#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
-pub struct SiteCursor {
-    pub generation: u64,
-    #[serde(flatten)]
-    pub read: LogReadPosition,
-    /// Read positions in older versions of the child site's log, from before a restore rewrote it with other rows. A
-    /// restored backup of the site's disk may send the old rows again.
-    #[serde(default, skip_serializing_if = "Vec::is_empty")]
-    pub given_up: Vec<LogReadPosition>,
-    /// Number of rows that the child site deleted before the parent site could read them.
-    #[serde(default)]
-    pub lost: u64,
-    /// Set when the site has rewritten records that were already read, until the source has taken note of that.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub rewrite: Option<LogRewrite>,
-}
-
-/// Why a child site's log no longer has records that the parent site has read.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub enum LogRewrite {
-    /// The site has resumed from an older state.
-    Restored,
-    /// The site has started a new log.
-    New,
-}
-
-impl SiteCursor {
-    /// The first unread record in one version of the child site's log. `own`: the job starts that wrote this version.
-    pub fn next_of(&self, own: &[Start]) -> u64 {
-        let now = agreed(own, &self.read.starts, self.read.next);
-        self.given_up.iter().filter_map(|read| read.common(own)).fold(now, u64::max)
-    }
-
-    /// Whether the log that the job starts `own` have written descends from the same disk as the log being read. A site
-    /// forgets acknowledged starts, so the common start may be left only in an old read position.
-    fn is_copy(&self, own: &[Start]) -> bool {
-        let shares_start = |starts: &[Start]| is_related(starts, &self.read.starts);
-        shares_start(own) || self.given_up.iter().any(|old| is_related(own, &old.starts) && shares_start(&old.starts))
-    }
-
-    /// Switches the read position to the version of the child site's log that the job starts `own` have written. Its
-    /// records from `end` on are new.
-    fn turn_to(&mut self, own: Vec<Start>, end: u64) {
-        let next = self.next_of(&own).min(end);
-        let is_there = |read: &LogReadPosition| {
-            follows(&own, &read.starts) && read.common(&own).is_some_and(|common| common.min(end) == read.next)
-        };
-        // A copy of the site's disk that continues where it was last read repeats nothing.
-        let continues = self.given_up.iter().any(is_there);
-        // Remember the position in the previous version of the log, even if the new version continues at the same
-        // record: two copies of a site's disk can take turns connecting.
-        let is_rewritten = agreed(&own, &self.read.starts, self.read.next).min(end) < self.read.next;
-        let is_copy = self.is_copy(&own);
-        if is_rewritten || (is_copy && !follows(&own, &self.read.starts)) {
-            self.given_up.push(self.read.clone());
-        }
-        if is_rewritten && !continues {
-            self.rewrite = Some(if is_copy { LogRewrite::Restored } else { LogRewrite::New });
-        }
-
-        // A returning copy gets back the starts that it has forgotten, by which the other copies are recognised.
-        if !is_related(&own, &self.read.starts)
-            && let Some(old) = self.given_up.iter().rfind(|old| is_related(&own, &old.starts))
-        {
-            self.read.starts = old.starts.clone();
-        }
-
-        self.given_up.retain(|read| !is_there(read));
-        self.given_up.drain(..self.given_up.len().saturating_sub(GIVEN_UP));
-        remember(&mut self.read.starts, own);
-        self.read.next = next;
-    }
-}
 
 /// A chunk of rows, records `first..end` of a child site's log, that has arrived at the parent site and waits to be read.
 #[derive(Clone, Debug, PartialEq)]
@@ -452,58 +377,4 @@ impl Site {
 }
 
 #[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn acknowledgement_is_sent_once() {
-        let mut receiver = BridgeReceiver::new(BTreeMap::new(), BridgeGapPolicy::Fail, 1);
-        let start = Start { id: 7, from: 0 };
-        let mut generation = 0;
-        let mut said = Vec::new();
-        let checkpoint = |receiver: &mut BridgeReceiver, epoch| {
-            receiver.step(Event::Snapshot(Epoch(epoch)));
-            receiver.step(Event::Completed(Epoch(epoch)))
-        };
-        for session in [1, 2] {
-            let hello = Hello { site: "plant-a".into(), starts: vec![start], generation, ..Hello::default() };
-            receiver.step(Event::Hello { session, hello });
-            for epoch in 1..=5 {
-                said.push((session, checkpoint(&mut receiver, 10 * session + epoch)));
-            }
-            generation = receiver.cursors().next().expect("it is known").1.generation;
-        }
-        let acked = |(session, actions): &(u64, Vec<Action>)| {
-            let acks = actions.iter().filter(|action| matches!(action, Action::Say { answer: Answer::Acked(_), .. }));
-            (*session, acks.count())
-        };
-        let acked: Vec<_> = said.iter().map(acked).filter(|(_, acks)| *acks > 0).collect();
-        assert_eq!(acked, [(1, 1), (2, 1)], "once over each connection: {said:?}");
-    }
-    #[test]
-    fn site_retains_rows_for_the_oldest_checkpoint() {
-        for (retained, expected) in [(1, 1), (2, 1), (5, 4)] {
-            let start = Start { id: 7, from: 0 };
-            let read = LogReadPosition { starts: vec![start], next: 0 };
-            let cursor = SiteCursor { generation: 1, read, given_up: vec![], lost: 0, rewrite: None };
-            let cursors = BTreeMap::from([("plant-a".to_string(), cursor)]);
-            let mut receiver = BridgeReceiver::new(cursors, BridgeGapPolicy::Fail, 1).retaining(retained);
-            let hello =
-                Hello { site: "plant-a".into(), starts: vec![start], generation: 1, end: 10, ..Hello::default() };
-            receiver.step(Event::Hello { session: 1, hello });
-            // Writes one record per checkpoint, and measures how far the acknowledged position trails the last record.
-            let mut kept = None;
-            for record in 0..10 {
-                let chunk = ReceivedChunk { first: record, end: record + 1, bytes: Bytes::from_static(b"row") };
-                receiver.step(Event::Chunk { session: 1, chunk });
-                receiver.take("plant-a").expect("it has come");
-                receiver.step(Event::Snapshot(Epoch(record + 1)));
-                for action in receiver.step(Event::Completed(Epoch(record + 1))) {
-                    let Action::Say { answer: Answer::Acked(Acked { next, .. }), .. } = action else { continue };
-                    kept = Some(record + 1 - next);
-                }
-            }
-            assert_eq!(kept, Some(expected), "{retained} checkpoints");
-        }
-    }
-}
+mod tests;

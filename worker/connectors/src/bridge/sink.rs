@@ -1,36 +1,31 @@
 //! The transactional sink that forwards rows to the parent site: rows are written to an on-disk log at once, a
 //! checkpoint syncs them, and they may be sent when that checkpoint is complete.
 
-use super::bridges::ParentEndpoint;
+mod disk_space;
+mod open;
+
+use super::CHUNK_BYTES;
 use super::columns::ROWS_MAX;
 use super::dropped::DroppedRecords;
-use super::history::begin;
 use super::identity::StreamIdentity;
-use super::open_log::{go_back, random_id};
+use super::progress::SharedProgress;
 use super::rate::HourlyWriteRate;
-use super::rows::{ChunkEncoder, ChunkEncoding, SiteEventTime, attach_runs};
-use super::sender::BridgeSender;
-use super::shortage::{ExhaustedSpace, LogShortage, ShortageRemedy};
+use super::rows::{ChunkEncoder, SiteEventTime, attach_runs};
+use super::shortage::{ExhaustedSpace, ShortageRemedy};
 use super::source_positions::SourceRunRecorder;
-use super::uplink::{BridgeUplink, SharedProgress};
 use super::waiting::BacklogTracker;
-use super::{CHUNK_BYTES, CHUNK_BYTES_MAX};
 use crate::disk_budget::{DiskBudget, DiskUse};
 use crate::error::{Error, ErrorCode, ErrorContext, Result};
 use crate::frame::END_OF_TIME;
-use crate::journal::{DurableLog, JournalDirectory, JournalLimits, JournalReader, JournalWriteResult, seal};
-use crate::log_takeover::{self, LogTakeover};
+use crate::journal::{DurableLog, JournalDirectory};
 use crate::metrics::StallReporter;
-use crate::{CommitPermit, PublishProgress, Sink, SinkRestore, SourceSpan, SubtaskContext};
+use crate::{CommitPermit, PublishProgress, Sink, SourceSpan};
 use arrow_array::{Array, RecordBatch};
 use arrow_select::concat::concat_batches;
-use ef_proto::connector::BridgeSinkOptions as Options;
 use ef_proto::ids::Epoch;
-use ef_proto::rpc::{SinkBacklog, SubtaskStallKind};
-use ef_proto::schema::Schema;
+use ef_proto::rpc::SinkBacklog;
 use serde::{Deserialize, Serialize};
 use std::collections::VecDeque;
-use std::io::ErrorKind;
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -40,9 +35,6 @@ const VERSION: u32 = 1;
 
 /// Interval at which the free disk space is measured for the metrics.
 const LOOK_MS: u64 = 1000;
-
-/// After this time without a shortage of disk space, the next shortage is logged again.
-const QUIET_MS: u64 = 60_000;
 
 /// The checkpointed state of a sink that forwards rows to the parent site. It includes the identity of the sink's log,
 /// which is needed if the job resumes on a machine without the log.
@@ -126,142 +118,6 @@ pub struct BridgeSink {
 }
 
 impl BridgeSink {
-    pub fn open(
-        options: &Options,
-        schema: &Schema,
-        place: &SubtaskContext,
-        restore: &SinkRestore<'_>,
-    ) -> Result<BridgeSink> {
-        let name = format!("table \"{}\": stream '{}' of site '{}'", place.table, options.stream, options.site);
-        let Some(directory) = &place.durable else {
-            return Err(Error::invalid(format!(
-                "{name}: this sink keeps rows on disk until the parent site has them, but this process has \
-                 no durable storage; start the process with --state-dir set to a directory"
-            )));
-        };
-
-        let position = restore.blobs.iter().find(|blob| !blob.is_empty());
-        let position: Option<Position> = position
-            .map(|blob| serde_json::from_slice(blob).corrupt(|| format!("{name}: its position")))
-            .transpose()?;
-        if let Some(position) = &position {
-            crate::check_version("a bridge's sink", position.version, VERSION)?;
-        }
-
-        ef_store::create_directory(directory).unavailable(|| name.clone())?;
-        let log = directory.join("log");
-        let own = StreamIdentity::read(directory)?;
-        if let Some(own) = &own {
-            own.check(options).map_err(|error| error.with_message(format!("{name}: {error}")))?;
-        }
-
-        // Ignore the restored log position if the savepoint was taken at another site: the unsent rows stay with that site.
-        let position = position.filter(|position| own.is_some() || position.identity.check(options).is_ok());
-        let above = match options.address.as_str() {
-            "" => place.bridges.up().filter(|above| !above.urls.urls().is_empty()).cloned(),
-            address => Some(ParentEndpoint::at(address)),
-        };
-        let above = above.ok_or_else(|| {
-            Error::invalid(format!(
-                "{name}: this process has no coordinator of its own through which to send rows to the parent site"
-            ))
-        })?;
-        let adopted = position.as_ref().map(|position| log_takeover::adopt(&log, position.log)).transpose()?;
-        if let Some(LogTakeover::InUse(job)) = &adopted {
-            let what = format!(
-                "{name}: the savepoint needs the log of outgoing rows of job `{job}`, which still runs: stop \
-                 it first"
-            );
-            return Err(Error::new(ErrorCode::Conflict, what));
-        }
-
-        let (known, end) = position.as_ref().map_or((None, 0), |position| (Some(position.log), position.end));
-        let (released, since_ms) = position.as_ref().map_or((0, 0), |position| (position.released, position.since_ms));
-        let released = released.min(end);
-        let sent_rows = position.as_ref().map(|position| position.sent_rows.clone()).unwrap_or_default();
-
-        // Whether the job has meanwhile run on another machine and continued its log of outgoing rows there, which
-        // makes the local log outdated.
-        let continued_elsewhere = |own: &StreamIdentity, position: &Position| {
-            let there = &position.identity;
-            there.check(options).is_ok() && there.starts.last().is_some_and(|last| !own.starts.contains(last))
-        };
-        let is_elsewhere = matches!(adopted, Some(LogTakeover::Missing));
-        let own = own.filter(|own| {
-            !(is_elsewhere && position.as_ref().is_some_and(|position| continued_elsewhere(own, position)))
-        });
-        let mut identity = own
-            .or(position.map(|position| position.identity))
-            .unwrap_or_else(|| StreamIdentity::new(&options.stream, &options.site));
-        let size = JournalLimits { limit: options.log_bytes, file_bytes: place.room.file_bytes(options.log_bytes) };
-        let journal = go_back(&name, &log, size, known, end)?;
-        begin(&mut identity.starts, random_id(), end);
-
-        // Store the log's identity, which lists this job start, before any record number is reused for other rows.
-        identity.write(directory)?;
-        let sender =
-            BridgeSender::new(&options.stream, &options.site, identity.generation, identity.starts.clone(), end);
-        let dropped = DroppedRecords::read(directory, end)?;
-        let progress = Arc::new(SharedProgress::new(end, released, journal.first(), dropped.silent(), identity));
-
-        // Use the newer column-wise encoding only within one job that is split across sites, where both ends run
-        // compatible versions. A receiver at a user-set address may be older.
-        let form = if options.address.is_empty() { ChunkEncoding::Columns } else { ChunkEncoding::Message };
-        let now_ms = place.now_ms.max(0) as u64;
-        let first = released.max(journal.first());
-        let mut unacknowledged = BacklogTracker::default();
-        if first < end {
-            let since_ms = if since_ms == 0 { now_ms } else { since_ms };
-            unacknowledged.written(first, end - first, journal.bytes(), since_ms);
-        }
-
-        let uplink = BridgeUplink {
-            name: name.clone(),
-            above,
-            share: place.bridges.share(options.rate_limit, options.urgent),
-            progress: progress.clone(),
-            server: place.stall_reasons.reporter(),
-            sender,
-            reader: JournalReader::new(log),
-            directory: directory.clone(),
-        };
-
-        let held_bytes = journal.bytes();
-        Ok(BridgeSink {
-            name,
-            directory: directory.clone(),
-            is_part: options.address.is_empty(),
-            last: place.last.clone(),
-            journal,
-            packer: ChunkEncoder::new(schema, form)?,
-            waiting: Vec::new(),
-            waiting_bytes: 0,
-            positions: SourceRunRecorder { sent_rows, ..SourceRunRecorder::default() },
-            prepared: VecDeque::new(),
-            ended: BridgeInputEnd::No,
-            time: SiteEventTime::default(),
-            sealed: SiteEventTime::default(),
-            bytes: 0,
-            unacknowledged,
-            rate: HourlyWriteRate::new(now_ms),
-            dropped: options.drops_oldest.then_some(dropped),
-            limit_bytes: options.log_bytes,
-            room: place.room.clone(),
-            held_bytes,
-            free_bytes: place.room.left(DiskUse::Uplink, held_bytes),
-            fresh_bytes: 0,
-            fresh_bytes_max: place.room.between_checkpoints().min(options.log_bytes / 4),
-            asked: false,
-            short_ms: None,
-            at_barrier: false,
-            shortage: place.stall_reasons.reporter(),
-            now_ms,
-            looked_ms: now_ms,
-            progress,
-            thread: Some(uplink.start()?),
-        })
-    }
-
     /// The size at which buffered rows are cut into chunks. A span that is cut loses its position, so it gets more space.
     fn chunk_bytes(&self) -> usize {
         if self.positions.span.is_some() { 4 * CHUNK_BYTES } else { CHUNK_BYTES }
@@ -303,157 +159,6 @@ impl BridgeSink {
         Ok(())
     }
 
-    /// Decides what to do about a lack of disk space. `bytes`: size of the next write. `released`: the position up to
-    /// which the parent site has acknowledged the log.
-    fn remedy(&self, lack: ExhaustedSpace, bytes: u64, released: u64) -> ShortageRemedy {
-        let committed = self.progress.committed();
-        let shortage = LogShortage {
-            drops: self.dropped.is_some(),
-            has_old: self.journal.old(committed).is_some(),
-            sends: released < committed,
-            is_kept: self.at_barrier && self.room.left(DiskUse::Input, 0) >= bytes,
-        };
-        shortage.remedy(lack)
-    }
-
-    /// Deletes the oldest file of the log, although the parent site does not have its rows.
-    fn drop_oldest(&mut self) -> Result<()> {
-        // The log never deletes its last durable file, which records the current record number; so sync the newest file first.
-        self.journal.sync().unavailable(|| format!("{}: its log", self.name))?;
-        let first = self.journal.first();
-        let released = self.progress.released();
-        let end = self.journal.old(self.progress.committed());
-        let (dropped, end) = self.dropped.as_mut().zip(end).expect("the remedy of a log that has such a file");
-        let before = dropped.rows;
-        dropped.add(&mut JournalReader::new(self.directory.join("log")), first.max(released), end, released);
-        if let Err(error) = dropped.write(&self.directory) {
-            tracing::warn!(
-                "{}: the count of the sink's dropped rows cannot be saved now, and will be saved later: {error}",
-                self.name
-            );
-        }
-
-        // Log only when the count of dropped rows has doubled, not for each deleted file.
-        if dropped.rows >= (2 * before).max(1) {
-            tracing::warn!(
-                "{}: there is no free space; the sink's oldest rows are deleted without being sent, {} so far",
-                self.name,
-                dropped.rows
-            );
-        }
-
-        self.progress.drops(end, dropped.silent());
-        self.journal
-            .floor(end)
-            .unavailable(|| format!("{}: the oldest file of the sink's log cannot be deleted", self.name))?;
-
-        self.floor(end);
-        Ok(())
-    }
-
-    /// Reports that space has run out. Shortages in quick succession are logged only once.
-    fn report_shortage(&mut self, lack: ExhaustedSpace) {
-        let (kind, what) = match (lack, self.is_part) {
-            (ExhaustedSpace::Share | ExhaustedSpace::Disk, _) => (SubtaskStallKind::Disk, self.room.shortage()),
-            (ExhaustedSpace::Log, true) => {
-                (SubtaskStallKind::Room, "the sink's log is full ('offline.max-size')".into())
-            }
-            (ExhaustedSpace::Log, false) => (SubtaskStallKind::Room, "the sink's log is full ('log.max-size')".into()),
-        };
-        self.shortage.meets(kind, what.as_str());
-        let before = self.short_ms.replace(self.now_ms);
-        if before.is_none_or(|before_ms| self.now_ms.abs_diff(before_ms) > QUIET_MS) {
-            tracing::warn!("{}: {what}; the job waits until there is free space", self.name);
-        }
-    }
-
-    /// Appends a chunk of `count` log records. `rows` of them are rows; the others hold a watermark or the end of the input.
-    fn append(&mut self, count: u32, rows: u64, body: &[u8]) -> Result<()> {
-        if body.len() as u64 > CHUNK_BYTES_MAX {
-            let rows = if count == 1 { "a row" } else { "some rows" };
-            let most = CHUNK_BYTES_MAX >> 20;
-            return Err(Error::invalid(format!(
-                "{}: cannot send {rows} of {} bytes to the parent site; at most {most} MiB can be sent",
-                self.name,
-                body.len()
-            )));
-        }
-
-        let first = self.journal.next();
-        let chunk = seal(first, count, body);
-        let bytes = chunk.len() as u64;
-        let mut takes_kept = false;
-
-        loop {
-            let lack = if !takes_kept && self.room.left(DiskUse::Uplink, self.held_bytes) < bytes {
-                ExhaustedSpace::Share
-            } else {
-                match self.journal.write(&chunk) {
-                    JournalWriteResult::Ok => break,
-                    JournalWriteResult::Full => ExhaustedSpace::Log,
-                    // The failed write has not damaged any earlier record.
-                    JournalWriteResult::Failed(error)
-                        if error.kind() == ErrorKind::StorageFull && self.journal.next() == first =>
-                    {
-                        ExhaustedSpace::Disk
-                    }
-                    JournalWriteResult::Failed(error) => {
-                        return Err(error).unavailable(|| format!("{}: its log", self.name));
-                    }
-                }
-            };
-
-            let released = self.progress.released();
-            let held_bytes = self.held_bytes;
-            self.floor(released);
-            if self.held_bytes < held_bytes {
-                continue;
-            }
-
-            match self.remedy(lack, bytes, released) {
-                ShortageRemedy::DropOldest => self.drop_oldest()?,
-                ShortageRemedy::TakeKept => {
-                    // Sync first, so that a failed write loses no earlier record.
-                    self.journal.sync().unavailable(|| format!("{}: its log", self.name))?;
-                    takes_kept = true;
-                }
-                ShortageRemedy::Wait => {
-                    self.report_shortage(lack);
-                    self.progress.wait(released)?;
-                }
-                ShortageRemedy::Fail => {
-                    let option = if self.is_part { "offline.max-size" } else { "log.max-size" };
-                    return Err(Error::invalid(format!(
-                        "{}: '{option}' is less than the size of the rows between two checkpoints; raise it, \
-                         or make checkpoints more frequent",
-                        self.name
-                    )));
-                }
-            }
-        }
-
-        self.shortage.clear();
-        self.bytes += bytes;
-        self.fresh_bytes += bytes;
-        self.room.uplink(bytes);
-        self.room.changed(&mut self.held_bytes, self.journal.bytes());
-        self.unacknowledged.written(first, rows, bytes, self.now_ms);
-        self.rate.written(rows, bytes, self.now_ms);
-        Ok(())
-    }
-
-    fn floor(&mut self, released: u64) {
-        // Delete the log files that the parent site has acknowledged. If that fails, the next call retries.
-        if let Err(error) = self.journal.floor(released) {
-            tracing::warn!("{}: a file of the sink's log cannot be deleted: {error}", self.name);
-        }
-        self.room.changed(&mut self.held_bytes, self.journal.bytes());
-        self.progress.begins_at(self.journal.first());
-        self.unacknowledged.released(released);
-    }
-}
-
-impl BridgeSink {
     /// Cleans up the log of outgoing rows when no job will resume it. Unsent rows are retained if the job has finished,
     /// and deleted if it was cancelled.
     fn clear(&self) {

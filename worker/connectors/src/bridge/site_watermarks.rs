@@ -11,14 +11,18 @@
 //! rows, the input is detached (`apart`) until these are read: its watermark follows its sites, and the job's other
 //! inputs do not wait for it.
 
-use super::absence::{OfflineSites, OfflineTime};
+mod notices;
+mod partition;
+
+pub use partition::SiteTimeSnapshot;
+
+use super::absence::OfflineSites;
 use super::rows::SiteEventTime;
 use super::slow_clock::{EventTimePace, PastTimeLimit};
 use crate::PollResult;
 use crate::frame::END_OF_TIME;
 use crate::time::WatermarkMerger;
-use ef_proto::rpc::{LaggingSite, SiteAbsence};
-use serde::{Deserialize, Serialize};
+use partition::{SitePartition, is_recent};
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 /// A child site whose event time lags by at most this much counts as caught up. Also how long a newly joined site may
@@ -28,39 +32,6 @@ const NEAR_MS: i64 = 60_000;
 /// A site that has held back event time for this long is reported to the user.
 const LONG_MS: i64 = 600_000;
 
-/// Maximum number of offline or lagging sites that are reported to the user.
-const REPORTED_MAX: usize = 100;
-
-/// The checkpointed event-time state of one site.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct SiteTimeSnapshot {
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    watermark: Option<i64>,
-    /// The site's input has ended, so it does not hold back event time.
-    #[serde(default)]
-    ended: bool,
-    /// The site reports that its input is idle.
-    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
-    idle: bool,
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    away: Option<OfflineTime>,
-    /// Event time does not wait for the site until it has caught up.
-    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
-    behind: bool,
-    /// The site has just joined the job, whose event time waits for the site's first rows.
-    /// `behind` is set as well, for older versions that lack this field.
-    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
-    joins: bool,
-    /// The source that reads this site is catching up on old rows. The site holds back that source's watermark, but not
-    /// those of the job's other sources.
-    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
-    apart: bool,
-    /// Set while the site's clock is far in the past, so that event time does not wait for it: its watermark when that
-    /// was detected.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    slow_clock: Option<i64>,
-}
-
 /// The state of a child site's connection to the parent site.
 #[derive(Clone, Copy, Debug)]
 pub struct SiteLinkStatus {
@@ -69,85 +40,6 @@ pub struct SiteLinkStatus {
     pub has_backlog: bool,
     /// The site was deleted or has left the job, so it will not reconnect.
     pub is_gone: bool,
-}
-
-/// The event-time state of one child site, which the source treats as a partition.
-#[derive(Clone, Copy, Debug, Default)]
-struct SitePartition {
-    /// The number of the site's partition in the source. None: the partition is closed.
-    number: Option<usize>,
-    kept: SiteTimeSnapshot,
-    /// Whether everything that the site has sent was read. Only then is its report of being idle trusted: a
-    /// disconnected site may have new rows.
-    is_read: bool,
-    /// When the site joined a running job. Cleared once the site has sent a watermark.
-    joined_ms: Option<i64>,
-    /// When the site was found to lag far behind after joining the job, and the event time of the other sites at that moment.
-    late: Option<(i64, i64)>,
-    /// An earlier measurement of the site's lag: when it was taken, and the lag.
-    lag: Option<(i64, i64)>,
-    /// The state last reported to the task: the watermark, and whether the partition is idle.
-    reported: (Option<i64>, bool),
-    /// Number of rows read from the site since its last watermark.
-    fresh: u64,
-    /// The job's event time has advanced past this site's watermark, and the site has not caught up since.
-    returns: bool,
-    /// The event time that a lagging site has to reach to count as caught up.
-    passed_ms: Option<i64>,
-    /// The site has never sent anything.
-    is_new: bool,
-    /// Number of late rows from the site that were not reported to the user yet.
-    overdue: u64,
-    /// When late rows of the site were last reported, and how many it has sent since it reconnected.
-    came_late: Option<(i64, u64)>,
-    pace: EventTimePace,
-    /// How old the site's watermark was when it arrived.
-    age_ms: u64,
-}
-
-impl SitePartition {
-    /// Whether event time waits for this partition.
-    fn counts(&self) -> bool {
-        self.number.is_some() && !self.kept.behind && self.kept.slow_clock.is_none()
-    }
-
-    /// Counts the late rows of a site that has reconnected behind the others. `passed_ms`: event time of the other sites.
-    fn count(&mut self, passed_ms: Option<i64>, now_ms: i64) {
-        let rows = std::mem::take(&mut self.fresh);
-        if !self.returns {
-            return;
-        }
-
-        self.passed_ms = self.passed_ms.max(passed_ms);
-        let is_there = !self.kept.behind && self.kept.watermark >= self.passed_ms;
-        // Do not report a new site's first rows as late if they bring the site up to the job's current event time.
-        if !is_there || !self.is_new {
-            self.overdue += rows;
-        }
-
-        self.is_new = false;
-        if is_there {
-            (self.returns, self.passed_ms) = (false, None);
-            self.report_late(now_ms);
-        }
-    }
-
-    fn report_late(&mut self, now_ms: i64) {
-        if self.overdue > 0 {
-            let reported = self.came_late.filter(|(at_ms, _)| is_recent(*at_ms, now_ms)).map_or(0, |(_, rows)| rows);
-            self.came_late = Some((now_ms, reported + std::mem::take(&mut self.overdue)));
-        }
-    }
-
-    /// How far the site's watermark lags behind that of the job's other sources. None: there is nothing to compare yet.
-    fn lag_ms(&self, others_ms: Option<i64>) -> Option<i64> {
-        Some(others_ms?.saturating_sub(self.kept.watermark?))
-    }
-
-    /// Whether the site's watermark is far behind that of the job's other sources, and the site has more rows to read.
-    fn is_old(&self, others_ms: Option<i64>) -> bool {
-        !self.is_read && self.lag_ms(others_ms).is_some_and(|lag_ms| lag_ms > NEAR_MS)
-    }
 }
 
 /// Tracks the watermark of each child site that a source reads, and produces the partition and watermark events for the
@@ -506,54 +398,6 @@ impl SiteWatermarks {
             (site, SiteTimeSnapshot { away: self.absences.of(site), behind, joins, apart, ..partition.kept })
         })
     }
-
-    /// Sites to report to the user: they are disconnected, have joined with old rows, or have sent rows too late.
-    pub fn absent(&self, now_ms: i64) -> Vec<SiteAbsence> {
-        let absence = |(site, partition): (&String, &SitePartition)| {
-            if let Some(since_ms) = partition.kept.slow_clock {
-                let site = site.clone();
-                return Some(SiteAbsence { site, since_ms, let_go: true, slow_clock: true, ..SiteAbsence::default() });
-            }
-
-            let let_go = partition.kept.behind;
-            let joined = partition.late.filter(|(at_ms, _)| is_recent(*at_ms, now_ms));
-            let away = self.absences.of(site).filter(|away| let_go || away.waited_ms >= LONG_MS as u64);
-            let since_ms = joined.map(|(_, reached)| reached).or(away.map(|away| away.since_ms))?;
-            Some(SiteAbsence {
-                site: site.clone(),
-                since_ms,
-                let_go,
-                joined: joined.is_some(),
-                ..SiteAbsence::default()
-            })
-        };
-
-        let came_late = |(site, partition): (&String, &SitePartition)| {
-            let (since_ms, late_rows) = partition.came_late.filter(|(at_ms, _)| is_recent(*at_ms, now_ms))?;
-            Some(SiteAbsence { site: site.clone(), since_ms, late_rows, ..SiteAbsence::default() })
-        };
-        let absent = self.partitions.iter().filter_map(absence).take(REPORTED_MAX);
-        absent.chain(self.partitions.iter().filter_map(came_late).take(REPORTED_MAX)).collect()
-    }
-
-    /// The site that holds back event time: the one that is furthest behind.
-    pub fn waits_for(&self) -> Option<LaggingSite> {
-        let holds = |(_, partition): &(&String, &SitePartition)| {
-            partition.counts() && !(partition.kept.idle && partition.is_read)
-        };
-        let away = |site: &str| self.absences.of(site).map(|away| away.since_ms.max(0) as u64);
-        // On equal watermarks a disconnected site ranks first, because the others can still advance.
-        let rank = |(site, partition): &(&String, &SitePartition)| (partition.kept.watermark, away(site).is_none());
-        let (site, last) = self.partitions.iter().filter(holds).min_by_key(rank)?;
-        let first = self.partitions.values().filter_map(|partition| partition.kept.watermark).max();
-        let behind_ms = first.zip(last.kept.watermark).map_or(0, |(first, last)| first.abs_diff(last));
-        Some(LaggingSite { site: site.clone(), away_since_ms: away(site), behind_ms, age_ms: last.age_ms })
-    }
-}
-
-/// Whether an event is recent enough to be reported to the user.
-fn is_recent(at_ms: i64, now_ms: i64) -> bool {
-    now_ms.saturating_sub(at_ms) < LONG_MS
 }
 
 #[cfg(test)]

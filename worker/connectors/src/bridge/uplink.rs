@@ -3,143 +3,27 @@
 
 use super::bridges::{ParentEndpoint, RateLimitShare};
 use super::identity::StreamIdentity;
+use super::progress::SharedProgress;
 use super::sender::{Action, BridgeSender, Event};
 use super::{PAUSE_MAX, PAUSE_MIN};
 use crate::error::{Error, ErrorCode, ErrorContext, Result, causes};
 use crate::journal::{ChunkHeader, JournalReader};
 use crate::metrics::StallReporter;
-use crate::sync::{lock, unpoisoned};
+use crate::sync::lock;
 use ef_proto::rpc::SubtaskStallKind;
 use ef_proto::wire::generated::bridge::bridge_client::BridgeClient;
 use ef_proto::wire::generated::bridge::up::Body;
-use ef_proto::wire::generated::bridge::{Down, Hello, Span, Up};
+use ef_proto::wire::generated::bridge::{Down, Hello, Up};
 use std::collections::{BTreeSet, VecDeque};
 use std::convert::Infallible;
 use std::path::PathBuf;
-use std::sync::{Arc, Condvar, Mutex};
+use std::sync::Arc;
 use std::thread::JoinHandle;
-use std::time::Duration;
-use tokio::sync::{Notify, mpsc};
+use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
-
-/// Interval at which a sink that waits for free space checks again.
-const LOOK: Duration = Duration::from_secs(1);
 
 /// Maximum number of distinct connection errors that are remembered so that each is logged only once.
 const REASONS: usize = 16;
-
-/// The progress of sending a site's log to the parent site, shared by the sink's task and the sending thread.
-pub struct SharedProgress {
-    state: Mutex<State>,
-    /// Wakes a sink that waits for disk space when log records may be deleted.
-    released: Condvar,
-    /// Notifies the sender of newly committed records.
-    changed: Notify,
-    stopped: Notify,
-}
-
-/// Which records of a site's log may be sent to the parent site, and which may be deleted.
-struct State {
-    committed: u64,
-    released: u64,
-    first: u64,
-    /// Ranges of deleted records that were not rows, see [`DroppedRecords`](super::dropped::DroppedRecords).
-    silent: Vec<Span>,
-    /// The log's identity as it is stored on disk.
-    identity: StreamIdentity,
-    /// The task was cancelled: no call waits for space any more.
-    left: bool,
-    failed: Option<Error>,
-}
-
-impl State {
-    /// Fails if the sink must stop waiting: the sender has failed, or the task was cancelled.
-    fn check_running(&self) -> Result<()> {
-        match &self.failed {
-            Some(error) => Err(error.clone()),
-            None if self.left => Err(Error::new(ErrorCode::Unavailable, "the task was cancelled")),
-            None => Ok(()),
-        }
-    }
-}
-
-impl SharedProgress {
-    /// `released`: the position up to which the parent site had acknowledged the log when the job stopped.
-    pub fn new(
-        committed: u64,
-        released: u64,
-        first: u64,
-        silent: Vec<Span>,
-        identity: StreamIdentity,
-    ) -> SharedProgress {
-        let state = Mutex::new(State { committed, released, first, silent, identity, left: false, failed: None });
-        SharedProgress { state, released: Condvar::new(), changed: Notify::new(), stopped: Notify::new() }
-    }
-
-    pub fn check(&self) -> Result<()> {
-        lock(&self.state).failed.clone().map_or(Ok(()), Err)
-    }
-
-    /// Waits for disk space: until the parent site acknowledges records after `released`, or for a short time, because
-    /// other files may have been deleted.
-    pub fn wait(&self, released: u64) -> Result<()> {
-        let waits = |state: &mut State| state.released <= released && !state.left && state.failed.is_none();
-        let waited = self.released.wait_timeout_while(lock(&self.state), LOOK, waits);
-        unpoisoned(waited).0.check_running()
-    }
-
-    pub fn identity(&self) -> StreamIdentity {
-        lock(&self.state).identity.clone()
-    }
-
-    /// Allows all records before `end` to be sent.
-    pub fn commit(&self, end: u64) {
-        lock(&self.state).committed = end;
-        self.changed.notify_one();
-    }
-
-    pub fn committed(&self) -> u64 {
-        lock(&self.state).committed
-    }
-
-    /// The position before which all records can be deleted.
-    pub fn released(&self) -> u64 {
-        lock(&self.state).released
-    }
-
-    /// The number of the log's oldest record, and the end of the checkpointed records, which may be sent.
-    fn holds(&self) -> (u64, u64) {
-        let state = lock(&self.state);
-        (state.first, state.committed)
-    }
-
-    /// Sets the oldest record of the log.
-    pub fn begins_at(&self, first: u64) {
-        lock(&self.state).first = first;
-    }
-
-    /// Announces that the records before `first` are about to be deleted, even if they were not sent.
-    pub fn drops(&self, first: u64, silent: Vec<Span>) {
-        let mut state = lock(&self.state);
-        (state.first, state.silent) = (first, silent);
-        drop(state);
-        self.changed.notify_one();
-    }
-
-    pub fn leave(&self) {
-        lock(&self.state).left = true;
-        self.released.notify_all();
-    }
-
-    pub fn stop(&self) {
-        self.stopped.notify_one();
-    }
-
-    fn fail(&self, error: Error) {
-        lock(&self.state).failed.get_or_insert(error);
-        self.released.notify_all();
-    }
-}
 
 /// The thread that connects to the parent site, and sends it the checkpointed rows from a sink's on-disk log.
 pub struct BridgeUplink {

@@ -1,0 +1,84 @@
+//! The parent site's read position in the log of one child site, and how it moves when the site connects with another
+//! version of that log, as after a restore. No I/O.
+
+use crate::bridge::history::{LogReadPosition, agreed, follows, is_related, remember};
+use ef_proto::wire::generated::bridge::Start;
+use serde::{Deserialize, Serialize};
+
+/// How many old read positions are remembered for a child site. One is added when the site rewrites its log after a restore.
+const GIVEN_UP: usize = 16;
+
+/// The position up to which the parent site's job has read the rows of one child site.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+pub struct SiteCursor {
+    pub generation: u64,
+    #[serde(flatten)]
+    pub read: LogReadPosition,
+    /// Read positions in older versions of the child site's log, from before a restore rewrote it with other rows. A
+    /// restored backup of the site's disk may send the old rows again.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub given_up: Vec<LogReadPosition>,
+    /// Number of rows that the child site deleted before the parent site could read them.
+    #[serde(default)]
+    pub lost: u64,
+    /// Set when the site has rewritten records that were already read, until the source has taken note of that.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub rewrite: Option<LogRewrite>,
+}
+
+/// Why a child site's log no longer has records that the parent site has read.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum LogRewrite {
+    /// The site has resumed from an older state.
+    Restored,
+    /// The site has started a new log.
+    New,
+}
+
+impl SiteCursor {
+    /// The first unread record in one version of the child site's log. `own`: the job starts that wrote this version.
+    pub fn next_of(&self, own: &[Start]) -> u64 {
+        let now = agreed(own, &self.read.starts, self.read.next);
+        self.given_up.iter().filter_map(|read| read.common(own)).fold(now, u64::max)
+    }
+
+    /// Whether the log that the job starts `own` have written descends from the same disk as the log being read. A site
+    /// forgets acknowledged starts, so the common start may be left only in an old read position.
+    pub(super) fn is_copy(&self, own: &[Start]) -> bool {
+        let shares_start = |starts: &[Start]| is_related(starts, &self.read.starts);
+        shares_start(own) || self.given_up.iter().any(|old| is_related(own, &old.starts) && shares_start(&old.starts))
+    }
+
+    /// Switches the read position to the version of the child site's log that the job starts `own` have written. Its
+    /// records from `end` on are new.
+    pub(super) fn turn_to(&mut self, own: Vec<Start>, end: u64) {
+        let next = self.next_of(&own).min(end);
+        let is_there = |read: &LogReadPosition| {
+            follows(&own, &read.starts) && read.common(&own).is_some_and(|common| common.min(end) == read.next)
+        };
+        // A copy of the site's disk that continues where it was last read repeats nothing.
+        let continues = self.given_up.iter().any(is_there);
+        // Remember the position in the previous version of the log, even if the new version continues at the same
+        // record: two copies of a site's disk can take turns connecting.
+        let is_rewritten = agreed(&own, &self.read.starts, self.read.next).min(end) < self.read.next;
+        let is_copy = self.is_copy(&own);
+        if is_rewritten || (is_copy && !follows(&own, &self.read.starts)) {
+            self.given_up.push(self.read.clone());
+        }
+        if is_rewritten && !continues {
+            self.rewrite = Some(if is_copy { LogRewrite::Restored } else { LogRewrite::New });
+        }
+
+        // A returning copy gets back the starts that it has forgotten, by which the other copies are recognised.
+        if !is_related(&own, &self.read.starts)
+            && let Some(old) = self.given_up.iter().rfind(|old| is_related(&own, &old.starts))
+        {
+            self.read.starts = old.starts.clone();
+        }
+
+        self.given_up.retain(|read| !is_there(read));
+        self.given_up.drain(..self.given_up.len().saturating_sub(GIVEN_UP));
+        remember(&mut self.read.starts, own);
+        self.read.next = next;
+    }
+}
