@@ -86,7 +86,7 @@ struct Shared {
     checkpoints: AtomicU64,
     /// Bytes written for the parent site since the process started.
     uplink: AtomicU64,
-    /// The shortest predicted time until a log of unsent rows for the parent site is full; see [`DiskBudget::log_lasts`].
+    /// The shortest predicted time until a log of unsent rows for the parent site is full; see [`DiskBudget::record_time_until_full`].
     log_lasts_ms: AtomicU64,
 }
 
@@ -122,6 +122,7 @@ impl DiskBudget {
     }
 
     /// Describes which disk space is exhausted, for use in error and log messages.
+    #[deprecated(note = "RENAME shortage describe_shortage")]
     pub fn shortage(&self) -> String {
         let Some(shared) = &self.0 else { return "the disk is full".into() };
         let place =
@@ -150,6 +151,7 @@ impl DiskBudget {
     }
 
     /// Bytes that a log whose current size is `held` bytes may write now.
+    #[deprecated(note = "RENAME left available_bytes")]
     pub fn left(&self, need: DiskUse, held: u64) -> u64 {
         let Some(DiskSpace { total, free }) = self.space() else { return u64::MAX };
         // The logs of a low-priority job are full first, and those of a high-priority job last.
@@ -175,6 +177,7 @@ impl DiskBudget {
 
     /// Maximum bytes of rows for the parent site that may be logged between two checkpoints. The limit shrinks as the
     /// disk fills up, because such rows can be neither sent nor deleted until they are checkpointed.
+    #[deprecated(note = "RENAME between_checkpoints max_bytes_between_checkpoints")]
     pub fn between_checkpoints(&self) -> u64 {
         let Some(DiskSpace { total, free }) = self.space() else { return u64::MAX };
         let kept = self.pool(total).keep(DiskUse::Uplink, u64::MAX);
@@ -184,6 +187,7 @@ impl DiskBudget {
     }
 
     /// Records that the size of a log has changed from `before` to `now`.
+    #[deprecated(note = "RENAME changed record_log_size")]
     pub fn changed(&self, before: &mut u64, now: u64) {
         let Some(shared) = &self.0 else { return };
         let before = std::mem::replace(before, now);
@@ -192,6 +196,7 @@ impl DiskBudget {
     }
 
     /// Adds to the count of bytes written to logs for the parent site.
+    #[deprecated(note = "RENAME uplink record_uplink_bytes")]
     pub fn uplink(&self, bytes: u64) {
         if let Some(shared) = &self.0 {
             shared.uplink.fetch_add(bytes, Ordering::Relaxed);
@@ -204,6 +209,7 @@ impl DiskBudget {
     }
 
     /// Records that a log for the parent site will reach its limit after this time, at the current rate of rows.
+    #[deprecated(note = "RENAME log_lasts record_time_until_full")]
     pub fn log_lasts(&self, ms: u64) {
         if let Some(shared) = &self.0 {
             shared.log_lasts_ms.fetch_min(ms, Ordering::Relaxed);

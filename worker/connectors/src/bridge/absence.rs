@@ -7,7 +7,7 @@ use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 
 /// Interval between two checks of which sites are offline.
-const LOOK_MS: i64 = 100;
+const CHECK_INTERVAL_MS: i64 = 100;
 
 /// Maximum that one check adds to the time waited for an offline site, so that no site times out merely because the
 /// clock jumped or the machine was suspended.
@@ -27,53 +27,62 @@ pub struct OfflineTime {
 pub struct OfflineSites {
     /// Maximum time to wait for an offline site. None: no limit.
     max_hold_ms: Option<u64>,
-    looked_ms: i64,
-    away: BTreeMap<String, OfflineTime>,
+    checked_ms: i64,
+    offline: BTreeMap<String, OfflineTime>,
 }
 
 impl OfflineSites {
-    /// `away`: each offline site's waiting time as restored from the checkpoint; counting continues from there.
-    pub fn new(max_hold_ms: Option<u64>, away: BTreeMap<String, OfflineTime>, now_ms: i64) -> OfflineSites {
-        OfflineSites { max_hold_ms, looked_ms: now_ms, away }
+    /// `offline`: each offline site's waiting time as restored from the checkpoint; counting continues from there.
+    pub fn new(max_hold_ms: Option<u64>, offline: BTreeMap<String, OfflineTime>, now_ms: i64) -> OfflineSites {
+        OfflineSites { max_hold_ms, checked_ms: now_ms, offline }
     }
 
+    #[deprecated(note = "RENAME is_due is_check_due")]
     pub fn is_due(&self, now_ms: i64) -> bool {
-        !(0..LOOK_MS).contains(&(now_ms - self.looked_ms))
+        !(0..CHECK_INTERVAL_MS).contains(&(now_ms - self.checked_ms))
     }
 
     /// Updates how long each offline site has held back event time. `sites`: the child sites that this source waits
     /// for, and whether each is connected. `others_connected`: a site of any of the job's sources is connected.
+    #[deprecated(note = "RENAME step update_offline_times")]
     pub fn step<'a>(
         &mut self,
         now_ms: i64,
         sites: impl Iterator<Item = (&'a String, bool)> + Clone,
         others_connected: bool,
     ) {
-        let passed_ms = (now_ms - self.looked_ms).clamp(0, STEP_MS_MAX) as u64;
-        self.looked_ms = now_ms;
-        let counts = others_connected || sites.clone().any(|(_, is_connected)| is_connected);
-        let mut before = std::mem::take(&mut self.away);
+        let elapsed_ms = (now_ms - self.checked_ms).clamp(0, STEP_MS_MAX) as u64;
+        self.checked_ms = now_ms;
+
+        let is_any_connected = others_connected || sites.clone().any(|(_, is_connected)| is_connected);
+        let mut previously_offline = std::mem::take(&mut self.offline);
         for (site, _) in sites.filter(|(_, is_connected)| !is_connected) {
-            let fresh = || (site.clone(), OfflineTime { since_ms: now_ms, waited_ms: 0 });
-            let (site, mut away) = before.remove_entry(site).unwrap_or_else(fresh);
-            away.waited_ms += if counts { passed_ms } else { 0 };
-            self.away.insert(site, away);
+            let (site, mut time) = previously_offline
+                .remove_entry(site)
+                .unwrap_or_else(|| (site.clone(), OfflineTime { since_ms: now_ms, waited_ms: 0 }));
+            if is_any_connected {
+                time.waited_ms += elapsed_ms;
+            }
+            self.offline.insert(site, time);
         }
     }
 
+    #[deprecated(note = "RENAME of offline_time")]
     pub fn of(&self, site: &str) -> Option<OfflineTime> {
-        self.away.get(site).copied()
+        self.offline.get(site).copied()
     }
 
-    /// Whether `ms` is within the maximum time that event time waits for an offline site.
-    pub fn may_wait(&self, ms: i64) -> bool {
-        self.max_hold_ms.is_some_and(|limit| ms <= limit as i64)
+    /// Whether `duration_ms` is within the maximum time that event time waits for an offline site.
+    #[deprecated(note = "RENAME may_wait is_within_max_wait")]
+    pub fn may_wait(&self, duration_ms: i64) -> bool {
+        self.max_hold_ms.is_some_and(|limit| duration_ms <= limit as i64)
     }
 
     /// Whether this offline site has held back event time for the maximum time allowed.
+    #[deprecated(note = "RENAME is_over has_timed_out")]
     pub fn is_over(&self, site: &str) -> bool {
         let limit = self.max_hold_ms.unwrap_or(u64::MAX);
-        self.away.get(site).is_some_and(|away| away.waited_ms >= limit)
+        self.offline.get(site).is_some_and(|offline| offline.waited_ms >= limit)
     }
 }
 
@@ -112,7 +121,7 @@ mod tests {
         assert!(!absences.is_over("a"));
         pass(&mut absences, 25 * HOUR - 1000, 1000, &[("a", false), ("b", true)]);
         assert!(absences.is_over("a") && !absences.is_over("b"));
-        assert_eq!(absences.of("a").map(|away| away.since_ms), Some(1000));
+        assert_eq!(absences.of("a").map(|offline| offline.since_ms), Some(1000));
     }
 
     #[test]
@@ -133,7 +142,7 @@ mod tests {
             assert!(absences.is_due(now_ms));
             absences.step(now_ms, [(&"a".to_string(), false), (&"b".to_string(), true)].into_iter(), false);
         }
-        assert!(absences.of("a").is_some_and(|away| away.waited_ms <= 3 * STEP_MS_MAX as u64));
+        assert!(absences.of("a").is_some_and(|offline| offline.waited_ms <= 3 * STEP_MS_MAX as u64));
     }
 
     /// Sites connect and disconnect, the whole network fails, and the job sometimes restores its last checkpoint.
@@ -153,7 +162,7 @@ mod tests {
                 match rng.random_range(0..100) {
                     0..3 => connected[rng.random_range(0..4)] ^= true,
                     3 => connected = [false; 4],
-                    4..14 => kept = (waited, absences.away.clone()),
+                    4..14 => kept = (waited, absences.offline.clone()),
                     14 => {
                         absences = OfflineSites::new(Some(limit_ms), kept.1.clone(), now_ms);
                         for site in 0..4 {

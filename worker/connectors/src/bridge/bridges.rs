@@ -26,29 +26,29 @@ use tonic::{Request, Response, Status, Streaming};
 const CONNECT: Duration = Duration::from_secs(10);
 
 /// How long a site may take, after opening a gRPC call, to send its first message (Hello).
-const HELLO: Duration = Duration::from_secs(20);
+const HELLO_TIMEOUT: Duration = Duration::from_secs(20);
 
 /// The registry of this process's sources that receive rows from child sites, and sinks that send rows to the parent
 /// site. Clones share the same state.
 #[derive(Clone, Debug, Default)]
 pub struct BridgeRegistry {
     /// The route to the parent site. None: there is no route, so a sink must set its own address.
-    up: Option<ParentEndpoint>,
+    parent: Option<ParentEndpoint>,
     sources: BridgeSourceService,
-    sending: Arc<SharedRateLimit>,
+    rate_limit: Arc<SharedRateLimit>,
     pub(super) copies: ReceivedCopies,
 }
 
 /// The limit on the bytes per second that all sinks of this process together send to the parent site.
 #[derive(Debug)]
 struct SharedRateLimit {
-    began: Instant,
-    bucket: Mutex<FairRateLimiter>,
+    started: Instant,
+    limiter: Mutex<FairRateLimiter>,
 }
 
 impl Default for SharedRateLimit {
     fn default() -> SharedRateLimit {
-        SharedRateLimit { began: Instant::now(), bucket: Mutex::default() }
+        SharedRateLimit { started: Instant::now(), limiter: Mutex::default() }
     }
 }
 
@@ -56,36 +56,38 @@ impl Default for SharedRateLimit {
 /// that this sink has set.
 #[derive(Debug)]
 pub struct RateLimitShare {
-    sending: Arc<SharedRateLimit>,
+    rate_limit: Arc<SharedRateLimit>,
     id: u64,
 }
 
 impl RateLimitShare {
     /// Waits until the rate limit allows sending this many bytes. If the future is dropped, the sink keeps its place in
     /// the queue.
-    pub async fn turn(&self, bytes: u64) {
+    pub async fn wait_until_allowed(&self, bytes: u64) {
         loop {
-            let now_us = self.sending.began.elapsed().as_micros() as u64;
-            let Some(wait_us) = lock(&self.sending.bucket).take(self.id, bytes, now_us) else { return };
+            let now_us = self.rate_limit.started.elapsed().as_micros() as u64;
+            let Some(wait_us) = lock(&self.rate_limit.limiter).take(self.id, bytes, now_us) else { return };
             tokio::time::sleep(Duration::from_micros(wait_us)).await;
         }
     }
 
     /// Marks the sink as having nothing to send.
+    #[deprecated(note = "RENAME rest mark_idle")]
     pub fn rest(&self) {
-        lock(&self.sending.bucket).rest(self.id);
+        lock(&self.rate_limit.limiter).rest(self.id);
     }
 }
 
 impl Drop for RateLimitShare {
     fn drop(&mut self) {
-        lock(&self.sending.bucket).leave(self.id);
+        lock(&self.rate_limit.limiter).leave(self.id);
     }
 }
 
 /// The URLs and connection settings with which a sink sends its rows to the parent site.
 #[derive(Clone, Debug)]
 pub struct ParentEndpoint {
+    #[deprecated(note = "RENAME by security")]
     by: EndpointSecurity,
     /// The URLs that lead to the parent site, tried in turn.
     pub urls: CoordinatorList,
@@ -96,6 +98,7 @@ pub struct ParentEndpoint {
 /// The transport settings or credentials for connections to the parent site.
 #[derive(Clone, Debug)]
 enum EndpointSecurity {
+    #[deprecated(note = "RENAME Way Transport")]
     Way(ClientTransport),
     /// Connects with the certificate that is current at connection time.
     Member(ReloadableCredentials),
@@ -103,6 +106,7 @@ enum EndpointSecurity {
 
 impl ParentEndpoint {
     /// The endpoint for sending rows directly to a receiving job that listens on this address.
+    #[deprecated(note = "RENAME at from_address")]
     pub fn at(address: &str) -> ParentEndpoint {
         ParentEndpoint {
             by: EndpointSecurity::Way(ClientTransport::Plain),
@@ -126,34 +130,42 @@ impl ParentEndpoint {
 }
 
 impl BridgeRegistry {
-    /// `up`: the transport settings and URLs for connecting to this worker's coordinator.
-    pub fn new(up: Option<(ClientTransport, Vec<String>)>) -> BridgeRegistry {
+    /// `coordinator`: the transport settings and URLs for connecting to this worker's coordinator.
+    pub fn new(coordinator: Option<(ClientTransport, Vec<String>)>) -> BridgeRegistry {
+        let parent = coordinator.map(|(transport, urls)| ParentEndpoint {
+            by: EndpointSecurity::Way(transport),
+            urls: urls.into(),
+            keepalive: KEEPALIVE,
+        });
+        BridgeRegistry { parent, ..BridgeRegistry::default() }
+    }
+
+    /// Routes rows for the parent site through the worker's coordinator. `credentials`: the worker's TLS credentials;
+    /// None: connections are not encrypted.
+    pub fn through(
+        self,
+        credentials: Option<ReloadableCredentials>,
+        coordinator_urls: CoordinatorList,
+    ) -> BridgeRegistry {
+        let security = credentials.map_or(EndpointSecurity::Way(ClientTransport::Plain), EndpointSecurity::Member);
         BridgeRegistry {
-            up: up.map(|(way, urls)| ParentEndpoint {
-                by: EndpointSecurity::Way(way),
-                urls: urls.into(),
-                keepalive: KEEPALIVE,
-            }),
-            ..BridgeRegistry::default()
+            parent: Some(ParentEndpoint { by: security, urls: coordinator_urls, keepalive: KEEPALIVE }),
+            ..self
         }
     }
 
-    /// Routes rows for the parent site through the worker's coordinator. `member`: the worker's TLS credentials; None:
-    /// connections are not encrypted.
-    pub fn through(self, member: Option<ReloadableCredentials>, urls: CoordinatorList) -> BridgeRegistry {
-        let by = member.map_or(EndpointSecurity::Way(ClientTransport::Plain), EndpointSecurity::Member);
-        BridgeRegistry { up: Some(ParentEndpoint { by, urls, keepalive: KEEPALIVE }), ..self }
-    }
-
+    #[deprecated(note = "RENAME up parent_endpoint")]
     pub(super) fn up(&self) -> Option<&ParentEndpoint> {
-        self.up.as_ref()
+        self.parent.as_ref()
     }
 
-    /// Adds a sink to the process-wide rate limit. `limit`: bytes per second for all sinks together. Urgent sinks send first.
-    pub(super) fn share(&self, limit: Option<u64>, urgent: bool) -> RateLimitShare {
-        let sending = self.sending.clone();
-        let id = lock(&sending.bucket).join(limit, urgent);
-        RateLimitShare { sending, id }
+    /// Adds a sink to the process-wide rate limit. `limit`: bytes per second for all sinks together. Urgent sinks send
+    /// first.
+    #[deprecated(note = "RENAME share join_rate_limit")]
+    pub(super) fn share(&self, limit: Option<u64>, is_urgent: bool) -> RateLimitShare {
+        let rate_limit = self.rate_limit.clone();
+        let id = lock(&rate_limit.limiter).join(limit, is_urgent);
+        RateLimitShare { rate_limit, id }
     }
 
     /// The gRPC service that receives rows from child sites for the sources of this process.
@@ -161,21 +173,27 @@ impl BridgeRegistry {
         BridgeServer::new(self.sources.clone()).max_decoding_message_size(BRIDGE_MESSAGE_BYTES_MAX)
     }
 
-    /// Updates what the sources know about child sites. `deleted`: sites that will not return, so no source waits for
-    /// them. `connected`: some site is connected, so offline sites may time out.
-    pub fn hear_of_sites(&self, deleted: Vec<String>, connected: bool) {
+    /// Updates what the sources know about child sites. `deleted_sites` will not return, so no source waits for them.
+    /// Offline sites may time out only while some site is connected.
+    pub fn hear_of_sites(&self, deleted_sites: Vec<String>, is_any_connected: bool) {
         let mut sources = lock(&self.sources.0);
-        (sources.deleted, sources.connected) = (Arc::new(deleted.into_iter().collect()), connected);
-        sources.hubs.values().for_each(|hub| sources.share_site_status(hub));
+        sources.deleted = Arc::new(deleted_sites.into_iter().collect());
+        sources.connected = is_any_connected;
+
+        for hub in sources.hubs.values() {
+            sources.share_site_status(hub);
+        }
     }
 
     /// Whether a child site, or one of its ancestors, has been deleted.
     pub fn is_deleted(&self, site: &str) -> bool {
         let sources = lock(&self.sources.0);
-        site.match_indices('/').map(|(end, _)| &site[..end]).chain([site]).any(|name| sources.deleted.contains(name))
+        let ancestors = site.match_indices('/').map(|(end, _)| &site[..end]);
+        ancestors.chain([site]).any(|name| sources.deleted.contains(name))
     }
 
     /// Lets sites subscribe to a broadcast table, in place of any that was published under this name before.
+    #[deprecated(note = "RENAME publish publish_table")]
     pub(super) fn publish(&self, stream: &str, table: TablePublication) {
         lock(&self.sources.0).tables.insert(stream.to_owned(), table);
     }
@@ -193,19 +211,21 @@ impl BridgeRegistry {
     }
 
     /// Withdraws a broadcast table, unless another run of the job has replaced it.
+    #[deprecated(note = "RENAME withdraw withdraw_table")]
     pub(super) fn withdraw(&self, stream: &str, inputs: &Arc<OnceLock<TableInputs>>) {
         lock(&self.sources.0).tables.retain(|name, other| name != stream || !Arc::ptr_eq(&other.inputs, inputs));
     }
 
     /// Routes the child sites' gRPC calls for this stream of rows to the source whose state is `hub`, replacing any
     /// source registered before.
+    #[deprecated(note = "RENAME register register_source")]
     pub(super) fn register(&self, stream: &str, hub: SharedReceiverHub) -> SourceRegistration {
         let mut sources = lock(&self.sources.0);
         sources.share_site_status(&hub);
-        let before = sources.hubs.insert(stream.to_owned(), hub.clone());
+        let replaced = sources.hubs.insert(stream.to_owned(), hub.clone());
         drop(sources);
-        if let Some(before) = before {
-            lock(&before).end("another run of the job has taken over reading this stream");
+        if let Some(replaced) = replaced {
+            lock(&replaced).end("another run of the job has taken over reading this stream");
         }
         SourceRegistration { stream: stream.to_owned(), hub, sources: self.sources.clone() }
     }
@@ -230,7 +250,8 @@ struct RegisteredSources {
 impl RegisteredSources {
     fn share_site_status(&self, hub: &SharedReceiverHub) {
         let mut hub = lock(hub);
-        (hub.deleted, hub.others_connected) = (self.deleted.clone(), self.connected);
+        hub.deleted = self.deleted.clone();
+        hub.others_connected = self.connected;
     }
 }
 
@@ -240,22 +261,23 @@ impl bridge_server::Bridge for BridgeSourceService {
 
     async fn link(&self, request: Request<Streaming<Up>>) -> Result<Response<BoxStream<Down>>, Status> {
         let mut messages = request.into_inner();
-        let first = tokio::time::timeout(HELLO, messages.message()).await;
-        let first =
-            first.map_err(|_| Status::deadline_exceeded("the site has not sent its Hello message in time"))??;
+        let first = tokio::time::timeout(HELLO_TIMEOUT, messages.message())
+            .await
+            .map_err(|_| Status::deadline_exceeded("the site has not sent its Hello message in time"))??;
+
         if let Some(Up { body: Some(Body::Subscribe(subscribe)) }) = first {
-            let table = lock(&self.0).tables.get(&subscribe.stream).cloned();
-            let missing = || Status::unavailable(format!("no job publishes table '{}' here now", subscribe.stream));
-            return Ok(Response::new(broadcast::updates(table.ok_or_else(missing)?.offer, subscribe, messages)));
+            let Some(table) = lock(&self.0).tables.get(&subscribe.stream).cloned() else {
+                return Err(Status::unavailable(format!("no job publishes table '{}' here now", subscribe.stream)));
+            };
+            return Ok(Response::new(broadcast::updates(table.offer, subscribe, messages)));
         }
 
         let Some(Up { body: Some(Body::Hello(hello)) }) = &first else {
             return Err(Status::invalid_argument("the first message of a bridge call must be Hello"));
         };
-
-        let hub = lock(&self.0).hubs.get(&hello.stream).cloned();
-        let no_reader = || Status::unavailable(format!("no job reads stream '{}' here now", hello.stream));
-        let hub = hub.ok_or_else(no_reader)?;
+        let Some(hub) = lock(&self.0).hubs.get(&hello.stream).cloned() else {
+            return Err(Status::unavailable(format!("no job reads stream '{}' here now", hello.stream)));
+        };
         Ok(Response::new(Box::pin(attend(hub, first, messages))))
     }
 }

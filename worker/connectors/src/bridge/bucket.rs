@@ -19,18 +19,18 @@ const TURN_US: u64 = 5_000;
 /// sinks send first.
 #[derive(Debug, Default)]
 pub struct FairRateLimiter {
-    bridges: BTreeMap<u64, Bridge>,
-    last: u64,
-    usual: PriorityClass,
+    sinks: BTreeMap<u64, SinkState>,
+    last_id: u64,
+    normal: PriorityClass,
     urgent: PriorityClass,
 }
 
 /// The rate limiter's state for one sink that sends rows to the parent site.
 #[derive(Debug, Default)]
-struct Bridge {
+struct SinkState {
     limit: Option<u64>,
-    urgent: bool,
-    waits: bool,
+    is_urgent: bool,
+    is_waiting: bool,
     sent_bytes: u64,
 }
 
@@ -38,58 +38,74 @@ struct Bridge {
 #[derive(Debug, Default)]
 struct PriorityClass {
     /// The earliest time at which the rate limit allows the next chunk of rows to be sent.
-    free_us: u64,
+    next_send_us: u64,
     /// The fair-queuing virtual time: total bytes that the most recent sender had sent before its latest chunk. A
     /// sender that was idle resumes from this count, so that it cannot save up bandwidth.
     sent_bytes: u64,
 }
 
 impl FairRateLimiter {
-    /// Adds a sink to the rate limiter. `limit`: bytes per second. The lowest limit of all sinks applies to the whole process.
-    pub fn join(&mut self, limit: Option<u64>, urgent: bool) -> u64 {
-        self.last += 1;
-        self.bridges.insert(self.last, Bridge { limit, urgent, ..Bridge::default() });
-        self.last
+    /// Adds a sink, and returns its id. `limit`: bytes per second. The lowest limit of all sinks applies to the whole
+    /// process.
+    #[deprecated(note = "RENAME join add_sink")]
+    pub fn join(&mut self, limit: Option<u64>, is_urgent: bool) -> u64 {
+        self.last_id += 1;
+        self.sinks.insert(self.last_id, SinkState { limit, is_urgent, ..SinkState::default() });
+        self.last_id
     }
 
-    pub fn leave(&mut self, bridge: u64) {
-        self.bridges.remove(&bridge);
+    #[deprecated(note = "RENAME leave remove_sink")]
+    pub fn leave(&mut self, sink_id: u64) {
+        self.sinks.remove(&sink_id);
     }
 
     /// Records that this sink has nothing to send.
-    pub fn rest(&mut self, bridge: u64) {
-        self.bridges.entry(bridge).and_modify(|bridge| bridge.waits = false);
+    #[deprecated(note = "RENAME rest mark_idle")]
+    pub fn rest(&mut self, sink_id: u64) {
+        if let Some(sink) = self.sinks.get_mut(&sink_id) {
+            sink.is_waiting = false;
+        }
     }
 
-    /// Requests permission to send a chunk of this size. None: send it now. Some: poll again after this many microseconds.
-    pub fn take(&mut self, id: u64, bytes: u64, now_us: u64) -> Option<u64> {
-        let limit = self.bridges.values().filter_map(|bridge| bridge.limit).min()?;
-        let usual_wait = self.bridges.values().any(|bridge| bridge.waits && !bridge.urgent);
-        let bridge = self.bridges.get_mut(&id)?;
-        let urgent = bridge.urgent;
-        let class = if urgent { &mut self.urgent } else { &mut self.usual };
-        if !std::mem::replace(&mut bridge.waits, true) {
-            bridge.sent_bytes = bridge.sent_bytes.max(class.sent_bytes);
+    /// Requests permission to send a chunk of this size. None: send it now. Some: poll again after this many
+    /// microseconds.
+    #[deprecated(note = "RENAME take acquire_or_get_delay_us")]
+    pub fn take(&mut self, sink_id: u64, bytes: u64, now_us: u64) -> Option<u64> {
+        let limit = self.sinks.values().filter_map(|sink| sink.limit).min()?;
+        let is_normal_sink_waiting = self.sinks.values().any(|sink| sink.is_waiting && !sink.is_urgent);
+        let sink = self.sinks.get_mut(&sink_id)?;
+        let is_urgent = sink.is_urgent;
+        let class = if is_urgent { &mut self.urgent } else { &mut self.normal };
+
+        if !sink.is_waiting {
+            sink.is_waiting = true;
+            sink.sent_bytes = sink.sent_bytes.max(class.sent_bytes);
         }
-        if class.free_us > now_us {
-            return Some((class.free_us - now_us).min(WAIT_US));
+        if class.next_send_us > now_us {
+            return Some((class.next_send_us - now_us).min(WAIT_US));
         }
 
-        let place = (bridge.sent_bytes, id);
-        let is_before =
-            |(id, other): (&u64, &Bridge)| other.waits && other.urgent == urgent && (other.sent_bytes, *id) < place;
-        if self.bridges.iter().any(is_before) {
+        let sent_bytes = sink.sent_bytes;
+        let is_other_sink_first = self.sinks.iter().any(|(other_id, other)| {
+            other.is_waiting && other.is_urgent == is_urgent && (other.sent_bytes, *other_id) < (sent_bytes, sink_id)
+        });
+        if is_other_sink_first {
             return Some(TURN_US);
         }
 
-        class.sent_bytes = place.0;
-        self.bridges.entry(id).and_modify(|bridge| (bridge.waits, bridge.sent_bytes) = (false, place.0 + bytes));
+        class.sent_bytes = sent_bytes;
+        if let Some(sink) = self.sinks.get_mut(&sink_id) {
+            sink.is_waiting = false;
+            sink.sent_bytes = sent_bytes + bytes;
+        }
+
+        // Every chunk delays the normal sinks, but only an urgent chunk delays the urgent ones.
         let cost_us = bytes.saturating_mul(1_000_000) / limit;
-        let from_us = now_us.saturating_sub(SLACK_US);
-        self.usual.free_us = self.usual.free_us.max(from_us) + cost_us;
-        if urgent {
-            let share_us = if usual_wait { cost_us * 4 / 3 } else { cost_us };
-            self.urgent.free_us = self.urgent.free_us.max(from_us) + share_us;
+        let earliest_us = now_us.saturating_sub(SLACK_US);
+        self.normal.next_send_us = self.normal.next_send_us.max(earliest_us) + cost_us;
+        if is_urgent {
+            let urgent_cost_us = if is_normal_sink_waiting { cost_us * 4 / 3 } else { cost_us };
+            self.urgent.next_send_us = self.urgent.next_send_us.max(earliest_us) + urgent_cost_us;
         }
         None
     }

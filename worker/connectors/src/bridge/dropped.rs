@@ -12,8 +12,9 @@ use std::path::Path;
 
 const FILE: &str = "dropped.json";
 
-/// Maximum number of remembered ranges of deleted non-row records (such as watermarks). Older ranges beyond it count as rows.
-const SPANS: usize = 4096;
+/// Maximum number of remembered ranges of deleted non-row records (such as watermarks). Older ranges beyond it count as
+/// rows.
+const SPANS_MAX: usize = 4096;
 
 /// The count of rows that a site has deleted from its full on-disk log before it could send them to the parent site.
 /// Stored beside the log.
@@ -23,7 +24,8 @@ pub struct DroppedRecords {
     pub rows: u64,
     /// Ranges of deleted records that were not rows, such as watermarks: the first record, and the one after the last.
     silent: Vec<(u64, u64)>,
-    /// Log records below this number are already counted as deleted unsent, even if a crash kept their file from being deleted.
+    /// Log records below this number are already counted as deleted unsent, even if a crash kept their file from being
+    /// deleted.
     #[serde(default)]
     upto: u64,
 }
@@ -32,7 +34,7 @@ impl DroppedRecords {
     /// Reads the stored count of dropped rows. `end`: the record from which the restored job rewrites the log.
     pub fn read(directory: &Path, end: u64) -> Result<DroppedRecords> {
         let mut dropped: DroppedRecords = read_stored(directory, FILE)?.unwrap_or_default();
-        dropped.silent.retain(|(_, to)| *to <= end);
+        dropped.silent.retain(|(_, span_end)| *span_end <= end);
         dropped.upto = dropped.upto.min(end);
         Ok(dropped)
     }
@@ -42,33 +44,39 @@ impl DroppedRecords {
         write_durably(directory, FILE, self)
     }
 
-    /// Counts the unsent rows among log records `next..end`, which are about to be deleted. The parent site already has
-    /// the records before `released`.
-    pub fn add(&mut self, log: &mut JournalReader, next: u64, end: u64, released: u64) {
-        self.silent.retain(|(_, to)| *to > released);
-        let mut next = next.max(std::mem::replace(&mut self.upto, end));
+    /// Counts the unsent rows among log records `start..end`, which are about to be deleted. The parent site already
+    /// has the records before `released`.
+    #[deprecated(note = "RENAME add count_dropped_range")]
+    pub fn add(&mut self, log: &mut JournalReader, start: u64, end: u64, released: u64) {
+        self.silent.retain(|(_, span_end)| *span_end > released);
+        let mut next = start.max(self.upto);
+        self.upto = end;
+
         while next < end {
             let chunk = log.chunk(next).ok();
-            let Some((first, count, body)) = chunk.as_deref().and_then(body) else {
-                // The deleted log records cannot be read to distinguish rows from watermarks, so count all of them as rows.
+            let Some((first, count, payload)) = chunk.as_deref().and_then(body) else {
+                // The deleted log records cannot be read to distinguish rows from watermarks, so count all of them as
+                // rows.
                 self.rows += end - next;
                 return;
             };
 
-            let behind = first + u64::from(count);
-            if rows::is_silent(count, body) {
+            let chunk_end = first + u64::from(count);
+            if rows::is_silent(count, payload) {
                 match self.silent.last_mut() {
-                    Some((_, to)) if *to == first => *to = behind,
-                    _ => self.silent.push((first, behind)),
+                    Some((_, span_end)) if *span_end == first => *span_end = chunk_end,
+                    _ => self.silent.push((first, chunk_end)),
                 }
             } else {
-                self.rows += behind - next
+                self.rows += chunk_end - next;
             }
-            next = behind;
+            next = chunk_end;
         }
-        self.silent.drain(..self.silent.len().saturating_sub(SPANS));
+
+        self.silent.drain(..self.silent.len().saturating_sub(SPANS_MAX));
     }
 
+    #[deprecated(note = "RENAME silent rowless_spans")]
     pub fn silent(&self) -> Vec<Span> {
         self.silent.iter().map(|(from, to)| Span { from: *from, to: *to }).collect()
     }

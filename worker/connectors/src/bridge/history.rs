@@ -8,7 +8,8 @@
 use ef_proto::wire::generated::bridge::Start;
 use serde::{Deserialize, Serialize};
 
-/// A read position in a site's log of outgoing rows, with the list of job starts that identifies the version of the log.
+/// A read position in a site's log of outgoing rows, with the list of job starts that identifies the version of the
+/// log.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct LogReadPosition {
     /// The log's history: one entry per start of the sending job, including entries that the site no longer stores.
@@ -18,63 +19,74 @@ pub struct LogReadPosition {
 }
 
 impl LogReadPosition {
-    /// The record number up to which a log matches what was read up to this position. `own`: the list of job starts
-    /// that wrote that log. None: it shares no job start with the log that was read.
-    pub fn common(&self, own: &[Start]) -> Option<u64> {
-        let is_known = own.iter().any(|start| self.starts.contains(start));
-        is_known.then(|| agreed(own, &self.starts, self.next))
+    /// The record number up to which the log with this history matches what was read up to this position. None: it
+    /// shares no job start with the log that was read.
+    #[deprecated(note = "RENAME common find_common_end")]
+    pub fn common(&self, history: &[Start]) -> Option<u64> {
+        let shares_start = history.iter().any(|start| self.starts.contains(start));
+        shares_start.then(|| agreed(history, &self.starts, self.next))
     }
 }
 
-/// The record number, at most `next`, up to which two versions of a log have the same records. `own` and `known` list
-/// the job starts that wrote each version.
-pub fn agreed(own: &[Start], known: &[Start], next: u64) -> u64 {
-    let place = |start: &Start| known.iter().position(|other| other == start);
-    let common = own.iter().enumerate().rev().find_map(|(at, start)| Some((at + 1, place(start)? + 1)));
-    // Two log versions that no common job start has written agree only before the first job start in `own`.
-    let (own, known) = common.map_or((own, &known[..0]), |(at, place)| (&own[at..], &known[place..]));
-    own.iter().chain(known).map(|start| start.from).fold(next, u64::min)
+/// The record number, at most `limit`, up to which two versions of a log have the same records. `history` and
+/// `known_history` list the job starts that wrote each version.
+#[deprecated(note = "RENAME agreed find_divergence_point")]
+pub fn agreed(history: &[Start], known_history: &[Start], limit: u64) -> u64 {
+    for (index, start) in history.iter().enumerate().rev() {
+        if let Some(known_index) = known_history.iter().position(|known| known == start) {
+            // After the last common job start, each start has rewritten its version of the log.
+            let later_starts = history[index + 1..].iter().chain(&known_history[known_index + 1..]);
+            return later_starts.map(|start| start.from).fold(limit, u64::min);
+        }
+    }
+
+    // Two log versions that no common job start has written agree only before the first job start in `history`.
+    history.iter().map(|start| start.from).fold(limit, u64::min)
 }
 
 /// Mask for the upper 32 bits of the random id that each start of the sending job gets. Consecutive starts that resume
 /// at the same log record share these bits.
-const FAMILY: u64 = !0 << 32;
+const FAMILY_MASK: u64 = !0 << 32;
 
 /// Appends a job start, which rewrites the log from record `from` on, to the log's history. It replaces the previous
 /// start if that began at the same record, so a job that fails repeatedly keeps a short history.
+#[deprecated(note = "RENAME begin append_job_start")]
 pub fn begin(starts: &mut Vec<Start>, random_id: u64, from: u64) {
     let id = match starts.pop_if(|last| last.from == from) {
-        Some(last) => last.id & FAMILY | random_id & !FAMILY,
+        Some(last) => (last.id & FAMILY_MASK) | (random_id & !FAMILY_MASK),
         None => random_id,
     };
     starts.push(Start { id, from });
 }
 
-fn is_same(a: &Start, b: &Start) -> bool {
-    a.from == b.from && (a.id ^ b.id) & FAMILY == 0
+fn is_same_start(a: &Start, b: &Start) -> bool {
+    a.from == b.from && (a.id ^ b.id) & FAMILY_MASK == 0
 }
 
 /// How many starts of a child site's job the parent site remembers. A restored backup of the child's disk is recognised
 /// if it is at most this many starts behind.
-const REMEMBERED: usize = 100;
+const REMEMBERED_STARTS_MAX: usize = 100;
 
-/// Merges the job starts that a child site reports (`own`) into those that the parent remembers (`known`). The child
-/// forgets acknowledged starts, but the parent needs them to recognise a restored backup of the child's disk.
-pub fn remember(known: &mut Vec<Start>, own: Vec<Start>) {
-    let before = own.first().and_then(|first| known.iter().position(|start| is_same(start, first)));
-    known.truncate(before.unwrap_or_default());
-    known.extend(own);
-    known.drain(..known.len().saturating_sub(REMEMBERED));
+/// Merges the job starts that a child site reports into those that the parent knows. The child forgets acknowledged
+/// starts, but the parent needs them to recognise a restored backup of the child's disk.
+#[deprecated(note = "RENAME remember merge_histories")]
+pub fn remember(known: &mut Vec<Start>, reported: Vec<Start>) {
+    let overlap_index = reported.first().and_then(|first| known.iter().position(|start| is_same_start(start, first)));
+    known.truncate(overlap_index.unwrap_or_default());
+    known.extend(reported);
+    known.drain(..known.len().saturating_sub(REMEMBERED_STARTS_MAX));
 }
 
 /// Whether both lists of job starts describe the same log, or copies of it.
-pub fn is_related(own: &[Start], known: &[Start]) -> bool {
-    own.iter().any(|start| known.iter().any(|other| is_same(start, other)))
+#[deprecated(note = "RENAME is_related shares_job_start")]
+pub fn is_related(history: &[Start], other_history: &[Start]) -> bool {
+    history.iter().any(|start| other_history.iter().any(|other| is_same_start(start, other)))
 }
 
-/// Whether the log written by the job starts `own` is a continuation of the one written by the job starts `known`.
-pub fn follows(own: &[Start], known: &[Start]) -> bool {
-    known.last().is_some_and(|last| own.iter().any(|start| is_same(start, last)))
+/// Whether the log with `history` is a continuation of the one with `known_history`.
+#[deprecated(note = "RENAME follows continues_history")]
+pub fn follows(history: &[Start], known_history: &[Start]) -> bool {
+    known_history.last().is_some_and(|last| history.iter().any(|start| is_same_start(start, last)))
 }
 
 #[cfg(test)]
@@ -91,7 +103,8 @@ mod tests {
         let known = history(&[(1, 0), (2, 50), (3, 80)]);
         for (own, next, expected) in [
             (&[(1, 0), (2, 50), (3, 80)][..], 100, 100),
-            // The sending job has restarted at the record that the reader has reached; in the next case, at an earlier record.
+            // The sending job has restarted at the record that the reader has reached; in the next case, at an earlier
+            // record.
             (&[(1, 0), (2, 50), (3, 80), (4, 100)], 100, 100),
             (&[(1, 0), (2, 50), (3, 80), (4, 70)], 100, 70),
             // An old disk image that has never seen job start 3, and whose log has grown since.
@@ -120,7 +133,7 @@ mod tests {
         remember(&mut known, history(&[(5, 0)]));
         assert_eq!(known, history(&[(5, 0)]), "another log");
         (6..200).for_each(|id| remember(&mut known, history(&[(id - 1, (id - 6) * 10), (id, (id - 5) * 10)])));
-        assert_eq!(known.len(), REMEMBERED);
+        assert_eq!(known.len(), REMEMBERED_STARTS_MAX);
     }
 
     #[test]

@@ -39,17 +39,17 @@ impl StreamIdentity {
     }
 
     /// Fails if the table's options name another stream or site than the one that the stored rows were written for.
+    #[deprecated(note = "RENAME check check_matches_options")]
     pub fn check(&self, options: &Options) -> Result<()> {
-        let was = (&self.stream, &self.site);
-        let is = (&options.stream, &options.site);
-        if was == is {
+        if self.stream == options.stream && self.site == options.site {
             return Ok(());
         }
+
         Err(Error::invalid(format!(
             "the log of outgoing rows on this machine belongs to stream '{}' and site '{}', and has rows \
              that may not have arrived at the parent site; leave the options as they were, or start the job \
              from scratch in another state directory",
-            was.0, was.1
+            self.stream, self.site
         )))
     }
 }
@@ -70,6 +70,7 @@ pub fn write_durably(directory: &Path, name: &str, value: &impl Serialize) -> Re
 }
 
 /// The value that [`write_durably`] has written. None: there is no such file.
+#[deprecated(note = "RENAME read_stored read_json_file")]
 pub fn read_stored<T: DeserializeOwned>(directory: &Path, name: &str) -> Result<Option<T>> {
     let path = directory.join(name);
     let bytes = match std::fs::read(&path) {

@@ -25,8 +25,8 @@ use tonic::transport::server::TcpIncoming;
 use tonic::{Request, Response, Status, Streaming};
 
 /// Timeout for binding the port, which the previous run of the job may still hold.
-const BIND: Duration = Duration::from_secs(10);
-const BIND_AGAIN: Duration = Duration::from_millis(100);
+const BIND_TIMEOUT: Duration = Duration::from_secs(10);
+const BIND_RETRY_INTERVAL: Duration = Duration::from_millis(100);
 
 /// The state of a source that receives rows from child sites, shared by its task and the sites' gRPC calls.
 #[derive(Debug)]
@@ -43,9 +43,9 @@ pub struct ReceiverHub {
     on_gap: BridgeGapPolicy,
     stream: String,
     sessions: BTreeMap<u64, Session>,
-    last_session: u64,
+    last_session_id: u64,
     /// Set when the source has ended: the reason with which it rejects the gRPC calls of child sites.
-    over: Option<&'static str>,
+    shutdown_reason: Option<&'static str>,
 }
 
 /// One connection of a site, with the messages that wait to be sent on it.
@@ -53,8 +53,23 @@ pub struct ReceiverHub {
 struct Session {
     /// Messages that wait to be sent to the site; at most one of each kind, because a new one replaces the old one.
     answers: VecDeque<Answer>,
-    closed: Option<Status>,
+    close_status: Option<Status>,
     waker: Option<Waker>,
+}
+
+impl Session {
+    fn queue_answer(&mut self, answer: Answer) {
+        let kind = std::mem::discriminant(&answer);
+        self.answers.retain(|queued| std::mem::discriminant(queued) != kind);
+        self.answers.push_back(answer);
+        self.wake_answer_stream();
+    }
+
+    fn wake_answer_stream(&mut self) {
+        if let Some(waker) = self.waker.take() {
+            waker.wake();
+        }
+    }
 }
 
 impl ReceiverHub {
@@ -68,8 +83,8 @@ impl ReceiverHub {
             on_gap: options.on_gap,
             stream: options.stream.clone(),
             sessions: BTreeMap::new(),
-            last_session: 0,
-            over: None,
+            last_session_id: 0,
+            shutdown_reason: None,
         }
     }
 
@@ -78,66 +93,86 @@ impl ReceiverHub {
         self.carry_out(actions);
     }
 
+    #[deprecated(note = "RENAME carry_out execute_actions")]
     pub fn carry_out(&mut self, actions: impl IntoIterator<Item = Action>) {
         for action in actions {
             match action {
                 Action::Say { session, answer } => {
-                    let Some(session) = self.sessions.get_mut(&session) else { continue };
-                    let kind = std::mem::discriminant(&answer);
-                    session.answers.retain(|other| std::mem::discriminant(other) != kind);
-                    session.answers.push_back(answer);
-                    session.waker.take().into_iter().for_each(Waker::wake);
-                }
-                Action::Close { session, why } => self.close(session, Status::aborted(why)),
-                Action::Lost { site, from, to, .. } => {
-                    let what = format!("site '{site}' no longer has rows {from} to {}, which were not read", to - 1);
-                    match self.on_gap {
-                        BridgeGapPolicy::Continue => tracing::warn!("stream '{}': {what}", self.stream),
-                        BridgeGapPolicy::Fail => {
-                            let what = format!(
-                                "{what}; with 'on-gap' = 'continue' the job counts the missing rows and continues"
-                            );
-                            self.failed.get_or_insert(Error::new(ErrorCode::Corrupt, what));
-                        }
+                    if let Some(session) = self.sessions.get_mut(&session) {
+                        session.queue_answer(answer);
                     }
                 }
+                Action::Close { session, why } => self.close(session, Status::aborted(why)),
+                Action::Lost { site, from, to, .. } => self.report_lost_rows(&site, from, to),
+            }
+        }
+    }
+
+    /// Logs the loss or fails the job, depending on `'on-gap'`.
+    fn report_lost_rows(&mut self, site: &str, from: u64, to: u64) {
+        let loss = format!("site '{site}' no longer has rows {from} to {}, which were not read", to - 1);
+        match self.on_gap {
+            BridgeGapPolicy::Continue => tracing::warn!("stream '{}': {loss}", self.stream),
+            BridgeGapPolicy::Fail => {
+                let message =
+                    format!("{loss}; with 'on-gap' = 'continue' the job counts the missing rows and continues");
+                self.failed.get_or_insert(Error::new(ErrorCode::Corrupt, message));
             }
         }
     }
 
     /// Whether the child site will not return: it is disconnected, and it or one of its ancestors was deleted or does
     /// not belong to the job.
+    #[deprecated(note = "RENAME is_gone is_site_removed")]
     pub fn is_gone(&self, site: &str) -> bool {
-        let ends = site.match_indices('/').map(|(end, _)| end).chain([site.len()]);
-        let mut names = ends.map(|end| &site[..end]);
-        !self.receiver.is_connected(site)
-            && names.any(|name| self.deleted.contains(name) || self.excluded.contains(name))
+        if self.receiver.is_connected(site) {
+            return false;
+        }
+
+        let ancestors = site.match_indices('/').map(|(end, _)| &site[..end]);
+        ancestors.chain([site]).any(|name| self.deleted.contains(name) || self.excluded.contains(name))
     }
 
-    fn close(&mut self, session: u64, why: Status) {
+    /// Returns the id of a new session. If the source has ended, the session is closed at once.
+    fn open_session(&mut self) -> u64 {
+        self.last_session_id += 1;
+        let session = self.last_session_id;
+        self.sessions.insert(session, Session::default());
+
+        if let Some(reason) = self.shutdown_reason {
+            self.close(session, Status::unavailable(reason));
+        }
+        session
+    }
+
+    #[deprecated(note = "RENAME close close_session")]
+    fn close(&mut self, session: u64, status: Status) {
         if let Some(session) = self.sessions.get_mut(&session) {
-            session.closed.get_or_insert(why);
-            session.waker.take().into_iter().for_each(Waker::wake);
+            session.close_status.get_or_insert(status);
+            session.wake_answer_stream();
         }
     }
 
     /// Rejects the site's last chunk of rows, which the source table cannot read. The rows stay at the site, which
     /// retries periodically.
-    pub fn refuse(&mut self, site: &str, why: &str) {
+    #[deprecated(note = "RENAME refuse reject_last_chunk")]
+    pub fn refuse(&mut self, site: &str, reason: &str) {
         if let Some(session) = self.receiver.give_back(site) {
-            self.close(session, Status::failed_precondition(why));
+            self.close(session, Status::failed_precondition(reason));
         }
     }
 
     /// Ends the current gRPC calls of all sites, and rejects future ones, with this reason.
-    pub fn end(&mut self, why: &'static str) {
-        self.over = Some(why);
+    #[deprecated(note = "RENAME end shut_down")]
+    pub fn end(&mut self, reason: &'static str) {
+        self.shutdown_reason = Some(reason);
         for session in self.sessions.keys().copied().collect::<Vec<_>>() {
-            self.close(session, Status::unavailable(why));
+            self.close(session, Status::unavailable(reason));
         }
     }
 
     /// Handles a message from a site. Err: how the message violates the protocol.
+    #[deprecated(note = "RENAME take handle_message")]
     fn take(&mut self, session: u64, message: Up) -> std::result::Result<(), String> {
         let event = match message.body {
             Some(Body::Hello(hello)) if hello.stream != self.stream => {
@@ -171,25 +206,25 @@ pub struct BridgeListener {
 
 impl BridgeListener {
     pub fn start(address: &str, hub: SharedReceiverHub) -> Result<BridgeListener> {
-        let at: SocketAddr = address.parse().invalid(|| format!("address `{address}`"))?;
-        let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
-        let runtime =
-            runtime.unavailable(|| "cannot start the async runtime that receives rows from child sites".into())?;
+        let socket_address: SocketAddr = address.parse().invalid(|| format!("address `{address}`"))?;
+        let runtime = tokio::runtime::Builder::new_current_thread()
+            .enable_all()
+            .build()
+            .unavailable(|| "cannot start the async runtime that receives rows from child sites".into())?;
         let stop = Arc::new(Notify::new());
         let stopped = stop.clone();
 
-        let run = move || {
+        let thread = std::thread::Builder::new().name("bridge-down".into()).spawn(move || {
             runtime.block_on(async {
                 tokio::select! {
-                    Err(error) = serve(at, hub.clone()) => lock(&hub).failed = Some(error),
+                    Err(error) = serve(socket_address, hub.clone()) => lock(&hub).failed = Some(error),
                     () = stopped.notified() => {}
                 }
             });
+
             // Dropping the Tokio runtime closes the connections of all sites.
             drop(runtime);
-        };
-
-        let thread = std::thread::Builder::new().name("bridge-down".into()).spawn(run);
+        });
         Ok(BridgeListener { stop, thread: Some(thread.internal(|| "thread bridge-down".into())?) })
     }
 }
@@ -203,20 +238,20 @@ impl Drop for BridgeListener {
     }
 }
 
-async fn serve(at: SocketAddr, hub: SharedReceiverHub) -> Result<()> {
-    let incoming = async {
+async fn serve(address: SocketAddr, hub: SharedReceiverHub) -> Result<()> {
+    let bind_with_retries = async {
         loop {
-            match TcpIncoming::bind(at) {
+            match TcpIncoming::bind(address) {
                 Ok(incoming) => return incoming,
-                Err(_) => tokio::time::sleep(BIND_AGAIN).await,
+                Err(_) => tokio::time::sleep(BIND_RETRY_INTERVAL).await,
             }
         }
     };
 
-    let Ok(incoming) = tokio::time::timeout(BIND, incoming).await else {
+    let Ok(incoming) = tokio::time::timeout(BIND_TIMEOUT, bind_with_retries).await else {
         return Err(Error::new(
             ErrorCode::Unavailable,
-            format!("cannot listen on {at}: the port is in use by another process"),
+            format!("cannot listen on {address}: the port is in use by another process"),
         ));
     };
 
@@ -229,7 +264,9 @@ async fn serve(at: SocketAddr, hub: SharedReceiverHub) -> Result<()> {
         .http2_keepalive_timeout(Some(KEEPALIVE_TIMEOUT))
         .add_service(service)
         .serve_with_incoming(incoming.with_nodelay(Some(true)));
-    server.await.map_err(|error| Error::new(ErrorCode::Unavailable, format!("listening on {at}: {}", causes(&error))))
+    server
+        .await
+        .map_err(|error| Error::new(ErrorCode::Unavailable, format!("listening on {address}: {}", causes(&error))))
 }
 
 /// The gRPC service on a source's own port, which receives rows from child sites.
@@ -247,29 +284,22 @@ impl bridge_server::Bridge for Service {
 }
 
 /// Passes the messages of a site's gRPC call to the source: `first`, which was already read, and all that follow.
-pub fn attend(hub: SharedReceiverHub, first: Option<Up>, mut messages: Streaming<Up>) -> BridgeAnswerStream {
-    let session = {
-        let mut hub = lock(&hub);
-        hub.last_session += 1;
-        let session = hub.last_session;
-        hub.sessions.insert(session, Session::default());
-        if let Some(why) = hub.over {
-            hub.close(session, Status::unavailable(why));
-        }
-        session
-    };
-
+#[deprecated(note = "RENAME attend spawn_site_session")]
+pub fn attend(hub: SharedReceiverHub, mut first: Option<Up>, mut messages: Streaming<Up>) -> BridgeAnswerStream {
+    let session = lock(&hub).open_session();
     let answers = BridgeAnswerStream { hub: hub.clone(), session };
+
     tokio::spawn(async move {
-        let mut next = first;
         loop {
-            let message = if next.is_some() { next.take() } else { messages.message().await.ok().flatten() };
+            let message = if first.is_some() { first.take() } else { messages.message().await.ok().flatten() };
             let Some(message) = message else { break };
+
             let mut hub = lock(&hub);
-            if let Err(why) = hub.take(session, message) {
-                hub.close(session, Status::aborted(why));
+            if let Err(violation) = hub.take(session, message) {
+                hub.close(session, Status::aborted(violation));
             }
         }
+
         let mut hub = lock(&hub);
         hub.step(Event::Lost { session });
         hub.close(session, Status::aborted("the site has closed the connection"));
@@ -292,9 +322,9 @@ impl Stream for BridgeAnswerStream {
         if let Some(answer) = session.answers.pop_front() {
             return Poll::Ready(Some(Ok(Down { answer: Some(answer) })));
         }
-        if let Some(why) = session.closed.take() {
+        if let Some(status) = session.close_status.take() {
             hub.sessions.remove(&self.session);
-            return Poll::Ready(Some(Err(why)));
+            return Poll::Ready(Some(Err(status)));
         }
         session.waker = Some(context.waker().clone());
         Poll::Pending

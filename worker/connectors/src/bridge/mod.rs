@@ -1,18 +1,25 @@
-//! A bridge stores and forwards rows between two jobs: a transactional sink at a site, and a replayable source at its parent.
+//! A bridge stores and forwards rows between two jobs: a transactional sink at a site, and a replayable source at its
+//! parent.
 //!
 //! The sink writes rows to a log on the site's disk, and sends those that a completed checkpoint of the site covers.
 //! The source's cursors are part of the parent's checkpoints, and the site deletes only rows that all retained
 //! checkpoints of the parent cover. So rows count exactly once, whichever end is killed, and an offline site keeps
 //! running.
 //!
-//! [`sender`] and [`receiver`] are the state machines of the two ends, without I/O; [`history`] lets both detect a
-//! rewritten log; [`site_watermarks`] and [`absence`] decide which sites the parent's event time waits for, and how long. `sink`
-//! and `uplink` drive the sending end, `source` and `listener` the receiving end; `rows` and `columns` encode rows.
-//! [`BridgeRegistry`] connects ends that have no address of their own, and [`bucket`] decides which of its sinks sends next.
-//! [`shortage`] decides what a log does without free space, and [`dropped`] counts the rows that were deleted to free
-//! some. [`slow_clock`] recognises a site whose clock is far in the past, and [`replay`] and
-//! `replay_rows` the rows that a restored site sends again; [`source_positions`] does so without event time.
-//! [`broadcast`] carries tables the other way, over the same service.
+//! At the site:
+//! - `sink` writes the log, in the encoding of `rows` and `columns`.
+//! - [`sender`] decides what to send, without I/O, and `uplink` drives it. [`bucket`] decides which sink sends next.
+//! - [`shortage`] decides what a log does without free space, and [`dropped`] counts the rows deleted to free some.
+//!
+//! At the parent:
+//! - [`receiver`] decides what to accept and acknowledge, without I/O. `listener` and `source` drive it.
+//! - [`site_watermarks`] and [`absence`] decide which sites event time waits for, and how long. [`slow_clock`]
+//!   recognises a site whose clock is far in the past.
+//! - [`replay`] and `replay_rows` recognise the rows that a restored site sends again; [`source_positions`] does so
+//!   without event time.
+//!
+//! [`history`] lets both ends detect a rewritten log, and [`BridgeRegistry`] connects ends that have no address of
+//! their own. [`broadcast`] carries tables the other way, over the same service.
 
 mod absence;
 mod bridges;
@@ -47,8 +54,10 @@ mod tests;
 mod uplink;
 mod waiting;
 
-/// The state machines that send and receive rows between sites, exported for the fleet simulation, which drives them itself.
+/// The state machines that send and receive rows between sites, exported for the fleet simulation, which drives them
+/// itself.
 pub mod rules {
+    /// The receiving end, at the parent site.
     pub mod above {
         pub use super::super::read_order::next;
         pub use super::super::receiver::{Action, BridgeReceiver, Event, LogRewrite, ReceivedChunk, SiteCursor};
@@ -56,9 +65,11 @@ pub mod rules {
         pub use super::super::site_watermarks::{SiteLinkStatus, SiteTimeSnapshot, SiteWatermarks};
         pub use super::super::slow_clock::limit_clock_watermark;
     }
+    /// Both ends of a broadcast table.
     pub mod tables {
         pub use super::super::broadcast::{CopyVersions, PublishedTable, SiteTableCopy};
     }
+    /// The sending end, at a child site.
     pub mod below {
         pub use super::super::history::begin;
         pub use super::super::rows::SiteEventTime;

@@ -5,36 +5,36 @@ use crate::journal::{DurableLog, JournalDirectory, JournalLimits};
 use std::hash::{BuildHasher, RandomState};
 use std::path::Path;
 
-/// Rewinds the on-disk log of outgoing rows, whose id is `known`, to a checkpoint at which it ended before record `end`.
+/// Opens the on-disk log of outgoing rows, and rewinds it to a checkpoint at which it ended before record `end`. If
+/// this machine lacks that log, an empty one begins at `end`. `restored_log_id` is None without a checkpoint.
+#[deprecated(note = "RENAME go_back open_and_rewind_log")]
 pub fn go_back(
     name: &str,
-    log: &Path,
-    size: JournalLimits,
-    known: Option<u64>,
+    path: &Path,
+    limits: JournalLimits,
+    restored_log_id: Option<u64>,
     end: u64,
 ) -> Result<DurableLog<JournalDirectory>> {
-    let failed = |error: Error| error.with_message(format!("{name}: {error}"));
-    let open = || -> Result<DurableLog<JournalDirectory>> {
-        let directory = JournalDirectory::open(log).unavailable(|| format!("log `{}`", log.display()))?;
-        Ok(DurableLog::open(directory, random_id(), size)?.0)
-    };
-    let mut journal = open().map_err(failed)?;
+    let add_name = |error: Error| error.with_message(format!("{name}: {error}"));
+    let mut journal = open_or_create_log(path, limits).map_err(add_name)?;
 
-    if known.is_none() && journal.next() > journal.first() {
+    if restored_log_id.is_none() && journal.next() > journal.first() {
         let first = journal.first();
         let last = journal.next() - 1;
         tracing::warn!(
             "{name}: the job starts fresh; rows {first} to {last} of the sink's log are deleted, even if they \
-         have not been sent"
+             have not been sent"
         );
     }
 
-    let is_there = known.is_none_or(|known| known == journal.id());
-    if is_there && (journal.first()..=journal.next()).contains(&end) {
+    let is_expected_log = restored_log_id.is_none_or(|id| id == journal.id());
+    if is_expected_log && (journal.first()..=journal.next()).contains(&end) {
         match journal.rewind(end) {
-            // The job has meanwhile rewritten the log from a different checkpoint, so the log has other rows at this position.
+            Ok(()) => return Ok(journal),
+            // The job has meanwhile rewritten the log from a different checkpoint, so the log has other rows at this
+            // position.
             Err(error) if error.code == ErrorCode::Corrupt => tracing::warn!("{name}: {error}"),
-            rewound => return rewound.map_err(failed).map(|()| journal),
+            Err(error) => return Err(add_name(error)),
         }
     }
 
@@ -44,15 +44,22 @@ pub fn go_back(
              that were not sent are missing, and the parent site reports how many"
         );
     }
-
     drop(journal);
-    std::fs::remove_dir_all(log).unavailable(|| format!("{name}: cannot delete the sink's old log"))?;
-    let mut journal = open().map_err(failed)?;
+    std::fs::remove_dir_all(path).unavailable(|| format!("{name}: cannot delete the sink's old log"))?;
+
+    let mut journal = open_or_create_log(path, limits).map_err(add_name)?;
     journal.skip_to(end);
     Ok(journal)
 }
 
-/// A random id for one start of the job. The log of outgoing rows stores it, so that a rewrite after a restore can be detected.
+fn open_or_create_log(path: &Path, limits: JournalLimits) -> Result<DurableLog<JournalDirectory>> {
+    let directory = JournalDirectory::open(path).unavailable(|| format!("log `{}`", path.display()))?;
+    let (journal, _) = DurableLog::open(directory, random_id(), limits)?;
+    Ok(journal)
+}
+
+/// A random id for one start of the job. The log of outgoing rows stores it, so that a rewrite after a restore can be
+/// detected.
 pub fn random_id() -> u64 {
     RandomState::new().hash_one(std::process::id())
 }

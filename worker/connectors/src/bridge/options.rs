@@ -7,22 +7,27 @@ use ef_proto::connector::{
 
 /// The keys of the METADATA columns that a table of this connector may declare.
 pub const METADATA: &[&str] = &[ef_proto::connector::SITE];
-const NAME: &str = "a name of at most 200 characters like 'readings' or 'plant-a/line-3'";
-const ADDRESS: &str = "an address of this machine like '127.0.0.1:7080', because the connection is not encrypted";
+const NAME_ACCEPTED: &str = "a name of at most 200 characters like 'readings' or 'plant-a/line-3'";
+const ADDRESS_ACCEPTED: &str =
+    "an address of this machine like '127.0.0.1:7080', because the connection is not encrypted";
 const STREAM: OptionSpec = OptionSpec::new(
     "stream",
-    NAME,
+    NAME_ACCEPTED,
     "Name of the bridge's stream; the sending and the receiving table must use the same name.",
 )
 .required();
-const SITE: OptionSpec = OptionSpec::new("site", NAME, "At the site: the name under which this site sends its rows.");
-const SITE_ADDRESS: OptionSpec =
-    OptionSpec::new("address", ADDRESS, "At the site: the address on which the bridge table in the cloud listens.");
+const SITE: OptionSpec =
+    OptionSpec::new("site", NAME_ACCEPTED, "At the site: the name under which this site sends its rows.");
+const SITE_ADDRESS: OptionSpec = OptionSpec::new(
+    "address",
+    ADDRESS_ACCEPTED,
+    "At the site: the address on which the bridge table in the cloud listens.",
+);
 const LOG_SIZE: OptionSpec =
     OptionSpec::new("log.max-size", LOG_SIZE_ACCEPTED, "At the site: disk space for buffered rows.").or("1 gb");
 const LISTEN: OptionSpec = OptionSpec::new(
     "listen",
-    ADDRESS,
+    ADDRESS_ACCEPTED,
     "In the cloud: address and port on which the table accepts connections from sites.",
 );
 const ON_GAP: OptionSpec = OptionSpec::new(
@@ -40,9 +45,9 @@ pub(super) fn parse_sink_options(options: &mut TableOptions) -> Result<BridgeSin
     let log_bytes = LOG_SIZE.given(options, parse_log_bytes)?;
     let uplink = UplinkOptions::parse(options)?;
     Ok(BridgeSinkOptions {
-        stream: STREAM.get(options, name)?,
-        site: SITE.get(options, name)?,
-        address: SITE_ADDRESS.get(options, loopback)?,
+        stream: STREAM.get(options, parse_name)?,
+        site: SITE.get(options, parse_name)?,
+        address: SITE_ADDRESS.get(options, parse_loopback_address)?,
         log_bytes: log_bytes.or(uplink.log_bytes).unwrap_or(BridgeSinkOptions::LOG_BYTES),
         drops_oldest: uplink.drops_oldest,
         rate_limit: uplink.rate_limit,
@@ -54,8 +59,8 @@ pub(super) fn parse_sink_options(options: &mut TableOptions) -> Result<BridgeSin
 pub(super) fn parse_source_options(options: &mut TableOptions) -> Result<BridgeSourceOptions, OptionError> {
     let on_gap = ON_GAP.choice(options, [("fail", BridgeGapPolicy::Fail), ("continue", BridgeGapPolicy::Continue)])?;
     Ok(BridgeSourceOptions {
-        stream: STREAM.get(options, name)?,
-        listen: LISTEN.get(options, loopback)?,
+        stream: STREAM.get(options, parse_name)?,
+        listen: LISTEN.get(options, parse_loopback_address)?,
         on_gap,
         max_hold_ms: None,
         max_behind_ms: None,
@@ -67,13 +72,13 @@ pub(super) fn parse_source_options(options: &mut TableOptions) -> Result<BridgeS
     })
 }
 
-fn name(text: &str) -> Option<String> {
-    let fits = !text.trim().is_empty() && text.chars().count() <= 200 && !text.chars().any(char::is_control);
-    fits.then(|| text.to_owned())
+fn parse_name(text: &str) -> Option<String> {
+    let is_valid = !text.trim().is_empty() && text.chars().count() <= 200 && !text.chars().any(char::is_control);
+    is_valid.then(|| text.to_owned())
 }
 
 /// Accepts a loopback IP address with a port.
-fn loopback(text: &str) -> Option<String> {
+fn parse_loopback_address(text: &str) -> Option<String> {
     let (host, port) = text.rsplit_once(':')?;
     let octets: Option<Vec<u8>> = host.split('.').map(|octet| octet.parse().ok()).collect();
     let is_local = host == "[::1]" || octets.is_some_and(|octets| octets.len() == 4 && octets[0] == 127);

@@ -5,43 +5,48 @@ use super::identity::StreamIdentity;
 use crate::error::{Error, ErrorCode, Result};
 use crate::sync::{lock, unpoisoned};
 use ef_proto::wire::generated::bridge::Span;
+use std::ops::Range;
 use std::sync::{Condvar, Mutex};
 use std::time::Duration;
 use tokio::sync::Notify;
 
 /// Interval at which a sink that waits for free space checks again.
-const LOOK: Duration = Duration::from_secs(1);
+const SPACE_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
 /// The progress of sending a site's log to the parent site, shared by the sink's task and the sending thread.
 pub struct SharedProgress {
-    pub(super) state: Mutex<State>,
+    state: Mutex<ProgressState>,
     /// Wakes a sink that waits for disk space when log records may be deleted.
-    pub(super) released: Condvar,
+    released: Condvar,
     /// Notifies the sender of newly committed records.
-    pub(super) changed: Notify,
-    pub(super) stopped: Notify,
+    pub changed: Notify,
+    /// Ends the sending thread.
+    pub stopped: Notify,
 }
 
 /// Which records of a site's log may be sent to the parent site, and which may be deleted.
-pub(super) struct State {
-    pub(super) committed: u64,
-    pub(super) released: u64,
-    pub(super) first: u64,
+struct ProgressState {
+    /// The records before this number may be sent.
+    committed: u64,
+    /// The records before this number may be deleted.
+    released: u64,
+    /// The number of the log's oldest record.
+    first: u64,
     /// Ranges of deleted records that were not rows, see [`DroppedRecords`](super::dropped::DroppedRecords).
-    pub(super) silent: Vec<Span>,
+    rowless_spans: Vec<Span>,
     /// The log's identity as it is stored on disk.
-    pub(super) identity: StreamIdentity,
+    identity: StreamIdentity,
     /// The task was cancelled: no call waits for space any more.
-    pub(super) left: bool,
-    pub(super) failed: Option<Error>,
+    is_cancelled: bool,
+    failure: Option<Error>,
 }
 
-impl State {
+impl ProgressState {
     /// Fails if the sink must stop waiting: the sender has failed, or the task was cancelled.
-    pub(super) fn check_running(&self) -> Result<()> {
-        match &self.failed {
+    fn check_running(&self) -> Result<()> {
+        match &self.failure {
             Some(error) => Err(error.clone()),
-            None if self.left => Err(Error::new(ErrorCode::Unavailable, "the task was cancelled")),
+            None if self.is_cancelled => Err(Error::new(ErrorCode::Unavailable, "the task was cancelled")),
             None => Ok(()),
         }
     }
@@ -53,74 +58,116 @@ impl SharedProgress {
         committed: u64,
         released: u64,
         first: u64,
-        silent: Vec<Span>,
+        rowless_spans: Vec<Span>,
         identity: StreamIdentity,
     ) -> SharedProgress {
-        let state = Mutex::new(State { committed, released, first, silent, identity, left: false, failed: None });
+        let state = Mutex::new(ProgressState {
+            committed,
+            released,
+            first,
+            rowless_spans,
+            identity,
+            is_cancelled: false,
+            failure: None,
+        });
         SharedProgress { state, released: Condvar::new(), changed: Notify::new(), stopped: Notify::new() }
     }
 
+    /// Fails if the sending thread has met a permanent error.
+    #[deprecated(note = "RENAME check check_for_failure")]
     pub fn check(&self) -> Result<()> {
-        lock(&self.state).failed.clone().map_or(Ok(()), Err)
+        match &lock(&self.state).failure {
+            Some(error) => Err(error.clone()),
+            None => Ok(()),
+        }
     }
 
     /// Waits for disk space: until the parent site acknowledges records after `released`, or for a short time, because
     /// other files may have been deleted.
+    #[deprecated(note = "RENAME wait wait_for_release")]
     pub fn wait(&self, released: u64) -> Result<()> {
-        let waits = |state: &mut State| state.released <= released && !state.left && state.failed.is_none();
-        let waited = self.released.wait_timeout_while(lock(&self.state), LOOK, waits);
-        unpoisoned(waited).0.check_running()
+        let woken = self.released.wait_timeout_while(lock(&self.state), SPACE_CHECK_INTERVAL, |state| {
+            state.released <= released && !state.is_cancelled && state.failure.is_none()
+        });
+        let (state, _) = unpoisoned(woken);
+        state.check_running()
     }
 
     pub fn identity(&self) -> StreamIdentity {
         lock(&self.state).identity.clone()
     }
 
+    pub fn set_identity(&self, identity: StreamIdentity) {
+        lock(&self.state).identity = identity;
+    }
+
+    /// The ranges of deleted records that held no rows.
+    pub fn rowless_spans(&self) -> Vec<Span> {
+        lock(&self.state).rowless_spans.clone()
+    }
+
     /// Allows all records before `end` to be sent.
+    #[deprecated(note = "RENAME commit commit_records_before")]
     pub fn commit(&self, end: u64) {
         lock(&self.state).committed = end;
         self.changed.notify_one();
     }
 
+    #[deprecated(note = "RENAME committed committed_end")]
     pub fn committed(&self) -> u64 {
         lock(&self.state).committed
     }
 
     /// The position before which all records can be deleted.
+    #[deprecated(note = "RENAME released released_end")]
     pub fn released(&self) -> u64 {
         lock(&self.state).released
     }
 
-    /// The number of the log's oldest record, and the end of the checkpointed records, which may be sent.
-    pub(super) fn holds(&self) -> (u64, u64) {
+    /// Allows all records before `end` to be deleted, and wakes a sink that waits for disk space.
+    pub fn release_records_before(&self, end: u64) {
+        let mut state = lock(&self.state);
+        state.released = state.released.max(end);
+        drop(state);
+
+        self.released.notify_all();
+    }
+
+    /// The records from the log's oldest to the last that a completed checkpoint covers.
+    pub fn sendable_records(&self) -> Range<u64> {
         let state = lock(&self.state);
-        (state.first, state.committed)
+        state.first..state.committed
     }
 
     /// Sets the oldest record of the log.
+    #[deprecated(note = "RENAME begins_at set_first_record")]
     pub fn begins_at(&self, first: u64) {
         lock(&self.state).first = first;
     }
 
     /// Announces that the records before `first` are about to be deleted, even if they were not sent.
-    pub fn drops(&self, first: u64, silent: Vec<Span>) {
+    #[deprecated(note = "RENAME drops announce_dropped_records")]
+    pub fn drops(&self, first: u64, rowless_spans: Vec<Span>) {
         let mut state = lock(&self.state);
-        (state.first, state.silent) = (first, silent);
+        state.first = first;
+        state.rowless_spans = rowless_spans;
         drop(state);
         self.changed.notify_one();
     }
 
+    #[deprecated(note = "RENAME leave cancel_waits")]
     pub fn leave(&self) {
-        lock(&self.state).left = true;
+        lock(&self.state).is_cancelled = true;
         self.released.notify_all();
     }
 
+    #[deprecated(note = "RENAME stop stop_sender")]
     pub fn stop(&self) {
         self.stopped.notify_one();
     }
 
-    pub(super) fn fail(&self, error: Error) {
-        lock(&self.state).failed.get_or_insert(error);
+    pub fn record_failure(&self, error: Error) {
+        lock(&self.state).failure.get_or_insert(error);
         self.released.notify_all();
     }
 }

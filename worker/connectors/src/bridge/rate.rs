@@ -1,4 +1,5 @@
-//! Estimates the rate at which rows for the parent site are written, to predict the backlog while this site is offline. No I/O.
+//! Estimates the rate at which rows for the parent site are written, to predict the backlog while this site is offline.
+//! No I/O.
 
 use std::collections::VecDeque;
 
@@ -6,15 +7,23 @@ const MINUTE_MS: u64 = 60_000;
 const HOUR_MS: u64 = 60 * MINUTE_MS;
 
 /// Minimum observation time for estimating an hourly rate.
-const LEAST_MS: u64 = 10_000;
+const OBSERVED_MS_MIN: u64 = 10_000;
 
 /// The rows and bytes that a sink has written in each minute of the last hour, used to estimate its hourly rate.
 #[derive(Debug, Default)]
 pub struct HourlyWriteRate {
     /// When the sink began to count written rows.
     began_ms: u64,
-    /// One entry per minute that had rows: (minutes since 1970, rows, bytes).
-    minutes: VecDeque<(u64, u64, u64)>,
+    /// One entry per minute that had rows, oldest first.
+    minutes: VecDeque<MinuteTotals>,
+}
+
+#[derive(Debug)]
+struct MinuteTotals {
+    /// Minutes since 1970.
+    minute: u64,
+    rows: u64,
+    bytes: u64,
 }
 
 impl HourlyWriteRate {
@@ -22,33 +31,44 @@ impl HourlyWriteRate {
         HourlyWriteRate { began_ms: now_ms, minutes: VecDeque::new() }
     }
 
+    #[deprecated(note = "RENAME written record_write")]
     pub fn written(&mut self, rows: u64, bytes: u64, now_ms: u64) {
         let minute = now_ms / MINUTE_MS;
-        match self.minutes.back_mut().filter(|(last, ..)| *last >= minute) {
-            Some((_, rows_before, bytes_before)) => {
-                *rows_before += rows;
-                *bytes_before += bytes;
+        match self.minutes.back_mut() {
+            Some(newest) if newest.minute >= minute => {
+                newest.rows += rows;
+                newest.bytes += bytes;
             }
-            None => self.minutes.push_back((minute, rows, bytes)),
+            _ => self.minutes.push_back(MinuteTotals { minute, rows, bytes }),
         }
-        while self.minutes.front().is_some_and(|(first, ..)| first + 60 < minute) {
+
+        while self.minutes.front().is_some_and(|oldest| oldest.minute + 60 < minute) {
             self.minutes.pop_front();
         }
     }
 
     /// Rows and bytes written per hour. 0: there were none, or the sink has not run long enough for an estimate.
+    #[deprecated(note = "RENAME per_hour rows_and_bytes_per_hour")]
     pub fn per_hour(&self, now_ms: u64) -> (u64, u64) {
         // Begin the last hour at a whole minute, because rows are counted per minute.
         let from_ms = (now_ms.saturating_sub(HOUR_MS) / MINUTE_MS * MINUTE_MS).max(self.began_ms);
         let span_ms = now_ms.saturating_sub(from_ms);
-        if span_ms < LEAST_MS {
+        if span_ms < OBSERVED_MS_MIN {
             return (0, 0);
         }
-        let recent = self.minutes.iter().filter(|(minute, ..)| *minute >= from_ms / MINUTE_MS);
-        let (rows, bytes) = recent.fold((0, 0), |(rows, bytes), minute| (rows + minute.1, bytes + minute.2));
-        let hourly = |count: u64| (u128::from(count) * u128::from(HOUR_MS) / u128::from(span_ms)) as u64;
-        (hourly(rows), hourly(bytes))
+
+        let mut rows = 0;
+        let mut bytes = 0;
+        for totals in self.minutes.iter().filter(|totals| totals.minute >= from_ms / MINUTE_MS) {
+            rows += totals.rows;
+            bytes += totals.bytes;
+        }
+        (scale_to_hour(rows, span_ms), scale_to_hour(bytes, span_ms))
     }
+}
+
+fn scale_to_hour(count: u64, span_ms: u64) -> u64 {
+    (u128::from(count) * u128::from(HOUR_MS) / u128::from(span_ms)) as u64
 }
 
 #[cfg(test)]

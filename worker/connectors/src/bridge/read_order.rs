@@ -4,18 +4,27 @@ use super::receiver::BridgeReceiver;
 use super::site_watermarks::SiteWatermarks;
 
 /// Among the sites with unread rows, chooses the one furthest behind in event time, so that a backlog does not make the
-/// rows of other sites late.
-/// If all rows of a backlog are late anyway, its site takes turns with the others. `last`: the site that was read
-/// last.
+/// rows of other sites late. If all rows of a backlog are late anyway, its site takes turns with the others.
+#[deprecated(note = "RENAME next choose_next_site")]
 pub fn next<'a>(
     receiver: &'a BridgeReceiver,
     partitions: &SiteWatermarks,
     watermarks: &[i64],
-    last: &str,
+    last_read_site: &str,
 ) -> Option<&'a String> {
-    let takes_turns = |site: &&String| partitions.is_behind(site);
-    let watermark = |site: &&String| partitions.number(site).and_then(|partition| watermarks.get(partition).copied());
-    let least = receiver.ready().filter(|site| !takes_turns(site)).map(|site| watermark(&site)).min();
-    let due = || receiver.ready().filter(|site| takes_turns(site) || Some(watermark(site)) == least);
-    due().find(|site| site.as_str() > last).or_else(|| due().next())
+    let site_watermark = |site: &str| watermarks.get(partitions.number(site)?).copied();
+    let lowest_watermark =
+        receiver.ready().filter(|site| !partitions.is_behind(site)).map(|site| site_watermark(site)).min();
+
+    // The candidates take turns in the order of their names.
+    let mut first_candidate = None;
+    for site in receiver.ready() {
+        if partitions.is_behind(site) || Some(site_watermark(site)) == lowest_watermark {
+            if site.as_str() > last_read_site {
+                return Some(site);
+            }
+            first_candidate.get_or_insert(site);
+        }
+    }
+    first_candidate
 }

@@ -1,11 +1,11 @@
 //! The state machine with which a parent site receives the logs of rows that its child sites send. No I/O. It decides
 //! which copy of a site's log is accepted, from which record it is read, and what the site may delete.
 //!
-//! For each site a [`SiteCursor`] records what the job has read. It is part of every checkpoint, so a restored job requests
-//! the rows again. Rows are acknowledged to a site when all retained checkpoints cover them, never merely because they
-//! were received. Of two connected logs of a site, the one with the lower generation (a fencing token that the
-//! receiver assigns) is fenced, and so is a log that a new disk has replaced. A generation is
-//! sent to a site only when a completed checkpoint holds it, so that no restart loses it.
+//! For each site a [`SiteCursor`] records what the job has read. It is part of every checkpoint, so a restored job
+//! requests the rows again. Rows are acknowledged to a site when all retained checkpoints cover them, never merely
+//! because they were received. Of two connected logs of a site, the one with the lower generation (a fencing token that
+//! the receiver assigns) is fenced, and so is a log that a new disk has replaced. A generation is sent to a site only
+//! when a completed checkpoint holds it, so that no restart loses it.
 
 mod cursor;
 
@@ -22,9 +22,10 @@ use std::collections::{BTreeMap, VecDeque};
 
 /// Read positions are retained for at least this many completed checkpoints, because the newest checkpoint may turn out
 /// to be unreadable.
-const RETAINED: usize = 2;
+const RETAINED_CHECKPOINTS_MIN: usize = 2;
 
-/// A chunk of rows, records `first..end` of a child site's log, that has arrived at the parent site and waits to be read.
+/// A chunk of rows, records `first..end` of a child site's log, that has arrived at the parent site and waits to be
+/// read.
 #[derive(Clone, Debug, PartialEq)]
 pub struct ReceivedChunk {
     pub first: u64,
@@ -44,6 +45,7 @@ pub enum Event {
         session: u64,
         chunk: ReceivedChunk,
     },
+    #[deprecated(note = "RENAME Lost Disconnected")]
     Lost {
         session: u64,
     },
@@ -55,21 +57,18 @@ pub enum Event {
 /// An I/O action requested by the state machine that receives rows from child sites.
 #[derive(Clone, Debug, PartialEq)]
 pub enum Action {
-    Say {
-        session: u64,
-        answer: Answer,
-    },
+    #[deprecated(note = "RENAME Say Reply")]
+    Say { session: u64, answer: Answer },
     /// Closes the connection for this reason.
-    Close {
-        session: u64,
-        why: &'static str,
-    },
+    Close { session: u64, why: &'static str },
     /// The child site has deleted these log records before the parent site read them.
+    #[deprecated(note = "RENAME Lost ReportLostRows")]
     Lost {
         site: String,
         from: u64,
         to: u64,
-        /// The number of lost rows. It may be lower than the number of records, because some records hold only a watermark.
+        /// The number of lost rows. It may be lower than the number of records, because some records hold only a
+        /// watermark.
         rows: u64,
     },
 }
@@ -79,12 +78,14 @@ pub enum Action {
 struct Site {
     cursor: SiteCursor,
     /// The read position before the site's last chunk of rows was taken, restored if that chunk cannot be decoded.
-    before: Option<SiteCursor>,
+    previous_cursor: Option<SiteCursor>,
     /// The highest fencing token assigned to the site's log that is stored in a completed checkpoint.
     durable_generation: u64,
     session: Option<Session>,
-    snapshots: VecDeque<(Epoch, AckPosition)>,
-    kept: VecDeque<AckPosition>,
+    /// The site's position in each checkpoint that has not completed yet.
+    pending_positions: VecDeque<(Epoch, AckPosition)>,
+    /// The site's position in each retained checkpoint, oldest first.
+    retained_positions: VecDeque<AckPosition>,
 }
 
 /// A checkpointed position in a child site's log, to be sent to that site as an acknowledgement.
@@ -101,25 +102,27 @@ struct Session {
     id: u64,
     /// The end position of the child site's log of rows when the site connected.
     end: u64,
-    /// The number after the last record received on this connection. None: the site has not received its resume position yet.
-    received: Option<u64>,
+    /// The number after the last record received on this connection. None: the site has not received its resume
+    /// position yet.
+    received_end: Option<u64>,
     queue: VecDeque<ReceivedChunk>,
     queued_bytes: u64,
     taken_bytes: u64,
     /// The last acknowledgement sent to the child site. It is not repeated at each checkpoint: on a metered link with
     /// few rows, that would be most of the traffic.
-    acked: Option<Acked>,
+    last_ack: Option<Acked>,
 }
 
-/// The state machine that receives rows from child sites: tracks each site's connection, read position and acknowledgements.
+/// The state machine that receives rows from child sites: tracks each site's connection, read position and
+/// acknowledgements.
 #[derive(Debug)]
 pub struct BridgeReceiver {
     sites: BTreeMap<String, Site>,
     on_gap: BridgeGapPolicy,
     /// The fencing tokens that this run of the job assigns to the logs of child sites are all higher than this number.
-    generations: u64,
+    generation_base: u64,
     /// The positions of this many completed checkpoints are retained: a job may start from any of them.
-    retained: usize,
+    retained_checkpoints: usize,
 }
 
 impl BridgeReceiver {
@@ -127,12 +130,18 @@ impl BridgeReceiver {
     /// So no token is assigned twice, even if the job restores a checkpoint from before it assigned one.
     pub fn new(cursors: BTreeMap<String, SiteCursor>, on_gap: BridgeGapPolicy, incarnation: u64) -> BridgeReceiver {
         let sites = cursors.into_iter().map(|(name, cursor)| (name, Site::new(cursor))).collect();
-        BridgeReceiver { sites, on_gap, generations: incarnation << 16, retained: RETAINED }
+        BridgeReceiver {
+            sites,
+            on_gap,
+            generation_base: incarnation << 16,
+            retained_checkpoints: RETAINED_CHECKPOINTS_MIN,
+        }
     }
 
     /// Sets the number of checkpoints that the job retains.
+    #[deprecated(note = "RENAME retaining with_retained_checkpoints")]
     pub fn retaining(self, checkpoints: usize) -> BridgeReceiver {
-        BridgeReceiver { retained: checkpoints.max(RETAINED), ..self }
+        BridgeReceiver { retained_checkpoints: checkpoints.max(RETAINED_CHECKPOINTS_MIN), ..self }
     }
 
     pub fn cursors(&self) -> impl Iterator<Item = (&String, &SiteCursor)> {
@@ -140,12 +149,13 @@ impl BridgeReceiver {
     }
 
     /// Returns the sites that have rewritten records which were already read, once for each time. Must be called before
-    /// [`BridgeReceiver::take`], because the next chunk may repeat rows.
+    /// [`BridgeReceiver::take_chunk`], because the next chunk may repeat rows.
     pub fn take_rewrites(&mut self) -> impl Iterator<Item = (&String, LogRewrite)> {
         self.sites.iter_mut().filter_map(|(name, site)| Some((name, site.cursor.rewrite.take()?)))
     }
 
     /// Number of rows that child sites deleted before this source could read them.
+    #[deprecated(note = "RENAME lost count_lost_rows")]
     pub fn lost(&self) -> u64 {
         self.sites.values().map(|site| site.cursor.lost).sum()
     }
@@ -156,43 +166,48 @@ impl BridgeReceiver {
 
     /// Whether some rows that the site has sent, or had when it connected, were not read yet.
     pub fn has_backlog(&self, site: &str) -> bool {
-        let waits = |session: &Session, next| next < session.end || !session.queue.is_empty();
-        let of = |site: &Site| site.session.as_ref().is_some_and(|session| waits(session, site.cursor.read.next));
-        self.sites.get(site).is_some_and(of)
+        let Some(Site { cursor, session: Some(session), .. }) = self.sites.get(site) else { return false };
+        cursor.read.next < session.end || !session.queue.is_empty()
     }
 
-    /// Whether a site cannot send until a checkpoint has stored the generation (fencing token) newly assigned to its log.
+    /// Whether a site cannot send until a checkpoint has stored the generation (fencing token) newly assigned to its
+    /// log.
     pub fn wants_checkpoint(&self) -> bool {
         self.sites.values().any(|site| site.is_waiting())
     }
 
     /// Sites with rows that can be read now.
+    #[deprecated(note = "RENAME ready sites_with_queued_chunks")]
     pub fn ready(&self) -> impl Iterator<Item = &String> {
-        let has_rows = |site: &Site| site.session.as_ref().is_some_and(|session| !session.queue.is_empty());
-        self.sites.iter().filter(move |(_, site)| has_rows(site)).map(|(name, _)| name)
+        self.sites.iter().filter(|(_, site)| site.has_queued_chunks()).map(|(name, _)| name)
     }
 
     /// Takes the next chunk of rows received from the site. Its records below the returned number are duplicates that
     /// the job has already read.
+    #[deprecated(note = "RENAME take take_chunk")]
     pub fn take(&mut self, site: &str) -> Option<(ReceivedChunk, u64, Action)> {
-        let Site { cursor, before, session, .. } = self.sites.get_mut(site)?;
+        let Site { cursor, previous_cursor, session, .. } = self.sites.get_mut(site)?;
         let session = session.as_mut()?;
         let chunk = session.queue.pop_front()?;
-        *before = Some(cursor.clone());
-        let from = std::mem::replace(&mut cursor.read.next, chunk.end);
+
+        *previous_cursor = Some(cursor.clone());
+        let first_unread = std::mem::replace(&mut cursor.read.next, chunk.end);
+
         session.queued_bytes -= chunk.bytes.len() as u64;
         session.taken_bytes += chunk.bytes.len() as u64;
         let answer = Answer::TakenBytes(session.taken_bytes);
-        Some((chunk, from, Action::Say { session: session.id, answer }))
+        Some((chunk, first_unread, Action::Say { session: session.id, answer }))
     }
 
     /// Puts back a chunk that could not be read, so that it is requested again. Returns the connection to close.
+    #[deprecated(note = "RENAME give_back roll_back_last_chunk")]
     pub fn give_back(&mut self, site: &str) -> Option<u64> {
-        let Site { cursor, before, session, .. } = self.sites.get_mut(site)?;
+        let Site { cursor, previous_cursor, session, .. } = self.sites.get_mut(site)?;
+
         // Roll the read position back to before the unreadable chunk. This may also undo a later handshake (Hello),
         // which the site repeats on its next connection.
-        if let Some(before) = before.take() {
-            *cursor = SiteCursor { generation: cursor.generation, ..before };
+        if let Some(previous_cursor) = previous_cursor.take() {
+            *cursor = SiteCursor { generation: cursor.generation, ..previous_cursor };
         }
         session.take().map(|session| session.id)
     }
@@ -200,10 +215,13 @@ impl BridgeReceiver {
     pub fn step(&mut self, event: Event) -> Vec<Action> {
         match event {
             Event::Hello { session, hello } => self.hello(session, hello),
-            Event::Chunk { session, chunk } => self.chunk(session, chunk).into_iter().collect(),
+            Event::Chunk { session, chunk } => match self.queue_chunk(session, chunk) {
+                Ok(()) => Vec::new(),
+                Err(why) => vec![Action::Close { session, why }],
+            },
             Event::Lost { session } => {
                 for site in self.sites.values_mut() {
-                    site.session.take_if(|of| of.id == session);
+                    site.session.take_if(|current| current.id == session);
                 }
                 Vec::new()
             }
@@ -211,20 +229,21 @@ impl BridgeReceiver {
                 for site in self.sites.values_mut() {
                     let SiteCursor { generation, read, .. } = &site.cursor;
                     let start = read.starts.last().map_or(0, |start| start.id);
-                    site.snapshots.push_back((epoch, AckPosition { generation: *generation, start, next: read.next }));
+                    site.pending_positions
+                        .push_back((epoch, AckPosition { generation: *generation, start, next: read.next }));
                 }
                 Vec::new()
             }
             Event::Completed(epoch) => {
-                let retained = self.retained;
-                self.sites.values_mut().flat_map(|site| site.completed(epoch, retained)).collect()
+                let retained_checkpoints = self.retained_checkpoints;
+                self.sites.values_mut().flat_map(|site| site.completed(epoch, retained_checkpoints)).collect()
             }
         }
     }
 
+    #[deprecated(note = "RENAME hello handle_hello")]
     fn hello(&mut self, session: u64, hello: Hello) -> Vec<Action> {
-        let mut actions = Vec::new();
-        let Some(last) = hello.starts.last().copied() else {
+        let Some(last_start) = hello.starts.last().copied() else {
             return vec![Action::Close {
                 session,
                 why: "the site's Hello message is invalid: its history of job starts is empty",
@@ -235,88 +254,85 @@ impl BridgeReceiver {
             // A site seen for the first time is read from the start of its log, or from its oldest remaining record if
             // the log has sent rows elsewhere before.
             let next = if hello.generation == 0 { hello.starts[0].from } else { hello.first };
-            let read = LogReadPosition { starts: vec![last], next };
+            let read = LogReadPosition { starts: vec![last_start], next };
             Site::new(SiteCursor { generation: 0, read, given_up: Vec::new(), lost: 0, rewrite: None })
         });
+        let cursor = &mut site.cursor;
+        let is_continuation = follows(&hello.starts, &cursor.read.starts);
 
-        let say = |answer| Action::Say { session, answer };
-        let known = &mut site.cursor;
-        let generation = hello.generation;
-        let is_ours = follows(&hello.starts, &known.read.starts);
-
-        // A lower generation (fencing token) means that an outdated copy of the site's log has connected. Only one copy may send.
-        let is_old = generation > 0 && generation < known.generation && !is_ours;
-        let other = site.session.as_ref().is_some_and(|other| other.id != session);
-        if is_old && (other || !known.is_copy(&hello.starts)) {
-            return vec![say(Answer::Fenced(known.generation))];
-        }
-        if let Some(old) = site.session.take().filter(|old| old.id != session) {
-            actions.push(Action::Close { session: old.id, why: "the site has connected again" });
+        // A lower generation (fencing token) means that an outdated copy of the site's log has connected. Only one copy
+        // may send.
+        let is_outdated = hello.generation > 0 && hello.generation < cursor.generation && !is_continuation;
+        let has_other_session = site.session.as_ref().is_some_and(|other| other.id != session);
+        if is_outdated && (has_other_session || !cursor.is_copy(&hello.starts)) {
+            return vec![Action::Say { session, answer: Answer::Fenced(cursor.generation) }];
         }
 
-        let next = known.next_of(&hello.starts);
-        // Detects a site whose disk has silently lost rows that were already read here, or an outdated copy of the log.
-        let is_behind = generation == known.generation && (!is_ours || hello.end < next);
-        let renews = match generation {
-            // The site's log has no generation (fencing token) yet, possibly because the message that assigned one was lost.
-            0 => known.generation == 0 || !is_ours,
-            _ => is_behind || is_old,
-        };
-        let waits = renews || generation < known.generation;
-        known.generation =
-            if renews { known.generation.max(self.generations) + 1 } else { known.generation.max(generation) };
-        known.turn_to(hello.starts, if renews { hello.end } else { u64::MAX });
+        let mut actions = Vec::new();
+        if let Some(previous) = site.session.take()
+            && previous.id != session
+        {
+            actions.push(Action::Close { session: previous.id, why: "the site has connected again" });
+        }
 
-        let read = &mut known.read;
-        let first = hello.first;
-        let mut received = None;
-        if waits {
-            if site.durable_generation >= known.generation {
-                actions.push(say(Answer::Renew(known.generation)));
-            }
+        let needs_new_generation = if hello.generation == 0 {
+            // The site's log has no generation yet, possibly because the message that assigned one was lost.
+            cursor.generation == 0 || !is_continuation
         } else {
-            if first > read.next {
-                let from = read.next;
-                let to = first;
-                let within = |span: &Span| span.to.min(to).saturating_sub(span.from.max(from));
-                let rows = (to - from).saturating_sub(hello.silent.iter().map(within).sum());
-                actions.push(Action::Lost { site: hello.site, from, to, rows });
-                if self.on_gap == BridgeGapPolicy::Continue {
-                    (read.next, known.lost) = (first, known.lost + rows);
-                }
-            }
-
-            let resumes = first <= read.next;
-            actions.push(say(if resumes { Answer::Resume(read.next) } else { Answer::Gap(read.next) }));
-            received = resumes.then_some(read.next);
+            // Detects a site whose disk has silently lost rows that were already read here, or an outdated copy of the
+            // log.
+            let lacks_read_rows = !is_continuation || hello.end < cursor.next_of(&hello.starts);
+            is_outdated || (hello.generation == cursor.generation && lacks_read_rows)
+        };
+        let awaits_generation = needs_new_generation || hello.generation < cursor.generation;
+        if needs_new_generation {
+            cursor.generation = cursor.generation.max(self.generation_base) + 1;
+            cursor.turn_to(hello.starts, hello.end);
+        } else {
+            cursor.generation = cursor.generation.max(hello.generation);
+            cursor.turn_to(hello.starts, u64::MAX);
         }
 
-        site.session = Some(Session {
-            id: session,
-            end: hello.end,
-            received,
-            queue: VecDeque::new(),
-            queued_bytes: 0,
-            taken_bytes: 0,
-            acked: None,
-        });
+        if awaits_generation {
+            if site.durable_generation >= cursor.generation {
+                actions.push(Action::Say { session, answer: Answer::Renew(cursor.generation) });
+            }
+            site.session = Some(Session::new(session, hello.end, None));
+            return actions;
+        }
+
+        // The site may have deleted records that were not read yet.
+        if hello.first > cursor.read.next {
+            let rows = count_rows_in_gap(cursor.read.next, hello.first, &hello.silent);
+            actions.push(Action::Lost { site: hello.site, from: cursor.read.next, to: hello.first, rows });
+            if self.on_gap == BridgeGapPolicy::Continue {
+                cursor.read.next = hello.first;
+                cursor.lost += rows;
+            }
+        }
+
+        let next = cursor.read.next;
+        let can_resume = hello.first <= next;
+        let answer = if can_resume { Answer::Resume(next) } else { Answer::Gap(next) };
+        actions.push(Action::Say { session, answer });
+        site.session = Some(Session::new(session, hello.end, can_resume.then_some(next)));
         actions
     }
 
-    fn chunk(&mut self, session: u64, chunk: ReceivedChunk) -> Option<Action> {
-        let of = self.sites.values_mut().filter_map(|site| site.session.as_mut()).find(|of| of.id == session);
-        let close = |why| Some(Action::Close { session, why });
-        let Some(Session { received: Some(received), queue, queued_bytes, taken_bytes, .. }) = of else {
-            return close("the site has sent rows before it received its resume position");
+    /// Queues a chunk until the source reads it, unless it is a duplicate. Err: how the site violates the protocol.
+    fn queue_chunk(&mut self, session_id: u64, chunk: ReceivedChunk) -> Result<(), &'static str> {
+        let session =
+            self.sites.values_mut().filter_map(|site| site.session.as_mut()).find(|session| session.id == session_id);
+        let Some(Session { received_end: Some(received_end), queue, queued_bytes, taken_bytes, .. }) = session else {
+            return Err("the site has sent rows before it received its resume position");
         };
-
-        if chunk.first > *received {
-            return close("rows are missing between two chunks that the site has sent");
+        if chunk.first > *received_end {
+            return Err("rows are missing between two chunks that the site has sent");
         }
 
         let bytes = chunk.bytes.len() as u64;
-        if chunk.end > *received {
-            *received = chunk.end;
+        if chunk.end > *received_end {
+            *received_end = chunk.end;
             *queued_bytes += bytes;
             queue.push_back(chunk);
         } else {
@@ -324,52 +340,76 @@ impl BridgeReceiver {
         }
 
         if *queued_bytes > WINDOW_BYTES + CHUNK_BYTES_MAX {
-            close("the site has sent more than its flow-control window allows")
-        } else {
-            None
+            return Err("the site has sent more than its flow-control window allows");
         }
+        Ok(())
+    }
+}
+
+/// The number of log records in `from..to` that were rows.
+fn count_rows_in_gap(from: u64, to: u64, rowless_spans: &[Span]) -> u64 {
+    let rowless_records = rowless_spans.iter().map(|span| span.to.min(to).saturating_sub(span.from.max(from))).sum();
+    (to - from).saturating_sub(rowless_records)
+}
+
+impl Session {
+    fn new(id: u64, end: u64, received_end: Option<u64>) -> Session {
+        Session { id, end, received_end, queue: VecDeque::new(), queued_bytes: 0, taken_bytes: 0, last_ack: None }
     }
 }
 
 impl Site {
     fn new(cursor: SiteCursor) -> Site {
-        let snapshots = VecDeque::new();
-        let kept = VecDeque::new();
-        Site { durable_generation: cursor.generation, cursor, before: None, session: None, snapshots, kept }
+        Site {
+            durable_generation: cursor.generation,
+            cursor,
+            previous_cursor: None,
+            session: None,
+            pending_positions: VecDeque::new(),
+            retained_positions: VecDeque::new(),
+        }
     }
 
+    fn has_queued_chunks(&self) -> bool {
+        self.session.as_ref().is_some_and(|session| !session.queue.is_empty())
+    }
+
+    #[deprecated(note = "RENAME is_waiting is_waiting_for_checkpoint")]
     fn is_waiting(&self) -> bool {
         self.session.is_some() && self.cursor.generation > self.durable_generation
     }
 
-    fn completed(&mut self, epoch: Epoch, retained: usize) -> Vec<Action> {
+    #[deprecated(note = "RENAME completed handle_completed_checkpoint")]
+    fn completed(&mut self, epoch: Epoch, retained_checkpoints: usize) -> Vec<Action> {
         let was_waiting = self.is_waiting();
-        while let Some((_, mark)) = self.snapshots.pop_front_if(|(of, _)| *of <= epoch) {
+        while let Some((_, position)) =
+            self.pending_positions.pop_front_if(|(pending_epoch, _)| *pending_epoch <= epoch)
+        {
             // Keep only the newest read position up to the completed checkpoint: older pending checkpoints were
             // aborted.
-            if self.snapshots.front().is_none_or(|(of, _)| *of > epoch) {
-                self.durable_generation = self.durable_generation.max(mark.generation);
-                self.kept.push_back(mark);
+            if self.pending_positions.front().is_none_or(|(pending_epoch, _)| *pending_epoch > epoch) {
+                self.durable_generation = self.durable_generation.max(position.generation);
+                self.retained_positions.push_back(position);
             }
         }
 
-        while self.kept.len() > retained {
-            self.kept.pop_front();
+        while self.retained_positions.len() > retained_checkpoints {
+            self.retained_positions.pop_front();
         }
 
-        let Some(Session { id, received, acked, .. }) = &mut self.session else { return Vec::new() };
+        let Some(Session { id, received_end, last_ack, .. }) = &mut self.session else { return Vec::new() };
         let session = *id;
         let mut actions = Vec::new();
-        if was_waiting && self.cursor.generation <= self.durable_generation && received.is_none() {
+        if was_waiting && self.cursor.generation <= self.durable_generation && received_end.is_none() {
             actions.push(Action::Say { session, answer: Answer::Renew(self.cursor.generation) });
         }
 
-        if self.kept.len() == retained
-            && let Some(AckPosition { start, next, .. }) = self.kept.front().copied()
+        if self.retained_positions.len() == retained_checkpoints
+            && let Some(AckPosition { start, next, .. }) = self.retained_positions.front().copied()
         {
-            let now = Acked { start, next };
-            if acked.replace(now) != Some(now) {
-                actions.push(Action::Say { session, answer: Answer::Acked(now) });
+            let ack = Acked { start, next };
+            if last_ack.replace(ack) != Some(ack) {
+                actions.push(Action::Say { session, answer: Answer::Acked(ack) });
             }
         }
         actions

@@ -7,7 +7,8 @@
 
 use serde::{Deserialize, Serialize};
 
-/// Times that are further than this ahead of the clock, or of the watermark, come from a wrong clock and cover no other rows.
+/// Times that are further than this ahead of the clock, or of the watermark, come from a wrong clock and cover no other
+/// rows.
 pub const AHEAD_MS: i64 = 86_400_000;
 
 /// A set of rows that have arrived from a site.
@@ -21,6 +22,7 @@ struct ArrivedRows {
 
 impl ArrivedRows {
     /// Removes the hashes of rows up to this time.
+    #[deprecated(note = "RENAME forget forget_hashes_until")]
     fn forget(&mut self, until_ms: Option<i64>) {
         let covered = self.ahead.partition_point(|(time_ms, _)| Some(*time_ms) <= until_ms);
         self.ahead.drain(..covered);
@@ -35,7 +37,9 @@ pub struct ReplayFilter {
 }
 
 impl ReplayFilter {
-    /// Records that the site has gone back. Returns the time up to which its rows had arrived, if known.
+    /// Records that the site was restored to an older state. Returns the time up to which its rows had arrived, if
+    /// known.
+    #[deprecated(note = "RENAME rewind expect_replay")]
     pub fn rewind(&mut self) -> Option<i64> {
         self.repeated = self.arrived.clone();
         self.arrived.until_ms
@@ -45,16 +49,24 @@ impl ReplayFilter {
         self.repeated != ArrivedRows::default()
     }
 
-    /// Whether this row had arrived before the site went back. Equal rows are repeats only as often as they had arrived.
+    /// Whether this row had arrived before the site was restored. Equal rows are repeats only as often as they had
+    /// arrived.
     pub fn is_repeat(&mut self, time_ms: i64, hash: u32) -> bool {
-        Some(time_ms) <= self.repeated.until_ms
-            || self.repeated.ahead.binary_search(&(time_ms, hash)).map(|at| self.repeated.ahead.remove(at)).is_ok()
+        if Some(time_ms) <= self.repeated.until_ms {
+            return true;
+        }
+
+        let Ok(index) = self.repeated.ahead.binary_search(&(time_ms, hash)) else { return false };
+        self.repeated.ahead.remove(index);
+        true
     }
 
     /// Records that the site's watermark has passed this time. Returns the time after which rows must be remembered.
+    #[deprecated(note = "RENAME pass advance_watermark")]
     pub fn pass(&mut self, passed_ms: Option<i64>) -> Option<i64> {
         self.repeated.until_ms.take_if(|until_ms| Some(*until_ms) < passed_ms);
         self.repeated.forget(passed_ms);
+
         self.arrived.until_ms = self.arrived.until_ms.max(passed_ms);
         self.arrived.forget(self.arrived.until_ms);
         self.arrived.until_ms
@@ -62,10 +74,12 @@ impl ReplayFilter {
 
     /// Remembers new rows that are ahead of the watermark, at most `capacity` in all. Older ones are covered by time if
     /// that is at most `reach_ms`, and else forgotten.
+    #[deprecated(note = "RENAME remember remember_rows")]
     pub fn remember(&mut self, rows: impl Iterator<Item = (i64, u32)>, capacity: usize, reach_ms: Option<i64>) {
         let ArrivedRows { until_ms, ahead } = &mut self.arrived;
         ahead.extend(rows);
         ahead.sort_unstable();
+
         let evicted = ahead.drain(..ahead.len().saturating_sub(capacity)).map(|(time_ms, _)| Some(time_ms));
         *until_ms = evicted.filter(|time_ms| *time_ms <= reach_ms).fold(*until_ms, Option::max);
         ahead.shrink_to(2 * capacity);

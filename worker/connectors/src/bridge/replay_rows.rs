@@ -15,23 +15,24 @@ use ef_proto::connector::BridgeRowTime;
 const HASHES: usize = 4096;
 const SITE_HASHES_MIN: usize = 8;
 
-/// Number of source partitions whose positions the sites of a source share, and the least that each gets. Every checkpoint stores
-/// them, with about 50 bytes each.
+/// Number of source partitions whose positions the sites of a source share, and the least that each gets. Every
+/// checkpoint stores them, with about 50 bytes each.
 const PARTITIONS: usize = 8192;
 const SITE_PARTITIONS_MIN: usize = 32;
 
-/// Returns the rows whose source positions have not arrived before. `sites`: how many the source has.
+/// Returns the rows whose source positions have not arrived before.
 pub fn drop_repeated_runs(
     arrived: &mut ArrivedPositions,
     runs: &[SourceRun],
     batch: RecordBatch,
-    sites: usize,
+    site_count: usize,
 ) -> Result<RecordBatch> {
-    if runs.iter().map(|run| run.rows).fold(0, u64::saturating_add) != batch.num_rows() as u64 {
+    let labelled_rows = runs.iter().map(|run| run.rows).fold(0, u64::saturating_add);
+    if labelled_rows != batch.num_rows() as u64 {
         return Ok(batch);
     }
 
-    let capacity = (PARTITIONS / sites.max(1)).max(SITE_PARTITIONS_MIN);
+    let capacity = (PARTITIONS / site_count.max(1)).max(SITE_PARTITIONS_MIN);
     let mut is_new = Vec::with_capacity(batch.num_rows());
     for run in runs {
         let repeated = arrived.record_run(run, capacity);
@@ -56,33 +57,34 @@ impl RepeatedRowDropper {
         Ok(RepeatedRowDropper { time: time.clone(), zone: WindowTimeZone::of(time.zone.as_deref())?, dropped: 0 })
     }
 
-    /// Returns the rows that have not arrived before. `watermark`: the site's, after these rows. `sites`: how many the
-    /// source has.
+    /// Returns the rows that have not arrived before. `watermark`: the site's, after these rows.
+    #[deprecated(note = "RENAME apply drop_repeated_rows")]
     pub fn apply(
         &mut self,
         filter: &mut ReplayFilter,
         batch: RecordBatch,
         watermark: Option<i64>,
-        sites: usize,
+        site_count: usize,
         now_ms: i64,
     ) -> Result<RecordBatch> {
         let column = batch.column(self.time.column);
-        let per_milli = match column.data_type() {
+        let ticks_per_ms = match column.data_type() {
             DataType::Timestamp(TimeUnit::Microsecond, _) => 1_000,
             DataType::Timestamp(TimeUnit::Nanosecond, _) => 1_000_000,
             _ => 1,
         };
-        let mut wide = Vec::new();
-        let mut hashes = Vec::new();
-        let ticks = as_i64(column, &mut wide);
-        let time = |row: usize| {
-            column.is_valid(row).then(|| ticks[row].div_euclid(per_milli).saturating_add(self.time.offset_ms))
+        let mut widened = Vec::new();
+        let ticks = as_i64(column, &mut widened);
+        let row_time_ms = |row: usize| {
+            column.is_valid(row).then(|| ticks[row].div_euclid(ticks_per_ms).saturating_add(self.time.offset_ms))
         };
+
+        let mut hashes = Vec::new();
         let mut is_new = vec![true; batch.num_rows()];
         if filter.is_replaying() {
             hash_rows(batch.columns(), &mut hashes)?;
             for (row, is_new) in is_new.iter_mut().enumerate() {
-                *is_new = time(row).is_none_or(|time_ms| !filter.is_repeat(time_ms, hashes[row] as u32));
+                *is_new = row_time_ms(row).is_none_or(|time_ms| !filter.is_repeat(time_ms, hashes[row] as u32));
             }
         }
 
@@ -91,23 +93,26 @@ impl RepeatedRowDropper {
         let until_ms = filter.pass(passed_ms);
 
         // Rows are nearly in time order, so only the last ones of a batch need hashes.
-        let is_ahead = |row: &usize| is_new[*row] && time(*row) > until_ms;
+        let is_ahead = |row: &usize| is_new[*row] && row_time_ms(*row) > until_ms;
         if let Some(first) = (0..is_new.len()).find(is_ahead) {
             hash_rows(batch.slice(first, is_new.len() - first).columns(), &mut hashes)?;
-            let ahead = (first..is_new.len()).filter(is_ahead);
-            let ahead = ahead.filter_map(|row| Some((time(row)?, hashes[row - first] as u32)));
+            let rows_ahead = (first..is_new.len())
+                .filter(is_ahead)
+                .filter_map(|row| Some((row_time_ms(row)?, hashes[row - first] as u32)));
+
             // A partial aggregate may come again with other values, so only its time identifies it.
-            let capacity = if self.time.slice_ms.is_some() { 0 } else { (HASHES / sites.max(1)).max(SITE_HASHES_MIN) };
+            let capacity =
+                if self.time.slice_ms.is_some() { 0 } else { (HASHES / site_count.max(1)).max(SITE_HASHES_MIN) };
             let reach_ms = AHEAD_MS.max(self.time.slice_ms.unwrap_or(0));
-            filter.remember(ahead, capacity, passed_ms.map(|passed_ms| passed_ms.saturating_add(reach_ms)));
+            filter.remember(rows_ahead, capacity, passed_ms.map(|passed_ms| passed_ms.saturating_add(reach_ms)));
         }
 
-        let repeats = is_new.iter().filter(|is_new| !**is_new).count();
-        if repeats == 0 {
+        let repeated_rows = is_new.iter().filter(|is_new| !**is_new).count();
+        if repeated_rows == 0 {
             return Ok(batch);
         }
 
-        self.dropped += repeats as u64;
+        self.dropped += repeated_rows as u64;
         filter_record_batch(&batch, &BooleanArray::from(is_new))
             .internal(|| "cannot drop a site's repeated rows".into())
     }

@@ -30,19 +30,27 @@ pub struct SiteEventTime {
 impl SiteEventTime {
     const BYTES: usize = 9;
 
-    fn write(self, into: &mut Vec<u8>) {
+    #[deprecated(note = "RENAME write encode")]
+    fn write(self, output: &mut Vec<u8>) {
         if self != SiteEventTime::default() {
-            into.extend_from_slice(&self.watermark.unwrap_or(i64::MIN).to_le_bytes());
-            into.push(self.idle.into());
+            output.extend_from_slice(&self.watermark.unwrap_or(i64::MIN).to_le_bytes());
+            output.push(self.idle.into());
         }
     }
 
+    /// Returns None if the bytes have a wrong length.
+    #[deprecated(note = "RENAME read decode")]
     fn read(bytes: &[u8]) -> Option<SiteEventTime> {
-        let Some((watermark, idle)) = bytes.split_first_chunk::<8>() else {
-            return bytes.is_empty().then(SiteEventTime::default);
-        };
-        let watermark = Some(i64::from_le_bytes(*watermark)).filter(|watermark| *watermark > i64::MIN);
-        (bytes.len() == SiteEventTime::BYTES).then_some(SiteEventTime { watermark, idle: idle[0] != 0 })
+        if bytes.is_empty() {
+            return Some(SiteEventTime::default());
+        }
+        if bytes.len() != SiteEventTime::BYTES {
+            return None;
+        }
+
+        let (watermark_bytes, idle_flag) = bytes.split_first_chunk::<8>()?;
+        let watermark = i64::from_le_bytes(*watermark_bytes);
+        Some(SiteEventTime { watermark: (watermark > i64::MIN).then_some(watermark), idle: idle_flag[0] != 0 })
     }
 }
 
@@ -61,47 +69,52 @@ pub enum ChunkEncoding {
 
 /// Encodes rows and the site's watermark as one chunk, to be stored on disk and sent to the parent site.
 pub struct ChunkEncoder {
-    schema: Vec<u8>,
-    rows: SchemaRef,
+    encoded_schema: Vec<u8>,
+    arrow_schema: SchemaRef,
     /// The Arrow IPC encoder. None: rows are encoded column by column ([`ChunkEncoding::Columns`]) instead.
-    encoder: Option<IpcBatchEncoder>,
+    ipc_encoder: Option<IpcBatchEncoder>,
 }
 
 impl ChunkEncoder {
-    pub fn new(schema: &Schema, form: ChunkEncoding) -> Result<ChunkEncoder> {
-        let rows = schema.to_arrow();
+    pub fn new(schema: &Schema, encoding: ChunkEncoding) -> Result<ChunkEncoder> {
         // Creating the IPC encoder also checks that the column types can be encoded.
-        let encoder = Some(IpcBatchEncoder::new(rows.clone(), BatchCompression::Zstd)?)
-            .filter(|_| form == ChunkEncoding::Message);
-        let mut schema = wire::Schema::from(schema).encode_to_vec();
-        if form == ChunkEncoding::Columns {
-            schema = zstd::bulk::compress(&schema, 0)
-                .internal(|| "cannot compress the schema of the rows for the parent site".into())?;
+        let arrow_schema = schema.to_arrow();
+        let ipc_encoder = IpcBatchEncoder::new(arrow_schema.clone(), BatchCompression::Zstd)?;
+        let encoded_schema = wire::Schema::from(schema).encode_to_vec();
+
+        match encoding {
+            ChunkEncoding::Message => Ok(ChunkEncoder { encoded_schema, arrow_schema, ipc_encoder: Some(ipc_encoder) }),
+            ChunkEncoding::Columns => {
+                let compressed = zstd::bulk::compress(&encoded_schema, 0)
+                    .internal(|| "cannot compress the schema of the rows for the parent site".into())?;
+                Ok(ChunkEncoder { encoded_schema: compressed, arrow_schema, ipc_encoder: None })
+            }
         }
-        Ok(ChunkEncoder { schema, rows, encoder })
     }
 
     /// Encodes a chunk that holds a watermark and no rows.
+    #[deprecated(note = "RENAME pack_time encode_event_time")]
     pub fn pack_time(&mut self, time: SiteEventTime) -> Result<Vec<u8>> {
-        self.pack(&RecordBatch::new_empty(self.rows.clone()), time)
+        self.pack(&RecordBatch::new_empty(self.arrow_schema.clone()), time)
     }
 
+    /// Encodes a chunk: the schema, the IPC metadata, the rows, and the event time.
+    #[deprecated(note = "RENAME pack encode_rows")]
     pub fn pack(&mut self, batch: &RecordBatch, time: SiteEventTime) -> Result<Vec<u8>> {
         let mut bytes = Vec::new();
-        match &mut self.encoder {
-            Some(encoder) => {
-                push_part(&self.schema, &mut bytes);
-                let EncodedBatch { metadata, body } = encoder.encode(batch)?;
-                push_part(&metadata, &mut bytes);
-                bytes.extend_from_slice(&body);
-            }
-            None => {
-                let mut rows = Vec::new();
-                columns::write(batch, &mut rows)?;
-                let is_silent = batch.num_rows() == 0;
-                for part in if is_silent { [&[][..]; 3] } else { [&self.schema[..], &[], &rows] } {
-                    push_part(part, &mut bytes);
-                }
+        if let Some(encoder) = &mut self.ipc_encoder {
+            let EncodedBatch { metadata, body } = encoder.encode(batch)?;
+            write_length_prefixed(&self.encoded_schema, &mut bytes);
+            write_length_prefixed(&metadata, &mut bytes);
+            bytes.extend_from_slice(&body);
+        } else {
+            let mut body = Vec::new();
+            columns::write(batch, &mut body)?;
+
+            let parts: [&[u8]; 3] =
+                if batch.num_rows() == 0 { [&[], &[], &[]] } else { [&self.encoded_schema, &[], &body] };
+            for part in parts {
+                write_length_prefixed(part, &mut bytes);
             }
         }
 
@@ -110,47 +123,55 @@ impl ChunkEncoder {
     }
 }
 
-/// Begins a frame that Zstandard skips. The source positions of a chunk are in one before its compressed schema, where parents of
-/// earlier releases ignore them.
+/// Begins a frame that Zstandard skips. The source positions of a chunk are in one before its compressed schema, where
+/// parents of earlier releases ignore them.
 const SKIPPABLE_FRAME: [u8; 4] = 0x184D_2A50_u32.to_le_bytes();
 
 /// Adds the source positions of its rows to a chunk in the encoding [`ChunkEncoding::Columns`].
+#[deprecated(note = "RENAME attach_runs attach_source_runs")]
 pub fn attach_runs(chunk: Vec<u8>, runs: &[SourceRun]) -> Result<Vec<u8>> {
     let mut rest = Bytes::from(chunk);
     let mut schema = SKIPPABLE_FRAME.to_vec();
-    push_part(&runs.iter().flat_map(Message::encode_length_delimited_to_vec).collect::<Vec<u8>>(), &mut schema);
-    schema.extend_from_slice(&part(&mut rest)?);
+    let encoded_runs: Vec<u8> = runs.iter().flat_map(Message::encode_length_delimited_to_vec).collect();
+    write_length_prefixed(&encoded_runs, &mut schema);
+    schema.extend_from_slice(&take_length_prefixed(&mut rest)?);
 
     let mut chunk = Vec::new();
-    push_part(&schema, &mut chunk);
+    write_length_prefixed(&schema, &mut chunk);
     chunk.extend_from_slice(&rest);
     Ok(chunk)
 }
 
 /// Removes the source positions from the front of a chunk's schema.
+#[deprecated(note = "RENAME take_runs take_source_runs")]
 fn take_runs(schema: &mut Bytes) -> Result<Vec<SourceRun>> {
     let mut runs = Vec::new();
     if schema.starts_with(&SKIPPABLE_FRAME) {
         *schema = schema.slice(SKIPPABLE_FRAME.len()..);
-        let mut encoded = part(schema)?;
+        let mut encoded = take_length_prefixed(schema)?;
         while !encoded.is_empty() {
-            runs.push(SourceRun::decode_length_delimited(&mut encoded).map_err(|_| damaged())?);
+            runs.push(SourceRun::decode_length_delimited(&mut encoded).map_err(|_| truncated_chunk_error())?);
         }
     }
     Ok(runs)
 }
 
 /// Whether this chunk of the log holds no rows, only a watermark or the end of the input.
-pub fn is_silent(count: u32, body: &[u8]) -> bool {
-    let rows = || {
-        let mut bytes = Bytes::copy_from_slice(body);
-        let (_, metadata) = (part(&mut bytes).ok()?, part(&mut bytes).ok()?);
-        if metadata.is_empty() {
-            return Some(part(&mut bytes).ok()?.len() as i64);
-        }
-        Some(root_as_message(&metadata).ok()?.header_as_record_batch()?.length())
-    };
-    count == 1 && (body.is_empty() || rows() == Some(0))
+#[deprecated(note = "RENAME is_silent is_rowless_chunk")]
+pub fn is_silent(record_count: u32, body: &[u8]) -> bool {
+    record_count == 1 && (body.is_empty() || has_empty_batch(body) == Some(true))
+}
+
+/// Returns None if the chunk's body is damaged.
+fn has_empty_batch(body: &[u8]) -> Option<bool> {
+    let mut bytes = Bytes::copy_from_slice(body);
+    let _schema = take_length_prefixed(&mut bytes).ok()?;
+    let metadata = take_length_prefixed(&mut bytes).ok()?;
+
+    if metadata.is_empty() {
+        return Some(take_length_prefixed(&mut bytes).ok()?.is_empty());
+    }
+    Some(root_as_message(&metadata).ok()?.header_as_record_batch()?.length() == 0)
 }
 
 /// How a column of the source table is filled from the columns that a child site has sent.
@@ -161,7 +182,33 @@ enum ChunkColumnOrigin {
     Null,
     /// The name of a NOT NULL column that the site has not sent: no row can be read.
     Missing(String),
+    /// The METADATA column with the name of the sending site.
     Site,
+}
+
+impl ChunkColumnOrigin {
+    fn build_column(&mut self, ty: &arrow_schema::DataType, sent: &RecordBatch, site: &str) -> Result<ArrayRef> {
+        let rows = sent.num_rows();
+        Ok(match self {
+            ChunkColumnOrigin::Column(index) => sent.column(*index).clone(),
+            ChunkColumnOrigin::Cast(cast) => cast.evaluate(sent, &EvalContext::default())?,
+            ChunkColumnOrigin::Missing(name) if rows > 0 => {
+                return Err(Error::invalid(format!(
+                    "column `{name}` is NOT NULL in the receiving table, but the sending site has no value for it"
+                )));
+            }
+            ChunkColumnOrigin::Null | ChunkColumnOrigin::Missing(_) => new_null_array(ty, rows),
+            ChunkColumnOrigin::Site => Arc::new(StringArray::from_iter_values(std::iter::repeat_n(site, rows))),
+        })
+    }
+}
+
+/// Maps the columns of chunks with one schema to those of the source table.
+struct ColumnMapping {
+    encoded_schema: Bytes,
+    sent_schema: SchemaRef,
+    /// Where each column of the source table comes from.
+    origins: Vec<ChunkColumnOrigin>,
 }
 
 /// Decodes the chunks that sites send, and maps their columns by name to those of the source table.
@@ -170,139 +217,163 @@ pub struct ChunkDecoder {
     source: plan::Source,
     /// Whether sender and receiver belong to one job that is split across sites. If so, the sending site may run an
     /// older revision of that job.
-    is_part: bool,
-    /// Cached from the last chunk: its encoded schema, that schema in Arrow form, and where each of this table's
-    /// columns comes from.
-    known: Option<(Bytes, SchemaRef, Vec<ChunkColumnOrigin>)>,
+    is_split_job: bool,
+    /// Cached from the last chunk.
+    mapping: Option<ColumnMapping>,
     /// The source positions of the last chunk's rows, if it had any.
     pub runs: Vec<SourceRun>,
 }
 
 impl ChunkDecoder {
     pub fn new(source: &plan::Source) -> ChunkDecoder {
-        let is_part = matches!(&source.connector, SourceConnector::Bridge(bridge) if bridge.listen.is_empty());
+        let is_split_job = matches!(&source.connector, SourceConnector::Bridge(bridge) if bridge.listen.is_empty());
         let mut columns = source.physical.clone();
+
         // In a job that is split across sites, treat all columns as nullable: expressions may have produced NULLs, and
         // NOT NULL is checked at the sinks.
-        columns.fields.iter_mut().for_each(|field| field.nullable |= is_part);
-        ChunkDecoder { schema: columns.to_arrow(), source: source.clone(), is_part, known: None, runs: Vec::new() }
+        for field in &mut columns.fields {
+            field.nullable |= is_split_job;
+        }
+
+        ChunkDecoder {
+            schema: columns.to_arrow(),
+            source: source.clone(),
+            is_split_job,
+            mapping: None,
+            runs: Vec::new(),
+        }
     }
 
-    /// Decodes a chunk from a child site into its rows, without the first `skip`, and the site's watermark after them.
-    pub fn unpack(&mut self, site: &str, mut bytes: Bytes, skip: usize) -> Result<(RecordBatch, SiteEventTime)> {
-        let mut schema = part(&mut bytes)?;
-        self.runs = take_runs(&mut schema)?;
-        let metadata = part(&mut bytes)?;
-        let body = if metadata.is_empty() {
-            part(&mut bytes)?
-        } else {
-            let length = root_as_message(&metadata).corrupt(|| "its rows".into())?.bodyLength();
-            let length = usize::try_from(length).ok().filter(|length| *length <= bytes.len());
-            bytes.split_to(length.ok_or_else(damaged)?)
+    /// Decodes a chunk from a child site into its rows, without the first `skipped_rows`, and the site's watermark
+    /// after them.
+    #[deprecated(note = "RENAME unpack decode_chunk")]
+    pub fn unpack(
+        &mut self,
+        site: &str,
+        mut bytes: Bytes,
+        skipped_rows: usize,
+    ) -> Result<(RecordBatch, SiteEventTime)> {
+        let mut encoded_schema = take_length_prefixed(&mut bytes)?;
+        self.runs = take_runs(&mut encoded_schema)?;
+        let metadata = take_length_prefixed(&mut bytes)?;
+        let encoding = if metadata.is_empty() { ChunkEncoding::Columns } else { ChunkEncoding::Message };
+        let body = match encoding {
+            ChunkEncoding::Columns => take_length_prefixed(&mut bytes)?,
+            ChunkEncoding::Message => take_ipc_body(&mut bytes, &metadata)?,
         };
 
-        let time = SiteEventTime::read(&bytes).ok_or_else(damaged)?;
-        if schema.is_empty() && body.is_empty() {
+        let time = SiteEventTime::read(&bytes).ok_or_else(truncated_chunk_error)?;
+        if encoded_schema.is_empty() && body.is_empty() {
             return Ok((RecordBatch::new_empty(self.schema.clone()), time));
         }
 
-        if self.known.as_ref().is_none_or(|(known, ..)| *known != schema) {
-            let (theirs, origins) = if metadata.is_empty() {
-                let schema = zstd::bulk::decompress(&schema, SCHEMA_BYTES_MAX).corrupt(|| "its columns".into())?;
-                self.match_columns(&schema)?
-            } else {
-                self.match_columns(&schema)?
-            };
-            self.known = Some((schema, theirs, origins));
+        if self.mapping.as_ref().is_none_or(|mapping| mapping.encoded_schema != encoded_schema) {
+            self.mapping = Some(self.build_column_mapping(encoded_schema, encoding)?);
+        }
+        let Some(mapping) = &mut self.mapping else { return Err(truncated_chunk_error()) };
+
+        let sent = match encoding {
+            ChunkEncoding::Columns => columns::read(&mapping.sent_schema, &body)?,
+            ChunkEncoding::Message => {
+                decode(&mapping.sent_schema, EncodedBatch { metadata, body }).corrupt(|| "its rows".into())?
+            }
+        };
+        let unread = sent.slice(skipped_rows.min(sent.num_rows()), sent.num_rows().saturating_sub(skipped_rows));
+
+        let mut columns = Vec::with_capacity(mapping.origins.len());
+        for (field, origin) in self.schema.fields().iter().zip(&mut mapping.origins) {
+            columns.push(origin.build_column(field.data_type(), &unread, site)?);
         }
 
-        let Some((_, theirs, origins)) = &mut self.known else { return Err(damaged()) };
-        let batch = if metadata.is_empty() {
-            columns::read(theirs, &body)?
-        } else {
-            decode(theirs, EncodedBatch { metadata, body }).corrupt(|| "its rows".into())?
-        };
-        let batch = batch.slice(skip.min(batch.num_rows()), batch.num_rows().saturating_sub(skip));
-        let rows = batch.num_rows();
-
-        let column = |(field, origin): (&Arc<arrow_schema::Field>, &mut ChunkColumnOrigin)| -> Result<ArrayRef> {
-            Ok(match origin {
-                ChunkColumnOrigin::Column(at) => batch.column(*at).clone(),
-                ChunkColumnOrigin::Cast(cast) => cast.evaluate(&batch, &EvalContext::default())?,
-                ChunkColumnOrigin::Missing(name) if rows > 0 => {
-                    return Err(Error::invalid(format!(
-                        "column `{name}` is NOT NULL in the receiving table, but the sending site has no \
-                         value for it"
-                    )));
-                }
-                ChunkColumnOrigin::Null | ChunkColumnOrigin::Missing(_) => new_null_array(field.data_type(), rows),
-                ChunkColumnOrigin::Site => Arc::new(StringArray::from_iter_values(std::iter::repeat_n(site, rows))),
-            })
-        };
-
-        let columns = self.schema.fields().iter().zip(origins).map(column).collect::<Result<_>>()?;
-        let options = RecordBatchOptions::new().with_row_count(Some(rows));
-        let rows = RecordBatch::try_new_with_options(self.schema.clone(), columns, &options);
-        Ok((rows.invalid(|| "its rows".into())?, time))
+        let options = RecordBatchOptions::new().with_row_count(Some(unread.num_rows()));
+        let batch =
+            RecordBatch::try_new_with_options(self.schema.clone(), columns, &options).invalid(|| "its rows".into())?;
+        Ok((batch, time))
     }
 
-    fn match_columns(&self, schema: &[u8]) -> Result<(SchemaRef, Vec<ChunkColumnOrigin>)> {
-        let theirs = wire::Schema::decode(schema).corrupt(|| "its columns".into())?;
-        let theirs = Schema::try_from(theirs).corrupt(|| "its columns".into())?;
-        let mut origins = Vec::with_capacity(self.source.physical.fields.len());
-        for (at, field) in self.source.physical.fields.iter().enumerate() {
-            let found = if self.is_part {
-                sent_as(field, &theirs)
-            } else {
-                theirs.fields.iter().position(|their| their.name == field.name)
-            };
+    fn build_column_mapping(&self, encoded_schema: Bytes, encoding: ChunkEncoding) -> Result<ColumnMapping> {
+        let sent_schema = match encoding {
+            ChunkEncoding::Message => decode_schema(&encoded_schema)?,
+            ChunkEncoding::Columns => {
+                let bytes =
+                    zstd::bulk::decompress(&encoded_schema, SCHEMA_BYTES_MAX).corrupt(|| "its columns".into())?;
+                decode_schema(&bytes)?
+            }
+        };
 
-            origins.push(match found {
-                _ if self.source.metadata.iter().any(|(column, _)| *column == at) => ChunkColumnOrigin::Site,
-                Some(found) if theirs.fields[found].ty == field.ty => ChunkColumnOrigin::Column(found),
-                Some(found) if self.is_part => ChunkColumnOrigin::Cast(cast(&theirs, found, field)?),
-                Some(found) => {
-                    let name = &field.name;
-                    let sent = &theirs.fields[found].ty;
-                    let wanted = &field.ty;
-                    return Err(Error::invalid(format!(
-                        "column `{name}` is sent as {sent} and declared here as {wanted}"
-                    )));
-                }
-                None if field.nullable => ChunkColumnOrigin::Null,
-                None => {
-                    let (made_of, becomes) = crossing(&field.name);
-                    ChunkColumnOrigin::Missing(if becomes.is_empty() {
-                        made_of.to_owned()
-                    } else {
-                        becomes.join("`, `")
-                    })
-                }
-            });
+        let mut origins = Vec::with_capacity(self.source.physical.fields.len());
+        for (index, field) in self.source.physical.fields.iter().enumerate() {
+            let is_metadata = self.source.metadata.iter().any(|(column, _)| *column == index);
+            let origin =
+                if is_metadata { ChunkColumnOrigin::Site } else { self.find_column_origin(field, &sent_schema)? };
+            origins.push(origin);
         }
-        Ok((theirs.to_arrow(), origins))
+        Ok(ColumnMapping { encoded_schema, sent_schema: sent_schema.to_arrow(), origins })
+    }
+
+    fn find_column_origin(&self, field: &Field, sent_schema: &Schema) -> Result<ChunkColumnOrigin> {
+        let sent_index = if self.is_split_job {
+            sent_as(field, sent_schema)
+        } else {
+            sent_schema.fields.iter().position(|sent| sent.name == field.name)
+        };
+
+        match sent_index {
+            Some(index) if sent_schema.fields[index].ty == field.ty => Ok(ChunkColumnOrigin::Column(index)),
+            Some(index) if self.is_split_job => {
+                Ok(ChunkColumnOrigin::Cast(compile_safe_cast(sent_schema, index, field)?))
+            }
+            Some(index) => Err(Error::invalid(format!(
+                "column `{}` is sent as {} and declared here as {}",
+                field.name, sent_schema.fields[index].ty, field.ty
+            ))),
+            None if field.nullable => Ok(ChunkColumnOrigin::Null),
+            None => {
+                // The planner's name for a column between sites lists its origin, and the sink columns that it fills.
+                let (origin, sink_columns) = crossing(&field.name);
+                let name = if sink_columns.is_empty() { origin.to_owned() } else { sink_columns.join("`, `") };
+                Ok(ChunkColumnOrigin::Missing(name))
+            }
+        }
     }
 }
 
-fn push_part(part: &[u8], into: &mut Vec<u8>) {
-    into.extend_from_slice(&(part.len() as u32).to_le_bytes());
-    into.extend_from_slice(part);
+fn write_length_prefixed(part: &[u8], output: &mut Vec<u8>) {
+    output.extend_from_slice(&(part.len() as u32).to_le_bytes());
+    output.extend_from_slice(part);
 }
 
 /// Compiles a cast in which a value that does not fit the type becomes NULL.
-fn cast(sent: &Schema, at: usize, to: &Field) -> Result<CompiledExpr> {
-    let input = Box::new(Expr::column(at, sent.fields[at].ty.clone()));
-    CompiledExpr::compile(&Expr { kind: ExprKind::Cast { input, safe: true }, ty: to.ty.clone() }, sent)
+fn compile_safe_cast(sent: &Schema, column: usize, target: &Field) -> Result<CompiledExpr> {
+    let input = Box::new(Expr::column(column, sent.fields[column].ty.clone()));
+    CompiledExpr::compile(&Expr { kind: ExprKind::Cast { input, safe: true }, ty: target.ty.clone() }, sent)
+}
+
+fn decode_schema(bytes: &[u8]) -> Result<Schema> {
+    let message = wire::Schema::decode(bytes).corrupt(|| "its columns".into())?;
+    Schema::try_from(message).corrupt(|| "its columns".into())
+}
+
+/// Splits off the body of an Arrow IPC message, whose length is in its metadata.
+fn take_ipc_body(bytes: &mut Bytes, metadata: &[u8]) -> Result<Bytes> {
+    let message = root_as_message(metadata).corrupt(|| "its rows".into())?;
+    match usize::try_from(message.bodyLength()) {
+        Ok(length) if length <= bytes.len() => Ok(bytes.split_to(length)),
+        _ => Err(truncated_chunk_error()),
+    }
 }
 
 /// Reads a length-prefixed byte string.
-fn part(bytes: &mut Bytes) -> Result<Bytes> {
-    let length = bytes.first_chunk::<4>().map(|length| u32::from_le_bytes(*length) as usize).ok_or_else(damaged)?;
-    let end = length.checked_add(4).filter(|end| *end <= bytes.len()).ok_or_else(damaged)?;
+fn take_length_prefixed(bytes: &mut Bytes) -> Result<Bytes> {
+    let length = bytes
+        .first_chunk::<4>()
+        .map(|length| u32::from_le_bytes(*length) as usize)
+        .ok_or_else(truncated_chunk_error)?;
+    let end = length.checked_add(4).filter(|end| *end <= bytes.len()).ok_or_else(truncated_chunk_error)?;
     Ok(bytes.split_to(end).slice(4..))
 }
 
-fn damaged() -> Error {
+fn truncated_chunk_error() -> Error {
     Error::corrupt("the chunk's rows are truncated")
 }
 

@@ -18,8 +18,10 @@ pub enum Event {
     Connected {
         first: u64,
     },
+    #[deprecated(note = "RENAME Lost Disconnected")]
     Lost,
     /// The log of outgoing rows now begins at this record. Older records were deleted, perhaps before they were sent.
+    #[deprecated(note = "RENAME Begins Truncated")]
     Begins(u64),
     /// A completed checkpoint covers all log records below this number, so they may be sent.
     Committed(u64),
@@ -34,20 +36,20 @@ pub enum Event {
 /// An I/O action requested by the state machine that sends rows to the parent site.
 #[derive(Clone, Debug, PartialEq)]
 pub enum Action {
+    #[deprecated(note = "RENAME Say SendHello")]
     Say(Hello),
     /// Persist the log's generation (fencing token) and its history of job starts. They must be durable before the
     /// following actions run.
-    Keep {
-        generation: u64,
-        starts: Vec<Start>,
-    },
+    #[deprecated(note = "RENAME Keep PersistIdentity")]
+    Keep { generation: u64, starts: Vec<Start> },
     /// Send the chunk of the log that begins with this record number, then report [`Event::Sent`].
     Send(u64),
     /// Log records below this number can be deleted.
     Release(u64),
     /// The parent site needs this log record, which was already deleted. Connect again later.
     Gap(u64),
-    /// The parent site now accepts rows under this site's name from another log, and has fenced this one. Connect again later.
+    /// The parent site now accepts rows under this site's name from another log, and has fenced this one. Connect again
+    /// later.
     Fenced(u64),
 }
 
@@ -55,8 +57,15 @@ pub enum Action {
 #[derive(Clone, Copy, Debug, PartialEq)]
 enum Phase {
     Offline,
-    Greeting,
-    Sending { next: u64, sent_bytes: u64, taken_bytes: u64, busy: bool },
+    /// The site has sent its Hello message, and waits for the record at which to resume.
+    Handshaking,
+    /// `sent_bytes - taken_bytes` are in flight: sent on this connection, and not yet read by the parent site.
+    Sending {
+        next: u64,
+        sent_bytes: u64,
+        taken_bytes: u64,
+        is_sending: bool,
+    },
 }
 
 /// The state machine that sends a site's log of rows to the parent site: decides which records are sent, and which may
@@ -67,27 +76,39 @@ pub struct BridgeSender {
     site: String,
     generation: u64,
     starts: Vec<Start>,
+    /// The number of the log's oldest record.
     first: u64,
+    /// The records before this number are covered by a completed checkpoint.
+    committed_end: u64,
     /// The end of the committed records, as reported to the parent site in the last Hello message.
-    end: u64,
-    said: u64,
+    announced_end: u64,
+    /// The records before this number may be deleted.
     released: u64,
     phase: Phase,
 }
 
 impl BridgeSender {
     /// `starts`: the log's history, one entry per start of the job, including the current one.
-    pub fn new(stream: &str, site: &str, generation: u64, starts: Vec<Start>, end: u64) -> BridgeSender {
+    pub fn new(stream: &str, site: &str, generation: u64, starts: Vec<Start>, committed_end: u64) -> BridgeSender {
         assert!(!starts.is_empty(), "a log's history has at least one job start");
-        let stream = stream.to_owned();
-        let site = site.to_owned();
-        BridgeSender { stream, site, generation, starts, first: 0, end, said: end, released: 0, phase: Phase::Offline }
+
+        BridgeSender {
+            stream: stream.to_owned(),
+            site: site.to_owned(),
+            generation,
+            starts,
+            first: 0,
+            committed_end,
+            announced_end: committed_end,
+            released: 0,
+            phase: Phase::Offline,
+        }
     }
 
     pub fn step(&mut self, event: Event) -> Vec<Action> {
         let mut actions = Vec::new();
         match (event, &mut self.phase) {
-            (Event::Committed(end), _) => self.end = end,
+            (Event::Committed(end), _) => self.committed_end = end,
             (Event::Connected { first }, _) => {
                 self.first = first;
                 actions.push(self.hello());
@@ -95,66 +116,57 @@ impl BridgeSender {
             (Event::Lost, phase) => *phase = Phase::Offline,
             (Event::Begins(first), phase) => {
                 self.first = first;
+
                 // Records were deleted before they were sent. Repeat the handshake (Hello), so that the parent site
                 // answers where to continue.
                 if matches!(phase, Phase::Sending { next, .. } if *next < first) {
                     actions.push(self.hello());
                 }
             }
-            (Event::Sent { end, bytes }, Phase::Sending { next, sent_bytes, busy, .. }) => {
-                (*next, *busy) = (end, false);
+            (Event::Sent { end, bytes }, Phase::Sending { next, sent_bytes, is_sending, .. }) => {
+                *next = end;
+                *is_sending = false;
                 *sent_bytes += bytes;
             }
             (Event::Answered(answer), _) => self.answered(answer, &mut actions),
             // Ignore the completion of a send that began on a connection which has since been lost.
-            (Event::Sent { .. }, Phase::Offline | Phase::Greeting) => {}
+            (Event::Sent { .. }, Phase::Offline | Phase::Handshaking) => {}
         }
 
-        if let Phase::Sending { next, sent_bytes, taken_bytes, busy: busy @ false } = &mut self.phase
-            && *next < self.end
+        if let Phase::Sending { next, sent_bytes, taken_bytes, is_sending } = &mut self.phase
+            && !*is_sending
+            && *next < self.committed_end
             && sent_bytes.saturating_sub(*taken_bytes) < WINDOW_BYTES
         {
-            *busy = true;
+            *is_sending = true;
             actions.push(Action::Send(*next));
         }
         actions
     }
 
+    #[deprecated(note = "RENAME answered handle_answer")]
     fn answered(&mut self, answer: Answer, actions: &mut Vec<Action>) {
         match (answer, &mut self.phase) {
             // The record that the parent site requests was deleted after the handshake (Hello) had announced it.
-            (Answer::Resume(next), Phase::Greeting) if next < self.first => actions.push(self.hello()),
-            (Answer::Resume(next), phase @ Phase::Greeting) => {
-                *phase = Phase::Sending { next, sent_bytes: 0, taken_bytes: 0, busy: false };
+            (Answer::Resume(next), Phase::Handshaking) if next < self.first => actions.push(self.hello()),
+            (Answer::Resume(next), phase @ Phase::Handshaking) => {
+                *phase = Phase::Sending { next, sent_bytes: 0, taken_bytes: 0, is_sending: false };
             }
-            (Answer::Renew(generation), Phase::Greeting) if generation > self.generation => {
+            (Answer::Renew(generation), Phase::Handshaking) if generation > self.generation => {
                 // Mark the log as rewritten from the end that the handshake (Hello) reported: if the disk had lost
                 // later records, their numbers would be reused for other rows.
-                let last = self.starts.last().map_or(0, |start| start.id);
-                self.starts.push(Start { id: last.wrapping_add(1), from: self.said });
+                let last_id = self.starts.last().map_or(0, |start| start.id);
+                self.starts.push(Start { id: last_id.wrapping_add(1), from: self.announced_end });
                 self.generation = generation;
                 actions.extend([self.keep(), self.hello()]);
             }
-            (Answer::Gap(next), Phase::Greeting) => actions.push(Action::Gap(next)),
-            (Answer::Fenced(generation), phase @ Phase::Greeting) if generation > self.generation => {
+            (Answer::Gap(next), Phase::Handshaking) => actions.push(Action::Gap(next)),
+            (Answer::Fenced(generation), phase @ Phase::Handshaking) if generation > self.generation => {
                 *phase = Phase::Offline;
                 actions.push(Action::Fenced(generation));
             }
             (Answer::TakenBytes(bytes), Phase::Sending { taken_bytes, .. }) => *taken_bytes = bytes.max(*taken_bytes),
-            (Answer::Acked(Acked { start, next }), _) => {
-                let Some(at) = self.starts.iter().position(|known| known.id == start) else { return };
-                // Drop the older job starts from the log's history: no checkpoint of the parent site needs them any more.
-                self.starts.drain(..at);
-                let next = agreed(&self.starts, &self.starts[..1], next).min(self.end);
-                if next > self.released {
-                    self.released = next;
-                    actions.push(Action::Release(next));
-                }
-                // Persist the shortened history only after old records are released, which frees the disk space for writing it.
-                if at > 0 {
-                    actions.push(self.keep());
-                }
-            }
+            (Answer::Acked(ack), _) => self.release_acknowledged_records(ack, actions),
             // Ignore a repeated or late answer of the parent site.
             (Answer::Resume(_) | Answer::Renew(_) | Answer::Gap(_) | Answer::Fenced(_) | Answer::TakenBytes(_), _) => {}
             // Only a subscriber of a broadcast table gets these.
@@ -162,20 +174,43 @@ impl BridgeSender {
         }
     }
 
+    fn release_acknowledged_records(&mut self, ack: Acked, actions: &mut Vec<Action>) {
+        let Some(start_index) = self.starts.iter().position(|start| start.id == ack.start) else { return };
+
+        // Drop the older job starts from the log's history: no checkpoint of the parent site needs them any more.
+        self.starts.drain(..start_index);
+
+        let released = agreed(&self.starts, &self.starts[..1], ack.next).min(self.committed_end);
+        if released > self.released {
+            self.released = released;
+            actions.push(Action::Release(released));
+        }
+
+        // Persist the shortened history only after old records are released, which frees the disk space for writing it.
+        if start_index > 0 {
+            actions.push(self.keep());
+        }
+    }
+
+    #[deprecated(note = "RENAME keep build_persist_action")]
     fn keep(&self) -> Action {
         Action::Keep { generation: self.generation, starts: self.starts.clone() }
     }
 
+    #[deprecated(note = "RENAME hello start_handshake")]
     fn hello(&mut self) -> Action {
-        (self.phase, self.said) = (Phase::Greeting, self.end);
+        self.phase = Phase::Handshaking;
+        self.announced_end = self.committed_end;
+
         Action::Say(Hello {
             stream: self.stream.clone(),
             site: self.site.clone(),
             generation: self.generation,
             starts: self.starts.clone(),
             first: self.first,
-            end: self.end,
-            // The ranges of deleted records that held no rows are filled in later, by the thread that sends this message.
+            end: self.committed_end,
+            // The ranges of deleted records that held no rows are filled in later, by the thread that sends this
+            // message.
             silent: Vec::new(),
         })
     }

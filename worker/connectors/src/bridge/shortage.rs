@@ -1,6 +1,8 @@
-//! Decides what a sink that stores rows for the parent site does when there is no space for the next chunk of its log. No I/O.
+//! Decides what a sink that stores rows for the parent site does when there is no space for the next chunk of its log.
+//! No I/O.
 //!
-//! Rows for the parent site leave a part of the disk in reserve, and use that reserve only if nothing else would free any space.
+//! Rows for the parent site leave a part of the disk in reserve, and use that reserve only if nothing else would free
+//! any space.
 
 /// The space limit that prevents a sink from storing more rows for the parent site.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -18,6 +20,7 @@ pub enum ExhaustedSpace {
 pub enum ShortageRemedy {
     DropOldest,
     /// Write the rows anyway, into the disk space that is reserved for checkpoints.
+    #[deprecated(note = "RENAME TakeKept UseReserve")]
     TakeKept,
     /// Wait until disk space is freed, by sending rows or by another user of the disk.
     Wait,
@@ -29,19 +32,28 @@ pub enum ShortageRemedy {
 #[derive(Clone, Copy, Debug)]
 pub struct LogShortage {
     /// The table allows unsent rows to be deleted to free disk space.
+    #[deprecated(note = "RENAME drops may_drop_rows")]
     pub drops: bool,
     /// The log's oldest file could be dropped: a completed checkpoint covers all its rows, and it is not the only file.
+    #[deprecated(note = "RENAME has_old has_droppable_file")]
     pub has_old: bool,
     /// Rows are being sent to the parent site, which will free space in the log.
+    #[deprecated(note = "RENAME sends is_sending")]
     pub sends: bool,
-    /// The rows to write are needed to finish a checkpoint in progress, and fit into the disk space reserved for checkpoints.
+    /// The rows to write are needed to finish a checkpoint in progress, and fit into the disk space reserved for
+    /// checkpoints.
+    #[deprecated(note = "RENAME is_kept may_use_reserve")]
     pub is_kept: bool,
 }
 
 impl LogShortage {
-    pub fn remedy(self, lack: ExhaustedSpace) -> ShortageRemedy {
-        match lack {
-            _ if self.drops && self.has_old => ShortageRemedy::DropOldest,
+    #[deprecated(note = "RENAME remedy choose_remedy")]
+    pub fn remedy(self, exhausted: ExhaustedSpace) -> ShortageRemedy {
+        if self.drops && self.has_old {
+            return ShortageRemedy::DropOldest;
+        }
+
+        match exhausted {
             // Write into the disk space reserved for checkpoints: the next checkpoint then commits rows that can be
             // sent or deleted to free space.
             ExhaustedSpace::Share if self.is_kept || self.drops || !self.sends => ShortageRemedy::TakeKept,

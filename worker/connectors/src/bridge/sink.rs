@@ -13,8 +13,8 @@ use super::rate::HourlyWriteRate;
 use super::rows::{ChunkEncoder, SiteEventTime, attach_runs};
 use super::shortage::{ExhaustedSpace, ShortageRemedy};
 use super::source_positions::SourceRunRecorder;
-use super::waiting::BacklogTracker;
-use crate::disk_budget::{DiskBudget, DiskUse};
+use super::waiting::{Backlog, BacklogTracker};
+use crate::disk_budget::DiskBudget;
 use crate::error::{Error, ErrorCode, ErrorContext, Result};
 use crate::frame::END_OF_TIME;
 use crate::journal::{DurableLog, JournalDirectory};
@@ -34,13 +34,14 @@ use std::thread::JoinHandle;
 const VERSION: u32 = 1;
 
 /// Interval at which the free disk space is measured for the metrics.
-const LOOK_MS: u64 = 1000;
+const SPACE_CHECK_INTERVAL_MS: u64 = 1000;
 
 /// The checkpointed state of a sink that forwards rows to the parent site. It includes the identity of the sink's log,
 /// which is needed if the job resumes on a machine without the log.
 #[derive(Debug, Serialize, Deserialize)]
 struct Position {
     version: u32,
+    /// The id of the log, and the number after its last record.
     log: u64,
     end: u64,
     identity: StreamIdentity,
@@ -50,6 +51,7 @@ struct Position {
     released: u64,
     #[serde(default)]
     since_ms: u64,
+    /// The number of rows sent from each source partition; see [`SourceRunRecorder`].
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     sent_rows: Vec<(u64, u64)>,
 }
@@ -57,103 +59,114 @@ struct Position {
 /// How the input of a sink that forwards rows to the parent site has ended.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum BridgeInputEnd {
-    No,
+    NotEnded,
     /// The job will not be started again, so rows count as published only once the parent site has them.
-    ForGood,
+    Finished,
     /// The job was stopped, and a later job may take over its log of unsent rows.
     Stopped,
     /// The job is split across sites, and was stopped at this site. It ends here once the parent site has all its rows.
-    Delivers,
+    Draining,
 }
 
-/// A transactional sink that forwards rows to the parent site, and stores them in an on-disk log until the parent has them.
+/// A transactional sink that forwards rows to the parent site, and stores them in an on-disk log until the parent has
+/// them.
 pub struct BridgeSink {
     /// The table's name, used in error and log messages.
     name: String,
     /// The directory that holds the log of outgoing rows, and the file that identifies that log.
     directory: PathBuf,
     /// Whether the planner added this sink when it split a job across sites. False: the user declared the sink's table.
-    is_part: bool,
-    /// Set when the job cannot be resumed after its current run; see [`SubtaskContext::last`].
-    last: Arc<AtomicBool>,
+    is_split_job: bool,
+    /// Set when the job cannot be resumed after its current run; see [`crate::SubtaskContext::last`].
+    is_last_run: Arc<AtomicBool>,
     journal: DurableLog<JournalDirectory>,
-    packer: ChunkEncoder,
+    encoder: ChunkEncoder,
     /// Buffered rows that are not written to the on-disk log yet.
-    waiting: Vec<RecordBatch>,
-    waiting_bytes: usize,
+    buffered: Vec<RecordBatch>,
+    buffered_bytes: usize,
     positions: SourceRunRecorder,
     /// For each unfinished checkpoint: its epoch, and the end of the log at its barrier.
     prepared: VecDeque<(Epoch, u64)>,
-    ended: BridgeInputEnd,
+    input_end: BridgeInputEnd,
     /// The current watermark and idleness of the sink's input.
-    time: SiteEventTime,
+    event_time: SiteEventTime,
     /// The watermark and idleness that were last written to the log.
-    sealed: SiteEventTime,
-    bytes: u64,
-    unacknowledged: BacklogTracker,
-    rate: HourlyWriteRate,
-    /// Counts rows that were deleted unsent to free space. None: rows are never dropped, and the job waits for space instead.
+    logged_event_time: SiteEventTime,
+    written_bytes: u64,
+    backlog: BacklogTracker,
+    write_rate: HourlyWriteRate,
+    /// Counts rows that were deleted unsent to free space. None: rows are never dropped, and the job waits for space
+    /// instead.
     dropped: Option<DroppedRecords>,
     limit_bytes: u64,
-    room: DiskBudget,
+    disk_budget: DiskBudget,
     /// Size of the log, as last reported to the disk budget.
-    held_bytes: u64,
+    log_bytes: u64,
     /// Free disk space for rows that wait for the parent site, as last measured.
     free_bytes: u64,
     /// Bytes written to the log since the last barrier. Too many of them trigger an early checkpoint.
-    fresh_bytes: u64,
-    fresh_bytes_max: u64,
+    bytes_since_barrier: u64,
+    bytes_since_barrier_max: u64,
     /// A checkpoint was requested, and its barrier has not arrived.
-    asked: bool,
+    has_requested_checkpoint: bool,
     /// When disk space for the log last ran out.
-    short_ms: Option<u64>,
+    last_shortage_ms: Option<u64>,
     /// A barrier is being handled: the rows written now are needed to finish its checkpoint.
-    at_barrier: bool,
+    is_at_barrier: bool,
     /// Reports that rows wait because the log or the disk is full.
-    shortage: StallReporter,
+    stall_reporter: StallReporter,
     now_ms: u64,
-    looked_ms: u64,
+    space_checked_ms: u64,
     progress: Arc<SharedProgress>,
     thread: Option<JoinHandle<()>>,
 }
 
 impl BridgeSink {
-    /// The size at which buffered rows are cut into chunks. A span that is cut loses its position, so it gets more space.
+    /// The size at which buffered rows are cut into chunks. Rows lose their source position if they are cut, so
+    /// chunks with positions may be larger.
+    #[deprecated(note = "RENAME chunk_bytes target_chunk_bytes")]
     fn chunk_bytes(&self) -> usize {
         if self.positions.span.is_some() { 4 * CHUNK_BYTES } else { CHUNK_BYTES }
     }
 
     /// Writes buffered rows to the log, in chunks that are large compared with their headers.
+    #[deprecated(note = "RENAME flush flush_rows")]
     fn flush(&mut self) -> Result<()> {
-        let Some(first) = self.waiting.first() else { return Ok(()) };
-        let rows = concat_batches(first.schema_ref(), &self.waiting)
+        let Some(first_batch) = self.buffered.first() else { return Ok(()) };
+        let batch = concat_batches(first_batch.schema_ref(), &self.buffered)
             .internal(|| "cannot concatenate the rows for the parent site".into())?;
         let runs = std::mem::take(&mut self.positions.runs);
-        let pieces = self.waiting_bytes.div_ceil(self.chunk_bytes()).clamp(1, rows.num_rows());
-        let pieces = pieces.max(rows.num_rows().div_ceil(ROWS_MAX));
-        (self.waiting, self.waiting_bytes) = (Vec::new(), 0);
 
-        let most = rows.num_rows().div_ceil(pieces);
-        for from in (0..rows.num_rows()).step_by(most) {
-            let piece = rows.slice(from, most.min(rows.num_rows() - from));
-            let is_last = from + piece.num_rows() == rows.num_rows();
-            let mut body = self.packer.pack(&piece, if is_last { self.time } else { SiteEventTime::default() })?;
-            if pieces == 1 && !runs.is_empty() {
+        let row_count = batch.num_rows();
+        let chunks_by_size = self.buffered_bytes.div_ceil(self.chunk_bytes()).clamp(1, row_count);
+        let chunk_count = chunks_by_size.max(row_count.div_ceil(ROWS_MAX));
+        self.buffered = Vec::new();
+        self.buffered_bytes = 0;
+
+        let rows_per_chunk = row_count.div_ceil(chunk_count);
+        for offset in (0..row_count).step_by(rows_per_chunk) {
+            let length = rows_per_chunk.min(row_count - offset);
+            let is_last = offset + length == row_count;
+            let event_time = if is_last { self.event_time } else { SiteEventTime::default() };
+
+            let mut body = self.encoder.pack(&batch.slice(offset, length), event_time)?;
+            if chunk_count == 1 && !runs.is_empty() {
                 body = attach_runs(body, &runs)?;
             }
-            self.append(piece.num_rows() as u32, piece.num_rows() as u64, &body)?;
+            self.append(length as u32, length as u64, &body)?;
         }
 
-        self.sealed = self.time;
+        self.logged_event_time = self.event_time;
         Ok(())
     }
 
     /// Also writes the event time, if no rows have carried it.
+    #[deprecated(note = "RENAME flush_with_time flush_rows_and_event_time")]
     fn flush_with_time(&mut self) -> Result<()> {
         self.flush()?;
-        if self.sealed != self.time && self.ended == BridgeInputEnd::No {
-            self.sealed = self.time;
-            let body = self.packer.pack_time(self.time)?;
+        if self.logged_event_time != self.event_time && self.input_end == BridgeInputEnd::NotEnded {
+            self.logged_event_time = self.event_time;
+            let body = self.encoder.pack_time(self.event_time)?;
             self.append(1, 0, &body)?;
         }
         Ok(())
@@ -161,12 +174,13 @@ impl BridgeSink {
 
     /// Cleans up the log of outgoing rows when no job will resume it. Unsent rows are retained if the job has finished,
     /// and deleted if it was cancelled.
+    #[deprecated(note = "RENAME clear clean_up_log_directory")]
     fn clear(&self) {
-        let (rows, ..) = self.unacknowledged.since(self.progress.released(), self.journal.next());
-        if rows > 0 && self.ended != BridgeInputEnd::No {
-            let place = self.directory.display();
+        let rows = self.backlog.estimate_backlog(self.progress.released(), self.journal.next()).rows;
+        if rows > 0 && self.input_end != BridgeInputEnd::NotEnded {
+            let directory = self.directory.display();
             return tracing::warn!(
-                "{}: the job has finished, and {rows} rows were not sent; they are in `{place}`",
+                "{}: the job has finished, and {rows} rows were not sent; they are in `{directory}`",
                 self.name
             );
         }
@@ -189,21 +203,26 @@ impl Sink for BridgeSink {
         if batch.num_rows() == 0 {
             return Ok(());
         }
+
         // Count only the batch's own rows: a sliced array shares larger buffers.
         let bytes = batch.columns().iter().filter_map(|column| column.to_data().get_slice_memory_size().ok());
-        self.waiting_bytes += bytes.sum::<usize>();
-        self.waiting.push(batch.clone());
+        self.buffered_bytes += bytes.sum::<usize>();
+        self.buffered.push(batch.clone());
         self.positions.record_rows(batch.num_rows() as u64);
-        if self.waiting_bytes >= self.chunk_bytes() { self.flush() } else { Ok(()) }
+        if self.buffered_bytes >= self.chunk_bytes() { self.flush() } else { Ok(()) }
     }
 
     fn begin_span(&mut self, span: Option<SourceSpan>) -> Result<()> {
-        let span = span.filter(|_| self.is_part);
-        let waiting_rows: u64 = self.positions.runs.iter().map(|run| run.rows).sum();
-        let is_full = self.waiting_bytes >= CHUNK_BYTES / 2 || waiting_rows >= ROWS_MAX as u64 / 2;
-        if span.is_some() != self.positions.span.is_some() || span.is_some() && is_full {
+        let span = if self.is_split_job { span } else { None };
+
+        // Either all rows of a chunk have source positions, or none.
+        let changes_labelling = span.is_some() != self.positions.span.is_some();
+        let buffered_rows: u64 = self.positions.runs.iter().map(|run| run.rows).sum();
+        let is_half_full = self.buffered_bytes >= CHUNK_BYTES / 2 || buffered_rows >= ROWS_MAX as u64 / 2;
+        if changes_labelling || (span.is_some() && is_half_full) {
             self.flush()?;
         }
+
         self.positions.span = span;
         Ok(())
     }
@@ -211,29 +230,36 @@ impl Sink for BridgeSink {
     fn on_watermark(&mut self, watermark: i64) {
         // The end-of-input record already signals to the parent site that event time has ended.
         if watermark < END_OF_TIME {
-            self.time = SiteEventTime { watermark: Some(watermark), idle: false };
+            self.event_time = SiteEventTime { watermark: Some(watermark), idle: false };
         }
     }
 
     fn on_idle(&mut self) {
-        self.time.idle = true;
+        self.event_time.idle = true;
     }
 
     fn prepare(&mut self, epoch: Epoch) -> Result<Vec<u8>> {
         self.progress.check()?;
-        self.at_barrier = true;
+        self.is_at_barrier = true;
         self.flush_with_time()?;
-        self.at_barrier = false;
+        self.is_at_barrier = false;
 
-        let end = self.journal.sync().unavailable(|| format!("{}: its log", self.name))?;
+        let end = self.sync_log()?;
         self.prepared.push_back((epoch, end));
-        (self.fresh_bytes, self.asked) = (0, false);
-        let log = self.journal.id();
+        self.bytes_since_barrier = 0;
+        self.has_requested_checkpoint = false;
+
         let identity = self.progress.identity();
         let released = self.progress.released();
-        let (_, _, since_ms) = self.unacknowledged.since(released, end);
-        let sent_rows = self.positions.sent_rows.clone();
-        let position = Position { version: VERSION, log, end, identity, released, since_ms, sent_rows };
+        let position = Position {
+            version: VERSION,
+            log: self.journal.id(),
+            end,
+            identity,
+            released,
+            since_ms: self.backlog.estimate_backlog(released, end).since_ms,
+            sent_rows: self.positions.sent_rows.clone(),
+        };
         serde_json::to_vec(&position)
             .internal(|| "cannot encode the checkpointed state of the sink that sends rows to the parent site".into())
     }
@@ -250,40 +276,28 @@ impl Sink for BridgeSink {
     fn published(&mut self) -> Result<PublishProgress> {
         self.progress.check()?;
         self.floor(self.progress.released());
-        let delivers = matches!(self.ended, BridgeInputEnd::ForGood | BridgeInputEnd::Delivers);
-        let waits = delivers && self.progress.released() < self.journal.next();
-        Ok(if waits { PublishProgress::UpTo(Epoch(0)) } else { PublishProgress::All })
+        let must_deliver = matches!(self.input_end, BridgeInputEnd::Finished | BridgeInputEnd::Draining);
+        let is_waiting = must_deliver && self.progress.released() < self.journal.next();
+        Ok(if is_waiting { PublishProgress::UpTo(Epoch(0)) } else { PublishProgress::All })
     }
 
     fn ended(&mut self) -> Result<()> {
         self.flush_with_time()?;
-        self.ended = BridgeInputEnd::ForGood;
+        self.input_end = BridgeInputEnd::Finished;
+
+        // An empty record marks the end of the input.
         self.append(1, 0, &[])
     }
 
     fn stopped(&mut self) {
-        self.ended = if self.is_part { BridgeInputEnd::Delivers } else { BridgeInputEnd::Stopped };
+        self.input_end = if self.is_split_job { BridgeInputEnd::Draining } else { BridgeInputEnd::Stopped };
     }
 
     fn on_clock(&mut self, now_ms: i64) -> Result<()> {
         self.now_ms = now_ms.max(0) as u64;
-        if self.now_ms.abs_diff(self.looked_ms) >= LOOK_MS {
-            self.looked_ms = self.now_ms;
-            self.free_bytes = self.room.left(DiskUse::Uplink, self.held_bytes);
-            // Delete old rows to free space even while no new row arrives, because other users of the disk need the space.
-            while self.free_bytes == 0
-                && self.remedy(ExhaustedSpace::Share, 0, self.progress.released()) == ShortageRemedy::DropOldest
-            {
-                self.drop_oldest()?;
-                self.free_bytes = self.room.left(DiskUse::Uplink, self.held_bytes);
-            }
-
-            self.fresh_bytes_max = self.room.between_checkpoints().min(self.limit_bytes / 4);
-            let (_, hourly) = self.rate.per_hour(self.now_ms);
-            let free = u128::from(self.limit_bytes.saturating_sub(self.held_bytes));
-            if let Some(ms) = (free * 3_600_000).checked_div(hourly.into()) {
-                self.room.log_lasts(ms as u64);
-            }
+        if self.now_ms.abs_diff(self.space_checked_ms) >= SPACE_CHECK_INTERVAL_MS {
+            self.space_checked_ms = self.now_ms;
+            self.refresh_free_space()?;
         }
 
         self.floor(self.progress.released());
@@ -291,44 +305,46 @@ impl Sink for BridgeSink {
     }
 
     fn wants_checkpoint(&mut self) -> bool {
-        self.fresh_bytes > self.fresh_bytes_max && !std::mem::replace(&mut self.asked, true)
+        let is_due = self.bytes_since_barrier > self.bytes_since_barrier_max && !self.has_requested_checkpoint;
+        self.has_requested_checkpoint |= is_due;
+        is_due
     }
 
     /// Whether the task should hold back rows for lack of disk space. Unlike blocking in `write`, this lets checkpoints
     /// continue, which free space and let other sinks commit.
     fn lacks_space(&mut self) -> Result<bool> {
-        let next_bytes = (self.waiting_bytes + CHUNK_BYTES / 2) as u64;
+        let next_bytes = (self.buffered_bytes + CHUNK_BYTES / 2) as u64;
+
         loop {
-            let lack = if self.room.left(DiskUse::Uplink, self.held_bytes) < next_bytes {
+            let exhausted = if self.measure_free_bytes() < next_bytes {
                 ExhaustedSpace::Share
-            } else if self.held_bytes + next_bytes.min(self.limit_bytes / 4) > self.limit_bytes {
+            } else if self.log_bytes + next_bytes.min(self.limit_bytes / 4) > self.limit_bytes {
                 ExhaustedSpace::Log
             } else {
-                self.shortage.clear();
-                return Ok(false);
+                break;
             };
 
             let released = self.progress.released();
-            let waits = match self.remedy(lack, next_bytes, released) {
-                ShortageRemedy::DropOldest => {
-                    self.drop_oldest()?;
-                    continue;
-                }
+            match self.remedy(exhausted, next_bytes, released) {
+                ShortageRemedy::DropOldest => self.drop_oldest()?,
                 ShortageRemedy::Wait => {
-                    self.report_shortage(lack);
+                    self.report_shortage(exhausted);
                     self.floor(released);
                     return Ok(true);
                 }
                 // Only a checkpoint can free space here, so hold back rows only after enough were written to trigger an
                 // early checkpoint.
-                ShortageRemedy::TakeKept | ShortageRemedy::Fail => self.fresh_bytes > self.fresh_bytes_max,
-            };
-
-            if !waits {
-                self.shortage.clear();
+                ShortageRemedy::TakeKept | ShortageRemedy::Fail => {
+                    if self.bytes_since_barrier > self.bytes_since_barrier_max {
+                        return Ok(true);
+                    }
+                    break;
+                }
             }
-            return Ok(waits);
         }
+
+        self.stall_reporter.clear();
+        Ok(false)
     }
 
     fn interrupt(&self) -> Option<Box<dyn FnOnce() + Send>> {
@@ -337,13 +353,14 @@ impl Sink for BridgeSink {
     }
 
     fn bytes_written(&self) -> u64 {
-        self.bytes
+        self.written_bytes
     }
 
     fn backlog(&self) -> Option<SinkBacklog> {
-        let (rows, bytes, since_ms) = self.unacknowledged.since(self.progress.released(), self.journal.next());
+        let Backlog { rows, bytes, since_ms } =
+            self.backlog.estimate_backlog(self.progress.released(), self.journal.next());
         let dropped_rows = self.dropped.as_ref().map_or(0, |dropped| dropped.rows);
-        let (rows_per_hour, bytes_per_hour) = self.rate.per_hour(self.now_ms);
+        let (rows_per_hour, bytes_per_hour) = self.write_rate.per_hour(self.now_ms);
         Some(SinkBacklog {
             rows,
             bytes,
@@ -368,7 +385,7 @@ impl Drop for BridgeSink {
                 Error::new(ErrorCode::Internal, "the thread that sends rows to the parent site has panicked")
             );
         }
-        if self.last.load(Ordering::Acquire) {
+        if self.is_last_run.load(Ordering::Acquire) {
             self.clear();
         }
     }

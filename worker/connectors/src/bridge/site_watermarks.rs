@@ -8,7 +8,7 @@
 //!
 //! A job may read several such inputs, each with its own sites, and they wait for each other. An input without an open
 //! partition is idle, and the other inputs do not wait for it. If the only sites of an input have returned with old
-//! rows, the input is detached (`apart`) until these are read: its watermark follows its sites, and the job's other
+//! rows, the input is detached until these are read: its watermark follows its sites, and the job's other
 //! inputs do not wait for it.
 
 mod notices;
@@ -22,7 +22,7 @@ use super::slow_clock::{EventTimePace, PastTimeLimit};
 use crate::PollResult;
 use crate::frame::END_OF_TIME;
 use crate::time::WatermarkMerger;
-use partition::{SitePartition, is_recent};
+use partition::SitePartition;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 /// A child site whose event time lags by at most this much counts as caught up. Also how long a newly joined site may
@@ -47,355 +47,406 @@ pub struct SiteLinkStatus {
 pub struct SiteWatermarks {
     partitions: BTreeMap<String, SitePartition>,
     /// The watermarks that the sites send are used, because the table declares no WATERMARK.
-    hears: bool,
+    uses_site_watermarks: bool,
     /// Events that the task has not polled yet.
-    said: VecDeque<PollResult>,
+    events: VecDeque<PollResult>,
     /// The merged watermark, as the task computes it.
-    reached: WatermarkMerger,
-    absences: OfflineSites,
+    merger: WatermarkMerger,
+    offline_sites: OfflineSites,
     /// The end of the job's startup period. A site that first appears later is treated as joining a running job.
-    settled_ms: i64,
+    startup_end_ms: i64,
     /// The source has no open partition, and has reported itself idle to its task.
-    rests: bool,
+    is_idle: bool,
     /// This source is catching up on old rows, so the event time of the job's other sources does not wait for it.
-    apart: bool,
+    is_detached: bool,
     past_limit: PastTimeLimit,
 }
 
 impl SiteWatermarks {
-    /// `kept`: the event-time state of each site in the restored checkpoint. None: the job starts without a checkpoint,
-    /// and waits for the sites that are expected to connect.
+    /// `restored`: the event-time state of each site in the restored checkpoint. None: the job starts without a
+    /// checkpoint, and waits for `expected_sites` to connect.
     pub fn new(
-        hears: bool,
+        uses_site_watermarks: bool,
         max_hold_ms: Option<u64>,
-        kept: Option<BTreeMap<String, SiteTimeSnapshot>>,
-        awaited: &[String],
+        restored: Option<BTreeMap<String, SiteTimeSnapshot>>,
+        expected_sites: &[String],
         now_ms: i64,
     ) -> SiteWatermarks {
-        let settled_ms = if kept.is_some() { now_ms } else { now_ms.saturating_add(NEAR_MS) };
-        let kept =
-            kept.unwrap_or_else(|| awaited.iter().map(|site| (site.clone(), SiteTimeSnapshot::default())).collect());
-        let away = kept.iter().filter_map(|(site, kept)| Some((site.clone(), kept.away?))).collect();
+        let startup_end_ms = if restored.is_some() { now_ms } else { now_ms.saturating_add(NEAR_MS) };
+        let states = restored
+            .unwrap_or_else(|| expected_sites.iter().map(|site| (site.clone(), SiteTimeSnapshot::default())).collect());
+        let offline_times = states.iter().filter_map(|(site, state)| Some((site.clone(), state.away?))).collect();
 
-        let mut partitions = SiteWatermarks {
+        let mut watermarks = SiteWatermarks {
             partitions: BTreeMap::new(),
-            hears,
-            said: VecDeque::new(),
-            reached: WatermarkMerger::default(),
-            absences: OfflineSites::new(max_hold_ms, away, now_ms),
-            settled_ms,
-            rests: false,
-            apart: kept.values().any(|kept| kept.apart),
+            uses_site_watermarks,
+            events: VecDeque::new(),
+            merger: WatermarkMerger::default(),
+            offline_sites: OfflineSites::new(max_hold_ms, offline_times, now_ms),
+            startup_end_ms,
+            is_idle: false,
+            is_detached: states.values().any(|state| state.apart),
             past_limit: PastTimeLimit::new(None),
         };
 
-        for (site, mut kept) in kept {
-            let joined_ms = (kept.behind && kept.watermark.is_none()).then_some(now_ms);
-            kept.behind &= !kept.joins;
-            partitions.partitions.insert(site.clone(), SitePartition { kept, joined_ms, ..SitePartition::default() });
-            if !kept.ended {
-                partitions.open(&site);
+        for (site, mut state) in states {
+            let joined_ms = (state.behind && state.watermark.is_none()).then_some(now_ms);
+            if state.joins {
+                state.behind = false;
+            }
+
+            watermarks.partitions.insert(site.clone(), SitePartition { state, joined_ms, ..SitePartition::default() });
+            if !state.ended {
+                watermarks.open(&site);
             }
         }
 
         // Emit watermarks only after all partitions are open, so that event time does not pass the slowest partition.
-        let sites: Vec<String> = partitions.partitions.keys().cloned().collect();
-        sites.iter().for_each(|site| partitions.report(site));
-        partitions
+        let sites: Vec<String> = watermarks.partitions.keys().cloned().collect();
+        for site in &sites {
+            watermarks.report(site);
+        }
+        watermarks
     }
 
     /// Applies the table option `'watermark.max-behind'`: None for the default, and 0 for no limit.
+    #[deprecated(note = "RENAME limit_past set_max_behind")]
     pub fn limit_past(&mut self, max_behind_ms: Option<u64>) {
         self.past_limit = PastTimeLimit::new(max_behind_ms);
     }
 
     /// Restores the deadline until which a new job's event time waits for child sites that have not connected yet.
-    pub fn settle_at(&mut self, settled_ms: i64, now_ms: i64) {
-        self.settled_ms = settled_ms.clamp(now_ms, now_ms.saturating_add(NEAR_MS));
+    #[deprecated(note = "RENAME settle_at restore_startup_deadline")]
+    pub fn settle_at(&mut self, startup_end_ms: i64, now_ms: i64) {
+        self.startup_end_ms = startup_end_ms.clamp(now_ms, now_ms.saturating_add(NEAR_MS));
     }
 
     /// The deadline until which event time waits for child sites that have not connected yet, to store in a checkpoint.
     /// None: it has passed.
+    #[deprecated(note = "RENAME settles_ms pending_startup_deadline_ms")]
     pub fn settles_ms(&self, now_ms: i64) -> Option<i64> {
-        Some(self.settled_ms).filter(|settled_ms| *settled_ms > now_ms)
+        (self.startup_end_ms > now_ms).then_some(self.startup_end_ms)
     }
 
     /// The next partition, watermark or idleness event for the source's task.
     pub fn next_event(&mut self) -> Option<PollResult> {
-        self.said.pop_front()
+        self.events.pop_front()
     }
 
     /// Whether there are sites, and all report an idle input and have no rows waiting.
     pub fn are_all_idle(&self) -> bool {
-        let mut open = self.partitions.values().filter(|partition| partition.number.is_some()).peekable();
-        open.peek().is_some() && open.all(|partition| partition.kept.idle && partition.is_read)
+        let mut open = self.partitions.values().filter(|partition| partition.is_open()).peekable();
+        open.peek().is_some() && open.all(SitePartition::is_idle)
     }
 
+    #[deprecated(note = "RENAME knows has_site")]
     pub fn knows(&self, site: &str) -> bool {
         self.partitions.contains_key(site)
     }
 
     /// The number of the source partition that represents this child site, if it is open.
+    #[deprecated(note = "RENAME number partition_number")]
     pub fn number(&self, site: &str) -> Option<usize> {
         self.partitions.get(site)?.number
     }
 
     pub fn is_behind(&self, site: &str) -> bool {
-        self.partitions.get(site).is_some_and(|partition| partition.kept.behind)
+        self.partitions.get(site).is_some_and(|partition| partition.state.behind)
     }
 
     /// Registers a site that has connected for the first time, or again after its input had ended.
+    #[deprecated(note = "RENAME meet register_site")]
     pub fn meet(&mut self, site: &str, now_ms: i64) {
-        let joins = self.hears && now_ms >= self.settled_ms;
+        let joins_running_job = self.uses_site_watermarks && now_ms >= self.startup_end_ms;
         let is_new = !self.knows(site);
-        let before = self.partitions.get(site).copied().unwrap_or_default();
-        let SitePartition { overdue, came_late, .. } = before;
-        let joined_ms = joins.then_some(now_ms);
-        let partition =
-            SitePartition { joined_ms, returns: !is_new, is_new, overdue, came_late, ..SitePartition::default() };
+        let previous = self.partitions.get(site).copied().unwrap_or_default();
+
+        let partition = SitePartition {
+            joined_ms: joins_running_job.then_some(now_ms),
+            is_catching_up: !is_new,
+            is_new,
+            unreported_late_rows: previous.unreported_late_rows,
+            late_rows_report: previous.late_rows_report,
+            ..SitePartition::default()
+        };
         self.partitions.insert(site.to_owned(), partition);
         self.open(site);
     }
 
     /// Opens a source partition for the site, with the lowest free partition number.
+    #[deprecated(note = "RENAME open open_partition")]
     fn open(&mut self, site: &str) {
-        let taken: BTreeSet<usize> = self.partitions.values().filter_map(|partition| partition.number).collect();
-        let number = (0..).find(|number| !taken.contains(number)).unwrap_or_default();
+        let used_numbers: BTreeSet<usize> = self.partitions.values().filter_map(|partition| partition.number).collect();
+        let number = (0..).find(|number| !used_numbers.contains(number)).unwrap_or_default();
         let Some(partition) = self.partitions.get_mut(site) else { return };
         partition.number = Some(number);
-        self.said.push_back(PollResult::Opened(number));
-        self.reached.open_at(number, partition.kept.watermark.unwrap_or(i64::MIN));
+        self.events.push_back(PollResult::Opened(number));
+        self.merger.open_at(number, partition.state.watermark.unwrap_or(i64::MIN));
+
         // End the source's idleness as soon as a partition opens, without waiting for its first rows.
-        if std::mem::take(&mut self.rests) {
-            self.said.push_back(PollResult::Watermark(number, i64::MIN));
-            self.reached.advance(number, i64::MIN);
+        if std::mem::take(&mut self.is_idle) {
+            self.events.push_back(PollResult::Watermark(number, i64::MIN));
+            self.merger.advance(number, i64::MIN);
         }
     }
 
     /// Closes the site's partition: its input has ended, or the site will not return.
+    #[deprecated(note = "RENAME end close_partition")]
     pub fn end(&mut self, site: &str) {
         let Some(partition) = self.partitions.get_mut(site) else { return };
-        let SitePartition { number, overdue, came_late, .. } = *partition;
+        let SitePartition { number, unreported_late_rows, late_rows_report, .. } = *partition;
         *partition = SitePartition {
-            kept: SiteTimeSnapshot { ended: true, ..SiteTimeSnapshot::default() },
-            overdue,
-            came_late,
+            state: SiteTimeSnapshot { ended: true, ..SiteTimeSnapshot::default() },
+            unreported_late_rows,
+            late_rows_report,
             ..SitePartition::default()
         };
         if let Some(number) = number {
-            self.said.push_back(PollResult::Closed(number));
-            self.reached.close(number);
+            self.events.push_back(PollResult::Closed(number));
+            self.merger.close(number);
         }
     }
 
-    /// Counts rows that were read from a site. [`SiteWatermarks::hear`] is called next.
+    /// Counts rows that were read from a site. [`SiteWatermarks::record_event_time`] is called next.
+    #[deprecated(note = "RENAME read record_rows_read")]
     pub fn read(&mut self, site: &str, rows: u64) {
         if let Some(partition) = self.partitions.get_mut(site) {
-            partition.fresh += rows;
+            partition.rows_since_watermark += rows;
         }
     }
 
     /// Records the site's event time after the last rows that were read. `others_ms`: the highest watermark of the
     /// job's other inputs.
+    #[deprecated(note = "RENAME hear record_event_time")]
     pub fn hear(&mut self, site: &str, time: SiteEventTime, has_backlog: bool, now_ms: i64, others_ms: Option<i64>) {
-        let reached = self.reached.current();
-        if let Some(watermark) = time.watermark.filter(|_| self.hears) {
-            self.check_clock(site, watermark, has_backlog, now_ms, reached.max(self.reached.lead()).max(others_ms));
+        if !self.uses_site_watermarks || time == SiteEventTime::default() {
+            return;
         }
 
-        let returns =
-            self.partitions.get(site).is_some_and(|partition| partition.kept.behind || partition.joined_ms.is_some());
-        let holds = |(name, partition): (&String, &SitePartition)| {
-            name != site && partition.number.is_some() && !partition.reported.1
-        };
-        let is_alone = !self.partitions.iter().any(holds);
-        let Some(partition) = self.partitions.get_mut(site).filter(|_| self.hears && time != SiteEventTime::default())
-        else {
-            return;
-        };
+        let merged_ms = self.merger.current();
+        if let Some(watermark) = time.watermark {
+            let lead_ms = merged_ms.max(self.merger.lead()).max(others_ms);
+            self.check_clock(site, watermark, has_backlog, now_ms, lead_ms);
+        }
 
-        partition.returns |= returns;
-        (partition.kept.watermark, partition.kept.idle) = (partition.kept.watermark.max(time.watermark), time.idle);
-        partition.is_read = !has_backlog;
-        if let Some(watermark) = partition.kept.watermark {
-            let lag_ms = reached.map_or(0, |reached| reached.saturating_sub(watermark));
-            let is_near = lag_ms <= NEAR_MS;
-            if partition.joined_ms.take().is_some() && !is_near {
-                (partition.kept.behind, partition.late) = (true, reached.map(|reached| (now_ms, reached)));
+        let is_alone = !self.has_other_active_site(site);
+        let Some(partition) = self.partitions.get_mut(site) else { return };
+        let is_returning = partition.state.behind || partition.joined_ms.is_some();
+        partition.is_catching_up |= is_returning;
+        partition.state.watermark = partition.state.watermark.max(time.watermark);
+        partition.state.idle = time.idle;
+        partition.is_fully_read = !has_backlog;
+
+        if let Some(watermark) = partition.state.watermark {
+            partition.update_lag_status(watermark, merged_ms, &self.offline_sites, now_ms);
+            if is_returning && is_alone && !partition.state.behind && partition.has_old_backlog(others_ms) {
+                self.is_detached = true;
             }
 
-            let (since_ms, before_ms) = *partition.lag.get_or_insert((now_ms, lag_ms));
-            let is_time = now_ms.saturating_sub(since_ms) >= LONG_MS;
-            // Detects a site whose event time will never catch up with the other sites, because its clock is wrong or
-            // its rows always arrive late.
-            let stays = is_time && lag_ms >= before_ms && self.absences.may_wait(lag_ms);
-            if is_time {
-                partition.lag = Some((now_ms, lag_ms));
-            }
-
-            partition.kept.behind &= !is_near && !stays;
-            self.apart |= returns && is_alone && !partition.kept.behind && partition.is_old(others_ms);
             // If this source was idle or catching up, event time advanced without it, so its rows are late relative to
             // the job's other sources as well.
-            let rested = self.apart || is_alone && partition.passed_ms.is_none();
-            partition.count(if rested { reached.max(others_ms) } else { reached }, now_ms);
+            let was_bypassed = self.is_detached || (is_alone && partition.catch_up_target_ms.is_none());
+            let event_time_ms = if was_bypassed { merged_ms.max(others_ms) } else { merged_ms };
+            partition.count_late_rows(event_time_ms, now_ms);
         }
 
-        let is_near = partition.counts() && partition.lag_ms(others_ms).is_some_and(|lag_ms| lag_ms <= NEAR_MS);
+        let is_near = partition.is_awaited() && partition.lag_ms(others_ms).is_some_and(|lag_ms| lag_ms <= NEAR_MS);
         self.catch_up(is_near, others_ms);
         self.report(site);
     }
 
-    /// Decides from a site's next watermark whether its clock is far in the past. `lead_ms`: the job's highest watermark.
+    /// Whether another site has an open partition that was not reported as idle.
+    fn has_other_active_site(&self, site: &str) -> bool {
+        self.partitions.iter().any(|(name, partition)| name != site && partition.is_open() && !partition.reported.idle)
+    }
+
+    /// Decides from a site's next watermark whether its clock is far in the past. `lead_ms`: the job's highest
+    /// watermark.
+    #[deprecated(note = "RENAME check_clock detect_slow_clock")]
     fn check_clock(&mut self, site: &str, watermark: i64, has_backlog: bool, now_ms: i64, lead_ms: Option<i64>) {
         let Some(partition) = self.partitions.get_mut(site) else { return };
-        // After a restart, a site's watermark may be a little lower than before. If it is far lower, its clock may be reset.
-        if partition
-            .kept
-            .watermark
-            .is_some_and(|kept| watermark < kept && !self.past_limit.is_exceeded(watermark, kept))
+
+        // After a restart, a site's watermark may be a little lower than before. If it is far lower, its clock may be
+        // reset.
+        if let Some(previous) = partition.state.watermark
+            && watermark < previous
+            && !self.past_limit.is_exceeded(watermark, previous)
         {
             return;
         }
 
-        if Some(watermark) > partition.kept.watermark {
+        if Some(watermark) > partition.state.watermark {
             partition.age_ms = now_ms.saturating_sub(watermark).max(0).unsigned_abs();
         }
 
-        let is_left = lead_ms.is_some_and(|lead_ms| self.past_limit.is_left_behind(watermark, lead_ms, now_ms));
+        let is_far_behind = lead_ms.is_some_and(|lead_ms| self.past_limit.is_left_behind(watermark, lead_ms, now_ms));
+
         // One checkpoint of the site may send several chunks. Only the last shows its present event time.
-        if !is_left {
+        if !is_far_behind {
             partition.pace = EventTimePace::default();
-        } else if !has_backlog && partition.pace.advance(watermark, now_ms) {
-            partition.kept.slow_clock.get_or_insert(watermark);
+        } else if !has_backlog && partition.pace.record_watermark_and_check_pace(watermark, now_ms) {
+            partition.state.slow_clock.get_or_insert(watermark);
         }
 
-        if !self.past_limit.is_exceeded(watermark, now_ms) && partition.kept.slow_clock.take().is_some() {
+        if !self.past_limit.is_exceeded(watermark, now_ms) && partition.state.slow_clock.take().is_some() {
             // The clock was set. Like a site that has timed out, this one counts again when it is near the others.
-            (partition.kept.behind, partition.lag) = (true, None);
+            partition.mark_behind();
         }
     }
 
     /// Ends this source's catch-up on old rows, so that the job's event time waits for it again. That happens when one
     /// of its sites is near the other sources' event time, or no old rows are left. Sites that still lag far behind are
     /// not waited for.
+    #[deprecated(note = "RENAME catch_up reattach_if_caught_up")]
     fn catch_up(&mut self, is_near: bool, others_ms: Option<i64>) {
-        let is_read =
-            || self.partitions.values().filter(|partition| partition.counts()).all(|partition| partition.is_read);
-        if !self.apart || !is_near && !is_read() {
+        if !self.is_detached {
             return;
         }
+        if !is_near && self.partitions.values().any(|partition| partition.is_awaited() && !partition.is_fully_read) {
+            return;
+        }
+        self.is_detached = false;
 
-        self.apart = false;
-        let counted = self.partitions.iter().filter(|(_, partition)| partition.counts());
-        for site in counted.map(|(site, _)| site.clone()).collect::<Vec<_>>() {
+        let awaited_sites: Vec<String> = self
+            .partitions
+            .iter()
+            .filter(|(_, partition)| partition.is_awaited())
+            .map(|(site, _)| site.clone())
+            .collect();
+        for site in awaited_sites {
             let Some(partition) = self.partitions.get_mut(&site) else { continue };
-            if is_near && partition.is_old(others_ms) {
-                (partition.kept.behind, partition.lag) = (true, None);
+            if is_near && partition.has_old_backlog(others_ms) {
+                partition.mark_behind();
             }
+
             // Force the watermark to be sent again, because only a watermark makes the task wait for this source again.
-            partition.reported = (None, false);
+            partition.reported = SiteEventTime::default();
             self.report(&site);
         }
     }
 
     /// Called periodically: stops waiting for sites that were offline for too long. `others_connected`: a site of any
     /// input is connected.
-    pub fn look(&mut self, now_ms: i64, others_connected: bool, link: impl Fn(&str) -> SiteLinkStatus) {
-        if !self.absences.is_due(now_ms) {
+    #[deprecated(note = "RENAME look check_site_links")]
+    pub fn look(&mut self, now_ms: i64, others_connected: bool, link_status: impl Fn(&str) -> SiteLinkStatus) {
+        if !self.offline_sites.is_due(now_ms) {
             return;
         }
 
-        let open: Vec<(String, SiteLinkStatus)> = self
+        let links: Vec<(String, SiteLinkStatus)> = self
             .partitions
             .iter()
-            .filter(|(_, partition)| partition.number.is_some())
-            .map(|(site, _)| (site.clone(), link(site)))
+            .filter(|(_, partition)| partition.is_open())
+            .map(|(site, _)| (site.clone(), link_status(site)))
             .collect();
-
-        self.absences.step(now_ms, open.iter().map(|(site, link)| (site, link.is_connected)), others_connected);
-        for (site, link) in &open {
-            let Some(partition) = self.partitions.get_mut(site) else { continue };
-            let is_silent = partition.joined_ms.is_some_and(|joined_ms| now_ms.saturating_sub(joined_ms) >= NEAR_MS);
-            if is_silent || self.absences.is_over(site) {
-                (partition.kept.behind, partition.lag) = (true, None);
-            }
-            partition.is_read = link.is_connected && !link.has_backlog;
-            if link.is_gone { self.end(site) } else { self.report(site) }
+        self.offline_sites.step(now_ms, links.iter().map(|(site, link)| (site, link.is_connected)), others_connected);
+        for (site, link) in &links {
+            self.apply_link_status(site, *link, now_ms);
         }
 
-        for partition in
-            self.partitions.values_mut().filter(|partition| partition.is_read || partition.number.is_none())
-        {
+        for partition in self.partitions.values_mut() {
             // Report the site's late rows now: its backlog is read, but it may never catch up with the other sites.
-            if !partition.came_late.is_some_and(|(at_ms, _)| is_recent(at_ms, now_ms)) {
-                partition.report_late(now_ms);
+            let is_drained = partition.is_fully_read || !partition.is_open();
+            if is_drained && partition.recent_late_rows_report(now_ms).is_none() {
+                partition.report_late_rows(now_ms);
             }
         }
 
         self.catch_up(false, None);
-        if self.hears && !self.rests && self.partitions.values().all(|partition| partition.number.is_none()) {
-            // If all known child sites were deleted, end the startup period in which event time waits for more sites to connect.
-            let are_gone = !self.partitions.is_empty() && self.partitions.keys().all(|site| link(site).is_gone);
-            if are_gone || now_ms >= self.settled_ms {
-                self.rests = true;
-                self.said.push_back(PollResult::Idle);
-                self.reached.rest();
+
+        if self.uses_site_watermarks && !self.is_idle && !self.partitions.values().any(SitePartition::is_open) {
+            // If all known child sites were deleted, end the startup period in which event time waits for more sites to
+            // connect.
+            let are_all_gone =
+                !self.partitions.is_empty() && self.partitions.keys().all(|site| link_status(site).is_gone);
+            if are_all_gone || now_ms >= self.startup_end_ms {
+                self.is_idle = true;
+                self.events.push_back(PollResult::Idle);
+                self.merger.rest();
             }
         }
     }
 
-    /// Reports the partition's watermark and idleness to the task, if either has changed.
-    fn report(&mut self, site: &str) {
-        let Some(partition) = self.partitions.get_mut(site).filter(|_| self.hears) else { return };
-        let Some(number) = partition.number else { return };
-        let SiteTimeSnapshot { watermark, idle, behind, slow_clock, .. } = partition.kept;
+    fn apply_link_status(&mut self, site: &str, link: SiteLinkStatus, now_ms: i64) {
+        let Some(partition) = self.partitions.get_mut(site) else { return };
 
-        // The watermark of a site with a slow clock is still reported, so that windows over its rows alone fire.
-        let rests = behind || slow_clock.is_some() || idle && partition.is_read;
-        let is = (watermark.filter(|_| !behind), rests);
-        if std::mem::replace(&mut partition.reported, is) == is {
+        let is_first_watermark_overdue =
+            partition.joined_ms.is_some_and(|joined_ms| now_ms.saturating_sub(joined_ms) >= NEAR_MS);
+        if is_first_watermark_overdue || self.offline_sites.is_over(site) {
+            partition.mark_behind();
+        }
+        partition.is_fully_read = link.is_connected && !link.has_backlog;
+
+        if link.is_gone {
+            self.end(site);
+        } else {
+            self.report(site);
+        }
+    }
+
+    /// Reports the partition's watermark and idleness to the task, if either has changed.
+    #[deprecated(note = "RENAME report emit_watermark_if_changed")]
+    fn report(&mut self, site: &str) {
+        if !self.uses_site_watermarks {
             return;
         }
+        let Some(partition) = self.partitions.get_mut(site) else { return };
+        let Some(number) = partition.number else { return };
 
-        if is.0.is_some() || !rests {
-            let watermark = is.0.unwrap_or(i64::MIN);
-            self.said.push_back(PollResult::Watermark(number, watermark));
-            self.reached.advance(number, watermark);
+        // The watermark of a site with a slow clock is still reported, so that windows over its rows alone fire.
+        let time = SiteEventTime {
+            watermark: if partition.state.behind { None } else { partition.state.watermark },
+            idle: !partition.is_awaited() || partition.is_idle(),
+        };
+        if partition.reported == time {
+            return;
         }
+        partition.reported = time;
 
-        if rests {
-            self.said.push_back(PollResult::Quiet(number));
-            self.reached.idle(number);
+        if time.watermark.is_some() || !time.idle {
+            let watermark = time.watermark.unwrap_or(i64::MIN);
+            self.events.push_back(PollResult::Watermark(number, watermark));
+            self.merger.advance(number, watermark);
         }
-        if self.apart {
-            self.said.push_back(PollResult::Apart);
-            self.reached.rest();
+        if time.idle {
+            self.events.push_back(PollResult::Quiet(number));
+            self.merger.idle(number);
+        }
+        if self.is_detached {
+            self.events.push_back(PollResult::Apart);
+            self.merger.rest();
         }
     }
 
     /// Stores the per-partition watermarks that the task has computed from the table's WATERMARK. The newest partitions
     /// may be missing from the list.
     pub fn save_watermarks(&mut self, watermarks: &[i64]) {
-        let is_time = |watermark: &i64| (i64::MIN + 1..END_OF_TIME).contains(watermark);
-        for partition in self.partitions.values_mut().filter(|_| !self.hears) {
-            let reached = partition.number.and_then(|number| watermarks.get(number).copied());
-            partition.kept.watermark = reached.filter(is_time).max(partition.kept.watermark);
+        if self.uses_site_watermarks {
+            return;
+        }
+
+        for partition in self.partitions.values_mut() {
+            if let Some(watermark) = partition.number.and_then(|number| watermarks.get(number))
+                && (i64::MIN + 1..END_OF_TIME).contains(watermark)
+            {
+                partition.state.watermark = partition.state.watermark.max(Some(*watermark));
+            }
         }
     }
 
     /// The restored watermark with which a partition opens.
-    pub fn restored_watermark(&self, number: usize) -> Option<i64> {
-        self.partitions.values().find(|partition| partition.number == Some(number))?.kept.watermark
+    pub fn restored_watermark(&self, partition_number: usize) -> Option<i64> {
+        self.partitions.values().find(|partition| partition.number == Some(partition_number))?.state.watermark
     }
 
     /// The event-time state of each child site, to store in a checkpoint.
+    #[deprecated(note = "RENAME kept snapshot_sites")]
     pub fn kept(&self) -> impl Iterator<Item = (&String, SiteTimeSnapshot)> {
         self.partitions.iter().map(|(site, partition)| {
-            let joins = partition.joined_ms.is_some() && !partition.kept.behind;
-            let behind = partition.kept.behind || joins;
-            let apart = self.apart && partition.counts();
-            (site, SiteTimeSnapshot { away: self.absences.of(site), behind, joins, apart, ..partition.kept })
+            let joins = partition.joined_ms.is_some() && !partition.state.behind;
+            let behind = partition.state.behind || joins;
+            let apart = self.is_detached && partition.is_awaited();
+            (site, SiteTimeSnapshot { away: self.offline_sites.of(site), behind, joins, apart, ..partition.state })
         })
     }
 }

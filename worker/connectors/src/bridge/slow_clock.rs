@@ -1,8 +1,8 @@
 //! Distinguishes a site whose clock is far in the past from one that replays history or sends a backlog. No I/O and no
 //! clock.
 //!
-//! Old times alone prove nothing. But a replay gains on the present or pauses, whereas the times of a wrong clock advance
-//! at the pace of real time, and so never catch up.
+//! Old times alone prove nothing. But a replay gains on the present or pauses, whereas the times of a wrong clock
+//! advance at the pace of real time, and so never catch up.
 
 use ef_proto::clock::{SMALL_STEP_MS, is_ahead};
 
@@ -23,8 +23,10 @@ pub struct PastTimeLimit(i64);
 impl PastTimeLimit {
     /// `option_ms`: None for the default, and 0 for no limit.
     pub fn new(option_ms: Option<u64>) -> PastTimeLimit {
-        let limit_ms = Some(option_ms.unwrap_or(LIMIT_MS)).filter(|ms| *ms > 0);
-        PastTimeLimit(limit_ms.and_then(|ms| i64::try_from(ms).ok()).unwrap_or(i64::MAX))
+        match option_ms.unwrap_or(LIMIT_MS) {
+            0 => PastTimeLimit(i64::MAX),
+            limit_ms => PastTimeLimit(i64::try_from(limit_ms).unwrap_or(i64::MAX)),
+        }
     }
 
     /// Whether `time_ms` is more than the limit before `reference_ms`.
@@ -39,10 +41,16 @@ impl PastTimeLimit {
     }
 }
 
-/// Limits a watermark that is a reading of a site's clock, so that a clock that is ahead does not close the parent's windows.
-/// The parent's clock is no limit for the rows of a backlog.
+/// Limits a watermark that is a reading of a site's clock, so that a clock that is ahead does not close the parent's
+/// windows. The parent's clock is no limit for the rows of a backlog.
 pub fn limit_clock_watermark(watermark: i64, has_backlog: bool, now_ms: i64) -> Option<i64> {
-    if is_ahead(watermark, now_ms) { (!has_backlog).then_some(now_ms - SMALL_STEP_MS) } else { Some(watermark) }
+    if !is_ahead(watermark, now_ms) {
+        Some(watermark)
+    } else if has_backlog {
+        None
+    } else {
+        Some(now_ms - SMALL_STEP_MS)
+    }
 }
 
 /// Measures whether a site's event time advances at the pace of real time.
@@ -51,27 +59,31 @@ pub struct EventTimePace {
     /// The first watermark of the measurement, and when it arrived.
     first: Option<(i64, i64)>,
     /// Number of later watermarks, all of which kept the pace.
-    steady: u32,
-    last: Option<i64>,
+    steady_watermarks: u32,
+    last_watermark: Option<i64>,
 }
 
 impl EventTimePace {
     /// Records a watermark, and returns whether event time has kept the pace of real time for long enough.
-    pub fn advance(&mut self, watermark: i64, now_ms: i64) -> bool {
-        if self.last.replace(watermark) == Some(watermark) {
+    pub fn record_watermark_and_check_pace(&mut self, watermark: i64, now_ms: i64) -> bool {
+        if self.last_watermark == Some(watermark) {
             return false;
         }
+        self.last_watermark = Some(watermark);
 
-        if let Some((first, first_ms)) = self.first {
-            let advanced_ms = watermark.saturating_sub(first);
-            let passed_ms = now_ms.saturating_sub(first_ms);
-            if advanced_ms.abs_diff(passed_ms) <= (passed_ms / 2).max(JITTER_MS).unsigned_abs() {
-                self.steady = self.steady.saturating_add(1);
-                return passed_ms >= STEADY_MS && self.steady >= STEADY_WATERMARKS;
+        if let Some((first_watermark, first_arrival_ms)) = self.first {
+            let advanced_ms = watermark.saturating_sub(first_watermark);
+            let elapsed_ms = now_ms.saturating_sub(first_arrival_ms);
+            let tolerance_ms = (elapsed_ms / 2).max(JITTER_MS).unsigned_abs();
+            if advanced_ms.abs_diff(elapsed_ms) <= tolerance_ms {
+                self.steady_watermarks = self.steady_watermarks.saturating_add(1);
+                return elapsed_ms >= STEADY_MS && self.steady_watermarks >= STEADY_WATERMARKS;
             }
         }
 
-        *self = EventTimePace { first: Some((watermark, now_ms)), steady: 0, ..*self };
+        // Start a new measurement.
+        self.first = Some((watermark, now_ms));
+        self.steady_watermarks = 0;
         false
     }
 }

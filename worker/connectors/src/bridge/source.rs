@@ -1,5 +1,5 @@
-//! The replayable source that receives rows from child sites: one partition for each site, whose rows arrive in log order.
-//! Its position holds the cursor and the watermark of each site. If the table declares no WATERMARK, the sites'
+//! The replayable source that receives rows from child sites: one partition for each site, whose rows arrive in log
+//! order. Its position holds the cursor and the watermark of each site. If the table declares no WATERMARK, the sites'
 //! watermarks are used.
 
 use super::bridges::SourceRegistration;
@@ -18,6 +18,7 @@ use crate::journal::CHUNK_HEAD;
 use crate::metrics::{OperatorMetrics, SourceNotice};
 use crate::sync::lock;
 use crate::{PartitionTimes, PollResult, ProcessingClock, Source, SourceBatch, SubtaskContext, check_version};
+use arrow_array::RecordBatch;
 use ef_proto::connector::BridgeSourceOptions as Options;
 use ef_proto::counters::Counter;
 use ef_proto::ids::Epoch;
@@ -54,7 +55,7 @@ struct SitePosition {
     #[serde(flatten)]
     cursor: SiteCursor,
     #[serde(flatten)]
-    lane: SiteTimeSnapshot,
+    time: SiteTimeSnapshot,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     replay: Option<ReplayFilter>,
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -65,52 +66,58 @@ struct SitePosition {
 pub struct BridgeSource {
     table: String,
     stream: String,
-    rows: ChunkDecoder,
+    decoder: ChunkDecoder,
     partitions: SiteWatermarks,
     /// None: the rows have no known event time.
-    repeats: Option<RepeatedRowDropper>,
-    replays: BTreeMap<String, ReplayFilter>,
-    /// For rows without event time: how far each site's source partitions have arrived, and how many rows were repeated.
+    repeat_dropper: Option<RepeatedRowDropper>,
+    replay_filters: BTreeMap<String, ReplayFilter>,
+    /// For rows without event time: how far each site's source partitions have arrived, and how many rows were
+    /// repeated.
     positions: BTreeMap<String, ArrivedPositions>,
     repeated_rows: u64,
     follows_clock: bool,
     /// The most recent notices about sites that have lost state.
     rewinds: Vec<SiteAbsence>,
     /// The site that was read last. Sites with the same watermark are read round-robin after it.
-    last: String,
-    notes: Vec<SourceNotice>,
+    last_read_site: String,
+    notices: Vec<SourceNotice>,
     /// The metrics of the job's other inputs.
-    others: Vec<Arc<OperatorMetrics>>,
+    other_sources: Vec<Arc<OperatorMetrics>>,
     clock: ProcessingClock,
     /// The source has already requested an early checkpoint.
-    asked: bool,
+    has_requested_checkpoint: bool,
     hub: SharedReceiverHub,
-    /// Keeps the source reachable for child sites: its own listener, or its registration with the process's shared gRPC service.
-    _entrance: (Option<BridgeListener>, Option<SourceRegistration>),
+    /// Keeps the source reachable for child sites: its own listener, or its registration with the process's shared gRPC
+    /// service.
+    _listener: Option<BridgeListener>,
+    _registration: Option<SourceRegistration>,
 }
 
-impl BridgeSource {
-    pub fn new(
-        source: &plan::Source,
-        options: &Options,
-        place: &SubtaskContext,
-        restored: &[Vec<u8>],
-        clock: ProcessingClock,
-    ) -> Result<BridgeSource> {
-        let mut cursors = BTreeMap::new();
-        let mut kept = None;
-        let mut settled_ms = None;
-        let mut replays = BTreeMap::new();
-        let mut positions = BTreeMap::new();
+/// The state of all child sites in the restored checkpoint, by site.
+#[derive(Default)]
+struct RestoredSites {
+    cursors: BTreeMap<String, SiteCursor>,
+    /// None: the source starts from scratch.
+    times: Option<BTreeMap<String, SiteTimeSnapshot>>,
+    startup_end_ms: Option<i64>,
+    replay_filters: BTreeMap<String, ReplayFilter>,
+    positions: BTreeMap<String, ArrivedPositions>,
+}
 
-        for blob in restored.iter().filter(|_| place.index == 0) {
+impl RestoredSites {
+    fn decode(blobs: &[Vec<u8>], options: &Options) -> Result<RestoredSites> {
+        let mut restored = RestoredSites::default();
+
+        for blob in blobs {
             let position: Position = serde_json::from_slice(blob).corrupt(|| {
                 "cannot encode or decode the checkpointed state of the source that receives rows from child sites"
                     .into()
             })?;
             check_version("a bridge", position.version, VERSION)?;
 
-            if position.stream != options.stream && options.listen.is_empty() {
+            if position.stream == options.stream {
+                restored.add_position(position, options);
+            } else if options.listen.is_empty() {
                 // The savepoint belongs to another job, whose senders no longer run at the child sites, so ignore its
                 // read positions.
                 tracing::info!(
@@ -118,67 +125,92 @@ impl BridgeSource {
                     options.stream,
                     position.stream
                 );
-                continue;
-            }
-
-            if position.stream != options.stream {
-                let was = position.stream;
-                let is = &options.stream;
+            } else {
                 return Err(Error::invalid(format!(
-                    "option 'stream' was '{was}' at the checkpoint and is '{is}'; start fresh, or restore \
-                     the option's previous value"
+                    "option 'stream' was '{}' at the checkpoint and is '{}'; start fresh, or restore \
+                     the option's previous value",
+                    position.stream, options.stream
                 )));
             }
-
-            settled_ms = position.settled_ms;
-            let unmet = || options.sites.iter().map(|site| (site.clone(), SiteTimeSnapshot::default())).collect();
-            let partitions = kept.get_or_insert_with(BTreeMap::new);
-            partitions.extend(position.unmet.unwrap_or_else(unmet));
-            for (site, SitePosition { cursor, lane, replay, arrived }) in position.sites {
-                positions.extend(arrived.map(|arrived| (site.clone(), arrived)));
-                replays.extend(replay.filter(|_| options.row_time.is_some()).map(|replay| (site.clone(), replay)));
-                partitions.insert(site.clone(), lane);
-                cursors.insert(site, cursor);
-            }
         }
+        Ok(restored)
+    }
 
-        let receiver = BridgeReceiver::new(cursors, options.on_gap, place.incarnation).retaining(place.retained);
-        let hub = ReceiverHub::new(receiver, options);
-        let hub = Arc::new(Mutex::new(hub));
-        let entrance = match options.listen.as_str() {
-            "" => (None, Some(place.bridges.register(&options.stream, hub.clone()))),
+    fn add_position(&mut self, position: Position, options: &Options) {
+        self.startup_end_ms = position.settled_ms;
+
+        let never_connected = position
+            .unmet
+            .unwrap_or_else(|| options.sites.iter().map(|site| (site.clone(), SiteTimeSnapshot::default())).collect());
+        let times = self.times.get_or_insert_default();
+        times.extend(never_connected);
+
+        for (site, SitePosition { cursor, time, replay, arrived }) in position.sites {
+            if let Some(arrived) = arrived {
+                self.positions.insert(site.clone(), arrived);
+            }
+            if let Some(replay) = replay
+                && options.row_time.is_some()
+            {
+                self.replay_filters.insert(site.clone(), replay);
+            }
+            times.insert(site.clone(), time);
+            self.cursors.insert(site, cursor);
+        }
+    }
+}
+
+impl BridgeSource {
+    pub fn new(
+        source: &plan::Source,
+        options: &Options,
+        context: &SubtaskContext,
+        restored: &[Vec<u8>],
+        clock: ProcessingClock,
+    ) -> Result<BridgeSource> {
+        let sites =
+            if context.index == 0 { RestoredSites::decode(restored, options)? } else { RestoredSites::default() };
+
+        let receiver =
+            BridgeReceiver::new(sites.cursors, options.on_gap, context.incarnation).retaining(context.retained);
+        let hub = Arc::new(Mutex::new(ReceiverHub::new(receiver, options)));
+        let (listener, registration) = match options.listen.as_str() {
+            "" => (None, Some(context.bridges.register(&options.stream, hub.clone()))),
             address => (Some(BridgeListener::start(address, hub.clone())?), None),
         };
+
         let now_ms = clock();
         let mut partitions =
-            SiteWatermarks::new(source.watermark.is_none(), options.max_hold_ms, kept, &options.sites, now_ms);
+            SiteWatermarks::new(source.watermark.is_none(), options.max_hold_ms, sites.times, &options.sites, now_ms);
         partitions.limit_past(options.max_behind_ms);
-        if let Some(settled_ms) = settled_ms {
-            partitions.settle_at(settled_ms, now_ms);
+        if let Some(startup_end_ms) = sites.startup_end_ms {
+            partitions.settle_at(startup_end_ms, now_ms);
         }
 
         Ok(BridgeSource {
             table: source.table.clone(),
             stream: options.stream.clone(),
-            rows: ChunkDecoder::new(source),
+            decoder: ChunkDecoder::new(source),
             partitions,
-            repeats: options.row_time.as_ref().map(RepeatedRowDropper::new).transpose()?,
-            replays,
-            positions,
+            repeat_dropper: options.row_time.as_ref().map(RepeatedRowDropper::new).transpose()?,
+            replay_filters: sites.replay_filters,
+            positions: sites.positions,
             repeated_rows: 0,
             follows_clock: options.follows_clock,
             rewinds: Vec::new(),
-            last: String::new(),
-            notes: Vec::new(),
-            others: Vec::new(),
+            last_read_site: String::new(),
+            notices: Vec::new(),
+            other_sources: Vec::new(),
             clock,
-            asked: false,
+            has_requested_checkpoint: false,
             hub,
-            _entrance: entrance,
+            _listener: listener,
+            _registration: registration,
         })
     }
 
     /// Opens partitions for sites that have connected for the first time.
+    #[deprecated(note = "RENAME meet register_new_sites")]
     fn meet(&mut self, receiver: &BridgeReceiver) {
         for (site, _) in receiver.cursors() {
             if !self.partitions.knows(site) {
@@ -188,53 +220,94 @@ impl BridgeSource {
     }
 
     /// Prepares for the rows that restored sites send again, and reports these sites.
+    #[deprecated(note = "RENAME note_rewrites handle_log_rewrites")]
     fn note_rewrites(&mut self, receiver: &mut BridgeReceiver, now_ms: i64) {
         for (site, rewrite) in receiver.take_rewrites() {
-            let arrived_ms = self.replays.get_mut(site).and_then(ReplayFilter::rewind);
-            let has_positions = self.positions.get_mut(site).map(ArrivedPositions::rewind).is_some();
+            let arrived_ms = self.replay_filters.get_mut(site).and_then(ReplayFilter::rewind);
+            let positions = self.positions.get_mut(site);
+            let has_positions = positions.is_some();
+            if let Some(positions) = positions {
+                positions.rewind();
+            }
+
             let rewind = Some(SiteRewind { is_new_disk: rewrite == LogRewrite::New, arrived_ms, has_positions });
             self.rewinds.drain(..self.rewinds.len().saturating_sub(REWINDS_MAX - 1));
             self.rewinds.push(SiteAbsence { site: site.clone(), since_ms: now_ms, rewind, ..SiteAbsence::default() });
         }
     }
 
+    #[deprecated(note = "RENAME position_at encode_position")]
     fn position_at(&self, receiver: &BridgeReceiver) -> Result<Vec<u8>> {
-        let mut partitions: BTreeMap<String, SiteTimeSnapshot> =
-            self.partitions.kept().map(|(site, lane)| (site.clone(), lane)).collect();
-        let site = |(site, cursor): (&String, &SiteCursor)| {
-            let lane = partitions.remove(site).unwrap_or_default();
-            let replay = self.replays.get(site).cloned();
-            (
-                site.clone(),
-                SitePosition { cursor: cursor.clone(), lane, replay, arrived: self.positions.get(site).cloned() },
-            )
-        };
+        let mut times: BTreeMap<String, SiteTimeSnapshot> =
+            self.partitions.kept().map(|(site, time)| (site.clone(), time)).collect();
 
-        let sites = receiver.cursors().map(site).collect();
+        let mut sites = BTreeMap::new();
+        for (site, cursor) in receiver.cursors() {
+            let position = SitePosition {
+                cursor: cursor.clone(),
+                time: times.remove(site).unwrap_or_default(),
+                replay: self.replay_filters.get(site).cloned(),
+                arrived: self.positions.get(site).cloned(),
+            };
+            sites.insert(site.clone(), position);
+        }
+
+        // The sites that remain in `times` have no cursor, because they have never connected.
         let settled_ms = self.partitions.settles_ms((self.clock)());
         let position =
-            Position { version: VERSION, stream: self.stream.clone(), sites, unmet: Some(partitions), settled_ms };
+            Position { version: VERSION, stream: self.stream.clone(), sites, unmet: Some(times), settled_ms };
         serde_json::to_vec(&position).internal(|| {
             "cannot encode or decode the checkpointed state of the source that receives rows from child sites".into()
         })
     }
 
     /// The highest watermark of the job's other inputs.
+    #[deprecated(note = "RENAME others_ms max_watermark_of_other_sources")]
     fn others_ms(&self) -> Option<i64> {
-        let reached = self.others.iter().map(|input| input.watermark_ms.load(Ordering::Relaxed));
-        reached.filter(|reached| !matches!(*reached, i64::MIN | END_OF_TIME)).max()
+        self.other_sources
+            .iter()
+            .map(|source| source.watermark_ms.load(Ordering::Relaxed))
+            .filter(|watermark| !matches!(*watermark, i64::MIN | END_OF_TIME))
+            .max()
+    }
+
+    /// Drops the rows of the last decoded chunk that had arrived before their site was restored. They are recognised by
+    /// their event time, or else by their source positions.
+    fn drop_repeated_rows(
+        &mut self,
+        site: &str,
+        batch: RecordBatch,
+        watermark: Option<i64>,
+        now_ms: i64,
+    ) -> Result<RecordBatch> {
+        if let Some(dropper) = &mut self.repeat_dropper {
+            let site_count = self.replay_filters.len();
+            let filter = self.replay_filters.entry(site.to_owned()).or_default();
+            return dropper.apply(filter, batch, watermark, site_count, now_ms);
+        }
+        if self.decoder.runs.is_empty() {
+            return Ok(batch);
+        }
+
+        let site_count = self.positions.len();
+        let row_count = batch.num_rows();
+        let arrived = self.positions.entry(site.to_owned()).or_default();
+        let new_rows = drop_repeated_runs(arrived, &self.decoder.runs, batch, site_count)?;
+        self.repeated_rows += (row_count - new_rows.num_rows()) as u64;
+        Ok(new_rows)
     }
 
     /// Rejects a chunk whose rows do not fit this table. They stay at their site, and do not hold up other sites.
-    fn refuse(&mut self, site: &str, chunk: &ReceivedChunk, from: u64, error: &Error) {
+    #[deprecated(note = "RENAME refuse reject_chunk")]
+    fn refuse(&mut self, site: &str, chunk: &ReceivedChunk, first_unread: u64, error: &Error) {
         let table = &self.table;
-        let first = chunk.first.max(from);
+        let first = chunk.first.max(first_unread);
         let last = chunk.end - 1;
-        let what = format!(
+        let reason = format!(
             "table \"{table}\" cannot take rows {first} to {last}, which stay in the sending site's log: {error}"
         );
-        lock(&self.hub).refuse(site, &what);
-        self.notes.push(SourceNotice { place: format!("site '{site}'"), what });
+        lock(&self.hub).refuse(site, &reason);
+        self.notices.push(SourceNotice { place: format!("site '{site}'"), what: reason });
     }
 }
 
@@ -247,8 +320,8 @@ impl PartitionTimes for BridgeSource {
         self.partitions.save_watermarks(watermarks);
     }
 
-    fn restored_watermark(&self, lane: usize) -> Option<i64> {
-        self.partitions.restored_watermark(lane)
+    fn restored_watermark(&self, partition: usize) -> Option<i64> {
+        self.partitions.restored_watermark(partition)
     }
 }
 
@@ -258,7 +331,7 @@ impl Source for BridgeSource {
     }
 
     fn set_other_sources(&mut self, others: Vec<Arc<OperatorMetrics>>) {
-        self.others = others;
+        self.other_sources = others;
     }
 
     fn poll(&mut self, watermarks: &[i64]) -> Result<PollResult> {
@@ -281,32 +354,35 @@ impl Source for BridgeSource {
             return Ok(event);
         }
 
-        let site = read_order::next(&hub.receiver, &self.partitions, watermarks, &self.last).cloned();
+        let site = read_order::next(&hub.receiver, &self.partitions, watermarks, &self.last_read_site).cloned();
         let Some(site) = site else { return Ok(PollResult::Wait(WAIT_MS)) };
-        self.last.clone_from(&site);
-        let Some(number) = self.partitions.number(&site) else {
+        self.last_read_site.clone_from(&site);
+        let Some(partition) = self.partitions.number(&site) else {
             // Reopen the site's partition, which was closed because the site was deleted or its input had ended.
             self.partitions.meet(&site, now_ms);
             return Ok(self.partitions.next_event().unwrap_or(PollResult::Wait(WAIT_MS)));
         };
 
-        let Some((chunk, from, taken)) = hub.receiver.take(&site) else { return Ok(PollResult::Wait(WAIT_MS)) };
-        hub.carry_out([taken]);
+        let Some((chunk, first_unread, flow_control)) = hub.receiver.take(&site) else {
+            return Ok(PollResult::Wait(WAIT_MS));
+        };
+        hub.carry_out([flow_control]);
         let has_backlog = hub.receiver.has_backlog(&site);
         drop(hub);
 
         let bytes = chunk.bytes.len() as u64;
         let body = chunk.bytes.slice(CHUNK_HEAD..);
         if body.is_empty() {
+            // An empty record marks the end of the site's input.
             self.partitions.end(&site);
             return Ok(self.partitions.next_event().unwrap_or(PollResult::Wait(WAIT_MS)));
         }
 
-        let skip = from.saturating_sub(chunk.first) as usize;
-        let (batch, mut time) = match self.rows.unpack(&site, body, skip) {
-            Ok(read) => read,
+        let skipped_rows = first_unread.saturating_sub(chunk.first) as usize;
+        let (batch, mut time) = match self.decoder.unpack(&site, body, skipped_rows) {
+            Ok(decoded) => decoded,
             Err(error) => {
-                self.refuse(&site, &chunk, from, &error);
+                self.refuse(&site, &chunk, first_unread, &error);
                 return Ok(PollResult::Wait(WAIT_MS));
             }
         };
@@ -315,27 +391,11 @@ impl Source for BridgeSource {
             time.watermark = time.watermark.and_then(|watermark| limit_clock_watermark(watermark, has_backlog, now_ms));
         }
 
-        let batch = match &mut self.repeats {
-            Some(repeats) => {
-                let sites = self.replays.len();
-                let filter = self.replays.entry(site.clone()).or_default();
-                repeats.apply(filter, batch, time.watermark, sites, now_ms)?
-            }
-            None if self.rows.runs.is_empty() => batch,
-            None => {
-                let sites = self.positions.len();
-                let rows = batch.num_rows();
-                let batch =
-                    drop_repeated_runs(self.positions.entry(site.clone()).or_default(), &self.rows.runs, batch, sites)?;
-                self.repeated_rows += (rows - batch.num_rows()) as u64;
-                batch
-            }
-        };
-
+        let batch = self.drop_repeated_rows(&site, batch, time.watermark, now_ms)?;
         self.partitions.read(&site, batch.num_rows() as u64);
         self.partitions.hear(&site, time, has_backlog, now_ms, self.others_ms());
         Ok(PollResult::Batch(SourceBatch {
-            lane: number,
+            lane: partition,
             batch,
             errors: None,
             field_errors: 0,
@@ -354,11 +414,13 @@ impl Source for BridgeSource {
 
     fn snapshot(&mut self, epoch: Epoch) -> Result<Vec<u8>> {
         let hub = self.hub.clone();
+
         // Hold the lock during the whole snapshot, so that no message of a child site is handled in between.
         let mut hub = lock(&hub);
         self.meet(&hub.receiver);
+
         // A site that connects under a deleted name counts as new, so none of its rows are repeats.
-        self.replays.retain(|site, _| !hub.is_gone(site));
+        self.replay_filters.retain(|site, _| !hub.is_gone(site));
         self.positions.retain(|site, _| !hub.is_gone(site));
         let position = self.position_at(&hub.receiver)?;
         hub.step(Event::Snapshot(epoch));
@@ -366,19 +428,20 @@ impl Source for BridgeSource {
     }
 
     fn completed(&mut self, epoch: Epoch) -> Result<()> {
-        self.asked = false;
+        self.has_requested_checkpoint = false;
         lock(&self.hub).step(Event::Completed(epoch));
         Ok(())
     }
 
     /// Requests a checkpoint for a new site, which may send only once a checkpoint includes it.
     fn wants_checkpoint(&mut self) -> bool {
-        let wants = lock(&self.hub).receiver.wants_checkpoint();
-        wants && !std::mem::replace(&mut self.asked, true)
+        let is_due = lock(&self.hub).receiver.wants_checkpoint() && !self.has_requested_checkpoint;
+        self.has_requested_checkpoint |= is_due;
+        is_due
     }
 
     fn notes(&mut self) -> Vec<SourceNotice> {
-        std::mem::take(&mut self.notes)
+        std::mem::take(&mut self.notices)
     }
 
     fn absent(&self) -> Vec<SiteAbsence> {
@@ -389,8 +452,11 @@ impl Source for BridgeSource {
         self.partitions.waits_for()
     }
 
-    fn count(&self, to: &OperatorMetrics) {
-        to.set(Counter::LostRows, lock(&self.hub).receiver.lost());
-        to.set(Counter::Duplicates, self.repeats.as_ref().map_or(self.repeated_rows, |repeats| repeats.dropped));
+    fn count(&self, metrics: &OperatorMetrics) {
+        metrics.set(Counter::LostRows, lock(&self.hub).receiver.lost());
+        metrics.set(
+            Counter::Duplicates,
+            self.repeat_dropper.as_ref().map_or(self.repeated_rows, |dropper| dropper.dropped),
+        );
     }
 }

@@ -1,8 +1,8 @@
 //! Recognises repeated rows without event time by their position in the site's source. No I/O and no clock.
 //!
-//! A site labels each run of rows with the span of the file or Kafka partition that it was read from. The parent remembers how
-//! far each partition has arrived. A restored site cuts its runs elsewhere, so one of them is repeated only in part. For that
-//! one, the site also numbers the rows that it sends from each partition.
+//! A site labels each run of rows with the span of the file or Kafka partition that it was read from. The parent
+//! remembers how far each partition has arrived. A restored site cuts its runs elsewhere, so one of them is repeated
+//! only in part. For that one, the site also numbers the rows that it sends from each partition.
 
 use crate::SourceSpan;
 use serde::{Deserialize, Serialize};
@@ -40,31 +40,51 @@ pub struct SourceRunRecorder {
 }
 
 impl SourceRunRecorder {
+    /// Labels the next `rows` rows with the current span.
     pub fn record_rows(&mut self, rows: u64) {
         let Some(SourceSpan { partition, start, end, available }) = self.span else { return };
-        let known = self.sent_rows.iter().rposition(|(other, _)| *other == partition);
-        let first_row = known.map_or(0, |index| self.sent_rows.remove(index).1);
-        if self.sent_rows.len() == NUMBERED_MAX {
-            self.sent_rows.remove(0);
-        }
-        self.sent_rows.push((partition, first_row + rows));
+        let first_row = self.assign_row_numbers(partition, rows);
 
+        // A run that continues the last one is merged with it.
         let mut run = SourceRun { partition, start, end, unread: available.saturating_sub(end), first_row, rows };
         if let Some(last) = self.runs.pop_if(|last| last.partition == partition && last.end <= end) {
             run = SourceRun { start: last.start, first_row: last.first_row, rows: last.rows + rows, ..run };
         }
         self.runs.push(run);
     }
+
+    /// Numbers the next rows of a partition, and returns the number of the first.
+    fn assign_row_numbers(&mut self, partition: u64, rows: u64) -> u64 {
+        let (_, first_row) = match self.sent_rows.iter().rposition(|(other, _)| *other == partition) {
+            Some(index) => self.sent_rows.remove(index),
+            None => (partition, 0),
+        };
+
+        if self.sent_rows.len() == NUMBERED_MAX {
+            self.sent_rows.remove(0);
+        }
+        self.sent_rows.push((partition, first_row + rows));
+        first_row
+    }
 }
 
+/// The offset up to which one source partition of a site has arrived, and the number of rows before it.
 #[derive(Clone, Copy, Debug, Serialize, Deserialize)]
 struct ArrivedPartition {
     id: u64,
     end: u64,
     rows: u64,
-    /// The site has gone back, and has not passed `end` again.
+    /// The site was restored, and has not passed `end` again.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     repeats: bool,
+}
+
+impl ArrivedPartition {
+    fn is_replayed_by(&self, run: &SourceRun) -> bool {
+        // A partition that is shorter than what has arrived was restored with the site, and continues with other rows.
+        let partition_length = run.end.saturating_add(run.unread);
+        self.repeats && run.start < self.end && self.end <= partition_length
+    }
 }
 
 /// How far the partitions of one site have arrived, least recently read first. Part of the source's checkpoints.
@@ -72,31 +92,35 @@ struct ArrivedPartition {
 pub struct ArrivedPositions(Vec<ArrivedPartition>);
 
 impl ArrivedPositions {
-    /// Records that the site has gone back.
+    /// Records that the site was restored to an older state, so that it may repeat rows.
+    #[deprecated(note = "RENAME rewind expect_replay")]
     pub fn rewind(&mut self) {
-        self.0.iter_mut().for_each(|partition| partition.repeats = true);
+        for partition in &mut self.0 {
+            partition.repeats = true;
+        }
     }
 
     /// Records a run, and returns how many of its first rows have arrived before. Remembers `capacity` partitions.
+    #[deprecated(note = "RENAME record_run record_run_and_count_repeats")]
     pub fn record_run(&mut self, run: &SourceRun, capacity: usize) -> u64 {
-        let known = self.0.iter().rposition(|partition| partition.id == run.partition);
+        let ArrivedPositions(partitions) = self;
+        let mut repeated_rows = 0;
 
-        // A partition that is shorter than what has arrived was restored with the site, and continues with other rows.
-        let is_replayed =
-            |it: &ArrivedPartition| it.repeats && run.start < it.end && it.end <= run.end.saturating_add(run.unread);
-        let repeated = match known.map(|index| self.0[index]).filter(is_replayed) {
-            Some(arrived) if run.end <= arrived.end => return run.rows,
-            Some(arrived) => arrived.rows.checked_sub(run.first_row).filter(|rows| *rows <= run.rows).unwrap_or(0),
-            None => 0,
-        };
-
-        if let Some(index) = known {
-            self.0.remove(index);
+        if let Some(index) = partitions.iter().rposition(|partition| partition.id == run.partition) {
+            let arrived = partitions[index];
+            if arrived.is_replayed_by(run) {
+                if run.end <= arrived.end {
+                    return run.rows;
+                }
+                repeated_rows = arrived.rows.checked_sub(run.first_row).filter(|rows| *rows <= run.rows).unwrap_or(0);
+            }
+            partitions.remove(index);
         }
+
         let rows = run.first_row.saturating_add(run.rows);
-        self.0.push(ArrivedPartition { id: run.partition, end: run.end, rows, repeats: false });
-        self.0.drain(..self.0.len().saturating_sub(capacity));
-        repeated
+        partitions.push(ArrivedPartition { id: run.partition, end: run.end, rows, repeats: false });
+        partitions.drain(..partitions.len().saturating_sub(capacity));
+        repeated_rows
     }
 }
 

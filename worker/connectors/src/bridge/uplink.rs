@@ -9,11 +9,11 @@ use super::{PAUSE_MAX, PAUSE_MIN};
 use crate::error::{Error, ErrorCode, ErrorContext, Result, causes};
 use crate::journal::{ChunkHeader, JournalReader};
 use crate::metrics::StallReporter;
-use crate::sync::lock;
 use ef_proto::rpc::SubtaskStallKind;
 use ef_proto::wire::generated::bridge::bridge_client::BridgeClient;
+use ef_proto::wire::generated::bridge::down::Answer;
 use ef_proto::wire::generated::bridge::up::Body;
-use ef_proto::wire::generated::bridge::{Down, Hello, Up};
+use ef_proto::wire::generated::bridge::{Down, Hello, Start, Up};
 use std::collections::{BTreeSet, VecDeque};
 use std::convert::Infallible;
 use std::path::PathBuf;
@@ -23,17 +23,17 @@ use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
 
 /// Maximum number of distinct connection errors that are remembered so that each is logged only once.
-const REASONS: usize = 16;
+const LOGGED_ERRORS_MAX: usize = 16;
 
 /// The thread that connects to the parent site, and sends it the checkpointed rows from a sink's on-disk log.
 pub struct BridgeUplink {
     /// The table's name, used in error and log messages.
     pub name: String,
-    pub above: ParentEndpoint,
-    pub share: RateLimitShare,
+    pub parent: ParentEndpoint,
+    pub rate_limit: RateLimitShare,
     pub progress: Arc<SharedProgress>,
     /// Reports whether the parent site is reachable. The job keeps running without it, and rows wait on the disk.
-    pub server: StallReporter,
+    pub stall_reporter: StallReporter,
     pub sender: BridgeSender,
     pub reader: JournalReader,
     /// The directory of the file that identifies the log to the parent site.
@@ -43,198 +43,238 @@ pub struct BridgeUplink {
 /// Why a connection to the parent site has ended.
 enum DisconnectReason {
     /// The next attempt may succeed.
-    ForNow(String),
+    Transient(String),
     /// The parent site's job rejects the rows, and will do so until that job is changed.
     Refused(String),
     /// A permanent error that the user must fix.
-    Forever(Error),
+    Fatal(Error),
 }
 
 impl From<Error> for DisconnectReason {
     fn from(error: Error) -> DisconnectReason {
         // Retrying does not help with damaged files.
         if error.code == ErrorCode::Corrupt {
-            return DisconnectReason::Forever(error);
+            return DisconnectReason::Fatal(error);
         }
-        DisconnectReason::ForNow(error.message)
+        DisconnectReason::Transient(error.message)
     }
 }
 
+impl From<tonic::Status> for DisconnectReason {
+    fn from(status: tonic::Status) -> DisconnectReason {
+        match std::error::Error::source(&status) {
+            Some(source) => DisconnectReason::Transient(causes(source)),
+            None if status.code() == tonic::Code::FailedPrecondition => {
+                DisconnectReason::Refused(status.message().to_owned())
+            }
+            None => DisconnectReason::Transient(status.message().to_owned()),
+        }
+    }
+}
+
+/// A chunk that was read from the log, and waits for the rate limit.
+struct PendingChunk {
+    /// The number after the chunk's last record.
+    end: u64,
+    bytes: Vec<u8>,
+}
+
 impl BridgeUplink {
+    /// Starts the sending thread, which runs until it is stopped or meets a permanent error.
     pub fn start(mut self) -> Result<JoinHandle<()>> {
-        let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
-        let runtime = runtime.unavailable(|| format!("{}: a runtime", self.name))?;
-        let run = move || {
+        let runtime = tokio::runtime::Builder::new_current_thread()
+            .enable_all()
+            .build()
+            .unavailable(|| format!("{}: a runtime", self.name))?;
+
+        let thread = std::thread::Builder::new().name("bridge-up".into()).spawn(move || {
             let progress = self.progress.clone();
             runtime.block_on(async {
                 tokio::select! {
-                    () = self.run() => {}
+                    () = self.run_reconnect_loop() => {}
                     () = progress.stopped.notified() => {}
                 }
             });
             runtime.shutdown_background();
-        };
-        std::thread::Builder::new().name("bridge-up".into()).spawn(run).internal(|| "thread bridge-up".into())
+        });
+        thread.internal(|| "thread bridge-up".into())
     }
 
-    async fn run(&mut self) {
+    async fn run_reconnect_loop(&mut self) {
         let mut pause = PAUSE_MIN;
-        let mut logged = BTreeSet::new();
-        for attempt in 0.. {
-            let urls = self.above.urls.urls();
-            let url = urls[attempt % urls.len()].clone();
-            let mut resumed = false;
-            let Err(ended) = self.talk(&url, &mut resumed).await;
-            self.sender.step(Event::Lost);
-            self.share.rest();
+        let mut logged_errors = BTreeSet::new();
 
-            let why = match &ended {
-                DisconnectReason::ForNow(why) | DisconnectReason::Refused(why) => why,
-                DisconnectReason::Forever(error) => return self.progress.fail(error.clone()),
+        for attempt in 0.. {
+            let urls = self.parent.urls.urls();
+            let url = urls[attempt % urls.len()].clone();
+            let mut has_resumed = false;
+            let Err(disconnect) = self.run_connection(&url, &mut has_resumed).await;
+            self.sender.step(Event::Lost);
+            self.rate_limit.rest();
+
+            let reason = match &disconnect {
+                DisconnectReason::Transient(reason) | DisconnectReason::Refused(reason) => reason,
+                DisconnectReason::Fatal(error) => return self.progress.record_failure(error.clone()),
             };
-            let is_refused = matches!(ended, DisconnectReason::Refused(_));
+            let is_refused = matches!(disconnect, DisconnectReason::Refused(_));
             if is_refused {
-                self.server.meets(SubtaskStallKind::Server, format!("the parent site refuses this sink's rows: {why}"));
+                self.stall_reporter
+                    .meets(SubtaskStallKind::Server, format!("the parent site refuses this sink's rows: {reason}"));
             }
 
             // Each connection error is logged only once; forget the logged ones when the connection has worked again.
-            if (resumed && !is_refused) || logged.len() == REASONS {
-                logged.clear();
+            if (has_resumed && !is_refused) || logged_errors.len() == LOGGED_ERRORS_MAX {
+                logged_errors.clear();
+            }
+            if logged_errors.insert(format!("{url}: {reason}")) {
+                let outcome = if is_refused { "refused by" } else { "not connected with" };
+                tracing::warn!("{}: {outcome} {url}: {reason}; the sink's rows wait on the disk", self.name);
             }
 
-            let what = if is_refused { "refused by" } else { "not connected with" };
-            if logged.insert(format!("{url}: {why}")) {
-                tracing::warn!("{}: {what} {url}: {why}; the sink's rows wait on the disk", self.name);
-            }
-
-            pause = match resumed {
-                _ if is_refused => PAUSE_MAX,
-                true => PAUSE_MIN,
+            if is_refused {
+                pause = PAUSE_MAX;
+            } else if has_resumed {
+                pause = PAUSE_MIN;
+            } else if (attempt + 1) % urls.len() == 0 {
                 // Double the pause between connection attempts after each round over all URLs of the parent site.
-                false if (attempt + 1) % urls.len() == 0 => (pause * 2).min(PAUSE_MAX),
-                false => pause,
-            };
+                pause = (pause * 2).min(PAUSE_MAX);
+            }
             tokio::time::sleep(pause).await;
         }
     }
 
-    fn hello(&self, hello: Hello) -> Up {
-        Up { body: Some(Body::Hello(Hello { silent: lock(&self.progress.state).silent.clone(), ..hello })) }
-    }
+    /// Runs one connection to the parent site until it ends. `has_resumed` is set once rows could be sent on it.
+    async fn run_connection(
+        &mut self,
+        url: &str,
+        has_resumed: &mut bool,
+    ) -> std::result::Result<Infallible, DisconnectReason> {
+        let connection = self.parent.connect(url).await.map_err(DisconnectReason::Transient)?;
 
-    /// Runs one connection to the parent site until it ends. `resumed` is set once rows could be sent on it.
-    async fn talk(&mut self, url: &str, resumed: &mut bool) -> std::result::Result<Infallible, DisconnectReason> {
-        let connection = self.above.connect(url).await.map_err(DisconnectReason::ForNow)?;
-        let refused = |status: tonic::Status| match std::error::Error::source(&status) {
-            Some(source) => DisconnectReason::ForNow(causes(source)),
-            None if status.code() == tonic::Code::FailedPrecondition => {
-                DisconnectReason::Refused(status.message().to_owned())
-            }
-            None => DisconnectReason::ForNow(status.message().to_owned()),
-        };
-
-        // The sender state machine limits the data in flight, so a channel of two messages is enough to keep the connection busy.
-        let (up, messages) = mpsc::channel(2);
-        let (mut first, mut committed) = self.progress.holds();
+        // The sender state machine limits the data in flight, so a channel of two messages is enough to keep the
+        // connection busy.
+        let (to_parent, messages) = mpsc::channel(2);
+        let mut sendable = self.progress.sendable_records();
 
         // Update the committed position first, so that the handshake (Hello) reports the current backlog.
-        let mut actions = VecDeque::from(self.sender.step(Event::Committed(committed)));
-        actions.extend(self.sender.step(Event::Connected { first }));
+        let mut actions = VecDeque::from(self.sender.step(Event::Committed(sendable.end)));
+        actions.extend(self.sender.step(Event::Connected { first: sendable.start }));
 
         // Queue the Hello message first: the parent site uses it to route the gRPC call to the right source.
         if let Some(Action::Say(hello)) = actions.pop_front_if(|action| matches!(action, Action::Say(_))) {
-            up.try_send(self.hello(hello)).internal(|| "a new call".into())?;
+            to_parent.try_send(self.build_hello_message(hello)).internal(|| "a new call".into())?;
         }
 
-        let call = BridgeClient::new(connection).link(ReceiverStream::new(messages)).await;
-        let mut answers = call.map_err(refused)?.into_inner();
-        // A chunk that waits for the rate limit, and its end position.
-        let mut waits: Option<(u64, Vec<u8>)> = None;
+        let mut answers = BridgeClient::new(connection).link(ReceiverStream::new(messages)).await?.into_inner();
+        let mut pending: Option<PendingChunk> = None;
 
         loop {
             while let Some(action) = actions.pop_front() {
                 match action {
                     Action::Say(hello) => {
-                        waits = None;
+                        pending = None;
+
                         // If sending fails, the gRPC call has ended, and its response has the reason.
-                        if up.send(self.hello(hello)).await.is_err() {
+                        if to_parent.send(self.build_hello_message(hello)).await.is_err() {
                             break;
                         }
                     }
                     Action::Send(next) => {
-                        if !std::mem::replace(resumed, true) {
+                        if !*has_resumed {
+                            *has_resumed = true;
                             tracing::info!("{}: connected with {url}, sending from row {next} on", self.name);
                         }
-                        match self.reader.chunk(next) {
-                            Ok(chunk) => {
-                                waits = Some((ChunkHeader::read(&chunk).map_or(next, |head| head.end()), chunk))
-                            }
-                            // The record was deleted to free space. The sender state machine is notified of that in the
-                            // next step.
-                            Err(_) if lock(&self.progress.state).first > next => {}
-                            Err(error) => return Err(error.into()),
+                        if let Some(chunk) = self.read_chunk_from_log(next)? {
+                            pending = Some(chunk);
                         }
                     }
                     Action::Keep { generation, starts } => {
-                        self.server.clear();
-                        let identity = StreamIdentity { generation, starts, ..self.progress.identity() };
-                        match identity.write(&self.directory) {
-                            // Saving can wait if the disk is full: the fencing token is unchanged, and only old job
-                            // starts were removed from the log's identity file.
-                            Err(error) if self.progress.identity().generation == generation => {
-                                tracing::warn!(
-                                    "{}: the identity file of the sink's log cannot be saved now, and will \
-                                     be saved later: {error}",
-                                    self.name
-                                );
-                            }
-                            written => written.map_err(DisconnectReason::Forever)?,
-                        }
-                        lock(&self.progress.state).identity = identity;
+                        self.stall_reporter.clear();
+                        self.persist_identity(generation, starts).map_err(DisconnectReason::Fatal)?;
                     }
-                    Action::Release(next) => {
-                        self.server.clear();
-                        let mut state = lock(&self.progress.state);
-                        state.released = state.released.max(next);
-                        drop(state);
-                        self.progress.released.notify_all();
+                    Action::Release(end) => {
+                        self.stall_reporter.clear();
+                        self.progress.release_records_before(end);
                     }
                     Action::Gap(next) => {
-                        let what = format!(
+                        return Err(DisconnectReason::Transient(format!(
                             "the parent site requests row {next}, which is no longer in the log; see 'on-gap' at \
-                         the parent site"
-                        );
-                        return Err(DisconnectReason::ForNow(what));
+                             the parent site"
+                        )));
                     }
                     Action::Fenced(_) => {
-                        let what = "another job now sends rows under this site name; they are accepted again when that one is stopped";
-                        return Err(DisconnectReason::Refused(what.into()));
+                        let reason = "another job now sends rows under this site name; they are accepted again when \
+                                      that one is stopped";
+                        return Err(DisconnectReason::Refused(reason.into()));
                     }
                 }
             }
 
-            let now = self.progress.holds();
-            if (first, committed) != now {
-                (first, committed) = now;
-                actions.extend(self.sender.step(Event::Begins(first)));
-                actions.extend(self.sender.step(Event::Committed(committed)));
+            let latest = self.progress.sendable_records();
+            if sendable != latest {
+                sendable = latest;
+                actions.extend(self.sender.step(Event::Begins(sendable.start)));
+                actions.extend(self.sender.step(Event::Committed(sendable.end)));
                 continue;
             }
 
-            let bytes = waits.as_ref().map_or(0, |(_, chunk)| chunk.len() as u64);
+            let pending_bytes = pending.as_ref().map_or(0, |chunk| chunk.bytes.len() as u64);
             tokio::select! {
-                () = self.share.turn(bytes), if waits.is_some() => {
-                    let Some((end, chunk)) = waits.take() else { continue };
-                    actions.extend(self.sender.step(Event::Sent { end, bytes }));
-                    let _ = up.send(Up { body: Some(Body::Chunk(chunk.into())) }).await;
+                () = self.rate_limit.wait_until_allowed(pending_bytes), if pending.is_some() => {
+                    let Some(chunk) = pending.take() else { continue };
+                    actions.extend(self.sender.step(Event::Sent { end: chunk.end, bytes: pending_bytes }));
+                    let _ = to_parent.send(Up { body: Some(Body::Chunk(chunk.bytes.into())) }).await;
                 }
-                answer = answers.message() => match answer.map_err(refused)? {
-                    Some(Down { answer: Some(answer) }) => actions.extend(self.sender.step(Event::Answered(answer))),
-                    Some(Down { answer: None }) => return Err(DisconnectReason::ForNow("the parent site has sent an answer that this version does not know".into())),
-                    None => return Err(DisconnectReason::ForNow("the parent site has ended the connection".into())),
-                },
+                message = answers.message() => {
+                    let answer = extract_answer(message?)?;
+                    actions.extend(self.sender.step(Event::Answered(answer)));
+                }
                 () = self.progress.changed.notified() => {}
             }
         }
     }
+
+    fn build_hello_message(&self, hello: Hello) -> Up {
+        Up { body: Some(Body::Hello(Hello { silent: self.progress.rowless_spans(), ..hello })) }
+    }
+
+    /// Returns None if the record was deleted to free space. The sender state machine learns that in its next step.
+    fn read_chunk_from_log(&mut self, record: u64) -> Result<Option<PendingChunk>> {
+        match self.reader.chunk(record) {
+            Ok(bytes) => {
+                let end = ChunkHeader::read(&bytes).map_or(record, |header| header.end());
+                Ok(Some(PendingChunk { end, bytes }))
+            }
+            Err(_) if self.progress.sendable_records().start > record => Ok(None),
+            Err(error) => Err(error),
+        }
+    }
+
+    fn persist_identity(&self, generation: u64, starts: Vec<Start>) -> Result<()> {
+        let identity = StreamIdentity { generation, starts, ..self.progress.identity() };
+        if let Err(error) = identity.write(&self.directory) {
+            if self.progress.identity().generation != generation {
+                return Err(error);
+            }
+
+            // Saving can wait if the disk is full: the fencing token is unchanged, and only old job starts were removed
+            // from the log's identity file.
+            tracing::warn!(
+                "{}: the identity file of the sink's log cannot be saved now, and will be saved later: {error}",
+                self.name
+            );
+        }
+
+        self.progress.set_identity(identity);
+        Ok(())
+    }
+}
+
+fn extract_answer(message: Option<Down>) -> std::result::Result<Answer, DisconnectReason> {
+    let reason = match message {
+        Some(Down { answer: Some(answer) }) => return Ok(answer),
+        Some(Down { answer: None }) => "the parent site has sent an answer that this version does not know",
+        None => "the parent site has ended the connection",
+    };
+    Err(DisconnectReason::Transient(reason.into()))
 }

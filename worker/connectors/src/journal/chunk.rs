@@ -65,6 +65,7 @@ pub fn is_whole(chunk: &[u8]) -> bool {
 }
 
 /// The first record, the number of records, and the body. None: these bytes are not one complete chunk with records.
+#[deprecated(note = "RENAME body parse_chunk")]
 pub fn body(chunk: &[u8]) -> Option<(u64, u32, &[u8])> {
     let head = ChunkHeader::read(chunk).filter(|head| head.count > 0 && is_whole(chunk))?;
     Some((head.first, head.count, &chunk[CHUNK_HEAD..]))

@@ -47,7 +47,7 @@ pub struct DurableLog<D> {
 pub enum JournalWriteResult {
     /// The chunk is durable after the next successful sync.
     Ok,
-    /// The log is full until [`DurableLog::floor`] allows old records to be deleted. Earlier chunks are not affected.
+    /// The log is full until [`DurableLog::delete_before`] allows old records to be deleted. Earlier chunks are not affected.
     Full,
     /// The write has failed, and all chunks since the last sync are lost: the log ends at [`DurableLog::durable`] again.
     Failed(io::Error),
@@ -78,16 +78,19 @@ impl<D: JournalStorage> DurableLog<D> {
     }
 
     /// The number of the oldest record, or of the next one to be written if the log is empty.
+    #[deprecated(note = "RENAME first first_record")]
     pub fn first(&self) -> u64 {
         self.index.first()
     }
 
     /// The number after the last record of the oldest file, if all its records are below `upto` and it is not the only file.
+    #[deprecated(note = "RENAME old oldest_file_end")]
     pub fn old(&self, upto: u64) -> Option<u64> {
         self.index.old(upto)
     }
 
     /// The number after the last written record.
+    #[deprecated(note = "RENAME next next_record")]
     pub fn next(&self) -> u64 {
         self.index.next()
     }
@@ -98,11 +101,12 @@ impl<D: JournalStorage> DurableLog<D> {
     }
 
     /// Size of the log's files.
+    #[deprecated(note = "RENAME bytes size_bytes")]
     pub fn bytes(&self) -> u64 {
         self.index.bytes()
     }
 
-    /// Writes a `chunk` of records, complete with header and checksum, that begins with record [`Self::next`].
+    /// Writes a `chunk` of records, complete with header and checksum, that begins with record [`Self::next_record`].
     pub fn write(&mut self, chunk: &[u8]) -> JournalWriteResult {
         self.write_with(chunk, &Vec::new)
     }
@@ -249,6 +253,7 @@ impl<D: JournalStorage> DurableLog<D> {
     }
 
     /// Allows the durable records before number `floor` to be deleted. A failed deletion is retried on the next call.
+    #[deprecated(note = "RENAME floor delete_before")]
     pub fn floor(&mut self, floor: u64) -> io::Result<()> {
         while let [Action::Delete { segment }] = self.index.step(Event::Floor(floor))[..] {
             self.disk.delete(&name_of(segment))?;

@@ -30,11 +30,13 @@ impl SiteTableCopy {
     }
 
     /// The request for the changes after this copy.
+    #[deprecated(note = "RENAME subscribe build_subscribe_request")]
     pub fn subscribe(&self, stream: &str, site: &str) -> Subscribe {
         Subscribe { stream: stream.into(), site: site.into(), version: self.version, checksum: self.checksum }
     }
 
     /// The copy after an update. `None`: the update does not fit this copy, so the site must ask for the whole table.
+    #[deprecated(note = "RENAME updated with_update_applied")]
     pub fn updated(&self, update: &TableUpdate) -> Result<Option<SiteTableCopy>> {
         let mut next = if update.is_whole { SiteTableCopy::default() } else { self.clone() };
         next.version = update.version;
@@ -45,24 +47,28 @@ impl SiteTableCopy {
         Ok((next.checksum == update.checksum).then_some(next))
     }
 
+    #[deprecated(note = "RENAME apply apply_changes")]
     fn apply(&mut self, changes: Vec<StoredTableRow>) {
         for StoredTableRow { key, row, .. } in changes {
-            let hash = |row: Option<&Bytes>| row.map_or(0, |row| row_hash(&key, row));
-            self.checksum = self.checksum.wrapping_sub(hash(self.rows.get(&key))).wrapping_add(hash(row.as_ref()));
-            match row {
-                Some(row) => self.rows.insert(key, row),
-                None => self.rows.remove(&key),
-            };
+            if let Some(old_row) = self.rows.get(&key) {
+                self.checksum = self.checksum.wrapping_sub(row_hash(&key, old_row));
+            }
+
+            if let Some(row) = row {
+                self.checksum = self.checksum.wrapping_add(row_hash(&key, &row));
+                self.rows.insert(key, row);
+            } else {
+                self.rows.remove(&key);
+            }
         }
     }
 
     pub fn encode(&self) -> Vec<u8> {
-        let stored = |(key, row): (&Bytes, &Bytes)| StoredTableRow {
-            key: key.clone(),
-            row: Some(row.clone()),
-            ..StoredTableRow::default()
-        };
-        let rows = self.rows.iter().map(stored).collect();
+        let rows = self
+            .rows
+            .iter()
+            .map(|(key, row)| StoredTableRow { key: key.clone(), row: Some(row.clone()), ..StoredTableRow::default() })
+            .collect();
         stored::encode(&StoredTable { version: self.version, changed_ms: self.changed_ms, rows })
     }
 

@@ -1,5 +1,5 @@
-//! Answers a site's subscription to a broadcast table. An update is computed when the link can take it, so a slow site skips
-//! versions, and nothing is queued for it.
+//! Answers a site's subscription to a broadcast table. An update is computed when the link can take it, so a slow site
+//! skips versions, and nothing is queued for it.
 
 use super::PublishedTable;
 use crate::metrics::OperatorMetrics;
@@ -34,8 +34,9 @@ pub struct TablePublication {
     pub inputs: Arc<OnceLock<TableInputs>>,
 }
 
+/// One site's subscription to a broadcast table.
 struct Subscription {
-    table: watch::Receiver<TableOffer>,
+    offer: watch::Receiver<TableOffer>,
     /// The copy that the site has once it has received all updates so far.
     copy: Subscribe,
     /// Whether the last update was stale. None before the first.
@@ -45,9 +46,10 @@ struct Subscription {
 }
 
 impl Subscription {
+    #[deprecated(note = "RENAME next wait_for_next_update")]
     async fn next(&mut self) -> Result<TableUpdate, Status> {
         loop {
-            let TableOffer { table, is_stale } = self.table.borrow_and_update().clone();
+            let TableOffer { table, is_stale } = self.offer.borrow_and_update().clone();
             if let Some(table) = table {
                 // A restarted publisher must not take a site back to the version of its checkpoint.
                 let update = if is_stale && table.version() < self.copy.version {
@@ -56,8 +58,8 @@ impl Subscription {
                     table.update_for(&self.copy).map_err(Status::failed_precondition)?
                 };
 
-                let is_due =
-                    self.was_stale.replace(is_stale) != Some(is_stale) || update.checksum != self.copy.checksum;
+                let is_due = self.was_stale != Some(is_stale) || update.checksum != self.copy.checksum;
+                self.was_stale = Some(is_stale);
                 self.copy.version = update.version;
                 self.copy.checksum = update.checksum;
                 if is_due {
@@ -65,15 +67,17 @@ impl Subscription {
                 }
             }
 
-            let stopped = |_| Status::unavailable("the job that publishes the table has stopped");
-            self.table.changed().await.map_err(stopped)?;
+            if self.offer.changed().await.is_err() {
+                return Err(Status::unavailable("the job that publishes the table has stopped"));
+            }
         }
     }
 }
 
 /// The updates for a site whose copy `copy` describes. They end with an error.
-pub fn updates(table: watch::Receiver<TableOffer>, copy: Subscribe, requests: Streaming<Up>) -> BoxStream<Down> {
-    let subscription = Subscription { table, copy, was_stale: None, _requests: requests };
+#[deprecated(note = "RENAME updates stream_table_updates")]
+pub fn updates(offer: watch::Receiver<TableOffer>, copy: Subscribe, requests: Streaming<Up>) -> BoxStream<Down> {
+    let subscription = Subscription { offer, copy, was_stale: None, _requests: requests };
     Box::pin(futures::stream::try_unfold(subscription, |mut subscription| async move {
         let update = subscription.next().await?;
         Ok(Some((Down { answer: Some(Answer::Table(update)) }, subscription)))

@@ -29,7 +29,8 @@ use tokio::sync::watch;
 const VERSION: u8 = 1;
 const FILE: &str = "table";
 
-/// A table without an end counts as complete when it has sent rows and then none for this long, or none at all for longer.
+/// A table without an end counts as complete when it has sent rows and then none for this long, or none at all for
+/// longer.
 const SILENT_MS: i64 = 500;
 const EMPTY_MS: i64 = 5_000;
 
@@ -47,10 +48,11 @@ pub struct BroadcastSink {
     options: BroadcastOptions,
     bridges: BridgeRegistry,
     /// The key's columns. Without a key, rows are numbered.
-    key: Vec<usize>,
-    keys: RowFormat,
-    values: RowFormat,
+    key_columns: Vec<usize>,
+    key_format: RowFormat,
+    row_format: RowFormat,
     table: PublishedTable,
+    /// The table's initial rows have all arrived, so that it may be offered to the sites.
     is_complete: bool,
     now_ms: i64,
     /// When an unbounded table counts as complete unless further rows arrive.
@@ -82,49 +84,52 @@ impl BroadcastSink {
         sink: &plan::Sink,
         spec: &ConnectorSpec,
         schema: &Schema,
-        place: &SubtaskContext,
+        context: &SubtaskContext,
         restore: &SinkRestore<'_>,
     ) -> Result<BroadcastSink> {
         let options = stored::options(spec)?;
         let (mut table, is_complete) = match (restore.blobs.first().map(Vec::as_slice), restore.files.first()) {
             (None, _) => (PublishedTable::default(), options.completion == TableCompletion::AtOnce),
             (Some([VERSION, is_complete]), Some(state)) => {
-                let bytes = std::fs::read(state.directory.path().join(FILE));
-                let bytes = bytes.corrupt(|| format!("cannot read the state of table `{}`", sink.table))?;
+                let bytes = std::fs::read(state.directory.path().join(FILE))
+                    .corrupt(|| format!("cannot read the state of table `{}`", sink.table))?;
                 (PublishedTable::decode(&bytes)?, *is_complete == 1)
             }
             _ => return Err(Error::corrupt(format!("the state of table `{}` has an unknown format", sink.table))),
         };
-        let unfit = || format!("the columns of table `{}` cannot be sent to sites", sink.table);
-        let keys = RowFormat::of(sink.keys.iter().map(|column| &schema.fields[*column])).invalid(unfit)?;
-        let values = RowFormat::of(&schema.fields).invalid(unfit)?;
+
+        let error_message = || format!("the columns of table `{}` cannot be sent to sites", sink.table);
+        let key_format =
+            RowFormat::of(sink.keys.iter().map(|column| &schema.fields[*column])).invalid(error_message)?;
+        let row_format = RowFormat::of(&schema.fields).invalid(error_message)?;
         if let Some(projection) = restore.projection {
-            table = select_columns(&table, projection, &values)?;
+            table = select_columns(&table, projection, &row_format)?;
         }
 
         let is_committed = is_complete && !restore.blobs.is_empty();
         let offer =
             watch::Sender::new(TableOffer { table: is_committed.then(|| Arc::new(table.clone())), is_stale: true });
         let inputs = Arc::new(OnceLock::new());
-        place.bridges.publish(&spec.identity, TablePublication { offer: offer.subscribe(), inputs: inputs.clone() });
+        context.bridges.publish(&spec.identity, TablePublication { offer: offer.subscribe(), inputs: inputs.clone() });
+
         Ok(BroadcastSink {
             name: sink.table.clone(),
             stream: spec.identity.clone(),
             options,
-            bridges: place.bridges.clone(),
-            key: sink.keys.clone(),
-            keys,
-            values,
+            bridges: context.bridges.clone(),
+            key_columns: sink.keys.clone(),
+            key_format,
+            row_format,
             prepared_version: is_committed.then(|| table.version()),
             table,
             is_complete,
-            now_ms: place.now_ms,
-            silent_at_ms: place.now_ms + EMPTY_MS,
+            now_ms: context.now_ms,
+            silent_at_ms: context.now_ms + EMPTY_MS,
             prepared: VecDeque::new(),
             offer,
             inputs,
-            disconnected_ms: place.now_ms,
-            offered_ms: place.now_ms,
+            disconnected_ms: context.now_ms,
+            offered_ms: context.now_ms,
             upload: TableUpload::default(),
         })
     }
@@ -143,15 +148,16 @@ impl BroadcastSink {
     /// Offers changes whose checkpoint is overdue, and reports to the sites whether their copies are stale.
     fn refresh_offer(&mut self) {
         let interval_ms = self.inputs.get().and_then(|inputs| inputs.checkpoint_interval_ms).filter(|ms| *ms > 0);
-        let patience_ms = OVERDUE_MS.saturating_add_unsigned(interval_ms.unwrap_or(CHECKPOINT_INTERVAL_DEFAULT_MS));
+        let overdue_after_ms =
+            OVERDUE_MS.saturating_add_unsigned(interval_ms.unwrap_or(CHECKPOINT_INTERVAL_DEFAULT_MS));
         if !self.is_complete || self.offered_version() == Some(self.table.version()) {
             self.offered_ms = self.now_ms;
-        } else if self.now_ms - self.offered_ms > patience_ms && self.now_ms >= self.silent_at_ms {
+        } else if self.now_ms - self.offered_ms > overdue_after_ms && self.now_ms >= self.silent_at_ms {
             self.offer_table(Arc::new(self.table.clone()));
         }
 
         let is_stale =
-            self.offered_ms < self.disconnected_ms + SILENT_MS || self.now_ms - self.offered_ms > patience_ms;
+            self.offered_ms < self.disconnected_ms + SILENT_MS || self.now_ms - self.offered_ms > overdue_after_ms;
         self.offer.send_if_modified(|offer| std::mem::replace(&mut offer.is_stale, is_stale) != is_stale);
     }
 }
@@ -163,32 +169,39 @@ fn select_columns(table: &PublishedTable, projection: &RowProjection, format: &R
 
     table.convert_rows(|row| {
         let columns = stored_format.decode(std::iter::once(row), FAILED)?;
-        let kept: Vec<ArrayRef> = projection.kept.iter().map(|column| columns[*column].clone()).collect();
-        Ok(Bytes::copy_from_slice(format.encode(&kept, FAILED)?.row(0).data()))
+        let selected: Vec<ArrayRef> = projection.kept.iter().map(|column| columns[*column].clone()).collect();
+        Ok(Bytes::copy_from_slice(format.encode(&selected, FAILED)?.row(0).data()))
     })
 }
 
 impl Sink for BroadcastSink {
     fn write(&mut self, batch: &RecordBatch) -> Result<()> {
         let (kinds, columns) = batch.columns().split_last().expect("a changelog has the row kind");
-        let key: Vec<ArrayRef> = self.key.iter().map(|column| columns[*column].clone()).collect();
-        let keys =
-            (!key.is_empty()).then(|| self.keys.encode(&key, "cannot encode the keys of a table")).transpose()?;
-        let rows = self.values.encode(columns, "cannot encode the rows of a table")?;
+        let key_columns: Vec<ArrayRef> = self.key_columns.iter().map(|column| columns[*column].clone()).collect();
+        let keys = if key_columns.is_empty() {
+            None
+        } else {
+            Some(self.key_format.encode(&key_columns, "cannot encode the keys of a table")?)
+        };
+        let rows = self.row_format.encode(columns, "cannot encode the rows of a table")?;
         let sites = self.options.site_column.map(|column| columns[column].as_string::<i32>());
 
-        for (at, kind) in kinds.as_primitive::<Int8Type>().values().iter().enumerate() {
+        for (row, kind) in kinds.as_primitive::<Int8Type>().values().iter().enumerate() {
             let key = match &keys {
-                Some(keys) => Bytes::copy_from_slice(keys.row(at).as_ref()),
+                Some(keys) => Bytes::copy_from_slice(keys.row(row).as_ref()),
                 None => Bytes::copy_from_slice(&self.table.version().to_be_bytes()),
             };
 
-            // A row that names no site cannot match at any site.
-            let site =
-                sites.map_or(Some(""), |sites| sites.is_valid(at).then(|| sites.value(at)).filter(|it| !it.is_empty()));
+            let site = match sites {
+                // Without a site column, all sites get the row.
+                None => Some(""),
+                // A row that names no site cannot match at any site.
+                Some(sites) if sites.is_null(row) => None,
+                Some(sites) => Some(sites.value(row)).filter(|site| !site.is_empty()),
+            };
             match (RowKind::from_i8(*kind), site) {
                 (Some(RowKind::Insert | RowKind::UpdateAfter), Some(site)) => {
-                    self.table.upsert(site, key, Bytes::copy_from_slice(rows.row(at).as_ref()), self.now_ms);
+                    self.table.upsert(site, key, Bytes::copy_from_slice(rows.row(row).as_ref()), self.now_ms);
                 }
                 _ => self.table.delete(key, self.now_ms),
             }
@@ -250,10 +263,14 @@ impl Sink for BroadcastSink {
         let blob = self.prepare(epoch)?;
         let sequence = self.upload.sequence + 1;
         let version = self.table.version();
-        let stored = self.upload.file.take().filter(|_| self.upload.is_confirmed && self.upload.version == version);
+
+        let is_unchanged = self.upload.is_confirmed && self.upload.version == version;
+        let content = match self.upload.file.take() {
+            Some(file) if is_unchanged => StagedContent::Reused(file),
+            _ => StagedContent::Bytes(self.table.encode().into()),
+        };
         self.upload = TableUpload { sequence, version, file: None, is_confirmed: false };
 
-        let content = stored.map_or_else(|| StagedContent::Bytes(self.table.encode().into()), StagedContent::Reused);
         let staged = StagedSnapshot {
             sequence,
             db_uid: "broadcast".into(),

@@ -1,6 +1,6 @@
-//! The source that keeps a site's copy of a broadcast table. It emits each version whole, stores it in the next checkpoint,
-//! and reports it as in use once that checkpoint has completed. The sources whose rows are joined with the copy wait for
-//! that report after every start.
+//! The source that keeps a site's copy of a broadcast table. It emits each version whole, stores it in the next
+//! checkpoint, and reports it as in use once that checkpoint has completed. The sources whose rows are joined with the
+//! copy wait for that report after every start.
 
 use super::subscriber::{ReceivedCopy, TableSubscriber};
 use super::versions::CopyVersions;
@@ -23,7 +23,8 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-/// The position is this format version, the time until which the copy was current, and the copy. Empty: there is no copy.
+/// The position is this format version, the time until which the copy was current, and the copy. Empty: there is no
+/// copy.
 const VERSION: u8 = 1;
 
 const POLL_MS: u64 = 10;
@@ -31,63 +32,73 @@ const POLL_MS: u64 = 10;
 /// How long the first attempt to start a revision waits for a new copy. The job reads no rows meanwhile.
 const FIRST_COPY_MS: u64 = 1_500;
 
-/// A copy of this size has a state file of its own. While it is current, its stored time is rounded down, so that the file rarely
-/// changes. Release 0.2 does not read that file, and fetches the copy again.
+/// A copy of this size has a state file of its own. While it is current, its stored time is rounded down, so that the
+/// file rarely changes. Release 0.2 does not read that file, and fetches the copy again.
 const LARGE_COPY_BYTES: usize = 8 << 10;
 const STORED_TIME_STEP_MS: i64 = 6 * 3_600_000;
 
 /// Keeps a site's copy of a broadcast table, and emits it to the joins that use it.
 pub struct TableCopySource {
     schema: SchemaRef,
-    values: RowFormat,
+    row_format: RowFormat,
     clock: ProcessingClock,
     received: Arc<Mutex<ReceivedCopy>>,
     versions: CopyVersions,
     /// The copy that checkpoints store.
     encoded: Option<Vec<u8>>,
     is_open: bool,
+    /// The version that the joins use, as reported in the metrics.
     in_use: Option<CopyStatus>,
+    /// The last time at which the copy was known to match the published table.
     current_until_ms: i64,
     wants_checkpoint: bool,
     /// The metrics of the job's other sources. This one ends after them.
-    others: Vec<Arc<OperatorMetrics>>,
-    stall: StallReporter,
+    other_sources: Vec<Arc<OperatorMetrics>>,
+    stall_reporter: StallReporter,
     /// No earlier run of the job has subscribed to the table.
     is_first_subscription: bool,
     /// See [`SubtaskContext::last`].
-    last: Arc<AtomicBool>,
+    is_last_run: Arc<AtomicBool>,
 }
 
 impl TableCopySource {
     pub fn open(
         source: &plan::Source,
         spec: &ConnectorSpec,
-        place: &SubtaskContext,
+        context: &SubtaskContext,
         restored: &[Vec<u8>],
         clock: ProcessingClock,
     ) -> Result<TableCopySource> {
         let table = source.table.clone();
-        let unknown = || Error::corrupt(format!("the stored copy of table `{table}` has an unknown format"));
-        let mut stored = None;
+
+        let mut restored_copy = None;
+        let mut encoded = None;
         let mut current_until_ms = 0;
         if let Some(blob) = restored.first().filter(|blob| !blob.is_empty()) {
-            let (time, copy) = blob.strip_prefix(&[VERSION]).and_then(<[u8]>::split_first_chunk).ok_or_else(unknown)?;
-            stored = Some((Arc::new(SiteTableCopy::decode(copy)?), copy.to_vec()));
+            let Some((time, copy)) = blob.strip_prefix(&[VERSION]).and_then(<[u8]>::split_first_chunk) else {
+                return Err(Error::corrupt(format!("the stored copy of table `{table}` has an unknown format")));
+            };
+            restored_copy = Some(Arc::new(SiteTableCopy::decode(copy)?));
+            encoded = Some(copy.to_vec());
             current_until_ms = i64::from_le_bytes(*time);
         }
+
+        // The last column is the row kind.
         let columns = &source.physical.fields[..source.physical.len() - 1];
-        let values = RowFormat::of(columns).invalid(|| format!("the columns of table `{table}` cannot be copied"))?;
-        let alone = || Error::invalid(format!("table `{table}` is copied from a parent, and this worker has none"));
-        let parent = place.bridges.up().ok_or_else(alone)?.clone();
-        let (restored, encoded) = stored.unzip();
+        let row_format =
+            RowFormat::of(columns).invalid(|| format!("the columns of table `{table}` cannot be copied"))?;
+
+        let Some(parent) = context.bridges.up().cloned() else {
+            return Err(Error::invalid(format!("table `{table}` is copied from a parent, and this worker has none")));
+        };
         let subscriber =
             TableSubscriber { table, stream: spec.identity.clone(), site: stored::options(spec)?.site, parent };
-        let (received, is_first_subscription) = place.bridges.copies.subscribe(subscriber, restored.clone())?;
-        let versions = CopyVersions::new(restored, lock(&received).copy.clone());
+        let (received, is_first_subscription) = context.bridges.copies.subscribe(subscriber, restored_copy.clone())?;
+        let versions = CopyVersions::new(restored_copy, lock(&received).copy.clone());
 
         Ok(TableCopySource {
             schema: source.physical.to_arrow(),
-            values,
+            row_format,
             clock,
             received,
             versions,
@@ -96,32 +107,37 @@ impl TableCopySource {
             in_use: None,
             current_until_ms,
             wants_checkpoint: false,
-            others: Vec::new(),
-            stall: place.stall_reasons.reporter(),
+            other_sources: Vec::new(),
+            stall_reporter: context.stall_reasons.reporter(),
             is_first_subscription,
-            last: place.last.clone(),
+            is_last_run: context.is_last_run.clone(),
         })
     }
 
     /// A deletion that stands for all earlier rows, then the rows of the copy.
+    #[deprecated(note = "RENAME batch build_changelog_batch")]
     fn batch(&self, copy: &SiteTableCopy) -> Result<RecordBatch> {
-        let failed = || "cannot build the rows of a table's copy".to_owned();
-        let rows = self.values.decode(copy.rows(), "cannot read the rows of a table's copy")?;
-        let with_deletion =
-            |column: &ArrayRef| concat(&[&new_null_array(column.data_type(), 1), column]).internal(failed);
-        let mut columns = rows.iter().map(with_deletion).collect::<Result<Vec<_>>>()?;
+        const FAILED: &str = "cannot build the rows of a table's copy";
+
+        let mut columns: Vec<ArrayRef> = Vec::new();
+        for column in self.row_format.decode(copy.rows(), "cannot read the rows of a table's copy")? {
+            let deletion = new_null_array(column.data_type(), 1);
+            columns.push(concat(&[&deletion, &column]).internal(|| FAILED.into())?);
+        }
+
         let kinds = [RowKind::Delete as i8].into_iter().chain(copy.rows().map(|_| RowKind::Insert as i8));
         columns.push(Arc::new(Int8Array::from_iter_values(kinds)));
-        RecordBatch::try_new(self.schema.clone(), columns).internal(failed)
+        RecordBatch::try_new(self.schema.clone(), columns).internal(|| FAILED.into())
     }
 }
 
 impl Source for TableCopySource {
     fn set_other_sources(&mut self, others: Vec<Arc<OperatorMetrics>>) {
-        self.others = others;
+        self.other_sources = others;
     }
 
-    /// A revision without its copies could raise no alarms. The subscription continues, so a later attempt finds the copy.
+    /// A revision without its copies could raise no alarms. The subscription continues, so a later attempt finds the
+    /// copy.
     fn check_ready(&mut self) -> Result<()> {
         for _ in 0..FIRST_COPY_MS / POLL_MS {
             if !self.is_first_subscription || lock(&self.received).copy.is_some() {
@@ -131,22 +147,24 @@ impl Source for TableCopySource {
         }
 
         match &*lock(&self.received) {
-            ReceivedCopy { copy: None, obstacle: Some(obstacle), .. } => {
-                Err(Error::new(ErrorCode::Unavailable, format!("the previous revision keeps running while {obstacle}")))
-            }
+            ReceivedCopy { copy: None, stall_reason: Some(stall_reason), .. } => Err(Error::new(
+                ErrorCode::Unavailable,
+                format!("the previous revision keeps running while {stall_reason}"),
+            )),
             _ => Ok(()),
         }
     }
 
     fn poll(&mut self, _: &[i64]) -> Result<PollResult> {
-        if !std::mem::replace(&mut self.is_open, true) {
+        if !self.is_open {
+            self.is_open = true;
             return Ok(PollResult::Opened(0));
         }
 
-        let ReceivedCopy { copy, is_current, obstacle, .. } = lock(&self.received).clone();
-        match obstacle {
-            Some(obstacle) => self.stall.meets(SubtaskStallKind::Server, obstacle),
-            None => self.stall.clear(),
+        let ReceivedCopy { copy, is_current, stall_reason, .. } = lock(&self.received).clone();
+        match stall_reason {
+            Some(stall_reason) => self.stall_reporter.meets(SubtaskStallKind::Server, stall_reason),
+            None => self.stall_reporter.clear(),
         }
         if is_current {
             self.current_until_ms = (self.clock)();
@@ -170,21 +188,19 @@ impl Source for TableCopySource {
             }));
         }
 
-        let has_ended = |other: &Arc<OperatorMetrics>| other.watermark_ms.load(Ordering::Relaxed) == END_OF_TIME;
-        let is_needed = self.others.is_empty() || !self.others.iter().all(has_ended);
+        let is_needed = self.other_sources.is_empty()
+            || self.other_sources.iter().any(|source| source.watermark_ms.load(Ordering::Relaxed) != END_OF_TIME);
         Ok(if is_needed { PollResult::Wait(POLL_MS) } else { PollResult::End })
     }
 
     fn position(&self) -> Result<Vec<u8>> {
+        let Some(copy) = &self.encoded else { return Ok(Vec::new()) };
+
         let mut time_ms = self.current_until_ms;
         if self.has_large_position() && lock(&self.received).is_current {
             time_ms -= time_ms % STORED_TIME_STEP_MS;
         }
-        Ok(self
-            .encoded
-            .as_ref()
-            .map(|copy| [&[VERSION][..], &time_ms.to_le_bytes(), copy].concat())
-            .unwrap_or_default())
+        Ok([&[VERSION][..], &time_ms.to_le_bytes(), copy].concat())
     }
 
     fn has_large_position(&self) -> bool {
@@ -216,13 +232,13 @@ impl Source for TableCopySource {
         std::mem::take(&mut self.wants_checkpoint)
     }
 
-    fn count(&self, to: &OperatorMetrics) {
-        to.set_copy(self.in_use);
+    fn count(&self, metrics: &OperatorMetrics) {
+        metrics.set_copy(self.in_use);
     }
 }
 
 impl Drop for TableCopySource {
     fn drop(&mut self) {
-        lock(&self.received).release(self.last.load(Ordering::Acquire));
+        lock(&self.received).release(self.is_last_run.load(Ordering::Acquire));
     }
 }

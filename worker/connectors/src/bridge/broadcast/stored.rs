@@ -25,15 +25,18 @@ pub fn encode(table: &StoredTable) -> Vec<u8> {
 }
 
 pub fn decode(bytes: &[u8]) -> Result<StoredTable> {
-    let damaged = || "the rows of a broadcast table cannot be decoded".to_owned();
-    let mut plain = Vec::new();
+    let error_message = || "the rows of a broadcast table cannot be decoded".to_owned();
+    let mut decompressed = Vec::new();
+
     // Deleted keys take at most as much as the rows.
-    let mut limited = zstd::Decoder::with_buffer(bytes).corrupt(damaged)?.take(4 * TABLE_BYTES_MAX as u64);
-    limited.read_to_end(&mut plain).corrupt(damaged)?;
+    let mut decoder = zstd::Decoder::with_buffer(bytes).corrupt(error_message)?.take(4 * TABLE_BYTES_MAX as u64);
+    decoder.read_to_end(&mut decompressed).corrupt(error_message)?;
+
     // Decoding from a slice copies each row, so that a single old row does not keep its whole message in memory.
-    StoredTable::decode(plain.as_slice()).corrupt(damaged)
+    StoredTable::decode(decompressed.as_slice()).corrupt(error_message)
 }
 
+#[deprecated(note = "RENAME options decode_options")]
 pub fn options(spec: &ConnectorSpec) -> Result<BroadcastOptions> {
     BroadcastOptions::of_spec(spec).ok_or_else(|| Error::invalid("the options of a broadcast table cannot be decoded"))
 }

@@ -1,8 +1,8 @@
-//! The thread with which a site follows a broadcast table: it subscribes through its own coordinator, applies updates, and
-//! reconnects. The source takes the newest copy from it.
+//! The thread with which a site follows a broadcast table: it subscribes through its own coordinator, applies updates,
+//! and reconnects. The source takes the newest copy from it.
 //!
-//! A subscription outlasts the run of the job that has started it. So a correction arrives even while a bad row makes the job
-//! fail, and the copies of a new revision arrive while the previous one runs.
+//! A subscription outlasts the run of the job that has started it. So a correction arrives even while a bad row makes
+//! the job fail, and the copies of a new revision arrive while the previous one runs.
 
 use super::SiteTableCopy;
 use crate::bridge::bridges::ParentEndpoint;
@@ -21,9 +21,10 @@ use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Code, Status};
 
-const WAITS: &str = "the job waits for the site's first copy of the table";
+const AWAITING_FIRST_COPY: &str = "the job waits for the site's first copy of the table";
 
-/// A subscription ends when it has been unused for this many checks, which is longer than the pause between two starts of a job.
+/// A subscription ends when it has been unused for this many checks, which is longer than the pause between two starts
+/// of a job.
 const UNUSED_CHECKS_MAX: u32 = 36;
 const CHECK_INTERVAL: Duration = Duration::from_secs(5);
 
@@ -34,12 +35,13 @@ pub struct ReceivedCopy {
     /// The publisher has confirmed this copy, and the connection has lasted since.
     pub is_current: bool,
     /// Why the site has no copy, or cannot have the newest.
-    pub obstacle: Option<String>,
+    pub stall_reason: Option<String>,
     unused_checks: u32,
 }
 
 impl ReceivedCopy {
     /// Records that a run of the job has ended. `is_last`: no other will follow.
+    #[deprecated(note = "RENAME release record_run_end")]
     pub fn release(&mut self, is_last: bool) {
         self.unused_checks = if is_last { UNUSED_CHECKS_MAX } else { 0 };
     }
@@ -64,8 +66,8 @@ impl ReceivedCopies {
         }
 
         let stream = subscriber.stream.clone();
-        let obstacle = copy.is_none().then(|| format!("{WAITS}: the parent has not sent it yet"));
-        let received = Arc::new(Mutex::new(ReceivedCopy { copy, obstacle, ..ReceivedCopy::default() }));
+        let stall_reason = copy.is_none().then(|| format!("{AWAITING_FIRST_COPY}: the parent has not sent it yet"));
+        let received = Arc::new(Mutex::new(ReceivedCopy { copy, stall_reason, ..ReceivedCopy::default() }));
         subscriber.start(received.clone(), self.clone())?;
         subscriptions.push((stream, received.clone()));
         Ok((received, true))
@@ -76,6 +78,7 @@ impl ReceivedCopies {
         loop {
             tokio::time::sleep(CHECK_INTERVAL).await;
             let mut subscriptions = lock(&self.0);
+
             // The list and the thread have one reference each.
             if Arc::strong_count(shared) > 2 {
                 continue;
@@ -99,45 +102,47 @@ pub struct TableSubscriber {
 }
 
 impl TableSubscriber {
+    #[deprecated(note = "RENAME start spawn_thread")]
     fn start(self, received: SharedCopy, subscriptions: ReceivedCopies) -> Result<()> {
-        let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
-        let runtime = runtime.unavailable(|| format!("table `{}`: cannot start an async runtime", self.table))?;
-        let run = move || {
+        let runtime = tokio::runtime::Builder::new_current_thread()
+            .enable_all()
+            .build()
+            .unavailable(|| format!("table `{}`: cannot start an async runtime", self.table))?;
+
+        let thread = std::thread::Builder::new().name("table-copy".into()).spawn(move || {
             runtime.block_on(async {
                 tokio::select! {
-                    () = self.run(&received) => {}
+                    () = self.run_reconnect_loop(&received) => {}
                     () = subscriptions.remove_when_unused(&received) => {}
                 }
             });
             runtime.shutdown_background();
-        };
-
-        let thread = std::thread::Builder::new().name("table-copy".into()).spawn(run);
+        });
         thread.map(drop).unavailable(|| "cannot start a thread".into())
     }
 
-    async fn run(&self, received: &SharedCopy) {
+    async fn run_reconnect_loop(&self, received: &SharedCopy) {
         let mut pause = PAUSE_MIN;
-        let mut logged = String::new();
+        let mut logged_reason = String::new();
         let mut wants_whole = false;
         for attempt in 0.. {
             let urls = self.parent.urls.urls();
             let Err(status) = self.follow(&urls[attempt % urls.len()], received, &mut wants_whole).await;
-            let why = std::error::Error::source(&status).map_or_else(|| status.message().to_owned(), causes);
+            let reason = std::error::Error::source(&status).map_or_else(|| status.message().to_owned(), causes);
 
             let was_current = {
                 let mut received = lock(received);
                 if received.copy.is_none() {
-                    received.obstacle = Some(format!("{WAITS}: {why}"));
+                    received.stall_reason = Some(format!("{AWAITING_FIRST_COPY}: {reason}"));
                 } else if status.code() == Code::FailedPrecondition {
-                    received.obstacle = Some(format!("the site keeps its old copy: {why}"));
+                    received.stall_reason = Some(format!("the site keeps its old copy: {reason}"));
                 }
                 std::mem::take(&mut received.is_current)
             };
-            if was_current || logged != why {
-                tracing::warn!("table `{}` receives no changes: {why}", self.table);
+            if was_current || logged_reason != reason {
+                tracing::warn!("table `{}` receives no changes: {reason}", self.table);
             }
-            logged = why;
+            logged_reason = reason;
 
             pause = if was_current { PAUSE_MIN } else { (pause * 2).min(PAUSE_MAX) };
             tokio::time::sleep(pause).await;
@@ -145,6 +150,7 @@ impl TableSubscriber {
     }
 
     /// Runs one subscription until it fails. `wants_whole`: the site's copy is no base for the publisher's changes.
+    #[deprecated(note = "RENAME follow receive_updates")]
     async fn follow(
         &self,
         url: &str,
@@ -152,11 +158,12 @@ impl TableSubscriber {
         wants_whole: &mut bool,
     ) -> std::result::Result<Infallible, Status> {
         let channel = self.parent.connect(url).await.map_err(Status::unavailable)?;
-        let mut copy = lock(received).copy.clone().filter(|_| !*wants_whole).unwrap_or_default();
+        let mut copy = if *wants_whole { Arc::default() } else { lock(received).copy.clone().unwrap_or_default() };
+
         // The call ends when its sender is dropped.
-        let (open, requests) = mpsc::channel(1);
+        let (request_sender, requests) = mpsc::channel(1);
         let subscribe = Up { body: Some(Body::Subscribe(copy.subscribe(&self.stream, &self.site))) };
-        open.try_send(subscribe).expect("the channel has capacity for one message");
+        request_sender.try_send(subscribe).expect("the channel has capacity for one message");
 
         let mut client = BridgeClient::new(channel).max_decoding_message_size(BRIDGE_MESSAGE_BYTES_MAX);
         let mut updates = client.link(ReceiverStream::new(requests)).await?.into_inner();
@@ -164,13 +171,16 @@ impl TableSubscriber {
             let Some(Down { answer: Some(Answer::Table(update)) }) = updates.message().await? else {
                 return Err(Status::unavailable("the parent has ended the subscription"));
             };
-            let next = copy.updated(&update)?;
-            *wants_whole = next.is_none();
-            copy = Arc::new(next.ok_or_else(|| Status::aborted("its changes do not fit the copy; fetching it whole"))?);
+
+            let updated = copy.updated(&update)?;
+            *wants_whole = updated.is_none();
+            copy =
+                Arc::new(updated.ok_or_else(|| Status::aborted("its changes do not fit the copy; fetching it whole"))?);
+
             let mut received = lock(received);
             received.copy = Some(copy.clone());
             received.is_current = !update.is_stale;
-            received.obstacle = None;
+            received.stall_reason = None;
         }
     }
 }

@@ -27,10 +27,12 @@ pub struct PublishedTable {
     bytes: usize,
 }
 
+/// The rows that are addressed to one site.
 #[derive(Clone, Debug, Default)]
 struct Partition {
     /// The newest change of each key, by version. `None`: the key was deleted.
     log: BTreeMap<u64, (Bytes, Option<Bytes>)>,
+    /// The version of each key's entry in `log`.
     versions: BTreeMap<Bytes, u64>,
     checksum: u64,
     row_bytes: usize,
@@ -49,6 +51,7 @@ impl PublishedTable {
     }
 
     /// The size of all rows.
+    #[deprecated(note = "RENAME bytes size_bytes")]
     pub fn bytes(&self) -> usize {
         self.bytes
     }
@@ -58,19 +61,24 @@ impl PublishedTable {
         if self.partitions.get(site).and_then(|partition| partition.row(&key)) == Some(&row) {
             return;
         }
-        if self.sites.get(&key).is_some_and(|before| **before != *site) {
+        if self.sites.get(&key).is_some_and(|previous| **previous != *site) {
             self.delete(key.clone(), now_ms);
         }
-        (self.version, self.changed_ms) = (self.version + 1, now_ms);
+
+        self.version += 1;
+        self.changed_ms = now_ms;
         self.record(site, self.version, key, Some(row));
     }
 
     pub fn delete(&mut self, key: Bytes, now_ms: i64) {
         let Some(site) = self.sites.remove(&key) else { return };
-        (self.version, self.changed_ms) = (self.version + 1, now_ms);
+
+        self.version += 1;
+        self.changed_ms = now_ms;
         self.record(&site, self.version, key, None);
     }
 
+    #[deprecated(note = "RENAME record record_change")]
     fn record(&mut self, site: &str, version: u64, key: Bytes, row: Option<Bytes>) {
         let site = self.partitions.get_key_value(site).map_or_else(|| site.into(), |(known, _)| known.clone());
         if row.is_some() {
@@ -97,21 +105,31 @@ impl PublishedTable {
     /// Forgets deleted keys that take too much memory.
     pub fn compact(&mut self) {
         self.partitions.retain(|_, partition| partition.row_bytes > 0);
-        let wasteful = self.partitions.values_mut().filter(|it| it.deleted_bytes > it.row_bytes + DELETED_BYTES_SLACK);
-        for Partition { log, versions, deleted_bytes, .. } in wasteful {
-            log.retain(|_, (_, row)| row.is_some());
-            versions.retain(|_, version| log.contains_key(version));
-            *deleted_bytes = 0;
+
+        for partition in self.partitions.values_mut() {
+            if partition.deleted_bytes > partition.row_bytes + DELETED_BYTES_SLACK {
+                partition.log.retain(|_, (_, row)| row.is_some());
+                partition.versions.retain(|_, version| partition.log.contains_key(version));
+                partition.deleted_bytes = 0;
+            }
         }
     }
 
+    /// The partition for all sites, and those of this site and its descendants.
+    fn partitions_for_site(&self, site: &str) -> Vec<&Partition> {
+        let own_partitions = self
+            .partitions
+            .range::<str, _>((Included(site), Unbounded))
+            .take_while(|(name, _)| name.starts_with(site))
+            .filter(|(name, _)| !name.is_empty() && is_within(name, site))
+            .map(|(_, partition)| partition);
+        self.partitions.get("").into_iter().chain(own_partitions).collect()
+    }
+
     /// The update that brings a site's copy to this version. The error is the reason why the site can have none.
+    #[deprecated(note = "RENAME update_for build_update_for")]
     pub fn update_for(&self, copy: &Subscribe) -> std::result::Result<TableUpdate, String> {
-        let own = self.partitions.range::<str, _>((Included(copy.site.as_str()), Unbounded));
-        let own = own.take_while(|(site, _)| site.starts_with(&copy.site));
-        let own =
-            own.filter(|(site, _)| !site.is_empty() && is_within(site, &copy.site)).map(|(_, partition)| partition);
-        let partitions: Vec<&Partition> = self.partitions.get("").into_iter().chain(own).collect();
+        let partitions = self.partitions_for_site(&copy.site);
         let bytes: usize = partitions.iter().map(|partition| partition.row_bytes).sum();
         if bytes > COPY_BYTES_MAX {
             return Err(format!(
@@ -121,22 +139,22 @@ impl PublishedTable {
             ));
         }
 
-        let checksum = partitions.iter().fold(0, |sum: u64, partition| sum.wrapping_add(partition.checksum));
+        let checksum = partitions.iter().map(|partition| partition.checksum).fold(0, u64::wrapping_add);
         let update = TableUpdate { version: self.version, checksum, changed_ms: self.changed_ms, ..Default::default() };
         if copy.version > 0 && copy.checksum == checksum {
             return Ok(update);
         }
 
         let is_whole = copy.version == 0 || copy.version >= self.version || bytes == 0;
-        let since = if is_whole { 0 } else { copy.version };
-        let changes = partitions.iter().flat_map(|partition| partition.log.range((Excluded(since), Unbounded)));
-        let changes = changes.filter(|(_, (_, row))| row.is_some() || !is_whole);
-        let sent = |(_, (key, row)): (_, &(Bytes, Option<Bytes>))| StoredTableRow {
-            key: key.clone(),
-            row: row.clone(),
-            ..StoredTableRow::default()
-        };
-        let mut rows: Vec<StoredTableRow> = changes.map(sent).collect();
+        let base_version = if is_whole { 0 } else { copy.version };
+        let mut rows = Vec::new();
+        for partition in partitions {
+            for (_, (key, row)) in partition.log.range((Excluded(base_version), Unbounded)) {
+                if row.is_some() || !is_whole {
+                    rows.push(StoredTableRow { key: key.clone(), row: row.clone(), ..StoredTableRow::default() });
+                }
+            }
+        }
 
         // Deletions come first: a key that has moved between two of the site's partitions has both kinds of change.
         rows.sort_by_key(|change| change.row.is_some());
@@ -145,14 +163,18 @@ impl PublishedTable {
     }
 
     pub fn encode(&self) -> Vec<u8> {
-        let changes = self.partitions.iter().flat_map(|(site, it)| it.log.iter().map(move |change| (site, change)));
-        let rows = changes.map(|(site, (version, (key, row)))| StoredTableRow {
-            key: key.clone(),
-            row: row.clone(),
-            version: *version,
-            site: site.to_string(),
-        });
-        stored::encode(&StoredTable { version: self.version, changed_ms: self.changed_ms, rows: rows.collect() })
+        let mut rows = Vec::new();
+        for (site, partition) in &self.partitions {
+            for (version, (key, row)) in &partition.log {
+                rows.push(StoredTableRow {
+                    key: key.clone(),
+                    row: row.clone(),
+                    version: *version,
+                    site: site.to_string(),
+                });
+            }
+        }
+        stored::encode(&StoredTable { version: self.version, changed_ms: self.changed_ms, rows })
     }
 
     pub fn decode(bytes: &[u8]) -> Result<PublishedTable> {
@@ -166,15 +188,18 @@ impl PublishedTable {
 }
 
 impl Partition {
+    #[deprecated(note = "RENAME row get_row")]
     fn row(&self, key: &Bytes) -> Option<&Bytes> {
-        self.log.get(self.versions.get(key)?)?.1.as_ref()
+        let (_, row) = self.log.get(self.versions.get(key)?)?;
+        row.as_ref()
     }
 
+    #[deprecated(note = "RENAME record record_change")]
     fn record(&mut self, version: u64, key: Bytes, row: Option<Bytes>) {
-        match self.versions.insert(key.clone(), version).and_then(|before| self.log.remove(&before)) {
-            Some((_, Some(before))) => {
-                self.checksum = self.checksum.wrapping_sub(row_hash(&key, &before));
-                self.row_bytes -= row_bytes(&key, &before);
+        match self.versions.insert(key.clone(), version).and_then(|previous| self.log.remove(&previous)) {
+            Some((_, Some(previous))) => {
+                self.checksum = self.checksum.wrapping_sub(row_hash(&key, &previous));
+                self.row_bytes -= row_bytes(&key, &previous);
             }
             Some((_, None)) => self.deleted_bytes -= row_bytes(&key, &[]),
             None => {}

@@ -20,24 +20,35 @@ pub struct CopyVersions {
 }
 
 impl CopyVersions {
-    /// `restored`: the version in the checkpoint. `received`: the newest that this process has. The newest wins, because the
-    /// restored one may be what made the job fail.
+    /// `restored`: the version in the checkpoint. `received`: the newest that this process has. The newest wins,
+    /// because the restored one may be what made the job fail.
     pub fn new(restored: Option<Arc<SiteTableCopy>>, received: Option<Arc<SiteTableCopy>>) -> CopyVersions {
         CopyVersions { stored: received.or(restored), phase: Phase::Unsent }
     }
 
     /// Returns the version to emit now, if there is one.
+    #[deprecated(note = "RENAME take_next take_version_to_emit")]
     pub fn take_next(&mut self, received: Option<Arc<SiteTableCopy>>) -> Option<Arc<SiteTableCopy>> {
-        let is_new = |copy: &Arc<SiteTableCopy>| {
-            self.stored.as_ref().is_none_or(|stored| self.phase == Phase::InUse && stored.checksum() != copy.checksum())
-        };
-        if let Some(copy) = received.filter(is_new) {
-            *self = CopyVersions::new(None, Some(copy));
+        if let Some(copy) = received
+            && self.should_switch_to(&copy)
+        {
+            self.stored = Some(copy);
+            self.phase = Phase::Unsent;
+        }
+        if self.phase != Phase::Unsent {
+            return None;
         }
 
-        let next = self.stored.clone().filter(|_| self.phase == Phase::Unsent)?;
+        let next = self.stored.clone()?;
         self.phase = Phase::Emitted;
         Some(next)
+    }
+
+    fn should_switch_to(&self, copy: &SiteTableCopy) -> bool {
+        match &self.stored {
+            Some(stored) => self.phase == Phase::InUse && stored.checksum() != copy.checksum(),
+            None => true,
+        }
     }
 
     pub fn record_snapshot(&mut self, epoch: Epoch) {

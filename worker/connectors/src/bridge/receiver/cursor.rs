@@ -5,8 +5,9 @@ use crate::bridge::history::{LogReadPosition, agreed, follows, is_related, remem
 use ef_proto::wire::generated::bridge::Start;
 use serde::{Deserialize, Serialize};
 
-/// How many old read positions are remembered for a child site. One is added when the site rewrites its log after a restore.
-const GIVEN_UP: usize = 16;
+/// How many old read positions are remembered for a child site. One is added when the site rewrites its log after a
+/// restore.
+const OLD_POSITIONS_MAX: usize = 16;
 
 /// The position up to which the parent site's job has read the rows of one child site.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
@@ -36,33 +37,39 @@ pub enum LogRewrite {
 }
 
 impl SiteCursor {
-    /// The first unread record in one version of the child site's log. `own`: the job starts that wrote this version.
-    pub fn next_of(&self, own: &[Start]) -> u64 {
-        let now = agreed(own, &self.read.starts, self.read.next);
-        self.given_up.iter().filter_map(|read| read.common(own)).fold(now, u64::max)
+    /// The first unread record in one version of the child site's log. `history`: the job starts that wrote this
+    /// version.
+    #[deprecated(note = "RENAME next_of first_unread_record")]
+    pub fn next_of(&self, history: &[Start]) -> u64 {
+        let current = agreed(history, &self.read.starts, self.read.next);
+        self.given_up.iter().filter_map(|old| old.common(history)).fold(current, u64::max)
     }
 
-    /// Whether the log that the job starts `own` have written descends from the same disk as the log being read. A site
-    /// forgets acknowledged starts, so the common start may be left only in an old read position.
-    pub(super) fn is_copy(&self, own: &[Start]) -> bool {
-        let shares_start = |starts: &[Start]| is_related(starts, &self.read.starts);
-        shares_start(own) || self.given_up.iter().any(|old| is_related(own, &old.starts) && shares_start(&old.starts))
+    /// Whether the log that the job starts `history` have written descends from the same disk as the log being read. A
+    /// site forgets acknowledged starts, so the common start may be left only in an old read position.
+    #[deprecated(note = "RENAME is_copy is_copy_of_same_log")]
+    pub(super) fn is_copy(&self, history: &[Start]) -> bool {
+        is_related(history, &self.read.starts)
+            || self
+                .given_up
+                .iter()
+                .any(|old| is_related(history, &old.starts) && is_related(&old.starts, &self.read.starts))
     }
 
-    /// Switches the read position to the version of the child site's log that the job starts `own` have written. Its
-    /// records from `end` on are new.
-    pub(super) fn turn_to(&mut self, own: Vec<Start>, end: u64) {
-        let next = self.next_of(&own).min(end);
-        let is_there = |read: &LogReadPosition| {
-            follows(&own, &read.starts) && read.common(&own).is_some_and(|common| common.min(end) == read.next)
-        };
+    /// Switches the read position to the version of the child site's log that the job starts `history` have written.
+    /// Its records from `end` on are new.
+    #[deprecated(note = "RENAME turn_to switch_to_history")]
+    pub(super) fn turn_to(&mut self, history: Vec<Start>, end: u64) {
+        let next = self.next_of(&history).min(end);
+
         // A copy of the site's disk that continues where it was last read repeats nothing.
-        let continues = self.given_up.iter().any(is_there);
+        let continues = self.given_up.iter().any(|old| resumes_at_position(&history, end, old));
+
         // Remember the position in the previous version of the log, even if the new version continues at the same
         // record: two copies of a site's disk can take turns connecting.
-        let is_rewritten = agreed(&own, &self.read.starts, self.read.next).min(end) < self.read.next;
-        let is_copy = self.is_copy(&own);
-        if is_rewritten || (is_copy && !follows(&own, &self.read.starts)) {
+        let is_rewritten = agreed(&history, &self.read.starts, self.read.next).min(end) < self.read.next;
+        let is_copy = self.is_copy(&history);
+        if is_rewritten || (is_copy && !follows(&history, &self.read.starts)) {
             self.given_up.push(self.read.clone());
         }
         if is_rewritten && !continues {
@@ -70,15 +77,21 @@ impl SiteCursor {
         }
 
         // A returning copy gets back the starts that it has forgotten, by which the other copies are recognised.
-        if !is_related(&own, &self.read.starts)
-            && let Some(old) = self.given_up.iter().rfind(|old| is_related(&own, &old.starts))
+        if !is_related(&history, &self.read.starts)
+            && let Some(old) = self.given_up.iter().rfind(|old| is_related(&history, &old.starts))
         {
             self.read.starts = old.starts.clone();
         }
 
-        self.given_up.retain(|read| !is_there(read));
-        self.given_up.drain(..self.given_up.len().saturating_sub(GIVEN_UP));
-        remember(&mut self.read.starts, own);
+        self.given_up.retain(|old| !resumes_at_position(&history, end, old));
+        self.given_up.drain(..self.given_up.len().saturating_sub(OLD_POSITIONS_MAX));
+        remember(&mut self.read.starts, history);
         self.read.next = next;
     }
+}
+
+/// Whether the log with this history, whose records from `end` on are new, continues exactly at `position`.
+fn resumes_at_position(history: &[Start], end: u64, position: &LogReadPosition) -> bool {
+    follows(history, &position.starts)
+        && position.common(history).is_some_and(|common_end| common_end.min(end) == position.next)
 }

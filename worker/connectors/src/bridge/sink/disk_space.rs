@@ -11,32 +11,150 @@ use ef_proto::rpc::SubtaskStallKind;
 use std::io::ErrorKind;
 
 /// After this time without a shortage of disk space, the next shortage is logged again.
-const QUIET_MS: u64 = 60_000;
+const SHORTAGE_LOG_PAUSE_MS: u64 = 60_000;
 
 impl BridgeSink {
+    /// Appends a chunk of `records` log records. `rows` of them are rows; the others hold a watermark or the end of the
+    /// input.
+    #[deprecated(note = "RENAME append append_chunk")]
+    pub(super) fn append(&mut self, records: u32, rows: u64, body: &[u8]) -> Result<()> {
+        if body.len() as u64 > CHUNK_BYTES_MAX {
+            let subject = if records == 1 { "a row" } else { "some rows" };
+            let limit_mib = CHUNK_BYTES_MAX >> 20;
+            return Err(Error::invalid(format!(
+                "{}: cannot send {subject} of {} bytes to the parent site; at most {limit_mib} MiB can be sent",
+                self.name,
+                body.len()
+            )));
+        }
+
+        let first_record = self.journal.next();
+        let chunk = seal(first_record, records, body);
+        self.write_chunk_when_space_allows(&chunk, first_record)?;
+        self.stall_reporter.clear();
+
+        let bytes = chunk.len() as u64;
+        self.written_bytes += bytes;
+        self.bytes_since_barrier += bytes;
+        self.disk_budget.uplink(bytes);
+        self.disk_budget.changed(&mut self.log_bytes, self.journal.bytes());
+        self.backlog.written(first_record, rows, bytes, self.now_ms);
+        self.write_rate.written(rows, bytes, self.now_ms);
+        Ok(())
+    }
+
+    fn write_chunk_when_space_allows(&mut self, chunk: &[u8], first_record: u64) -> Result<()> {
+        let bytes = chunk.len() as u64;
+        let mut uses_reserve = false;
+
+        loop {
+            let exhausted = if !uses_reserve && self.measure_free_bytes() < bytes {
+                ExhaustedSpace::Share
+            } else {
+                match self.journal.write(chunk) {
+                    JournalWriteResult::Ok => return Ok(()),
+                    JournalWriteResult::Full => ExhaustedSpace::Log,
+                    JournalWriteResult::Failed(error) => {
+                        let has_lost_records = self.journal.next() != first_record;
+                        if error.kind() != ErrorKind::StorageFull || has_lost_records {
+                            return Err(error).unavailable(|| format!("{}: its log", self.name));
+                        }
+                        ExhaustedSpace::Disk
+                    }
+                }
+            };
+
+            // Deleting acknowledged records may free enough space.
+            let released = self.progress.released();
+            let log_bytes_before = self.log_bytes;
+            self.floor(released);
+            if self.log_bytes < log_bytes_before {
+                continue;
+            }
+
+            match self.remedy(exhausted, bytes, released) {
+                ShortageRemedy::DropOldest => self.drop_oldest()?,
+                ShortageRemedy::TakeKept => {
+                    // Sync first, so that a failed write loses no earlier record.
+                    self.sync_log()?;
+                    uses_reserve = true;
+                }
+                ShortageRemedy::Wait => {
+                    self.report_shortage(exhausted);
+                    self.progress.wait(released)?;
+                }
+                ShortageRemedy::Fail => {
+                    let option = if self.is_split_job { "offline.max-size" } else { "log.max-size" };
+                    return Err(Error::invalid(format!(
+                        "{}: '{option}' is less than the size of the rows between two checkpoints; raise it, \
+                         or make checkpoints more frequent",
+                        self.name
+                    )));
+                }
+            }
+        }
+    }
+
+    /// Makes the log durable, and returns the number of its next record.
+    pub(super) fn sync_log(&mut self) -> Result<u64> {
+        self.journal.sync().unavailable(|| format!("{}: its log", self.name))
+    }
+
+    /// The bytes that the disk budget lets the log write now.
+    pub(super) fn measure_free_bytes(&self) -> u64 {
+        self.disk_budget.left(DiskUse::Uplink, self.log_bytes)
+    }
+
+    /// Measures the free space, and updates what depends on it.
+    pub(super) fn refresh_free_space(&mut self) -> Result<()> {
+        self.free_bytes = self.measure_free_bytes();
+
+        // Delete old rows to free space even while no new row arrives, because other users of the disk need the space.
+        while self.free_bytes == 0
+            && self.remedy(ExhaustedSpace::Share, 0, self.progress.released()) == ShortageRemedy::DropOldest
+        {
+            self.drop_oldest()?;
+            self.free_bytes = self.measure_free_bytes();
+        }
+
+        self.bytes_since_barrier_max = self.disk_budget.between_checkpoints().min(self.limit_bytes / 4);
+
+        let (_, bytes_per_hour) = self.write_rate.per_hour(self.now_ms);
+        let remaining_bytes = u128::from(self.limit_bytes.saturating_sub(self.log_bytes));
+        if let Some(until_full_ms) = (remaining_bytes * 3_600_000).checked_div(bytes_per_hour.into()) {
+            self.disk_budget.log_lasts(until_full_ms as u64);
+        }
+        Ok(())
+    }
+
     /// Decides what to do about a lack of disk space. `bytes`: size of the next write. `released`: the position up to
     /// which the parent site has acknowledged the log.
-    pub(super) fn remedy(&self, lack: ExhaustedSpace, bytes: u64, released: u64) -> ShortageRemedy {
+    #[deprecated(note = "RENAME remedy choose_shortage_remedy")]
+    pub(super) fn remedy(&self, exhausted: ExhaustedSpace, bytes: u64, released: u64) -> ShortageRemedy {
         let committed = self.progress.committed();
         let shortage = LogShortage {
             drops: self.dropped.is_some(),
             has_old: self.journal.old(committed).is_some(),
             sends: released < committed,
-            is_kept: self.at_barrier && self.room.left(DiskUse::Input, 0) >= bytes,
+            is_kept: self.is_at_barrier && self.disk_budget.left(DiskUse::Input, 0) >= bytes,
         };
-        shortage.remedy(lack)
+        shortage.remedy(exhausted)
     }
 
     /// Deletes the oldest file of the log, although the parent site does not have its rows.
+    #[deprecated(note = "RENAME drop_oldest drop_oldest_log_file")]
     pub(super) fn drop_oldest(&mut self) -> Result<()> {
-        // The log never deletes its last durable file, which records the current record number; so sync the newest file first.
-        self.journal.sync().unavailable(|| format!("{}: its log", self.name))?;
-        let first = self.journal.first();
+        // The log never deletes its last durable file, which records the current record number; so sync the newest file
+        // first.
+        self.sync_log()?;
+
         let released = self.progress.released();
-        let end = self.journal.old(self.progress.committed());
-        let (dropped, end) = self.dropped.as_mut().zip(end).expect("the remedy of a log that has such a file");
-        let before = dropped.rows;
-        dropped.add(&mut JournalReader::new(self.directory.join("log")), first.max(released), end, released);
+        let first_unsent = self.journal.first().max(released);
+        let file_end = self.journal.old(self.progress.committed());
+        let (dropped, end) = self.dropped.as_mut().zip(file_end).expect("the remedy of a log that has such a file");
+
+        let rows_before = dropped.rows;
+        dropped.add(&mut JournalReader::new(self.directory.join("log")), first_unsent, end, released);
         if let Err(error) = dropped.write(&self.directory) {
             tracing::warn!(
                 "{}: the count of the sink's dropped rows cannot be saved now, and will be saved later: {error}",
@@ -45,7 +163,7 @@ impl BridgeSink {
         }
 
         // Log only when the count of dropped rows has doubled, not for each deleted file.
-        if dropped.rows >= (2 * before).max(1) {
+        if dropped.rows >= (2 * rows_before).max(1) {
             tracing::warn!(
                 "{}: there is no free space; the sink's oldest rows are deleted without being sent, {} so far",
                 self.name,
@@ -57,109 +175,35 @@ impl BridgeSink {
         self.journal
             .floor(end)
             .unavailable(|| format!("{}: the oldest file of the sink's log cannot be deleted", self.name))?;
-
         self.floor(end);
         Ok(())
     }
 
     /// Reports that space has run out. Shortages in quick succession are logged only once.
-    pub(super) fn report_shortage(&mut self, lack: ExhaustedSpace) {
-        let (kind, what) = match (lack, self.is_part) {
-            (ExhaustedSpace::Share | ExhaustedSpace::Disk, _) => (SubtaskStallKind::Disk, self.room.shortage()),
-            (ExhaustedSpace::Log, true) => {
+    pub(super) fn report_shortage(&mut self, exhausted: ExhaustedSpace) {
+        let (kind, reason) = match exhausted {
+            ExhaustedSpace::Share | ExhaustedSpace::Disk => (SubtaskStallKind::Disk, self.disk_budget.shortage()),
+            ExhaustedSpace::Log if self.is_split_job => {
                 (SubtaskStallKind::Room, "the sink's log is full ('offline.max-size')".into())
             }
-            (ExhaustedSpace::Log, false) => (SubtaskStallKind::Room, "the sink's log is full ('log.max-size')".into()),
+            ExhaustedSpace::Log => (SubtaskStallKind::Room, "the sink's log is full ('log.max-size')".into()),
         };
-        self.shortage.meets(kind, what.as_str());
-        let before = self.short_ms.replace(self.now_ms);
-        if before.is_none_or(|before_ms| self.now_ms.abs_diff(before_ms) > QUIET_MS) {
-            tracing::warn!("{}: {what}; the job waits until there is free space", self.name);
+        self.stall_reporter.meets(kind, reason.as_str());
+
+        let previous_ms = self.last_shortage_ms.replace(self.now_ms);
+        if previous_ms.is_none_or(|previous_ms| self.now_ms.abs_diff(previous_ms) > SHORTAGE_LOG_PAUSE_MS) {
+            tracing::warn!("{}: {reason}; the job waits until there is free space", self.name);
         }
     }
 
-    /// Appends a chunk of `count` log records. `rows` of them are rows; the others hold a watermark or the end of the input.
-    pub(super) fn append(&mut self, count: u32, rows: u64, body: &[u8]) -> Result<()> {
-        if body.len() as u64 > CHUNK_BYTES_MAX {
-            let rows = if count == 1 { "a row" } else { "some rows" };
-            let most = CHUNK_BYTES_MAX >> 20;
-            return Err(Error::invalid(format!(
-                "{}: cannot send {rows} of {} bytes to the parent site; at most {most} MiB can be sent",
-                self.name,
-                body.len()
-            )));
-        }
-
-        let first = self.journal.next();
-        let chunk = seal(first, count, body);
-        let bytes = chunk.len() as u64;
-        let mut takes_kept = false;
-
-        loop {
-            let lack = if !takes_kept && self.room.left(DiskUse::Uplink, self.held_bytes) < bytes {
-                ExhaustedSpace::Share
-            } else {
-                match self.journal.write(&chunk) {
-                    JournalWriteResult::Ok => break,
-                    JournalWriteResult::Full => ExhaustedSpace::Log,
-                    // The failed write has not damaged any earlier record.
-                    JournalWriteResult::Failed(error)
-                        if error.kind() == ErrorKind::StorageFull && self.journal.next() == first =>
-                    {
-                        ExhaustedSpace::Disk
-                    }
-                    JournalWriteResult::Failed(error) => {
-                        return Err(error).unavailable(|| format!("{}: its log", self.name));
-                    }
-                }
-            };
-
-            let released = self.progress.released();
-            let held_bytes = self.held_bytes;
-            self.floor(released);
-            if self.held_bytes < held_bytes {
-                continue;
-            }
-
-            match self.remedy(lack, bytes, released) {
-                ShortageRemedy::DropOldest => self.drop_oldest()?,
-                ShortageRemedy::TakeKept => {
-                    // Sync first, so that a failed write loses no earlier record.
-                    self.journal.sync().unavailable(|| format!("{}: its log", self.name))?;
-                    takes_kept = true;
-                }
-                ShortageRemedy::Wait => {
-                    self.report_shortage(lack);
-                    self.progress.wait(released)?;
-                }
-                ShortageRemedy::Fail => {
-                    let option = if self.is_part { "offline.max-size" } else { "log.max-size" };
-                    return Err(Error::invalid(format!(
-                        "{}: '{option}' is less than the size of the rows between two checkpoints; raise it, \
-                         or make checkpoints more frequent",
-                        self.name
-                    )));
-                }
-            }
-        }
-
-        self.shortage.clear();
-        self.bytes += bytes;
-        self.fresh_bytes += bytes;
-        self.room.uplink(bytes);
-        self.room.changed(&mut self.held_bytes, self.journal.bytes());
-        self.unacknowledged.written(first, rows, bytes, self.now_ms);
-        self.rate.written(rows, bytes, self.now_ms);
-        Ok(())
-    }
-
+    #[deprecated(note = "RENAME floor delete_released_records")]
     pub(super) fn floor(&mut self, released: u64) {
         // Delete the log files that the parent site has acknowledged. If that fails, the next call retries.
         if let Err(error) = self.journal.floor(released) {
             tracing::warn!("{}: a file of the sink's log cannot be deleted: {error}", self.name);
         }
-        self.room.changed(&mut self.held_bytes, self.journal.bytes());
+        self.disk_budget.changed(&mut self.log_bytes, self.journal.bytes());
         self.progress.begins_at(self.journal.first());
-        self.unacknowledged.released(released);
+        self.backlog.released(released);
     }
 }

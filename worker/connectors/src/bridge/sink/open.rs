@@ -21,142 +21,167 @@ use crate::{SinkRestore, SubtaskContext};
 use ef_proto::connector::BridgeSinkOptions as Options;
 use ef_proto::schema::Schema;
 use std::collections::VecDeque;
+use std::path::Path;
 use std::sync::Arc;
 
 impl BridgeSink {
     pub fn open(
         options: &Options,
         schema: &Schema,
-        place: &SubtaskContext,
+        context: &SubtaskContext,
         restore: &SinkRestore<'_>,
     ) -> Result<BridgeSink> {
-        let name = format!("table \"{}\": stream '{}' of site '{}'", place.table, options.stream, options.site);
-        let Some(directory) = &place.durable else {
+        let name = format!("table \"{}\": stream '{}' of site '{}'", context.table, options.stream, options.site);
+        let Some(directory) = &context.durable else {
             return Err(Error::invalid(format!(
                 "{name}: this sink keeps rows on disk until the parent site has them, but this process has \
                  no durable storage; start the process with --state-dir set to a directory"
             )));
         };
-
-        let position = restore.blobs.iter().find(|blob| !blob.is_empty());
-        let position: Option<Position> = position
-            .map(|blob| serde_json::from_slice(blob).corrupt(|| format!("{name}: its position")))
-            .transpose()?;
-        if let Some(position) = &position {
-            crate::check_version("a bridge's sink", position.version, VERSION)?;
-        }
+        let mut position = decode_restored_position(&name, restore)?;
 
         ef_store::create_directory(directory).unavailable(|| name.clone())?;
-        let log = directory.join("log");
-        let own = StreamIdentity::read(directory)?;
-        if let Some(own) = &own {
-            own.check(options).map_err(|error| error.with_message(format!("{name}: {error}")))?;
+        let local_identity = StreamIdentity::read(directory)?;
+        if let Some(identity) = &local_identity {
+            identity.check(options).map_err(|error| error.with_message(format!("{name}: {error}")))?;
+        } else {
+            // Ignore the restored log position if the savepoint was taken at another site: the unsent rows stay with
+            // that site.
+            position.take_if(|position| position.identity.check(options).is_err());
         }
 
-        // Ignore the restored log position if the savepoint was taken at another site: the unsent rows stay with that site.
-        let position = position.filter(|position| own.is_some() || position.identity.check(options).is_ok());
-        let above = match options.address.as_str() {
-            "" => place.bridges.up().filter(|above| !above.urls.urls().is_empty()).cloned(),
-            address => Some(ParentEndpoint::at(address)),
+        let parent = find_parent_endpoint(&name, options, context)?;
+        let log_path = directory.join("log");
+        let mut identity = match &position {
+            Some(position) => take_over_restored_log(&name, &log_path, position, local_identity, options)?,
+            None => local_identity.unwrap_or_else(|| StreamIdentity::new(&options.stream, &options.site)),
         };
-        let above = above.ok_or_else(|| {
-            Error::invalid(format!(
-                "{name}: this process has no coordinator of its own through which to send rows to the parent site"
-            ))
-        })?;
-        let adopted = position.as_ref().map(|position| log_takeover::adopt(&log, position.log)).transpose()?;
-        if let Some(LogTakeover::InUse(job)) = &adopted {
-            let what = format!(
-                "{name}: the savepoint needs the log of outgoing rows of job `{job}`, which still runs: stop \
-                 it first"
-            );
-            return Err(Error::new(ErrorCode::Conflict, what));
-        }
 
-        let (known, end) = position.as_ref().map_or((None, 0), |position| (Some(position.log), position.end));
-        let (released, since_ms) = position.as_ref().map_or((0, 0), |position| (position.released, position.since_ms));
-        let released = released.min(end);
-        let sent_rows = position.as_ref().map(|position| position.sent_rows.clone()).unwrap_or_default();
+        let restored_log_id = position.as_ref().map(|position| position.log);
+        let end = position.as_ref().map_or(0, |position| position.end);
+        let released = position.as_ref().map_or(0, |position| position.released.min(end));
+        let since_ms = position.as_ref().map_or(0, |position| position.since_ms);
+        let sent_rows = position.map(|position| position.sent_rows).unwrap_or_default();
 
-        // Whether the job has meanwhile run on another machine and continued its log of outgoing rows there, which
-        // makes the local log outdated.
-        let continued_elsewhere = |own: &StreamIdentity, position: &Position| {
-            let there = &position.identity;
-            there.check(options).is_ok() && there.starts.last().is_some_and(|last| !own.starts.contains(last))
-        };
-        let is_elsewhere = matches!(adopted, Some(LogTakeover::Missing));
-        let own = own.filter(|own| {
-            !(is_elsewhere && position.as_ref().is_some_and(|position| continued_elsewhere(own, position)))
-        });
-        let mut identity = own
-            .or(position.map(|position| position.identity))
-            .unwrap_or_else(|| StreamIdentity::new(&options.stream, &options.site));
-        let size = JournalLimits { limit: options.log_bytes, file_bytes: place.room.file_bytes(options.log_bytes) };
-        let journal = go_back(&name, &log, size, known, end)?;
-        begin(&mut identity.starts, random_id(), end);
+        let disk_budget = &context.room;
+        let limits = JournalLimits { limit: options.log_bytes, file_bytes: disk_budget.file_bytes(options.log_bytes) };
+        let journal = go_back(&name, &log_path, limits, restored_log_id, end)?;
+        let log_bytes = journal.bytes();
 
         // Store the log's identity, which lists this job start, before any record number is reused for other rows.
+        begin(&mut identity.starts, random_id(), end);
         identity.write(directory)?;
+
         let sender =
             BridgeSender::new(&options.stream, &options.site, identity.generation, identity.starts.clone(), end);
         let dropped = DroppedRecords::read(directory, end)?;
         let progress = Arc::new(SharedProgress::new(end, released, journal.first(), dropped.silent(), identity));
 
-        // Use the newer column-wise encoding only within one job that is split across sites, where both ends run
-        // compatible versions. A receiver at a user-set address may be older.
-        let form = if options.address.is_empty() { ChunkEncoding::Columns } else { ChunkEncoding::Message };
-        let now_ms = place.now_ms.max(0) as u64;
-        let first = released.max(journal.first());
-        let mut unacknowledged = BacklogTracker::default();
-        if first < end {
-            let since_ms = if since_ms == 0 { now_ms } else { since_ms };
-            unacknowledged.written(first, end - first, journal.bytes(), since_ms);
+        let now_ms = context.now_ms.max(0) as u64;
+        let first_waiting = released.max(journal.first());
+        let mut backlog = BacklogTracker::default();
+        if first_waiting < end {
+            let written_ms = if since_ms == 0 { now_ms } else { since_ms };
+            backlog.written(first_waiting, end - first_waiting, log_bytes, written_ms);
         }
 
         let uplink = BridgeUplink {
             name: name.clone(),
-            above,
-            share: place.bridges.share(options.rate_limit, options.urgent),
+            parent,
+            rate_limit: context.bridges.share(options.rate_limit, options.urgent),
             progress: progress.clone(),
-            server: place.stall_reasons.reporter(),
+            stall_reporter: context.stall_reasons.reporter(),
             sender,
-            reader: JournalReader::new(log),
+            reader: JournalReader::new(log_path),
             directory: directory.clone(),
         };
 
-        let held_bytes = journal.bytes();
+        // Use the newer column-wise encoding only within one job that is split across sites, where both ends run
+        // compatible versions. A receiver at a user-set address may be older.
+        let is_split_job = options.address.is_empty();
+        let encoding = if is_split_job { ChunkEncoding::Columns } else { ChunkEncoding::Message };
+
         Ok(BridgeSink {
             name,
             directory: directory.clone(),
-            is_part: options.address.is_empty(),
-            last: place.last.clone(),
+            is_split_job,
+            is_last_run: context.last.clone(),
             journal,
-            packer: ChunkEncoder::new(schema, form)?,
-            waiting: Vec::new(),
-            waiting_bytes: 0,
+            encoder: ChunkEncoder::new(schema, encoding)?,
+            buffered: Vec::new(),
+            buffered_bytes: 0,
             positions: SourceRunRecorder { sent_rows, ..SourceRunRecorder::default() },
             prepared: VecDeque::new(),
-            ended: BridgeInputEnd::No,
-            time: SiteEventTime::default(),
-            sealed: SiteEventTime::default(),
-            bytes: 0,
-            unacknowledged,
-            rate: HourlyWriteRate::new(now_ms),
+            input_end: BridgeInputEnd::NotEnded,
+            event_time: SiteEventTime::default(),
+            logged_event_time: SiteEventTime::default(),
+            written_bytes: 0,
+            backlog,
+            write_rate: HourlyWriteRate::new(now_ms),
             dropped: options.drops_oldest.then_some(dropped),
             limit_bytes: options.log_bytes,
-            room: place.room.clone(),
-            held_bytes,
-            free_bytes: place.room.left(DiskUse::Uplink, held_bytes),
-            fresh_bytes: 0,
-            fresh_bytes_max: place.room.between_checkpoints().min(options.log_bytes / 4),
-            asked: false,
-            short_ms: None,
-            at_barrier: false,
-            shortage: place.stall_reasons.reporter(),
+            disk_budget: disk_budget.clone(),
+            log_bytes,
+            free_bytes: disk_budget.left(DiskUse::Uplink, log_bytes),
+            bytes_since_barrier: 0,
+            bytes_since_barrier_max: disk_budget.between_checkpoints().min(options.log_bytes / 4),
+            has_requested_checkpoint: false,
+            last_shortage_ms: None,
+            is_at_barrier: false,
+            stall_reporter: context.stall_reasons.reporter(),
             now_ms,
-            looked_ms: now_ms,
+            space_checked_ms: now_ms,
             progress,
             thread: Some(uplink.start()?),
         })
     }
+}
+
+fn decode_restored_position(name: &str, restore: &SinkRestore<'_>) -> Result<Option<Position>> {
+    let Some(blob) = restore.blobs.iter().find(|blob| !blob.is_empty()) else { return Ok(None) };
+
+    let position: Position = serde_json::from_slice(blob).corrupt(|| format!("{name}: its position"))?;
+    crate::check_version("a bridge's sink", position.version, VERSION)?;
+    Ok(Some(position))
+}
+
+fn find_parent_endpoint(name: &str, options: &Options, context: &SubtaskContext) -> Result<ParentEndpoint> {
+    if !options.address.is_empty() {
+        return Ok(ParentEndpoint::at(&options.address));
+    }
+
+    match context.bridges.up() {
+        Some(parent) if !parent.urls.urls().is_empty() => Ok(parent.clone()),
+        _ => Err(Error::invalid(format!(
+            "{name}: this process has no coordinator of its own through which to send rows to the parent site"
+        ))),
+    }
+}
+
+/// Takes over the log that the restored position refers to, which another job may have written. Returns the identity
+/// with which the log continues: the one on this machine, unless it is missing or outdated.
+fn take_over_restored_log(
+    name: &str,
+    log_path: &Path,
+    position: &Position,
+    local_identity: Option<StreamIdentity>,
+    options: &Options,
+) -> Result<StreamIdentity> {
+    let takeover = log_takeover::adopt(log_path, position.log)?;
+    if let LogTakeover::InUse(job) = &takeover {
+        let message = format!(
+            "{name}: the savepoint needs the log of outgoing rows of job `{job}`, which still runs: stop it first"
+        );
+        return Err(Error::new(ErrorCode::Conflict, message));
+    }
+
+    let restored = &position.identity;
+    let Some(local) = local_identity else { return Ok(restored.clone()) };
+
+    // The job may meanwhile have run on another machine and continued its log there, which makes the local log
+    // outdated.
+    let has_continued_elsewhere = matches!(takeover, LogTakeover::Missing)
+        && restored.check(options).is_ok()
+        && restored.starts.last().is_some_and(|last| !local.starts.contains(last));
+    Ok(if has_continued_elsewhere { restored.clone() } else { local })
 }

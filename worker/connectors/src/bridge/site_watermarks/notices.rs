@@ -9,45 +9,73 @@ const REPORTED_MAX: usize = 100;
 
 impl SiteWatermarks {
     /// Sites to report to the user: they are disconnected, have joined with old rows, or have sent rows too late.
+    #[deprecated(note = "RENAME absent list_absent_sites")]
     pub fn absent(&self, now_ms: i64) -> Vec<SiteAbsence> {
-        let absence = |(site, partition): (&String, &SitePartition)| {
-            if let Some(since_ms) = partition.kept.slow_clock {
-                let site = site.clone();
-                return Some(SiteAbsence { site, since_ms, let_go: true, slow_clock: true, ..SiteAbsence::default() });
-            }
+        let absences =
+            self.partitions.iter().filter_map(|(site, partition)| self.describe_absence(site, partition, now_ms));
+        let late_rows =
+            self.partitions.iter().filter_map(|(site, partition)| describe_late_rows(site, partition, now_ms));
+        absences.take(REPORTED_MAX).chain(late_rows.take(REPORTED_MAX)).collect()
+    }
 
-            let let_go = partition.kept.behind;
-            let joined = partition.late.filter(|(at_ms, _)| is_recent(*at_ms, now_ms));
-            let away = self.absences.of(site).filter(|away| let_go || away.waited_ms >= LONG_MS as u64);
-            let since_ms = joined.map(|(_, reached)| reached).or(away.map(|away| away.since_ms))?;
-            Some(SiteAbsence {
-                site: site.clone(),
+    /// Describes a site that has a slow clock, has recently joined with old rows, or has been offline for long.
+    fn describe_absence(&self, site: &str, partition: &SitePartition, now_ms: i64) -> Option<SiteAbsence> {
+        if let Some(since_ms) = partition.state.slow_clock {
+            return Some(SiteAbsence {
+                site: site.to_owned(),
                 since_ms,
-                let_go,
-                joined: joined.is_some(),
+                let_go: true,
+                slow_clock: true,
                 ..SiteAbsence::default()
-            })
-        };
+            });
+        }
 
-        let came_late = |(site, partition): (&String, &SitePartition)| {
-            let (since_ms, late_rows) = partition.came_late.filter(|(at_ms, _)| is_recent(*at_ms, now_ms))?;
-            Some(SiteAbsence { site: site.clone(), since_ms, late_rows, ..SiteAbsence::default() })
+        let is_behind = partition.state.behind;
+        let late_join = partition.late_join.filter(|join| is_recent(join.detected_ms, now_ms));
+        let since_ms = match (late_join, self.offline_sites.of(site)) {
+            (Some(join), _) => join.event_time_ms,
+            (None, Some(offline)) if is_behind || offline.waited_ms >= LONG_MS as u64 => offline.since_ms,
+            (None, _) => return None,
         };
-        let absent = self.partitions.iter().filter_map(absence).take(REPORTED_MAX);
-        absent.chain(self.partitions.iter().filter_map(came_late).take(REPORTED_MAX)).collect()
+        Some(SiteAbsence {
+            site: site.to_owned(),
+            since_ms,
+            let_go: is_behind,
+            joined: late_join.is_some(),
+            ..SiteAbsence::default()
+        })
     }
 
     /// The site that holds back event time: the one that is furthest behind.
+    #[deprecated(note = "RENAME waits_for find_slowest_site")]
     pub fn waits_for(&self) -> Option<LaggingSite> {
-        let holds = |(_, partition): &(&String, &SitePartition)| {
-            partition.counts() && !(partition.kept.idle && partition.is_read)
-        };
-        let away = |site: &str| self.absences.of(site).map(|away| away.since_ms.max(0) as u64);
         // On equal watermarks a disconnected site ranks first, because the others can still advance.
-        let rank = |(site, partition): &(&String, &SitePartition)| (partition.kept.watermark, away(site).is_none());
-        let (site, last) = self.partitions.iter().filter(holds).min_by_key(rank)?;
-        let first = self.partitions.values().filter_map(|partition| partition.kept.watermark).max();
-        let behind_ms = first.zip(last.kept.watermark).map_or(0, |(first, last)| first.abs_diff(last));
-        Some(LaggingSite { site: site.clone(), away_since_ms: away(site), behind_ms, age_ms: last.age_ms })
+        let (site, slowest) = self
+            .partitions
+            .iter()
+            .filter(|(_, partition)| partition.is_awaited() && !partition.is_idle())
+            .min_by_key(|(site, partition)| (partition.state.watermark, self.offline_sites.of(site).is_none()))?;
+
+        let highest_watermark = self.partitions.values().filter_map(|partition| partition.state.watermark).max();
+        let behind_ms = match (highest_watermark, slowest.state.watermark) {
+            (Some(highest), Some(lowest)) => highest.abs_diff(lowest),
+            _ => 0,
+        };
+        Some(LaggingSite {
+            site: site.clone(),
+            away_since_ms: self.offline_sites.of(site).map(|offline| offline.since_ms.max(0) as u64),
+            behind_ms,
+            age_ms: slowest.age_ms,
+        })
     }
+}
+
+fn describe_late_rows(site: &str, partition: &SitePartition, now_ms: i64) -> Option<SiteAbsence> {
+    let report = partition.recent_late_rows_report(now_ms)?;
+    Some(SiteAbsence {
+        site: site.to_owned(),
+        since_ms: report.reported_ms,
+        late_rows: report.rows,
+        ..SiteAbsence::default()
+    })
 }

@@ -2,7 +2,8 @@
 //! and no clock.
 
 use super::{LONG_MS, NEAR_MS};
-use crate::bridge::absence::OfflineTime;
+use crate::bridge::absence::{OfflineSites, OfflineTime};
+use crate::bridge::rows::SiteEventTime;
 use crate::bridge::slow_clock::EventTimePace;
 use serde::{Deserialize, Serialize};
 
@@ -17,6 +18,7 @@ pub struct SiteTimeSnapshot {
     /// The site reports that its input is idle.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub(super) idle: bool,
+    /// Set while the site is offline.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(super) away: Option<OfflineTime>,
     /// Event time does not wait for the site until it has caught up.
@@ -37,81 +39,154 @@ pub struct SiteTimeSnapshot {
 }
 
 /// The event-time state of one child site, which the source treats as a partition.
-#[derive(Clone, Copy, Debug, Default)]
+#[derive(Clone, Copy, Default)]
 pub(super) struct SitePartition {
     /// The number of the site's partition in the source. None: the partition is closed.
     pub(super) number: Option<usize>,
-    pub(super) kept: SiteTimeSnapshot,
+    pub(super) state: SiteTimeSnapshot,
     /// Whether everything that the site has sent was read. Only then is its report of being idle trusted: a
     /// disconnected site may have new rows.
-    pub(super) is_read: bool,
+    pub(super) is_fully_read: bool,
     /// When the site joined a running job. Cleared once the site has sent a watermark.
     pub(super) joined_ms: Option<i64>,
-    /// When the site was found to lag far behind after joining the job, and the event time of the other sites at that moment.
-    pub(super) late: Option<(i64, i64)>,
-    /// An earlier measurement of the site's lag: when it was taken, and the lag.
-    pub(super) lag: Option<(i64, i64)>,
-    /// The state last reported to the task: the watermark, and whether the partition is idle.
-    pub(super) reported: (Option<i64>, bool),
+    pub(super) late_join: Option<LateJoin>,
+    /// An earlier measurement of the site's lag, which shows whether the site is catching up.
+    pub(super) lag_sample: Option<LagSample>,
+    /// The watermark and idleness that were last reported to the task.
+    pub(super) reported: SiteEventTime,
     /// Number of rows read from the site since its last watermark.
-    pub(super) fresh: u64,
+    pub(super) rows_since_watermark: u64,
     /// The job's event time has advanced past this site's watermark, and the site has not caught up since.
-    pub(super) returns: bool,
+    pub(super) is_catching_up: bool,
     /// The event time that a lagging site has to reach to count as caught up.
-    pub(super) passed_ms: Option<i64>,
+    pub(super) catch_up_target_ms: Option<i64>,
     /// The site has never sent anything.
     pub(super) is_new: bool,
     /// Number of late rows from the site that were not reported to the user yet.
-    pub(super) overdue: u64,
-    /// When late rows of the site were last reported, and how many it has sent since it reconnected.
-    pub(super) came_late: Option<(i64, u64)>,
+    pub(super) unreported_late_rows: u64,
+    pub(super) late_rows_report: Option<LateRowsReport>,
     pub(super) pace: EventTimePace,
     /// How old the site's watermark was when it arrived.
     pub(super) age_ms: u64,
 }
 
+/// When a site was found to lag far behind after joining the job, and the event time of the other sites at that moment.
+#[derive(Clone, Copy)]
+pub(super) struct LateJoin {
+    pub(super) detected_ms: i64,
+    pub(super) event_time_ms: i64,
+}
+
+#[derive(Clone, Copy)]
+pub(super) struct LagSample {
+    measured_ms: i64,
+    lag_ms: i64,
+}
+
+/// When late rows of a site were last reported, and how many it has sent since it reconnected.
+#[derive(Clone, Copy)]
+pub(super) struct LateRowsReport {
+    pub(super) reported_ms: i64,
+    pub(super) rows: u64,
+}
+
 impl SitePartition {
-    /// Whether event time waits for this partition.
-    pub(super) fn counts(&self) -> bool {
-        self.number.is_some() && !self.kept.behind && self.kept.slow_clock.is_none()
+    pub(super) fn is_open(&self) -> bool {
+        self.number.is_some()
     }
 
-    /// Counts the late rows of a site that has reconnected behind the others. `passed_ms`: event time of the other sites.
-    pub(super) fn count(&mut self, passed_ms: Option<i64>, now_ms: i64) {
-        let rows = std::mem::take(&mut self.fresh);
-        if !self.returns {
+    /// Whether the site reports an idle input, and has no rows waiting.
+    pub(super) fn is_idle(&self) -> bool {
+        self.state.idle && self.is_fully_read
+    }
+
+    /// Whether event time waits for this partition.
+    pub(super) fn is_awaited(&self) -> bool {
+        self.is_open() && !self.state.behind && self.state.slow_clock.is_none()
+    }
+
+    /// Stops event time from waiting for the site, until it has caught up.
+    pub(super) fn mark_behind(&mut self) {
+        self.state.behind = true;
+        self.lag_sample = None;
+    }
+
+    /// Decides from the site's new watermark whether it is too far behind `merged_ms`, the source's watermark, to be
+    /// waited for.
+    pub(super) fn update_lag_status(
+        &mut self,
+        watermark: i64,
+        merged_ms: Option<i64>,
+        offline_sites: &OfflineSites,
+        now_ms: i64,
+    ) {
+        let lag_ms = merged_ms.map_or(0, |merged_ms| merged_ms.saturating_sub(watermark));
+        let is_near = lag_ms <= NEAR_MS;
+
+        let has_just_joined = self.joined_ms.take().is_some();
+        if has_just_joined && !is_near {
+            self.state.behind = true;
+            self.late_join = merged_ms.map(|event_time_ms| LateJoin { detected_ms: now_ms, event_time_ms });
+        }
+
+        let current = LagSample { measured_ms: now_ms, lag_ms };
+        let earlier = *self.lag_sample.get_or_insert(current);
+        let is_sample_due = now_ms.saturating_sub(earlier.measured_ms) >= LONG_MS;
+        if is_sample_due {
+            self.lag_sample = Some(current);
+        }
+
+        // Detects a site whose event time will never catch up with the other sites, because its clock is wrong or its
+        // rows always arrive late.
+        let has_lasting_lag = is_sample_due && lag_ms >= earlier.lag_ms && offline_sites.may_wait(lag_ms);
+        if is_near || has_lasting_lag {
+            self.state.behind = false;
+        }
+    }
+
+    /// Counts the late rows of a site that has reconnected behind the others, whose event time is `event_time_ms`.
+    pub(super) fn count_late_rows(&mut self, event_time_ms: Option<i64>, now_ms: i64) {
+        let rows = std::mem::take(&mut self.rows_since_watermark);
+        if !self.is_catching_up {
             return;
         }
 
-        self.passed_ms = self.passed_ms.max(passed_ms);
-        let is_there = !self.kept.behind && self.kept.watermark >= self.passed_ms;
-        // Do not report a new site's first rows as late if they bring the site up to the job's current event time.
-        if !is_there || !self.is_new {
-            self.overdue += rows;
-        }
+        self.catch_up_target_ms = self.catch_up_target_ms.max(event_time_ms);
+        let has_caught_up = !self.state.behind && self.state.watermark >= self.catch_up_target_ms;
 
+        // Do not report a new site's first rows as late if they bring the site up to the job's current event time.
+        if !has_caught_up || !self.is_new {
+            self.unreported_late_rows += rows;
+        }
         self.is_new = false;
-        if is_there {
-            (self.returns, self.passed_ms) = (false, None);
-            self.report_late(now_ms);
+
+        if has_caught_up {
+            self.is_catching_up = false;
+            self.catch_up_target_ms = None;
+            self.report_late_rows(now_ms);
         }
     }
 
-    pub(super) fn report_late(&mut self, now_ms: i64) {
-        if self.overdue > 0 {
-            let reported = self.came_late.filter(|(at_ms, _)| is_recent(*at_ms, now_ms)).map_or(0, |(_, rows)| rows);
-            self.came_late = Some((now_ms, reported + std::mem::take(&mut self.overdue)));
+    pub(super) fn report_late_rows(&mut self, now_ms: i64) {
+        if self.unreported_late_rows > 0 {
+            let reported_rows = self.recent_late_rows_report(now_ms).map_or(0, |report| report.rows);
+            let rows = reported_rows + std::mem::take(&mut self.unreported_late_rows);
+            self.late_rows_report = Some(LateRowsReport { reported_ms: now_ms, rows });
         }
+    }
+
+    pub(super) fn recent_late_rows_report(&self, now_ms: i64) -> Option<LateRowsReport> {
+        self.late_rows_report.filter(|report| is_recent(report.reported_ms, now_ms))
     }
 
     /// How far the site's watermark lags behind that of the job's other sources. None: there is nothing to compare yet.
     pub(super) fn lag_ms(&self, others_ms: Option<i64>) -> Option<i64> {
-        Some(others_ms?.saturating_sub(self.kept.watermark?))
+        Some(others_ms?.saturating_sub(self.state.watermark?))
     }
 
     /// Whether the site's watermark is far behind that of the job's other sources, and the site has more rows to read.
-    pub(super) fn is_old(&self, others_ms: Option<i64>) -> bool {
-        !self.is_read && self.lag_ms(others_ms).is_some_and(|lag_ms| lag_ms > NEAR_MS)
+    pub(super) fn has_old_backlog(&self, others_ms: Option<i64>) -> bool {
+        !self.is_fully_read && self.lag_ms(others_ms).is_some_and(|lag_ms| lag_ms > NEAR_MS)
     }
 }
 

@@ -77,7 +77,7 @@ impl World {
             };
             self.reported.push(change);
         }
-        assert_eq!(self.task.current(), self.partitions.reached.current());
+        assert_eq!(self.task.current(), self.partitions.merger.current());
     }
 
     /// Feeds rows of a site with this event time, and returns the merged event time, both in hours.
