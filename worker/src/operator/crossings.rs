@@ -1,5 +1,5 @@
-//! `CROSSINGS`: emits a row when the step between two of a key's positions cuts a line. Positions near the line are ignored.
-//! Rows are taken as they arrive; one that is older than the last of its key is late.
+//! `CROSSINGS`: emits a row when the step between two of a key's positions cuts a line. Positions near the line are
+//! ignored. Rows are taken as they arrive; one that is older than the last of its key is late.
 //!
 //! State: see [`KeyedEntryState`]; an entry is a protobuf-encoded [`LastPosition`].
 
@@ -21,6 +21,7 @@ use ef_proto::schema::Schema;
 use prost::Message;
 use std::sync::Arc;
 
+/// Where the object of one key was last seen.
 #[derive(Clone, PartialEq, Message)]
 struct LastPosition {
     /// The last position outside the margin.
@@ -31,6 +32,7 @@ struct LastPosition {
     /// The time of the key's last row, which may have been inside the margin.
     #[prost(sint64, tag = "3")]
     seen_ms: i64,
+    /// The event time at which the position is forgotten. None: there is no position.
     #[prost(sint64, optional, tag = "4")]
     expires_ms: Option<i64>,
 }
@@ -61,16 +63,28 @@ impl KeyedStateEntry for LastPosition {
 
 impl LastPosition {
     /// Takes the key's next position, and returns the direction if it has crossed the line.
-    fn step(&mut self, line: &CountingLine, point: [f64; 2], time_ms: i64, plan: &plan::Crossings) -> Option<i32> {
-        let is_known = self.expires_ms.is_some_and(|expires_ms| time_ms < expires_ms);
-        let is_clear = line.distance(point) >= plan.margin;
-        if is_known || is_clear {
-            (self.seen_ms, self.expires_ms) =
-                (time_ms, Some(time_ms.saturating_add_unsigned(plan.keep_ms + 1).min(i64::MAX - 1)));
+    fn move_and_detect_crossing(
+        &mut self,
+        line: &CountingLine,
+        point: [f64; 2],
+        time_ms: i64,
+        plan: &plan::Crossings,
+    ) -> Option<i32> {
+        let has_position = self.expires_ms.is_some_and(|expires_ms| time_ms < expires_ms);
+        let is_outside_margin = line.distance(point) >= plan.margin;
+
+        // A point near the line only keeps the last position from expiring.
+        if has_position || is_outside_margin {
+            self.seen_ms = time_ms;
+            self.expires_ms = Some(time_ms.saturating_add_unsigned(plan.keep_ms + 1).min(i64::MAX - 1));
         }
-        let before =
-            is_clear.then(|| [std::mem::replace(&mut self.x, point[0]), std::mem::replace(&mut self.y, point[1])]);
-        line.crossing(before.filter(|_| is_known)?, point)
+        if !is_outside_margin {
+            return None;
+        }
+
+        let previous = [self.x, self.y];
+        [self.x, self.y] = point;
+        if has_position { line.crossing(previous, point) } else { None }
     }
 }
 
@@ -80,7 +94,8 @@ pub struct CrossingsOperator {
     positions: KeyedEntryState<LastPosition>,
     schema: SchemaRef,
     untimely: UntimelyRowCounts,
-    /// The number of rows whose line is invalid, and the first error. A mistake in a table of rules must not stop all sites.
+    /// The number of rows whose line is invalid, and the first error. A mistake in a table of rules must not stop all
+    /// sites.
     bad_rows: u64,
     first_error: Option<String>,
 }
@@ -101,57 +116,84 @@ impl CrossingsOperator {
             first_error: None,
         })
     }
+
+    /// Moves the key in `slot` to `point`, and returns the direction if it has crossed the line. A row that is late or
+    /// has no time is only counted.
+    #[inline]
+    fn detect_crossing(
+        &mut self,
+        slot: u32,
+        line: &CountingLine,
+        point: [f64; 2],
+        time_ms: Option<i64>,
+    ) -> Option<i32> {
+        let Some(time_ms) = time_ms else {
+            self.untimely.null_time_rows += 1;
+            return None;
+        };
+
+        let last = self.positions.entry(slot);
+        if !last.is_empty() && time_ms < last.seen_ms {
+            self.untimely.count_late(1, time_ms, last.seen_ms);
+            return None;
+        }
+
+        self.positions.change(slot, |last| last.move_and_detect_crossing(line, point, time_ms, &self.plan))
+    }
 }
 
 impl StreamOperator for CrossingsOperator {
-    fn on_batch(&mut self, _input: usize, batch: RecordBatch, scope: &mut OperatorContext<'_>) -> Result<()> {
+    fn on_batch(&mut self, _input: usize, batch: RecordBatch, context: &mut OperatorContext<'_>) -> Result<()> {
         let keys: Vec<ArrayRef> = self.plan.keys.iter().map(|key| batch.column(*key).clone()).collect();
-        let [xs, ys] = [self.plan.x, self.plan.y].map(|at| batch.column(at).as_primitive::<Float64Type>());
+        let xs = batch.column(self.plan.x).as_primitive::<Float64Type>();
+        let ys = batch.column(self.plan.y).as_primitive::<Float64Type>();
         let mut times = Vec::new();
-        let mut rows = Vec::new();
-        let mut directions = Vec::new();
         times_ms(batch.column(self.plan.time), &mut times)?;
-        self.positions.tick(scope.now_ms);
 
-        let slots = self.positions.find(&keys, RowSelection::All(batch.num_rows()), scope.store)?;
-        let mut parsed = ("", CountingLine::parse(""));
-        for (row, (text, (x, y))) in keys[keys.len() - 1].as_string::<i32>().iter().zip(xs.iter().zip(ys)).enumerate() {
-            let (Some(text), Some(x), Some(y)) = (text, x.filter(|x| x.is_finite()), y.filter(|y| y.is_finite()))
-            else {
+        self.positions.tick(context.now_ms);
+        let slots = self.positions.find(&keys, RowSelection::All(batch.num_rows()), context.store)?;
+
+        // The last key column defines each row's line. It is parsed again only when it changes.
+        let definitions = keys[keys.len() - 1].as_string::<i32>();
+        let mut parsed_definition = "";
+        let mut parsed_line = CountingLine::parse(parsed_definition);
+
+        let mut crossing_rows = Vec::new();
+        let mut directions = Vec::new();
+        for (row, (definition, (x, y))) in definitions.iter().zip(xs.iter().zip(ys)).enumerate() {
+            let (Some(definition), Some(x), Some(y)) = (definition, x, y) else { continue };
+            if !x.is_finite() || !y.is_finite() {
                 continue;
-            };
-
-            if parsed.0 != text {
-                parsed = (text, CountingLine::parse(text));
             }
 
-            let last = self.positions.entry(slots[row]);
-            match (&parsed.1, times[row]) {
-                (Err(error), _) => {
+            if parsed_definition != definition {
+                parsed_definition = definition;
+                parsed_line = CountingLine::parse(definition);
+            }
+            let line = match &parsed_line {
+                Ok(line) => line,
+                Err(error) => {
                     self.bad_rows += 1;
                     self.first_error.get_or_insert_with(|| format!("CROSSINGS: {error}"));
+                    continue;
                 }
-                (_, None) => self.untimely.null_time_rows += 1,
-                (_, Some(time_ms)) if !last.is_empty() && time_ms < last.seen_ms => {
-                    self.untimely.count_late(1, time_ms, last.seen_ms)
-                }
-                (Ok(line), Some(time_ms)) => {
-                    let direction =
-                        self.positions.change(slots[row], |last| last.step(line, [x, y], time_ms, &self.plan));
-                    rows.extend(direction.map(|_| row as u32));
-                    directions.extend(direction);
-                }
+            };
+
+            if let Some(direction) = self.detect_crossing(slots[row], line, [x, y], times[row]) {
+                crossing_rows.push(row as u32);
+                directions.push(direction);
             }
         }
-
         self.positions.settle();
-        let mut columns = pick(batch.columns(), &UInt32Array::from(rows), "cannot select the rows of a CROSSINGS")?;
+
+        let mut columns =
+            pick(batch.columns(), &UInt32Array::from(crossing_rows), "cannot select the rows of a CROSSINGS")?;
         columns.push(Arc::new(Int32Array::from(directions)));
-        scope.emit(&self.schema, columns, "cannot build the output of a CROSSINGS")
+        context.emit(&self.schema, columns, "cannot build the output of a CROSSINGS")
     }
 
-    fn on_watermark(&mut self, watermark: i64, scope: &mut OperatorContext<'_>) -> Result<()> {
-        self.positions.remove_due(watermark, scope.store)
+    fn on_watermark(&mut self, watermark: i64, context: &mut OperatorContext<'_>) -> Result<()> {
+        self.positions.remove_due(watermark, context.store)
     }
 
     fn keyed(&self) -> Option<&dyn AnyKeyedState> {

@@ -14,7 +14,7 @@ use crate::model::ActiveModelVersions;
 use crate::state::KeyedStateStore;
 use arrow_array::cast::AsArray;
 use arrow_array::types::Int64Type;
-use arrow_array::{Array, RecordBatch};
+use arrow_array::{Array, Int64Array, RecordBatch};
 use ef_proto::plan;
 use std::collections::BTreeMap;
 
@@ -23,7 +23,7 @@ use std::collections::BTreeMap;
 pub struct ModelGuardOperator {
     plan: plan::Guard,
     versions: ActiveModelVersions,
-    tallies: ModelGuardCounts,
+    guard_counts: ModelGuardCounts,
 }
 
 impl ModelGuardOperator {
@@ -31,33 +31,50 @@ impl ModelGuardOperator {
         ModelGuardOperator {
             plan: plan.clone(),
             versions,
-            tallies: ModelGuardCounts::new(&plan.reference.model, subtask),
+            guard_counts: ModelGuardCounts::new(&plan.reference.model, subtask),
         }
     }
 }
 
-impl StreamOperator for ModelGuardOperator {
-    fn on_batch(&mut self, _input: usize, mut batch: RecordBatch, scope: &mut OperatorContext<'_>) -> Result<()> {
-        let retractions = take_retractions(&mut batch, self.plan.changelog)?;
-        let columns: Vec<_> = batch.columns().iter().map(|column| column.as_primitive::<Int64Type>()).collect();
-        let mut sums: BTreeMap<u32, Vec<i64>> = BTreeMap::new();
-        for (row, retracts) in retractions.into_iter().enumerate() {
-            // Treat NULL as 0: a sum over no rows is NULL, and so is the version of rows that arrived before the first
-            // model version.
-            let number = |column: usize| if columns[column].is_valid(row) { columns[column].value(row) } else { 0 };
-            let sums = sums.entry(u32::try_from(number(0)).unwrap_or(0)).or_insert_with(|| vec![0; columns.len() - 1]);
-            for (column, sum) in (1..).zip(sums) {
-                *sum = if retracts { sum.saturating_sub(number(column)) } else { sum.saturating_add(number(column)) };
-            }
-        }
+/// Sums the rows of a batch by model version, which is its first column. Each version gets one sum for each further
+/// column: the number of scored rows, and then the number of bad rows for each guard.
+fn sum_by_version(batch: &RecordBatch, retractions: &[bool]) -> BTreeMap<u32, Vec<i64>> {
+    let columns: Vec<_> = batch.columns().iter().map(|column| column.as_primitive::<Int64Type>()).collect();
 
+    let mut sums_by_version: BTreeMap<u32, Vec<i64>> = BTreeMap::new();
+    for (row, is_retraction) in retractions.iter().enumerate() {
+        let version = u32::try_from(value_or_zero(columns[0], row)).unwrap_or(0);
+        let sums = sums_by_version.entry(version).or_insert_with(|| vec![0; columns.len() - 1]);
+
+        for (column, sum) in columns[1..].iter().zip(sums) {
+            let count = value_or_zero(column, row);
+            *sum = if *is_retraction { sum.saturating_sub(count) } else { sum.saturating_add(count) };
+        }
+    }
+    sums_by_version
+}
+
+/// Treats NULL as 0: a sum over no rows is NULL, and so is the version of rows that arrived before the first model
+/// version.
+#[inline]
+fn value_or_zero(column: &Int64Array, row: usize) -> i64 {
+    if column.is_valid(row) { column.value(row) } else { 0 }
+}
+
+impl StreamOperator for ModelGuardOperator {
+    fn on_batch(&mut self, _input: usize, mut batch: RecordBatch, context: &mut OperatorContext<'_>) -> Result<()> {
+        let retractions = take_retractions(&mut batch, self.plan.changelog)?;
         let rollout = self.versions.loaded().served.rollout;
-        // The join releases rows just before the watermark that passes them, so they were scored just after the last one.
+
+        // The join with late labels releases rows just before the watermark that passes them, so they were scored just
+        // after the last one.
         let scored_ms =
-            if self.plan.late_labels { self.tallies.watermark_ms.unwrap_or(i64::MIN) } else { scope.now_ms };
-        for (version, sums) in sums {
-            for (guard, bad) in self.plan.guards.iter().zip(&sums[1..]) {
-                self.tallies.count_at(scored_ms, version, guard, rollout, (sums[0], *bad));
+            if self.plan.late_labels { self.guard_counts.watermark_ms.unwrap_or(i64::MIN) } else { context.now_ms };
+
+        for (version, sums) in sum_by_version(&batch, &retractions) {
+            let scored_rows = sums[0];
+            for (guard, bad_rows) in self.plan.guards.iter().zip(&sums[1..]) {
+                self.guard_counts.count_at(scored_ms, version, guard, rollout, (scored_rows, *bad_rows));
             }
         }
         Ok(())
@@ -65,7 +82,7 @@ impl StreamOperator for ModelGuardOperator {
 
     fn on_watermark(&mut self, watermark: i64, _: &mut OperatorContext<'_>) -> Result<()> {
         if self.plan.late_labels && watermark != END_OF_TIME {
-            self.tallies.watermark_ms = Some(watermark);
+            self.guard_counts.watermark_ms = Some(watermark);
         }
         Ok(())
     }
@@ -75,10 +92,10 @@ impl StreamOperator for ModelGuardOperator {
     }
 
     fn snapshot(&mut self, _: &mut dyn KeyedStateStore) -> Result<Vec<u8>> {
-        Ok(self.tallies.blob())
+        Ok(self.guard_counts.blob())
     }
 
     fn restore(&mut self, _: &mut dyn KeyedStateStore, blobs: &[Vec<u8>]) -> Result<()> {
-        self.tallies.restore(blobs)
+        self.guard_counts.restore(blobs)
     }
 }

@@ -12,12 +12,12 @@ use std::collections::BTreeSet;
 /// Counts are retained for this many of the most recently counted model versions.
 const VERSIONS_MAX: usize = 16;
 
-/// An operator's counts per model version, such as scoring errors, by which the coordinator decides whether a new version
-/// may be rolled out.
+/// An operator's counts per model version, such as scoring errors, by which the coordinator decides whether a new
+/// version may be rolled out.
 pub struct ModelGuardCounts {
     model: String,
     /// Whether this is subtask 0, which takes over the counts of all old subtasks on restore.
-    is_first: bool,
+    is_first_subtask: bool,
     /// The counts of each model version, with the most recently updated last.
     tallies: Vec<Tally>,
     /// The event time up to which rows have been counted. Set only by a guard whose labels come late.
@@ -26,33 +26,54 @@ pub struct ModelGuardCounts {
 
 impl ModelGuardCounts {
     pub fn new(model: &str, subtask: u32) -> ModelGuardCounts {
-        ModelGuardCounts { model: model.into(), is_first: subtask == 0, tallies: Vec::new(), watermark_ms: None }
+        ModelGuardCounts {
+            model: model.into(),
+            is_first_subtask: subtask == 0,
+            tallies: Vec::new(),
+            watermark_ms: None,
+        }
     }
 
-    pub fn count(&mut self, version: u32, guard: &str, rollout: u32, (rows, bad): (i64, i64)) {
-        let known = self.tallies.iter().rposition(|tally| tally.version == version && tally.guard == guard);
-        let new = || Tally { model: self.model.clone(), version, guard: guard.into(), ..Tally::default() };
-        let mut tally = known.map_or_else(new, |at| self.tallies.remove(at));
-        guard::count(&mut tally, rollout, rows, bad);
+    /// Adds `rows` scored rows to the counts of a version and a guard. `bad_rows` of them violate the guard.
+    #[deprecated(note = "RENAME count add_counts")]
+    pub fn count(&mut self, version: u32, guard: &str, rollout: u32, (rows, bad_rows): (i64, i64)) {
+        let index = self.tallies.iter().rposition(|tally| tally.version == version && tally.guard == guard);
+        let mut tally = match index {
+            Some(index) => self.tallies.remove(index),
+            None => Tally { model: self.model.clone(), version, guard: guard.into(), ..Tally::default() },
+        };
+        guard::count(&mut tally, rollout, rows, bad_rows);
         self.tallies.push(tally);
-        if known.is_none()
-            && self.tallies.iter().map(|tally| tally.version).collect::<BTreeSet<_>>().len() > VERSIONS_MAX
-        {
+
+        if index.is_none() {
+            self.evict_oldest_version_if_full();
+        }
+    }
+
+    fn evict_oldest_version_if_full(&mut self) {
+        let versions: BTreeSet<u32> = self.tallies.iter().map(|tally| tally.version).collect();
+        if versions.len() > VERSIONS_MAX {
             let oldest = self.tallies[0].version;
             self.tallies.retain(|tally| tally.version != oldest);
         }
     }
 
-    /// Like [`ModelGuardCounts::count`], and during a rollout also records that the rows were scored at `time_ms`.
-    pub fn count_at(&mut self, time_ms: i64, version: u32, guard: &str, rollout: u32, (rows, bad): (i64, i64)) {
-        self.count(version, guard, rollout, (rows, bad));
+    /// Like [`ModelGuardCounts::add_counts`], and during a rollout also records that the rows were scored at `time_ms`.
+    #[deprecated(note = "RENAME count_at add_counts_at_time")]
+    pub fn count_at(&mut self, time_ms: i64, version: u32, guard: &str, rollout: u32, (rows, bad_rows): (i64, i64)) {
+        self.count(version, guard, rollout, (rows, bad_rows));
+
         // The periods of a rollout that has ended would only make checkpoints and a site's reports larger.
         self.tallies.iter_mut().filter(|tally| tally.rollout != rollout).for_each(periods::clear);
-        if let Some(counted) = self.tallies.last_mut().filter(|_| rollout != 0) {
-            periods::count(counted, time_ms, rows, bad);
+
+        if rollout != 0
+            && let Some(counted) = self.tallies.last_mut()
+        {
+            periods::count(counted, time_ms, rows, bad_rows);
         }
     }
 
+    #[deprecated(note = "RENAME blob encode_snapshot")]
     pub fn blob(&self) -> Vec<u8> {
         let (tallies, shadow_tallies) = guard::split_off_shadow(&self.tallies);
         let stored = control::Tallies { tallies, shadow_tallies, watermark_ms: self.watermark_ms };
@@ -60,17 +81,19 @@ impl ModelGuardCounts {
     }
 
     pub fn restore(&mut self, blobs: &[Vec<u8>]) -> Result<()> {
-        let mut all = Vec::new();
+        let mut restored = Vec::new();
         for blob in blobs.iter().filter(|blob| !blob.is_empty()) {
             let message = blob
                 .strip_prefix(TALLIES)
                 .ok_or_else(|| Error::corrupt("the stored row counts of the model guards have an unknown format"))?;
             let stored = control::Tallies::decode(message).corrupt(|| "model guard counts".into())?;
             self.watermark_ms = self.watermark_ms.max(stored.watermark_ms);
-            all.extend(stored.tallies.into_iter().chain(stored.shadow_tallies).filter(|_| self.is_first));
+            if self.is_first_subtask {
+                restored.extend(stored.tallies.into_iter().chain(stored.shadow_tallies));
+            }
         }
         // Keep only this model's counts: the job may have used another model before its SQL was changed.
-        self.tallies = guard::sum(all.iter().filter(|tally| tally.model == self.model));
+        self.tallies = guard::sum(restored.iter().filter(|tally| tally.model == self.model));
         Ok(())
     }
 }

@@ -1,9 +1,10 @@
 //! `ML_LEARN`: for each row, its key's model first predicts and then learns. A row with a NULL input has NULL outputs;
-//! a row without a label is only predicted. With `'null-inputs' = 'missing'`, boosted trees take a NULL input as missing.
+//! a row without a label is only predicted. With `'null-inputs' = 'missing'`, boosted trees take a NULL input as
+//! missing.
 //!
 //! State: see `KeyedEntryState`; an entry is a protobuf-encoded `LearnedModelState`. The non-keyed checkpoint blob
-//! belongs to the [`ModelVersionPublisher`]. Patch memories, Q-learning and the halves of a federated learner have operators of
-//! their own.
+//! belongs to the [`ModelVersionPublisher`]. Patch memories, Q-learning and the halves of a federated learner have
+//! operators of their own.
 
 pub(crate) mod background;
 mod gatekeeper;
@@ -60,9 +61,9 @@ const PRELOADED_ROWS: usize = 32;
 /// The `ML_LEARN` operator: for each row, the model of its key first predicts and then learns.
 pub struct LearnOperator {
     plan: plan::Learn,
-    training: RowTrainer,
+    row_trainer: RowTrainer,
     /// Set if the model is fitted to a training window.
-    trainer: Option<WindowTrainer>,
+    window_trainer: Option<WindowTrainer>,
     models: KeyedEntryState<LearnedModelState>,
     publisher: Option<ModelVersionPublisher>,
     /// The processing time at which the last period of event time ended.
@@ -80,10 +81,13 @@ impl LearnOperator {
         if plan.learner.algorithm == LearningAlgorithm::PatchMemory {
             return Err(Error::not_built("'patch-memory' (cargo feature `vision`)"));
         }
+
+        let row_trainer = RowTrainer::new(plan);
+        let window_trainer = if plan.learner.has_window() { Some(WindowTrainer::new(plan)?) } else { None };
         Ok(LearnOperator {
             plan: plan.clone(),
-            training: RowTrainer::new(plan),
-            trainer: plan.learner.has_window().then(|| WindowTrainer::new(plan)).transpose()?,
+            row_trainer,
+            window_trainer,
             models: KeyedEntryState::new(key_types(&plan.keys, input)?, max_parallelism, plan.ttl_ms)?,
             publisher,
             period_ended_ms: None,
@@ -92,6 +96,7 @@ impl LearnOperator {
     }
 
     /// Predicts and learns the rows of a learner without PARTITION BY.
+    #[deprecated(note = "RENAME train_model train_unkeyed_model")]
     fn train_model(
         &mut self,
         slot: u32,
@@ -100,16 +105,20 @@ impl LearnOperator {
         batch: &BatchContext,
     ) -> Result<()> {
         self.models.change(slot, |model| {
-            model.parameters.resize(self.training.online.parameters(), 0.0);
-            if let Some(trainer) = &mut self.trainer {
-                trainer.predict(&model.fitted, rows)?;
+            model.parameters.resize(self.row_trainer.online.parameters(), 0.0);
+            if let Some(window_trainer) = &mut self.window_trainer {
+                window_trainer.predict(&model.fitted, rows)?;
             }
 
-            (0..row_count).for_each(|at| self.training.process_row(model, rows, at, batch));
+            for row_index in 0..row_count {
+                self.row_trainer.process_row(model, rows, row_index, batch);
+            }
 
-            model.sites.take_if(|_| batch.sites.is_none());
+            if batch.sites.is_none() {
+                model.sites = None;
+            }
             if let Some(sites) = &model.sites {
-                self.training.outlying_sites.update(&self.plan, &sites.outlying);
+                self.row_trainer.outlying_sites.update(&self.plan, &sites.outlying);
             }
             Ok(())
         })
@@ -117,17 +126,20 @@ impl LearnOperator {
 
     /// Predicts and learns each row with the model in its slot.
     fn train_keyed_models(&mut self, slots: &[u32], rows: &mut LearnerBatch, batch: &BatchContext) {
-        let parameter_count = self.training.online.parameters();
+        let parameter_count = self.row_trainer.online.parameters();
 
-        for (at, slot) in slots.iter().copied().enumerate() {
-            if at % PRELOADED_ROWS == 0 {
-                self.preload(&slots[at..slots.len().min(at + PRELOADED_ROWS)]);
+        for (row_index, slot) in slots.iter().copied().enumerate() {
+            if row_index % PRELOADED_ROWS == 0 {
+                self.preload(&slots[row_index..slots.len().min(row_index + PRELOADED_ROWS)]);
             }
 
             // A final baseline is written again only for an alarm, or to keep it from expiring.
             let model = self.models.entry(slot);
-            if self.training.online.is_final(&model.parameters) && !rows.resets(at) && self.plan.ttl_ms.is_none() {
-                let unusual_rows = self.training.score_row(model, rows, at, batch);
+            if self.row_trainer.online.is_final(&model.parameters)
+                && !rows.resets(row_index)
+                && self.plan.ttl_ms.is_none()
+            {
+                let unusual_rows = self.row_trainer.score_row(model, rows, row_index, batch);
                 if unusual_rows != model.unusual_rows {
                     self.models.change(slot, |model| model.unusual_rows = unusual_rows);
                 }
@@ -136,13 +148,15 @@ impl LearnOperator {
 
             self.models.change(slot, |model| {
                 model.parameters.resize(parameter_count, 0.0);
-                self.training.process_row(model, rows, at, batch);
+                self.row_trainer.process_row(model, rows, row_index, batch);
             });
         }
     }
 
     /// Reads the start of these models and the end of their guards, so that their cache misses overlap.
+    #[deprecated(note = "RENAME preload prefetch_models")]
     fn preload(&self, slots: &[u32]) {
+        // A cache line holds eight values. They are combined only so that the reads are not optimized out.
         let mut bits = 0;
         for model in slots.iter().map(|slot| self.models.entry(*slot)) {
             model.parameters.iter().step_by(8).take(8).for_each(|value| bits ^= value.to_bits());
@@ -152,54 +166,59 @@ impl LearnOperator {
     }
 
     /// Predicts and learns all rows of a batch, and emits them.
-    fn process(&mut self, batch: &RecordBatch, scope: &mut OperatorContext<'_>) -> Result<()> {
-        self.training.alarms.expire_keys(scope.now_ms);
+    #[deprecated(note = "RENAME process predict_and_learn_batch")]
+    fn process(&mut self, batch: &RecordBatch, context: &mut OperatorContext<'_>) -> Result<()> {
+        self.row_trainer.alarms.expire_keys(context.now_ms);
 
         for batch in parts(&self.plan, batch) {
             let mut rows = LearnerBatch::new(&self.plan, &batch)?;
-            self.training.unlearned_rows += rows.unusable();
+            self.row_trainer.unlearned_rows += rows.unusable();
 
             let keys: Vec<ArrayRef> = self.plan.keys.iter().map(|key| batch.column(*key).clone()).collect();
             let sites = self.plan.site.map(|site| batch.column(site).as_string());
-            let context = BatchContext { keys: &keys, sites, now_ms: scope.now_ms };
+            let batch_context = BatchContext { keys: &keys, sites, now_ms: context.now_ms };
             if keys.is_empty() {
-                let slot = self.slot(scope)?;
-                self.train_model(slot, &mut rows, batch.num_rows(), &context)?;
+                let slot = self.slot(context)?;
+                self.train_model(slot, &mut rows, batch.num_rows(), &batch_context)?;
             } else {
-                let slots = self.models.find(&keys, RowSelection::All(batch.num_rows()), scope.store)?;
-                self.train_keyed_models(&slots, &mut rows, &context);
+                let slots = self.models.find(&keys, RowSelection::All(batch.num_rows()), context.store)?;
+                self.train_keyed_models(&slots, &mut rows, &batch_context);
             }
             self.models.settle();
 
             let columns = [batch.columns(), &rows.outputs(&self.plan)?].concat();
-            scope.emit(&self.schema, columns, "cannot append a model's outputs to the rows")?;
+            context.emit(&self.schema, columns, "cannot append a model's outputs to the rows")?;
         }
         Ok(())
     }
 }
 
 impl StreamOperator for LearnOperator {
-    fn on_batch(&mut self, _input: usize, batch: RecordBatch, scope: &mut OperatorContext<'_>) -> Result<()> {
-        self.models.tick(scope.now_ms);
+    fn on_batch(&mut self, _input: usize, batch: RecordBatch, context: &mut OperatorContext<'_>) -> Result<()> {
+        self.models.tick(context.now_ms);
         match self.every_ms() {
-            Some(every_ms) => self.process_by_period(&batch, every_ms, scope),
-            None => self.process_with_first_fit(batch, scope),
+            Some(every_ms) => self.process_by_period(&batch, every_ms, context),
+            None => self.process_with_first_fit(batch, context),
         }
     }
 
-    fn on_watermark(&mut self, watermark: i64, scope: &mut OperatorContext<'_>) -> Result<()> {
-        match (self.every_ms(), watermark == END_OF_TIME) {
-            (Some(_), true) => self.end_period(watermark, scope).and_then(|()| self.finish_period(true, scope)),
-            (Some(_), false) => self.end_period(watermark + 1, scope),
-            (None, true) => self.make_version(VersionOccasion::End, scope),
-            (None, false) => Ok(()),
+    fn on_watermark(&mut self, watermark: i64, context: &mut OperatorContext<'_>) -> Result<()> {
+        let has_input_ended = watermark == END_OF_TIME;
+        match self.every_ms() {
+            Some(_) if has_input_ended => {
+                self.end_period(watermark, context)?;
+                self.finish_period(true, context)
+            }
+            Some(_) => self.end_period(watermark + 1, context),
+            None if has_input_ended => self.create_version_if_due(VersionOccasion::End, context),
+            None => Ok(()),
         }
     }
 
-    fn before_barrier(&mut self, scope: &mut OperatorContext<'_>) -> Result<()> {
+    fn before_barrier(&mut self, context: &mut OperatorContext<'_>) -> Result<()> {
         match self.every_ms() {
-            Some(_) => self.finish_period(false, scope),
-            None => self.make_version(VersionOccasion::Barrier, scope),
+            Some(_) => self.finish_period(false, context),
+            None => self.create_version_if_due(VersionOccasion::Barrier, context),
         }
     }
 
@@ -228,11 +247,13 @@ impl StreamOperator for LearnOperator {
     }
 
     fn set_cancelled(&mut self, flag: Arc<AtomicBool>) {
-        self.publisher.iter_mut().for_each(|publisher| publisher.cancelled = flag.clone());
+        if let Some(publisher) = &mut self.publisher {
+            publisher.cancelled = flag;
+        }
     }
 
     fn count(&self, metrics: &OperatorMetrics) {
-        self.training
-            .update_metrics(metrics, self.publisher.as_ref().and_then(ModelVersionPublisher::describe_held_version));
+        let held_version = self.publisher.as_ref().and_then(ModelVersionPublisher::describe_held_version);
+        self.row_trainer.update_metrics(metrics, held_version);
     }
 }

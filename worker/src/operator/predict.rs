@@ -1,7 +1,7 @@
 //! `ML_PREDICT`: appends a model's outputs to each input row.
 //!
-//! A row on which the graph fails, such as one with an unknown category or a short array, gets NULL outputs and is counted:
-//! failing the task would only make it read the same row again.
+//! A row on which the graph fails, such as one with an unknown category or a short array, gets NULL outputs and is
+//! counted: failing the task would only make it read the same row again.
 
 use super::{OperatorContext, StreamOperator};
 use crate::error::{Error, Result};
@@ -20,9 +20,9 @@ pub struct PredictOperator {
     args: Vec<usize>,
     schema: SchemaRef,
     /// The number of rows that got NULL outputs because they could not be scored.
-    unscored: u64,
+    unscored_rows: u64,
     /// Only the first error is logged.
-    has_logged: bool,
+    has_logged_error: bool,
 }
 
 impl PredictOperator {
@@ -41,27 +41,31 @@ impl PredictOperator {
             runner,
             args: spec.args.clone(),
             schema: output.to_arrow(),
-            unscored: 0,
-            has_logged: false,
+            unscored_rows: 0,
+            has_logged_error: false,
         })
     }
 }
 
 impl StreamOperator for PredictOperator {
-    fn on_batch(&mut self, _input: usize, batch: RecordBatch, scope: &mut OperatorContext<'_>) -> Result<()> {
+    fn on_batch(&mut self, _input: usize, batch: RecordBatch, context: &mut OperatorContext<'_>) -> Result<()> {
         let args: Vec<ArrayRef> = self.args.iter().map(|column| batch.column(*column).clone()).collect();
         let ModelPredictions { columns, skipped, failed, error } =
             self.runner.predict_or_null(&args, batch.num_rows())?;
-        self.unscored += (skipped + failed) as u64;
-        if let Some(error) = error.filter(|_| !self.has_logged) {
+        self.unscored_rows += (skipped + failed) as u64;
+
+        if let Some(error) = error
+            && !self.has_logged_error
+        {
             tracing::warn!("{error}; rows on which the model fails have NULL outputs");
-            self.has_logged = true;
+            self.has_logged_error = true;
         }
-        scope.emit(&self.schema, [batch.columns(), &columns].concat(), "cannot append a model's outputs to the rows")
+
+        context.emit(&self.schema, [batch.columns(), &columns].concat(), "cannot append a model's outputs to the rows")
     }
 
     fn count(&self, metrics: &OperatorMetrics) {
-        metrics.set(Counter::UnscoredRows, self.unscored);
+        metrics.set(Counter::UnscoredRows, self.unscored_rows);
         metrics.set_runtime(self.runner.runtime());
     }
 }

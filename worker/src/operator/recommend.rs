@@ -1,9 +1,10 @@
 //! `ML_RECOMMEND`: counts each click, and appends the items that are proposed to its customer afterwards.
 //!
-//! State: the customers are a `KeyedEntryState` with the prefix `c`, which can expire and spill. An entry is the handles of the
-//! customer's items (u64 each). The items stay in memory. An item's store key is key group 0, `i` and its number (u32 BE).
-//! Its value is [`NEVER_EXPIRES`], its generation (u32), clicks (f32) and length-prefixed key, then the number (u32) and
-//! count (f32) of each neighbour. The non-keyed blob is a format version and the clicks since the last halving (u32).
+//! State: the customers are a `KeyedEntryState` with the prefix `c`, which can expire and spill. An entry is the
+//! handles of the customer's items (u64 each). The items stay in memory. An item's store key is key group 0, `i` and
+//! its number (u32 BE). Its value is [`NEVER_EXPIRES`], its generation (u32), clicks (f32) and length-prefixed key,
+//! then the number (u32) and count (f32) of each neighbour. The non-keyed blob is a format version and the clicks since
+//! the last halving (u32).
 
 use super::keyed::{KeyedEntryState, KeyedStateEntry, put_bytes, take_bytes, take_i64, take_u32};
 use super::state::AnyKeyedState;
@@ -74,7 +75,7 @@ pub struct RecommendOperator {
     graph: ItemGraph,
     format: RowFormat,
     schema: SchemaRef,
-    unlearned: u64,
+    unlearned_rows: u64,
 }
 
 impl RecommendOperator {
@@ -90,24 +91,25 @@ impl RecommendOperator {
             graph: ItemGraph::new(plan.settings, Vec::new(), 0),
             format: RowFormat::of([&input.fields[plan.item]]).internal(|| "the item of ML_RECOMMEND".into())?,
             schema: output.to_arrow(),
-            unlearned: 0,
+            unlearned_rows: 0,
         })
     }
 
-    fn process(&mut self, batch: &RecordBatch, scope: &mut OperatorContext<'_>) -> Result<()> {
+    #[deprecated(note = "RENAME process record_clicks_and_recommend")]
+    fn process(&mut self, batch: &RecordBatch, context: &mut OperatorContext<'_>) -> Result<()> {
         let keys: Vec<ArrayRef> = self.plan.keys.iter().map(|key| batch.column(*key).clone()).collect();
         let column = batch.column(self.plan.item);
-        let slots = self.customers.find(&keys, RowSelection::All(batch.num_rows()), scope.store)?;
+        let slots = self.customers.find(&keys, RowSelection::All(batch.num_rows()), context.store)?;
         let items = self.format.encode(std::slice::from_ref(column), "the items of ML_RECOMMEND")?;
 
         // The encoded proposals, where each ends, and how many each row has.
-        let mut bytes = Vec::new();
-        let mut ends = vec![0];
-        let mut lengths = Vec::new();
-        let mut valid = Vec::new();
+        let mut proposal_bytes = Vec::new();
+        let mut proposal_ends = vec![0];
+        let mut proposal_counts = Vec::new();
+        let mut validity = Vec::new();
 
         for (row, (slot, item)) in slots.into_iter().zip(&items).enumerate() {
-            let before = ends.len();
+            let ends_before = proposal_ends.len();
             let item = item.data();
             let is_click =
                 keys.iter().chain([column]).all(|column| column.is_valid(row)) && item.len() <= ITEM_BYTES_MAX;
@@ -116,33 +118,46 @@ impl RecommendOperator {
                 self.customers.change(slot, |CustomerHistory(history)| {
                     self.graph.click(history, item);
                     self.graph.propose(history, |item| {
-                        bytes.extend_from_slice(item);
-                        ends.push(bytes.len());
+                        proposal_bytes.extend_from_slice(item);
+                        proposal_ends.push(proposal_bytes.len());
                     });
                 });
             }
 
-            self.unlearned += u64::from(!is_click);
-            lengths.push(ends.len() - before);
-            valid.push(is_click);
+            self.unlearned_rows += u64::from(!is_click);
+            proposal_counts.push(proposal_ends.len() - ends_before);
+            validity.push(is_click);
         }
 
         self.customers.settle();
-        let proposed =
-            self.format.decode(ends.windows(2).map(|it| &bytes[it[0]..it[1]]), "an item of ML_RECOMMEND")?.remove(0);
+
+        let encoded_proposals = proposal_ends.windows(2).map(|bounds| &proposal_bytes[bounds[0]..bounds[1]]);
+        let proposed = self.format.decode(encoded_proposals, "an item of ML_RECOMMEND")?.remove(0);
         let field = Arc::new(Field::new_list_field(proposed.data_type().clone(), true));
-        let lists: ArrayRef =
-            Arc::new(ListArray::new(field, OffsetBuffer::from_lengths(lengths), proposed, Some(valid.into())));
-        scope.emit(&self.schema, [batch.columns(), &[lists]].concat(), "cannot append the proposed items to the rows")
+        let lists: ArrayRef = Arc::new(ListArray::new(
+            field,
+            OffsetBuffer::from_lengths(proposal_counts),
+            proposed,
+            Some(validity.into()),
+        ));
+        context.emit(&self.schema, [batch.columns(), &[lists]].concat(), "cannot append the proposed items to the rows")
     }
 }
 
+#[deprecated(note = "RENAME put_item encode_item")]
 fn put_item(item: &ItemCounts, out: &mut Vec<u8>) {
-    out.extend(NEVER_EXPIRES.into_iter().chain(item.generation.to_le_bytes()).chain(item.clicks.to_le_bytes()));
+    out.extend_from_slice(&NEVER_EXPIRES);
+    out.extend_from_slice(&item.generation.to_le_bytes());
+    out.extend_from_slice(&item.clicks.to_le_bytes());
     put_bytes(&item.key, out);
-    out.extend(item.neighbours.iter().flat_map(|(other, count)| [*other, count.to_bits()]).flat_map(u32::to_le_bytes));
+
+    for (neighbour, count) in &item.neighbours {
+        out.extend_from_slice(&neighbour.to_le_bytes());
+        out.extend_from_slice(&count.to_le_bytes());
+    }
 }
 
+#[deprecated(note = "RENAME get_item decode_item")]
 fn get_item(value: &[u8]) -> Result<ItemCounts> {
     let value = &mut value.strip_prefix(&NEVER_EXPIRES).unwrap_or_default();
     let generation = take_u32(value)?;
@@ -156,15 +171,20 @@ fn get_item(value: &[u8]) -> Result<ItemCounts> {
 }
 
 impl StreamOperator for RecommendOperator {
-    fn on_batch(&mut self, _input: usize, batch: RecordBatch, scope: &mut OperatorContext<'_>) -> Result<()> {
-        self.customers.tick(scope.now_ms);
-        let rows = batch.num_rows();
-        let part = (BATCH_ITEMS_MAX / self.plan.settings.count.max(1) as usize).max(1);
-        (0..rows).step_by(part).try_for_each(|from| self.process(&batch.slice(from, part.min(rows - from)), scope))
+    fn on_batch(&mut self, _input: usize, batch: RecordBatch, context: &mut OperatorContext<'_>) -> Result<()> {
+        self.customers.tick(context.now_ms);
+
+        let row_count = batch.num_rows();
+        let part_rows = (BATCH_ITEMS_MAX / self.plan.settings.count.max(1) as usize).max(1);
+        for offset in (0..row_count).step_by(part_rows) {
+            self.process(&batch.slice(offset, part_rows.min(row_count - offset)), context)?;
+        }
+        Ok(())
     }
 
     fn snapshot(&mut self, store: &mut dyn KeyedStateStore) -> Result<Vec<u8>> {
         self.customers.write(store)?;
+
         let writes_all = store.kind() != StateStoreKind::Disk;
         let mut value = Vec::new();
         for (number, item) in (0u32..).zip(&mut self.graph.items) {
@@ -183,8 +203,10 @@ impl StreamOperator for RecommendOperator {
             Some(Some((&FORMAT, mut rest))) => take_u32(&mut rest)?,
             Some(_) => return Err(self.customers.unknown_form()),
         };
+
         let mut items = Vec::new();
-        store.scan(&ITEM_PREFIX, &[&ITEM_PREFIX[..], &[0xff; 5]].concat(), &mut |_, value| {
+        let end_key = [&ITEM_PREFIX[..], &[0xff; 5]].concat();
+        store.scan(&ITEM_PREFIX, &end_key, &mut |_, value| {
             items.push(get_item(value)?);
             Ok(true)
         })?;
@@ -215,6 +237,6 @@ impl StreamOperator for RecommendOperator {
     }
 
     fn count(&self, metrics: &OperatorMetrics) {
-        metrics.set(Counter::UnlearnedRows, self.unlearned);
+        metrics.set(Counter::UnlearnedRows, self.unlearned_rows);
     }
 }

@@ -1,5 +1,8 @@
 //! `ML_PREDICT` with a registry model: appends to each row the outputs of the model version that its key is routed to.
 //!
+//! The champion is the version in production. A candidate that is being rolled out scores a share of the keys. With a
+//! share of 0 it runs as a shadow: it scores all rows, but its outputs are only compared with the champion's.
+//!
 //! A model version never fails the task, because the job would restart with the same version and the same row. A row
 //! that cannot be scored gets NULL outputs and counts for the rollout's `errors` guard. This depends only on the row
 //! and the assigned model versions, so a replay yields the same rows.
@@ -17,7 +20,7 @@ use arrow_array::{Array, ArrayRef, Int64Array, RecordBatch, StringArray, UInt32A
 use arrow_schema::SchemaRef;
 use ef_columns::select::interleave;
 use ef_proto::counters::Counter;
-use ef_proto::model::{PinnedVersion, bucket};
+use ef_proto::model::bucket;
 use ef_proto::plan;
 use ef_proto::schema::{DataType, Schema};
 use std::collections::BTreeSet;
@@ -31,13 +34,26 @@ const LOGGED_MAX: usize = 64;
 pub struct RegistryPredictOperator {
     plan: plan::Score,
     versions: ActiveModelVersions,
-    tallies: ModelGuardCounts,
+    guard_counts: ModelGuardCounts,
     schema: SchemaRef,
     /// The number of rows that got NULL outputs because they could not be scored.
-    unscored: u64,
-    logged: BTreeSet<u32>,
+    unscored_rows: u64,
+    logged_versions: BTreeSet<u32>,
     /// Injects a bug for the tests to find: switching model versions without a barrier.
     switches_at_once: bool,
+}
+
+/// The outputs of one model version for some rows.
+struct VersionOutputs {
+    columns: Vec<ArrayRef>,
+    unscored_rows: u64,
+}
+
+/// The model outputs of a whole batch.
+struct BatchOutputs {
+    columns: Vec<ArrayRef>,
+    /// For each row, whether the candidate has scored it. Empty if the candidate has no share of the rows.
+    uses_candidate: Vec<bool>,
 }
 
 impl RegistryPredictOperator {
@@ -48,129 +64,169 @@ impl RegistryPredictOperator {
         output: &Schema,
         switches_at_once: bool,
     ) -> RegistryPredictOperator {
-        let tallies = ModelGuardCounts::new(&plan.reference.model, subtask);
+        let guard_counts = ModelGuardCounts::new(&plan.reference.model, subtask);
         let schema = output.to_arrow();
         RegistryPredictOperator {
             plan: plan.clone(),
             versions,
-            tallies,
+            guard_counts,
             schema,
-            unscored: 0,
-            logged: BTreeSet::new(),
+            unscored_rows: 0,
+            logged_versions: BTreeSet::new(),
             switches_at_once,
         }
     }
 
+    #[deprecated(note = "RENAME nulls build_null_outputs")]
     fn nulls(&self, rows: usize) -> Vec<ArrayRef> {
         self.plan.model.outputs.fields.iter().map(|field| new_null_array(&field.ty.to_arrow(), rows)).collect()
     }
 
-    /// Scores rows with one model version and updates the counts that the rollout's guards check. Returns the outputs and
-    /// the number of rows that could not be scored.
-    fn score(&mut self, version: u32, runner: &ModelRunner, args: &[ArrayRef]) -> Result<(Vec<ArrayRef>, usize)> {
+    /// Scores rows with one model version, and updates the counts that the rollout's guards check.
+    fn score_with_version(&mut self, version: u32, runner: &ModelRunner, args: &[ArrayRef]) -> Result<VersionOutputs> {
         #[expect(
             clippy::disallowed_methods,
             reason = "the model guard `latency` measures real time on this machine; no output row depends on it"
         )]
-        let began = Instant::now();
-        let ModelPredictions { columns: outputs, skipped, failed, error } =
-            runner.predict_or_null(args, args[0].len())?;
-        let is_slow = began.elapsed().as_millis() > u128::from(self.plan.slow_ms);
-        if let Some(error) = error.filter(|_| self.logged.len() < LOGGED_MAX && self.logged.insert(version)) {
+        let started = Instant::now();
+        let ModelPredictions { columns, skipped, failed, error } = runner.predict_or_null(args, args[0].len())?;
+        let is_slow = started.elapsed().as_millis() > u128::from(self.plan.slow_ms);
+
+        if let Some(error) = error
+            && self.logged_versions.len() < LOGGED_MAX
+            && self.logged_versions.insert(version)
+        {
             tracing::warn!("version {version} of {error}; rows on which the model fails have NULL outputs");
         }
 
         let rows = args[0].len() - skipped;
-        let is_float = |field: &ef_proto::schema::Field| matches!(field.ty, DataType::Float32 | DataType::Float64);
         let fields = &self.plan.model.outputs.fields;
-        let not_numbers = match fields.iter().position(is_float) {
-            Some(float) => counted(&outputs[float], |value| !value.is_finite())?,
+        let first_float = fields.iter().position(|field| matches!(field.ty, DataType::Float32 | DataType::Float64));
+        let non_finite_rows = match first_float {
+            Some(index) => counted(&columns[index], |value| !value.is_finite())?,
             // A BOOLEAN is NULL where its score is NaN.
-            None => outputs[0].null_count() - skipped - failed,
+            None => columns[0].null_count() - skipped - failed,
         };
-        let alerts = match &fields[0].ty {
-            DataType::Boolean => outputs[0].as_boolean().true_count(),
-            ty if ty.is_numeric() => counted(&outputs[0], |value| value > 0.5)?,
+        let alert_rows = match &fields[0].ty {
+            DataType::Boolean => columns[0].as_boolean().true_count(),
+            ty if ty.is_numeric() => counted(&columns[0], |value| value > 0.5)?,
             _ => 0,
         };
+        let slow_rows = if is_slow { rows } else { 0 };
+
         let rollout = self.versions.loaded().served.rollout;
-        let slow = if is_slow { rows } else { 0 };
-        for (guard, bad) in plan::Score::GUARDS.into_iter().zip([failed + not_numbers, slow, alerts]) {
-            self.tallies.count(version, guard, rollout, (rows as i64, bad as i64));
+        for (guard, bad_rows) in plan::Score::GUARDS.into_iter().zip([failed + non_finite_rows, slow_rows, alert_rows])
+        {
+            self.guard_counts.count(version, guard, rollout, (rows as i64, bad_rows as i64));
         }
-        Ok((outputs, skipped + failed))
+        Ok(VersionOutputs { columns, unscored_rows: (skipped + failed) as u64 })
     }
 
-    /// Returns the model outputs of all rows, and for each row whether it was scored by the version being rolled out
-    /// rather than the one in production. That list is empty if no row was.
-    fn outputs(&mut self, batch: &RecordBatch) -> Result<(Vec<ArrayRef>, Vec<bool>)> {
-        let columns = |at: &[usize]| at.iter().map(|column| batch.column(*column).clone()).collect::<Vec<_>>();
+    /// Scores each row with the model version that its key is routed to.
+    fn score_batch(&mut self, batch: &RecordBatch) -> Result<BatchOutputs> {
         let loaded = self.versions.loaded().clone();
-        let args = columns(&self.plan.args);
-        let rows = batch.num_rows();
-        let Some((champion, runner)) = loaded.served.champion.as_ref().zip(loaded.champion.as_ref()) else {
-            self.unscored += rows as u64;
-            return Ok((self.nulls(rows), Vec::new()));
-        };
+        let served = &loaded.served;
+        let args = select_columns(batch, &self.plan.args);
 
-        let candidate = loaded.served.candidate.as_ref().zip(loaded.candidate.as_ref());
-        let Some((candidate, other)) = candidate.filter(|_| loaded.served.share > 0) else {
-            let (outputs, unscored) = self.score(champion.number, runner, &args)?;
-            self.unscored += unscored as u64;
-            if let Some((shadow, other)) = candidate {
-                let (unseen, _) = self.score(shadow.number, other, &args)?;
-                let counts = disagreements(&outputs[0], &unseen[0])?;
-                self.tallies.count(shadow.number, plan::Score::DISAGREES, loaded.served.rollout, counts);
-            }
-            return Ok((outputs, Vec::new()));
+        let (Some(champion), Some(champion_runner)) = (&served.champion, &loaded.champion) else {
+            self.unscored_rows += batch.num_rows() as u64;
+            return Ok(BatchOutputs { columns: self.nulls(batch.num_rows()), uses_candidate: Vec::new() });
         };
+        let candidate = served.candidate.as_ref().zip(loaded.candidate.as_ref());
 
-        let mut hashes = Vec::new();
-        hash_rows(&columns(&self.plan.split_keys), &mut hashes)?;
-        let is_chosen = |hash: &u64| bucket(loaded.served.rollout, *hash) < loaded.served.share;
-        let chosen: Vec<bool> = hashes.iter().map(is_chosen).collect();
-        let mut parts = [Vec::new(), Vec::new()];
-        let mut places = Vec::with_capacity(rows);
-        for (row, part) in (0..).zip(chosen.iter().map(|chosen| usize::from(*chosen))) {
-            places.push((part, parts[part].len()));
-            parts[part].push(row);
+        if let Some((candidate, candidate_runner)) = candidate
+            && served.share > 0
+        {
+            let mut hashes = Vec::new();
+            hash_rows(&select_columns(batch, &self.plan.split_keys), &mut hashes)?;
+            let uses_candidate: Vec<bool> =
+                hashes.iter().map(|hash| bucket(served.rollout, *hash) < served.share).collect();
+
+            let versions: [(u32, &ModelRunner); 2] =
+                [(champion.number, champion_runner), (candidate.number, candidate_runner)];
+            let columns = self.score_split_between_versions(versions, &args, &uses_candidate)?;
+            return Ok(BatchOutputs { columns, uses_candidate });
         }
 
-        let mut scored = Vec::new();
-        for (rows, (version, runner)) in parts.into_iter().zip([(champion, runner), (candidate, other)]) {
-            let args = pick(&args, &UInt32Array::from(rows), "cannot select the input rows of a model version")?;
-            let (outputs, unscored) = self.score(version.number, runner, &args)?;
-            self.unscored += unscored as u64;
-            scored.push(outputs);
+        let outputs = self.score_with_version(champion.number, champion_runner, &args)?;
+        self.unscored_rows += outputs.unscored_rows;
+
+        if let Some((shadow, shadow_runner)) = candidate {
+            let shadow_outputs = self.score_with_version(shadow.number, shadow_runner, &args)?;
+            let counts = disagreements(&outputs.columns[0], &shadow_outputs.columns[0])?;
+            self.guard_counts.count(shadow.number, plan::Score::DISAGREES, served.rollout, counts);
+        }
+        Ok(BatchOutputs { columns: outputs.columns, uses_candidate: Vec::new() })
+    }
+
+    /// Scores each row with one of `versions`, the champion or the candidate. The outputs keep the order of the rows.
+    fn score_split_between_versions(
+        &mut self,
+        versions: [(u32, &ModelRunner); 2],
+        args: &[ArrayRef],
+        uses_candidate: &[bool],
+    ) -> Result<Vec<ArrayRef>> {
+        let mut rows_by_version = [Vec::new(), Vec::new()];
+        let mut output_positions = Vec::with_capacity(uses_candidate.len());
+        for (row, is_candidate) in (0..).zip(uses_candidate) {
+            let version_index = usize::from(*is_candidate);
+            output_positions.push((version_index, rows_by_version[version_index].len()));
+            rows_by_version[version_index].push(row);
         }
 
-        let both = scored[0].iter().zip(&scored[1]).map(|(old, new)| interleave(&[old, new], &places));
-        Ok((
-            both.collect::<std::result::Result<_, _>>()
-                .internal(|| "cannot combine the outputs of two model versions".into())?,
-            chosen,
-        ))
+        let mut columns_by_version = Vec::new();
+        for (rows, (version, runner)) in rows_by_version.into_iter().zip(versions) {
+            let version_args = pick(args, &UInt32Array::from(rows), "cannot select the input rows of a model version")?;
+            let outputs = self.score_with_version(version, runner, &version_args)?;
+            self.unscored_rows += outputs.unscored_rows;
+            columns_by_version.push(outputs.columns);
+        }
+
+        let mut columns = Vec::new();
+        for (champion, candidate) in columns_by_version[0].iter().zip(&columns_by_version[1]) {
+            let column = interleave(&[champion, candidate], &output_positions)
+                .internal(|| "cannot combine the outputs of two model versions".into())?;
+            columns.push(column);
+        }
+        Ok(columns)
     }
 }
 
 /// Returns the number of rows for which two model versions both predict a class, and for how many the classes differ.
-/// As in the guard `alerts`, a float stands for the second class if it is above 0.5.
-fn disagreements(one: &ArrayRef, other: &ArrayRef) -> Result<(i64, i64)> {
-    let classes = |column: &ArrayRef| -> Result<Vec<u64>> {
-        let mut classes = Vec::new();
-        match column.data_type() {
-            ty if ty.is_floating() => classes.extend(numbers(column)?.into_iter().map(|value| u64::from(value > 0.5))),
-            ty if ty.is_nested() => {}
-            _ => hash_rows(std::slice::from_ref(column), &mut classes)?,
+#[deprecated(note = "RENAME disagreements count_disagreements")]
+fn disagreements(champion: &ArrayRef, shadow: &ArrayRef) -> Result<(i64, i64)> {
+    let champion_classes = to_class_ids(champion)?;
+    let shadow_classes = to_class_ids(shadow)?;
+
+    let mut compared_rows = 0;
+    let mut differing_rows = 0;
+    for (row, (champion_class, shadow_class)) in champion_classes.iter().zip(&shadow_classes).enumerate() {
+        if champion.is_valid(row) && shadow.is_valid(row) {
+            compared_rows += 1;
+            differing_rows += i64::from(champion_class != shadow_class);
         }
-        Ok(classes)
-    };
-    let pairs = classes(one)?.into_iter().zip(classes(other)?).enumerate();
-    let pairs = pairs.filter(|(row, _)| one.is_valid(*row) && other.is_valid(*row));
-    Ok(pairs.fold((0, 0), |(rows, differing), (_, (one, other))| (rows + 1, differing + i64::from(one != other))))
+    }
+    Ok((compared_rows, differing_rows))
+}
+
+/// Maps each prediction to a number that identifies its class. Nested values have no classes. As in the guard `alerts`,
+/// a float stands for the second class if it is above 0.5.
+fn to_class_ids(predictions: &ArrayRef) -> Result<Vec<u64>> {
+    let mut classes = Vec::new();
+    if predictions.data_type().is_floating() {
+        classes.extend(numbers(predictions)?.into_iter().map(|value| u64::from(value > 0.5)));
+    } else if !predictions.data_type().is_nested() {
+        hash_rows(std::slice::from_ref(predictions), &mut classes)?;
+    }
+    Ok(classes)
+}
+
+fn select_columns(batch: &RecordBatch, indices: &[usize]) -> Vec<ArrayRef> {
+    indices.iter().map(|index| batch.column(*index).clone()).collect()
 }
 
 /// The number of values that are not NULL and meet the condition.
+#[deprecated(note = "RENAME counted count_matching_values")]
 fn counted(column: &ArrayRef, condition: impl Fn(f64) -> bool) -> Result<usize> {
     let values = numbers(column)?;
     Ok(match column.nulls() {
@@ -180,31 +236,39 @@ fn counted(column: &ArrayRef, condition: impl Fn(f64) -> bool) -> Result<usize> 
 }
 
 impl StreamOperator for RegistryPredictOperator {
-    fn on_batch(&mut self, _input: usize, batch: RecordBatch, scope: &mut OperatorContext<'_>) -> Result<()> {
+    fn on_batch(&mut self, _input: usize, batch: RecordBatch, context: &mut OperatorContext<'_>) -> Result<()> {
         if self.switches_at_once {
             self.versions.switch_at_once()?;
         }
 
-        let (outputs, chosen) = self.outputs(&batch)?;
+        let outputs = self.score_batch(&batch)?;
         let served = &self.versions.loaded().served;
-        let variants = (0..batch.num_rows()).map(|row| match chosen.get(row) {
+        let row_versions = (0..batch.num_rows()).map(|row| match outputs.uses_candidate.get(row) {
             Some(true) => (served.candidate.as_ref(), "candidate"),
             _ => (served.champion.as_ref(), "champion"),
         });
-        let number = |(version, _): (Option<&PinnedVersion>, _)| version.map(|version| i64::from(version.number));
-        let mut outputs = outputs.into_iter();
-        let mut columns = batch.columns().to_vec();
 
-        columns.extend(self.plan.metadata.iter().filter_map(|key| -> Option<ArrayRef> {
-            Some(match key.as_str() {
-                plan::Score::VERSION => Arc::new(variants.clone().map(number).collect::<Int64Array>()),
-                plan::Score::VARIANT => {
-                    Arc::new(variants.clone().map(|(version, name)| version.map(|_| name)).collect::<StringArray>())
+        // Each appended column is either metadata, or the model's next output.
+        let mut model_columns = outputs.columns.into_iter();
+        let mut columns = batch.columns().to_vec();
+        for key in &self.plan.metadata {
+            match key.as_str() {
+                plan::Score::VERSION => {
+                    let numbers: Int64Array = row_versions
+                        .clone()
+                        .map(|(version, _)| version.map(|version| i64::from(version.number)))
+                        .collect();
+                    columns.push(Arc::new(numbers));
                 }
-                _ => outputs.next()?,
-            })
-        }));
-        scope.emit(&self.schema, columns, "cannot append a model's outputs to the rows")
+                plan::Score::VARIANT => {
+                    let names: StringArray =
+                        row_versions.clone().map(|(version, name)| version.map(|_| name)).collect();
+                    columns.push(Arc::new(names));
+                }
+                _ => columns.extend(model_columns.next()),
+            }
+        }
+        context.emit(&self.schema, columns, "cannot append a model's outputs to the rows")
     }
 
     fn on_generation(&mut self, generation: u32) -> Result<()> {
@@ -212,16 +276,16 @@ impl StreamOperator for RegistryPredictOperator {
     }
 
     fn snapshot(&mut self, _: &mut dyn KeyedStateStore) -> Result<Vec<u8>> {
-        Ok(self.tallies.blob())
+        Ok(self.guard_counts.blob())
     }
 
     fn restore(&mut self, _: &mut dyn KeyedStateStore, blobs: &[Vec<u8>]) -> Result<()> {
-        self.tallies.restore(blobs)
+        self.guard_counts.restore(blobs)
     }
 
     fn count(&self, metrics: &OperatorMetrics) {
-        metrics.set(Counter::UnscoredRows, self.unscored);
-        metrics
-            .set_runtime(self.versions.loaded().champion.as_ref().map(|runner| runner.runtime()).unwrap_or_default());
+        metrics.set(Counter::UnscoredRows, self.unscored_rows);
+        let champion = self.versions.loaded().champion.as_ref();
+        metrics.set_runtime(champion.map(|runner| runner.runtime()).unwrap_or_default());
     }
 }

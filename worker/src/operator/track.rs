@@ -1,8 +1,8 @@
-//! `TRACK`: one tracker per key, fed with frames as they arrive. A frame that is not newer than the last of its key is late.
-//! NULL objects mean that there was no picture, which changes nothing.
+//! `TRACK`: one tracker per key, fed with frames as they arrive. A frame that is not newer than the last of its key is
+//! late. NULL objects mean that there was no picture, which changes nothing.
 //!
-//! State: see [`KeyedEntryState`]; an entry is a protobuf-encoded [`StoredTracker`]. It is removed when the watermark has passed
-//! the end of all its tracks, which no later frame could continue anyway.
+//! State: see [`KeyedEntryState`]; an entry is a protobuf-encoded [`StoredTracker`]. It is removed when the watermark
+//! has passed the end of all its tracks, which no later frame could continue anyway.
 
 use super::batches::{OUTPUT_BYTES, pick, row_bytes};
 use super::keyed::{KeyedEntryState, KeyedStateEntry};
@@ -54,6 +54,34 @@ struct StoredTrack {
     votes: Vec<u32>,
 }
 
+impl StoredTrack {
+    fn from_state(track: &TrackState) -> StoredTrack {
+        let TrackState { id, first_ms, seen_ms, frames, .. } = *track;
+        let (labels, votes) = track.votes.iter().cloned().unzip();
+        let filter = [&track.position[..], &track.speed, &track.covariance].concat();
+        StoredTrack { id, first_ms, seen_ms, frames, filter, labels, votes }
+    }
+
+    /// Returns None if `filter` has a wrong length.
+    fn into_state(self) -> Option<TrackState> {
+        let StoredTrack { id, first_ms, seen_ms, frames, filter, labels, votes } = self;
+        let (position, rest) = filter.split_first_chunk()?;
+        let (speed, covariance) = rest.split_first_chunk()?;
+
+        Some(TrackState {
+            id,
+            first_ms,
+            seen_ms,
+            frames,
+            position: *position,
+            speed: *speed,
+            covariance: covariance.try_into().ok()?,
+            votes: labels.into_iter().zip(votes).collect(),
+        })
+    }
+}
+
+/// The tracks of one key, which is usually a camera.
 #[derive(Default)]
 struct CameraTracks {
     tracker: Tracker,
@@ -64,31 +92,23 @@ impl KeyedStateEntry for CameraTracks {
     const OWNER: &'static str = "a TRACK";
 
     fn put(&self, out: &mut Vec<u8>) {
-        let stored = |track: &TrackState| {
-            let TrackState { id, first_ms, seen_ms, frames, .. } = *track;
-            let (labels, votes) = track.votes.iter().cloned().unzip();
-            let filter = [&track.position[..], &track.speed, &track.covariance].concat();
-            StoredTrack { id, first_ms, seen_ms, frames, filter, labels, votes }
-        };
-        let tracks = self.tracker.tracks.iter().map(stored).collect();
-        StoredTracker { frame_ms: self.tracker.frame_ms, expires_ms: self.expires_ms, tracks }
-            .encode(out)
-            .expect("a vector grows");
+        let tracks = self.tracker.tracks.iter().map(StoredTrack::from_state).collect();
+        let stored = StoredTracker { frame_ms: self.tracker.frame_ms, expires_ms: self.expires_ms, tracks };
+        stored.encode(out).expect("a vector grows");
     }
 
     fn get(bytes: &mut &[u8]) -> Result<CameraTracks> {
-        let restored = |StoredTrack { id, first_ms, seen_ms, frames, filter, labels, votes }| {
-            let (position, rest) = filter.split_first_chunk()?;
-            let (speed, rest) = rest.split_first_chunk()?;
-            let covariance = rest.try_into().ok()?;
-            let votes = labels.into_iter().zip(votes).collect();
-            Some(TrackState { id, first_ms, seen_ms, frames, position: *position, speed: *speed, covariance, votes })
-        };
-        let damaged = || "cannot decode the state of a TRACK".to_string();
-        let StoredTracker { frame_ms, expires_ms, tracks } = StoredTracker::decode(bytes).corrupt(damaged)?;
-        let tracks =
-            tracks.into_iter().map(restored).collect::<Option<_>>().ok_or("a track is incomplete").corrupt(damaged)?;
-        Ok(CameraTracks { tracker: Tracker { frame_ms, tracks }, expires_ms })
+        const FAILED: &str = "cannot decode the state of a TRACK";
+
+        let stored = StoredTracker::decode(bytes).corrupt(|| FAILED.into())?;
+        let tracks = stored
+            .tracks
+            .into_iter()
+            .map(StoredTrack::into_state)
+            .collect::<Option<_>>()
+            .ok_or("a track is incomplete")
+            .corrupt(|| FAILED.into())?;
+        Ok(CameraTracks { tracker: Tracker { frame_ms: stored.frame_ms, tracks }, expires_ms: stored.expires_ms })
     }
 
     fn is_empty(&self) -> bool {
@@ -122,28 +142,28 @@ impl TrackColumns {
         let BoundingBox { x1, y1, x2, y2 } = object.area;
         self.rows.push(row as u32);
         self.labels.append_value(object.label);
-        self.numbers
-            .iter_mut()
-            .zip([object.score, x1, y1, x2, y2, (x1 + x2) / 2.0, y2])
-            .for_each(|(to, it)| to.append_value(it));
+        for (builder, value) in self.numbers.iter_mut().zip([object.score, x1, y1, x2, y2, (x1 + x2) / 2.0, y2]) {
+            builder.append_value(value);
+        }
         self.ids.append_value(id);
         self.first_seen.append_value(first_ms);
         self.is_new.append_value(is_new);
     }
 
-    fn finish(&mut self, time: &DataType) -> Vec<ArrayRef> {
-        let (DataType::Timestamp(unit) | DataType::TimestampLtz(unit)) = time else {
+    fn finish(&mut self, time_type: &DataType) -> Vec<ArrayRef> {
+        let (DataType::Timestamp(unit) | DataType::TimestampLtz(unit)) = time_type else {
             unreachable!("the plan is valid")
         };
 
-        let ticks = self.first_seen.finish();
-        let ty = time.to_arrow();
-        let tick = |ms: i64| ms.saturating_mul(unit.per_milli());
+        let millis = self.first_seen.finish();
+        let ty = time_type.to_arrow();
+        let to_ticks = |ms: i64| ms.saturating_mul(unit.per_milli());
         let first_seen: ArrayRef = match unit {
-            TimestampUnit::Milli => Arc::new(ticks.unary::<_, TimestampMillisecondType>(tick).with_data_type(ty)),
-            TimestampUnit::Micro => Arc::new(ticks.unary::<_, TimestampMicrosecondType>(tick).with_data_type(ty)),
-            TimestampUnit::Nano => Arc::new(ticks.unary::<_, TimestampNanosecondType>(tick).with_data_type(ty)),
+            TimestampUnit::Milli => Arc::new(millis.unary::<_, TimestampMillisecondType>(to_ticks).with_data_type(ty)),
+            TimestampUnit::Micro => Arc::new(millis.unary::<_, TimestampMicrosecondType>(to_ticks).with_data_type(ty)),
+            TimestampUnit::Nano => Arc::new(millis.unary::<_, TimestampNanosecondType>(to_ticks).with_data_type(ty)),
         };
+
         let [score, x1, y1, x2, y2, x, y] =
             self.numbers.each_mut().map(|numbers| Arc::new(numbers.finish()) as ArrayRef);
         let label = Arc::new(self.labels.finish());
@@ -157,11 +177,11 @@ impl TrackColumns {
 pub struct TrackOperator {
     plan: plan::Track,
     cameras: KeyedEntryState<CameraTracks>,
-    time: DataType,
+    time_type: DataType,
     schema: SchemaRef,
-    added: TrackColumns,
+    track_columns: TrackColumns,
     untimely: UntimelyRowCounts,
-    untracked: u64,
+    untracked_objects: u64,
 }
 
 impl TrackOperator {
@@ -169,45 +189,51 @@ impl TrackOperator {
         Ok(TrackOperator {
             plan: plan.clone(),
             cameras: KeyedEntryState::new(key_types(&plan.keys, input)?, max_parallelism, None)?,
-            time: input.fields[plan.time].ty.clone(),
+            time_type: input.fields[plan.time].ty.clone(),
             schema: output.to_arrow(),
-            added: TrackColumns::default(),
+            track_columns: TrackColumns::default(),
             untimely: UntimelyRowCounts::default(),
-            untracked: 0,
+            untracked_objects: 0,
         })
     }
 
     /// Emits the collected rows, in batches whose copies of the input's images and boxes have a bounded size.
-    fn emit(&mut self, batch: &RecordBatch, sizes: &[usize], scope: &mut OperatorContext<'_>) -> Result<()> {
-        let rows = UInt32Array::from(std::mem::take(&mut self.added.rows));
-        let added = self.added.finish(&self.time);
-        let mut from = 0;
-        let mut bytes = 0;
+    #[deprecated(note = "RENAME emit emit_tracked_rows")]
+    fn emit(&mut self, batch: &RecordBatch, row_sizes: &[usize], context: &mut OperatorContext<'_>) -> Result<()> {
+        let input_rows = UInt32Array::from(std::mem::take(&mut self.track_columns.rows));
+        let track_columns = self.track_columns.finish(&self.time_type);
 
-        for (at, row) in rows.values().iter().enumerate() {
-            bytes += sizes[*row as usize];
-            if bytes >= OUTPUT_BYTES || at + 1 == rows.len() {
-                let mut columns =
-                    pick(batch.columns(), &rows.slice(from, at + 1 - from), "cannot select the frames of a TRACK")?;
-                columns.extend(added.iter().map(|column| column.slice(from, at + 1 - from)));
-                scope.emit(&self.schema, columns, "cannot build the output of a TRACK")?;
-                (from, bytes) = (at + 1, 0);
+        let mut start = 0;
+        let mut bytes = 0;
+        for (index, input_row) in input_rows.values().iter().enumerate() {
+            let end = index + 1;
+            bytes += row_sizes[*input_row as usize];
+            if bytes < OUTPUT_BYTES && end < input_rows.len() {
+                continue;
             }
+
+            let mut columns =
+                pick(batch.columns(), &input_rows.slice(start, end - start), "cannot select the frames of a TRACK")?;
+            columns.extend(track_columns.iter().map(|column| column.slice(start, end - start)));
+            context.emit(&self.schema, columns, "cannot build the output of a TRACK")?;
+
+            start = end;
+            bytes = 0;
         }
         Ok(())
     }
 }
 
 impl StreamOperator for TrackOperator {
-    fn on_batch(&mut self, _input: usize, batch: RecordBatch, scope: &mut OperatorContext<'_>) -> Result<()> {
+    fn on_batch(&mut self, _input: usize, batch: RecordBatch, context: &mut OperatorContext<'_>) -> Result<()> {
         let keys: Vec<ArrayRef> = self.plan.keys.iter().map(|key| batch.column(*key).clone()).collect();
         let settings = self.plan.settings;
-        let sizes = row_bytes(batch.columns(), batch.num_rows());
+        let row_sizes = row_bytes(batch.columns(), batch.num_rows());
         let mut times = Vec::new();
         times_ms(batch.column(self.plan.time), &mut times)?;
-        self.cameras.tick(scope.now_ms);
+        self.cameras.tick(context.now_ms);
 
-        let slots = self.cameras.find(&keys, RowSelection::All(batch.num_rows()), scope.store)?;
+        let slots = self.cameras.find(&keys, RowSelection::All(batch.num_rows()), context.store)?;
         let detections = DetectionsReader::new(batch.column(self.plan.objects));
         for (row, (slot, time_ms)) in slots.into_iter().zip(times).enumerate() {
             let Some(objects) = detections.get(row) else { continue };
@@ -216,23 +242,25 @@ impl StreamOperator for TrackOperator {
                 (Some(time_ms), Some(last_ms)) if time_ms <= last_ms => self.untimely.count_late(1, time_ms, last_ms),
                 (Some(time_ms), _) => self.cameras.change(slot, |camera| {
                     camera.expires_ms = Some(time_ms.saturating_add_unsigned(settings.keep_ms + 1).min(i64::MAX - 1));
-                    let (tracked, untracked) = camera.tracker.step(&objects, time_ms, &settings);
-                    tracked.into_iter().for_each(|object| self.added.push(row, object));
-                    self.untracked += untracked as u64;
+                    let (tracked, untracked_objects) = camera.tracker.step(&objects, time_ms, &settings);
+                    for object in tracked {
+                        self.track_columns.push(row, object);
+                    }
+                    self.untracked_objects += untracked_objects as u64;
                 }),
             }
 
-            if self.added.rows.len() >= BATCH_ROWS {
-                self.emit(&batch, &sizes, scope)?;
+            if self.track_columns.rows.len() >= BATCH_ROWS {
+                self.emit(&batch, &row_sizes, context)?;
             }
         }
 
         self.cameras.settle();
-        self.emit(&batch, &sizes, scope)
+        self.emit(&batch, &row_sizes, context)
     }
 
-    fn on_watermark(&mut self, watermark: i64, scope: &mut OperatorContext<'_>) -> Result<()> {
-        self.cameras.remove_due(watermark, scope.store)
+    fn on_watermark(&mut self, watermark: i64, context: &mut OperatorContext<'_>) -> Result<()> {
+        self.cameras.remove_due(watermark, context.store)
     }
 
     fn keyed(&self) -> Option<&dyn AnyKeyedState> {
@@ -248,6 +276,6 @@ impl StreamOperator for TrackOperator {
     }
 
     fn count(&self, metrics: &OperatorMetrics) {
-        metrics.set(Counter::DroppedRows, self.untracked);
+        metrics.set(Counter::DroppedRows, self.untracked_objects);
     }
 }

@@ -14,35 +14,43 @@ pub fn await_fits_on_this_thread() {
 }
 
 /// A fit in progress, if any, whose result is a `T`.
-pub struct BackgroundFit<T>(Option<JoinHandle<Result<T>>>);
+pub struct BackgroundFit<T> {
+    thread: Option<JoinHandle<Result<T>>>,
+}
 
 impl<T> Default for BackgroundFit<T> {
     fn default() -> Self {
-        BackgroundFit(None)
+        BackgroundFit { thread: None }
     }
 }
 
 impl<T: Send + 'static> BackgroundFit<T> {
     pub fn is_started(&self) -> bool {
-        self.0.is_some()
+        self.thread.is_some()
     }
 
     /// Starts a fit. An earlier one is waited for, so that only one uses memory at a time, and its result is dropped.
     pub fn start(&mut self, fit: impl FnOnce() -> Result<T> + Send + 'static) -> Result<()> {
-        drop(self.0.take().map(JoinHandle::join));
+        if let Some(previous) = self.thread.take() {
+            drop(previous.join());
+        }
+
         let started = std::thread::Builder::new().name("fit".into()).spawn(fit);
-        self.0 = Some(started.unavailable(|| "cannot start a thread that fits a model".into())?);
+        self.thread = Some(started.unavailable(|| "cannot start a thread that fits a model".into())?);
         Ok(())
     }
 
     /// Returns the result of the fit once it has finished.
-    pub fn finish(&mut self, waits: bool) -> Result<Option<T>> {
-        let Some(ended) = self.0.take_if(|fit| waits || AWAITS_FITS.get() || fit.is_finished()) else {
+    #[deprecated(note = "RENAME finish take_result")]
+    pub fn finish(&mut self, should_wait: bool) -> Result<Option<T>> {
+        let Some(thread) = self.thread.take_if(|thread| should_wait || AWAITS_FITS.get() || thread.is_finished())
+        else {
             return Ok(None);
         };
-        ended
-            .join()
-            .map_err(|_| Error::new(ErrorCode::Internal, "the thread that fits a model has panicked"))?
-            .map(Some)
+
+        match thread.join() {
+            Ok(result) => result.map(Some),
+            Err(_) => Err(Error::new(ErrorCode::Internal, "the thread that fits a model has panicked")),
+        }
     }
 }

@@ -1,5 +1,6 @@
-//! Applies the promotion gate to a version of a central learner. The champion is read from the registry, so it may also come
-//! from a user or from an earlier job.
+//! Decides whether a new version of a central learner may be promoted, by comparing it on validation rows with the
+//! champion, the version in production. The champion is read from the registry, so it may also come from a user or
+//! from an earlier job.
 
 use crate::error::{ErrorCode, ErrorContext, Result};
 use crate::learn::gate::GateEvidence;
@@ -43,8 +44,11 @@ async fn read_champion(registry: &ModelRegistry, model: &str) -> Result<VersionF
     Ok(VersionFile { version, file })
 }
 
-/// If the version has learned the rows, both its file and the earlier predictions must pass. Only those show what it does with
-/// new rows, and only the file shows what the last rows have done to it.
+/// Returns why the candidate must not be promoted, if there is a reason.
+///
+/// If the version has learned the rows, both its file and the earlier predictions must pass. Only those show what it
+/// does with new rows, and only the file shows what the last rows have done to it.
+#[deprecated(note = "RENAME find_objection find_rejection_reason")]
 fn find_objection(
     plan: &Learn,
     candidate: &VersionFile,
@@ -56,12 +60,13 @@ fn find_objection(
         Err(error) => return Some(format!("it cannot score the validation rows: {error}")),
     };
 
-    let champion_scores =
-        champion.map_or(Ok(Vec::new()), |champion| score_champion(plan, &candidate.version, &champion, rows));
-    let champion_scores = champion_scores.unwrap_or_else(|error| {
-        tracing::warn!("the new version of model `{}` is not compared with the champion: {error}", plan.model.name);
-        Vec::new()
-    });
+    let champion_scores = match champion {
+        None => Vec::new(),
+        Some(champion) => score_champion(plan, &candidate.version, &champion, rows).unwrap_or_else(|error| {
+            tracing::warn!("the new version of model `{}` is not compared with the champion: {error}", plan.model.name);
+            Vec::new()
+        }),
+    };
 
     let objection = GateEvidence::collect(rows, &scores, &champion_scores).find_objection();
     if objection.is_some() || rows.earlier_scores.is_empty() {
@@ -83,17 +88,20 @@ fn score_champion(
     champion: &VersionFile,
     rows: &ValidationRows,
 ) -> Result<Vec<f64>> {
-    let is_own = champion.version.by == candidate.by;
-    if !is_own {
+    let is_from_same_job = champion.version.by == candidate.by;
+    if !is_from_same_job {
         trial::check(Some(&ModelRunner::declare_learner_inputs(plan)), &champion.file)?;
     }
     let mut scores = score_rows(plan, &champion.file, rows)?;
 
-    let count_rows = |version: &ModelVersion| version.metrics.get("rows").copied().unwrap_or_default();
-    let newer_rows = count_rows(candidate) - count_rows(&champion.version);
-    if is_own && rows.memorized_since_ms.is_some_and(|since_ms| champion.version.at_ms as i64 >= since_ms) {
+    let newer_rows = training_row_count(candidate) - training_row_count(&champion.version);
+    if is_from_same_job && rows.memorized_since_ms.is_some_and(|since_ms| champion.version.at_ms as i64 >= since_ms) {
         let learned_rows = rows.rows().len().saturating_sub((newer_rows / rows.stride) as usize);
         scores.drain(..learned_rows * rows.constant.len());
     }
     Ok(scores)
+}
+
+fn training_row_count(version: &ModelVersion) -> f64 {
+    version.metrics.get("rows").copied().unwrap_or_default()
 }

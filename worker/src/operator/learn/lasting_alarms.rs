@@ -21,15 +21,18 @@ const VALUE_CHARS_MAX: usize = 60;
 
 /// The keys with a lasting alarm, each with the time at which it was last recorded.
 #[derive(Default)]
-pub struct LastingAlarms(BTreeMap<String, i64>);
+pub struct LastingAlarms {
+    keys: BTreeMap<String, i64>,
+}
 
 impl LastingAlarms {
-    /// Records a scored row, whose key is at `row` of `keys`. `unusual_rows` is the key's count of consecutive unusual rows.
+    /// Records a scored row, whose key is at `row` of `keys`. `unusual_rows` is the key's count of consecutive unusual
+    /// rows.
     #[inline]
     pub fn record_row(&mut self, unusual_rows: &mut u32, is_unusual: bool, keys: &[ArrayRef], row: usize, now_ms: i64) {
         if !is_unusual {
             if std::mem::take(unusual_rows) >= LASTING_ROWS {
-                self.0.remove(&format_key(keys, row));
+                self.keys.remove(&format_key(keys, row));
             }
             return;
         }
@@ -41,18 +44,19 @@ impl LastingAlarms {
     }
 
     fn record_key(&mut self, key: String, now_ms: i64) {
-        if self.0.len() < KEYS_MAX || self.0.contains_key(&key) {
-            self.0.insert(key, now_ms);
+        if self.keys.len() < KEYS_MAX || self.keys.contains_key(&key) {
+            self.keys.insert(key, now_ms);
         }
     }
 
     /// Forgets the keys that no longer send rows.
     pub fn expire_keys(&mut self, now_ms: i64) {
-        self.0.retain(|_, recorded_ms| now_ms - *recorded_ms < EXPIRY_MS);
+        self.keys.retain(|_, recorded_ms| now_ms - *recorded_ms < EXPIRY_MS);
     }
 
+    #[deprecated(note = "RENAME describe build_warning")]
     pub fn describe(&self, remedy: &str) -> Option<InputWarning> {
-        let keys: Vec<&str> = self.0.keys().map(String::as_str).collect();
+        let keys: Vec<&str> = self.keys.keys().map(String::as_str).collect();
         let owners = match keys[..] {
             [] => return None,
             [""] => "its input".into(),

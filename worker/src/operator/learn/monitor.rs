@@ -19,8 +19,8 @@ use ef_proto::schema::{DataType, Schema};
 use prost::Message;
 use std::sync::Arc;
 
-const REMEDY: &str = "Inspect the machine. If it is healthy, start a new warm-up with the 'reset' column, and keep its stops \
-    out of the detector's input.";
+const REMEDY: &str = "Inspect the machine. If it is healthy, start a new warm-up with the 'reset' column, and \
+    keep its stops out of the detector's input.";
 
 /// The keyed state of one key.
 #[derive(Clone, PartialEq, Message)]
@@ -91,23 +91,25 @@ impl MonitorOperator {
         context: &mut OperatorContext<'_>,
     ) -> Result<Vec<Option<RowVerdict>>> {
         let keys: Vec<ArrayRef> = self.plan.keys.iter().map(|key| batch.column(*key).clone()).collect();
+
+        // Without PARTITION BY, all rows share one slot.
         let key_rows = if keys.is_empty() { 1 } else { batch.num_rows() };
         let slots = self.states.find(&keys, RowSelection::All(key_rows), context.store)?;
         let mut rows = LearnerBatch::new(&self.plan, batch)?;
         self.unlearned_rows += rows.unusable();
 
         let mut verdicts = Vec::with_capacity(batch.num_rows());
-        for (at, slot) in slots.into_iter().cycle().take(batch.num_rows()).enumerate() {
+        for (row_index, slot) in slots.into_iter().cycle().take(batch.num_rows()).enumerate() {
             verdicts.push(self.states.change(slot, |state| {
-                if rows.resets(at) {
+                if rows.resets(row_index) {
                     state.monitor = Monitor::default();
-                    self.lasting_alarms.record_row(&mut state.unusual_rows, false, &keys, at, context.now_ms);
+                    self.lasting_alarms.record_row(&mut state.unusual_rows, false, &keys, row_index, context.now_ms);
                 }
 
-                let (row, ..) = rows.get(at)?;
-                let verdict = state.monitor.observe_row(&self.settings, row, &mut self.outlier_rows);
+                let row = rows.get(row_index)?;
+                let verdict = state.monitor.observe_row(&self.settings, row.inputs, &mut self.outlier_rows);
                 let is_unusual = verdict.is_some_and(|verdict| verdict.is_unusual);
-                self.lasting_alarms.record_row(&mut state.unusual_rows, is_unusual, &keys, at, context.now_ms);
+                self.lasting_alarms.record_row(&mut state.unusual_rows, is_unusual, &keys, row_index, context.now_ms);
                 self.warm_up_rows += u64::from(verdict.is_none());
                 verdict
             }));
@@ -117,6 +119,8 @@ impl MonitorOperator {
         Ok(verdicts)
     }
 
+    /// The type selects the output: the alarm, the score, or the name of the input that has caused it.
+    #[deprecated(note = "RENAME build_column build_output_column")]
     fn build_column(&self, ty: &DataType, verdicts: &[Option<RowVerdict>]) -> ArrayRef {
         let rows = verdicts.iter().copied();
         match ty {

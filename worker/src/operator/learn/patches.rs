@@ -1,8 +1,13 @@
-//! `ML_LEARN` with `'algorithm' = 'patch-memory'`: each image is first scored with the newest version, and then sampled.
+//! `ML_LEARN` with `'algorithm' = 'patch-memory'`: each image is first scored with the newest version, and then
+//! sampled.
+//!
+//! A pretrained network, the backbone, turns each patch of an image into a vector. A version's memory holds vectors of
+//! good parts, and an image's score is the distance of its farthest patch from that memory.
 //!
 //! At a site whose images must stay, the operator only samples, and emits the vectors that it chooses for [`merge`].
 //!
-//! State: one `KeyedEntryState` entry, a protobuf-encoded `PatchMemoryState`, and the blob of the [`ModelVersionPublisher`].
+//! State: one `KeyedEntryState` entry, a protobuf-encoded `PatchMemoryState`, and the blob of the
+//! [`ModelVersionPublisher`].
 
 mod merge;
 
@@ -31,7 +36,7 @@ use std::sync::Arc;
 /// The most values that a site sends at once: 16 MiB.
 const SENT_VALUES_MAX: usize = 1 << 22;
 
-/// What a site sends of its images.
+/// The feature vectors of image patches that a site sends in place of its images.
 #[derive(Clone, PartialEq, Message)]
 struct SiteVectors {
     /// The digest of the backbone.
@@ -61,7 +66,8 @@ impl PatchMemoryState {
     fn with_sample<T>(&mut self, work: impl FnOnce(&mut PatchSample) -> T) -> T {
         let mut sample = PatchSample { values: std::mem::take(&mut self.sample), seen: self.seen };
         let result = work(&mut sample);
-        (self.sample, self.seen) = (sample.values, sample.seen);
+        self.sample = sample.values;
+        self.seen = sample.seen;
         result
     }
 }
@@ -97,8 +103,8 @@ pub struct PatchMemoryOperator {
     state: KeyedEntryState<PatchMemoryState>,
     publisher: ModelVersionPublisher,
     schema: SchemaRef,
-    unlearned: u64,
-    has_logged: bool,
+    unlearned_rows: u64,
+    has_logged_error: bool,
 }
 
 fn load_backbone(plan: &plan::Learn) -> Result<PatchBackbone> {
@@ -145,93 +151,116 @@ impl PatchMemoryOperator {
             state: KeyedEntryState::new(Vec::new(), max_parallelism, None)?,
             publisher,
             schema: output.to_arrow(),
-            unlearned: 0,
-            has_logged: false,
+            unlearned_rows: 0,
+            has_logged_error: false,
         }))
     }
 
-    /// Creates a version if one is due. `is_last`: the input has ended.
-    fn make_version(&mut self, is_last: bool, scope: &mut OperatorContext<'_>) -> Result<()> {
+    /// Publishes a new memory if one is due. A site emits its vectors instead.
+    fn create_version_if_due(&mut self, has_input_ended: bool, context: &mut OperatorContext<'_>) -> Result<()> {
         let PatchMemoryOperator { plan, backbone, state, publisher, schema, .. } = self;
-        let Some(publish) = plan.publish.as_ref().filter(|_| is_last || publisher.has_capacity()) else {
+        let Some(publish) = &plan.publish else { return Ok(()) };
+        if !has_input_ended && !publisher.has_capacity() {
             return Ok(());
+        }
+
+        let slot = state.find(&[], RowSelection::All(1), context.store)?[0];
+        let trigger = &state.entry(slot).trigger;
+        let reason = match trigger.due(publish, context.now_ms) {
+            Some(reason) => reason.to_owned(),
+            None if has_input_ended && trigger.has_news() => "its input has ended".to_owned(),
+            None => {
+                state.settle();
+                return Ok(());
+            }
         };
 
-        let slot = state.find(&[], RowSelection::All(1), scope.store)?[0];
-        let trigger = &state.entry(slot).trigger;
-        let why =
-            trigger.due(publish, scope.now_ms).or((is_last && trigger.has_news()).then_some("its input has ended"));
-
-        if why.is_some()
-            && let Some(federation) = plan.at_sites()
-        {
+        if let Some(federation) = plan.at_sites() {
             let columns = state.change(slot, |state| {
-                state.trigger.make(&[], scope.now_ms);
+                state.trigger.make(&[], context.now_ms);
                 summarize_sample(state, backbone, &plan.model.digest, &federation.site)
             });
-            scope.emit(schema, columns, "a site's vectors")?;
-        } else if let Some(why) = why.map(str::to_owned) {
+            context.emit(schema, columns, "a site's vectors")?;
+        } else {
             let (file, statistics) = state.change(slot, |state| {
                 state.memory =
                     state.with_sample(|sample| sample.memory(backbone.length, backbone.settings.memory_vectors));
-                (backbone.version(&state.memory), state.trigger.make(&[], scope.now_ms))
+                (backbone.version(&state.memory), state.trigger.make(&[], context.now_ms))
             });
-            publisher.add(plan, file.map_err(Error::invalid)?, statistics, &why, scope.now_ms)?;
+            publisher.add(plan, file.map_err(Error::invalid)?, statistics, &reason, context.now_ms)?;
         }
 
         state.settle();
         Ok(())
     }
-}
 
-impl StreamOperator for PatchMemoryOperator {
-    fn on_batch(&mut self, _input: usize, batch: RecordBatch, scope: &mut OperatorContext<'_>) -> Result<()> {
+    /// Returns each image's score, and the x and y of its most unusual patch. None: the image is unusable, or there is
+    /// no version yet.
+    fn score_and_sample_images(&mut self, slot: u32, images: &ArrayRef) -> Vec<Option<[f32; 3]>> {
         let PatchMemoryOperator { plan, backbone, state, .. } = self;
-        state.tick(scope.now_ms);
-        let slot = state.find(&[], RowSelection::All(1), scope.store)?[0];
         let memory = &state.entry(slot).memory;
-        let described = backbone.model.map_images(batch.column(plan.args[0]), |image| {
+        let results = backbone.model.map_images(images, |image| {
             let patches = backbone.patches(image)?;
-            Ok(((!memory.is_empty()).then(|| farthest_patch(&patches, memory, backbone.length)), patches))
+            let farthest =
+                if memory.is_empty() { None } else { Some(farthest_patch(&patches, memory, backbone.length)) };
+            Ok((farthest, patches))
         });
-        let mut scores: Vec<Option<[f32; 3]>> = Vec::new();
-        for described in described {
-            if let Some(Err(error)) = described.as_ref().filter(|_| !self.has_logged) {
-                tracing::warn!("model `{}`: {error}; such rows are not learned", plan.model.name);
-                self.has_logged = true;
-            }
 
-            let Some(Ok((farthest, patches))) = described else {
-                self.unlearned += 1;
+        let mut scores = Vec::new();
+        for result in results {
+            if let Some(Err(error)) = &result
+                && !self.has_logged_error
+            {
+                tracing::warn!("model `{}`: {error}; such rows are not learned", plan.model.name);
+                self.has_logged_error = true;
+            }
+            let Some(Ok((farthest, patches))) = result else {
+                self.unlearned_rows += 1;
                 scores.push(None);
                 continue;
             };
 
-            scores.push(farthest.map(|(patch, score)| [score, backbone.centre(patch)[0], backbone.centre(patch)[1]]));
+            scores.push(farthest.map(|(patch, score)| {
+                let [x, y] = backbone.centre(patch);
+                [score, x, y]
+            }));
             state.change(slot, |state| {
                 state.with_sample(|sample| sample.add(&patches, backbone.length, backbone.settings.sample_vectors));
-                plan.publish.iter().for_each(|publish| state.trigger.learned(publish, &[], None));
+                if let Some(publish) = &plan.publish {
+                    state.trigger.learned(publish, &[], None);
+                }
             });
         }
-        state.settle();
-        if plan.at_sites().is_some() {
+        scores
+    }
+}
+
+impl StreamOperator for PatchMemoryOperator {
+    fn on_batch(&mut self, _input: usize, batch: RecordBatch, context: &mut OperatorContext<'_>) -> Result<()> {
+        self.state.tick(context.now_ms);
+        let slot = self.state.find(&[], RowSelection::All(1), context.store)?[0];
+        let scores = self.score_and_sample_images(slot, batch.column(self.plan.args[0]));
+        self.state.settle();
+
+        if self.plan.at_sites().is_some() {
             return Ok(());
         }
 
-        let values =
-            |at: usize| TensorValues::Float32(scores.iter().map(|row| row.map_or(0.0, |row| row[at])).collect());
-        let tensors = [0, 1, 2].map(|at| Tensor::new(vec![scores.len(), 1], values(at)));
-        let valid = scores.iter().map(Option::is_some);
-        let outputs = bound_columns(&plan.model, plan.learner.graph_outputs(), &tensors, Some(valid.collect()))?;
-        scope.emit(&self.schema, [batch.columns(), &outputs].concat(), "cannot append a model's outputs to the rows")
+        let tensors = [0, 1, 2].map(|output| {
+            let values = scores.iter().map(|row| row.map_or(0.0, |row| row[output])).collect();
+            Tensor::new(vec![scores.len(), 1], TensorValues::Float32(values))
+        });
+        let validity = scores.iter().map(Option::is_some).collect();
+        let outputs = bound_columns(&self.plan.model, self.plan.learner.graph_outputs(), &tensors, Some(validity))?;
+        context.emit(&self.schema, [batch.columns(), &outputs].concat(), "cannot append a model's outputs to the rows")
     }
 
-    fn on_watermark(&mut self, watermark: i64, scope: &mut OperatorContext<'_>) -> Result<()> {
-        if watermark == END_OF_TIME { self.make_version(true, scope) } else { Ok(()) }
+    fn on_watermark(&mut self, watermark: i64, context: &mut OperatorContext<'_>) -> Result<()> {
+        if watermark == END_OF_TIME { self.create_version_if_due(true, context) } else { Ok(()) }
     }
 
-    fn before_barrier(&mut self, scope: &mut OperatorContext<'_>) -> Result<()> {
-        self.make_version(false, scope)
+    fn before_barrier(&mut self, context: &mut OperatorContext<'_>) -> Result<()> {
+        self.create_version_if_due(false, context)
     }
 
     fn snapshot(&mut self, store: &mut dyn KeyedStateStore) -> Result<Vec<u8>> {
@@ -257,7 +286,7 @@ impl StreamOperator for PatchMemoryOperator {
     }
 
     fn count(&self, metrics: &OperatorMetrics) {
-        metrics.set(Counter::UnlearnedRows, self.unlearned);
+        metrics.set(Counter::UnlearnedRows, self.unlearned_rows);
         metrics.set_runtime(self.backbone.model.description());
     }
 }

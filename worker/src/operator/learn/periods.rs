@@ -7,91 +7,125 @@ use super::{LearnOperator, OperatorContext};
 use crate::error::Result;
 use crate::operator::window_assign::times_ms;
 use arrow_array::RecordBatch;
-use ef_proto::plan::LearningAlgorithm;
+use ef_proto::plan::{LearningAlgorithm, PublishPolicy};
 
 impl LearnOperator {
     /// The length of the periods of event time, if they decide the versions.
+    #[deprecated(note = "RENAME every_ms publish_period_ms")]
     pub(super) fn every_ms(&self) -> Option<u64> {
-        self.publisher.as_ref().and(self.plan.publish.as_ref()?.every_ms)
+        match &self.plan.publish {
+            Some(publish) if self.publisher.is_some() => publish.every_ms,
+            _ => None,
+        }
     }
 
     /// Processes a batch that is sorted by event time, and ends each period that it passes.
     pub(super) fn process_by_period(
         &mut self,
         batch: &RecordBatch,
-        every_ms: u64,
-        scope: &mut OperatorContext<'_>,
+        period_ms: u64,
+        context: &mut OperatorContext<'_>,
     ) -> Result<()> {
+        let period_ms = period_ms as i64;
         let mut times = Vec::new();
-        let mut from = 0;
-        let every_ms = every_ms as i64;
-        self.plan.time.map_or(Ok(()), |time| times_ms(batch.column(time), &mut times))?;
+        if let Some(column) = self.plan.time {
+            times_ms(batch.column(column), &mut times)?;
+        }
 
-        while let Some(time_ms) = times.get(from).map(|time| time.unwrap_or(i64::MIN)) {
-            self.end_period(time_ms, scope)?;
-            let end_ms = time_ms.saturating_add(every_ms - time_ms.rem_euclid(every_ms));
-            let rows = times[from..].partition_point(|time| *time < Some(end_ms)).max(1);
-            self.process(&batch.slice(from, rows), scope)?;
-            let slot = self.slot(scope)?;
+        let mut offset = 0;
+        while offset < times.len() {
+            let time_ms = times[offset].unwrap_or(i64::MIN);
+            self.end_period(time_ms, context)?;
+
+            let end_ms = time_ms.saturating_add(period_ms - time_ms.rem_euclid(period_ms));
+            let period_rows = times[offset..].partition_point(|time| *time < Some(end_ms)).max(1);
+            self.process(&batch.slice(offset, period_rows), context)?;
+
+            let slot = self.slot(context)?;
             self.models.change(slot, |model| model.retraining.get_or_insert_default().period_end_ms = Some(end_ms));
-            from += rows;
+            offset += period_rows;
         }
         Ok(())
     }
 
     /// Creates the version of the current period, if event time has reached its end.
-    pub(super) fn end_period(&mut self, time_ms: i64, scope: &mut OperatorContext<'_>) -> Result<()> {
-        let slot = self.slot(scope)?;
-        let end_ms = self.models.entry(slot).retraining.as_ref().and_then(|it| it.period_end_ms);
-        let (Some(end_ms), Some(publish)) = (end_ms.filter(|end_ms| *end_ms <= time_ms), self.plan.publish.clone())
-        else {
+    #[deprecated(note = "RENAME end_period end_period_if_due")]
+    pub(super) fn end_period(&mut self, time_ms: i64, context: &mut OperatorContext<'_>) -> Result<()> {
+        let slot = self.slot(context)?;
+        let retraining = self.models.entry(slot).retraining.as_ref();
+        let reached_end_ms =
+            retraining.and_then(|retraining| retraining.period_end_ms).filter(|end_ms| *end_ms <= time_ms);
+        let (Some(end_ms), Some(publish)) = (reached_end_ms, self.plan.publish.clone()) else {
             self.models.settle();
             return Ok(());
         };
-        self.finish_period(true, scope)?;
+
+        // The fit of the previous period may still run.
+        self.finish_period(true, context)?;
         self.models.change(slot, |model| model.retraining.get_or_insert_default().period_end_ms = None);
+
+        if self.window_trainer.is_some() {
+            return self.start_period_fit(slot, end_ms, &publish, context);
+        }
+
         let model = self.models.entry(slot);
+        let is_due = model.watch.as_ref().is_some_and(|trigger| trigger.rows >= publish.min_rows && trigger.has_news());
+        if is_due && self.row_trainer.online.is_warm(&model.parameters) {
+            let fitted = self.online_model(slot)?;
+            self.publish(slot, Some(fitted), &period_reason(end_ms), end_ms, context.now_ms)?;
+        }
+        Ok(())
+    }
+
+    /// Fits a model to the training window that ends at `end_ms`, if that has enough rows.
+    fn start_period_fit(
+        &mut self,
+        slot: u32,
+        end_ms: i64,
+        publish: &PublishPolicy,
+        context: &mut OperatorContext<'_>,
+    ) -> Result<()> {
         let learner = &self.plan.learner;
-        if self.trainer.is_none() {
-            let is_due = model.watch.as_ref().is_some_and(|it| it.rows >= publish.min_rows && it.has_news());
-            if is_due && self.training.online.is_warm(&model.parameters) {
-                let made = self.online_model(slot)?;
-                self.publish(slot, Some(made), (&period_reason(end_ms), end_ms), scope.now_ms)?;
-            }
+        let rows = self.models.entry(slot).training_rows(learner, Some(end_ms));
+        let row_count = (rows.values.len() / (self.plan.columns() + 1)) as u64;
+        if row_count < publish.min_rows.min(learner.window_rows) {
             return Ok(());
         }
-        let rows = model.training_rows(learner, Some(end_ms));
-        if ((rows.values.len() / (self.plan.columns() + 1)) as u64) < publish.min_rows.min(learner.window_rows) {
-            return Ok(());
-        }
+
         // In a backlog, a period passes in much less than its length.
-        let is_live = self
-            .period_ended_ms
-            .zip(publish.every_ms)
-            .is_some_and(|(ended_ms, every_ms)| scope.now_ms.abs_diff(ended_ms) > every_ms / 2);
-        self.period_ended_ms = Some(scope.now_ms);
+        let is_live = match (self.period_ended_ms, publish.every_ms) {
+            (Some(ended_ms), Some(period_ms)) => context.now_ms.abs_diff(ended_ms) > period_ms / 2,
+            _ => false,
+        };
+        self.period_ended_ms = Some(context.now_ms);
+
         self.models.change(slot, |model| {
             let retraining = model.retraining.get_or_insert_default();
-            (retraining.fitting, retraining.fitting_end_ms) = (Some(rows), end_ms);
+            retraining.fitting = Some(rows);
+            retraining.fitting_end_ms = end_ms;
         });
 
         // A forest's scores decide which rows it learns, so a replay must switch to the new one at the same row.
-        self.finish_period(!is_live || self.plan.learner.algorithm == LearningAlgorithm::IsolationForest, scope)
+        let should_wait = !is_live || learner.algorithm == LearningAlgorithm::IsolationForest;
+        self.finish_period(should_wait, context)
     }
 
     /// Starts the fit of the period that has ended, if it is not running, and creates its version once it has finished.
-    pub(super) fn finish_period(&mut self, waits: bool, scope: &mut OperatorContext<'_>) -> Result<()> {
-        let slot = self.slot(scope)?;
+    #[deprecated(note = "RENAME finish_period publish_period_fit_when_done")]
+    pub(super) fn finish_period(&mut self, should_wait: bool, context: &mut OperatorContext<'_>) -> Result<()> {
+        let slot = self.slot(context)?;
         let model = self.models.entry(slot);
-        if let (Some(trainer), Some(retraining)) = (&mut self.trainer, &model.retraining)
+        if let Some(window_trainer) = &mut self.window_trainer
+            && let Some(retraining) = &model.retraining
             && let Some(rows) = &retraining.fitting
         {
-            if !trainer.is_fitting() {
-                trainer.start(model, rows.clone())?;
+            if !window_trainer.is_fitting() {
+                window_trainer.start(model, rows.clone())?;
             }
-            if let (Some(made), end_ms) = (trainer.finish(waits)?, retraining.fitting_end_ms) {
+            if let Some(fitted) = window_trainer.finish(should_wait)? {
+                let end_ms = retraining.fitting_end_ms;
                 self.models.change(slot, |model| model.retraining.get_or_insert_default().fitting = None);
-                self.publish(slot, made, (&period_reason(end_ms), end_ms), scope.now_ms)?;
+                self.publish(slot, fitted, &period_reason(end_ms), end_ms, context.now_ms)?;
             }
         }
 
@@ -100,6 +134,7 @@ impl LearnOperator {
     }
 }
 
+#[deprecated(note = "RENAME period_reason describe_period")]
 fn period_reason(end_ms: i64) -> String {
     format!("its rows before {}", ef_proto::losses::shown(end_ms))
 }

@@ -1,5 +1,5 @@
-//! `ML_LEARN` with `'algorithm' = 'q-learning'`: each row has a key's state and the reward for its previous action, and gets the
-//! next action.
+//! `ML_LEARN` with `'algorithm' = 'q-learning'`: each row has a key's state and the reward for its previous action, and
+//! gets the next action.
 //!
 //! State: see `KeyedEntryState`; an entry is a protobuf-encoded `QTable`.
 
@@ -51,74 +51,94 @@ pub struct QLearningOperator {
     policy: PolicySettings,
     tables: KeyedEntryState<QTable>,
     schema: SchemaRef,
-    unlearned: u64,
-    outliers: u64,
+    unlearned_rows: u64,
+    outlier_rows: u64,
 }
 
 impl QLearningOperator {
     pub fn new(plan: &plan::Learn, input: &Schema, output: &Schema, max_parallelism: u16) -> Result<QLearningOperator> {
+        let Some(policy) = plan.learner.policy.clone() else {
+            return Err(Error::invalid("the plan lacks the settings of Q-learning"));
+        };
+
         Ok(QLearningOperator {
             plan: plan.clone(),
-            policy: plan
-                .learner
-                .policy
-                .clone()
-                .ok_or_else(|| Error::invalid("the plan lacks the settings of Q-learning"))?,
+            policy,
             tables: KeyedEntryState::new(key_types(&plan.keys, input)?, max_parallelism, plan.ttl_ms)?,
             schema: output.to_arrow(),
-            unlearned: 0,
-            outliers: 0,
+            unlearned_rows: 0,
+            outlier_rows: 0,
         })
+    }
+
+    /// Creates the table of a new key, with the key as its random seed.
+    fn create_table(&mut self, slot: u32) {
+        let mut key = Vec::new();
+        self.tables.keys().encode(slot, &mut key);
+        self.tables.change(slot, |table| *table = QTable::new(&self.policy, hash_bytes(&key)));
+    }
+
+    /// Returns the reward to learn from, and counts one that is skipped.
+    #[inline]
+    fn extract_usable_reward(&mut self, label: TrainingLabel) -> Option<f64> {
+        match label {
+            // A rare large reward is what a policy must find, so only the limits of registers are outliers.
+            TrainingLabel::Known(reward) if is_register_limit(reward) && !self.plan.learner.learns_outliers => {
+                self.outlier_rows += 1;
+                None
+            }
+            TrainingLabel::Known(reward) => Some(reward),
+            TrainingLabel::Unusable => {
+                self.unlearned_rows += 1;
+                None
+            }
+            TrainingLabel::Missing => None,
+        }
     }
 }
 
 impl StreamOperator for QLearningOperator {
-    fn on_batch(&mut self, _input: usize, batch: RecordBatch, scope: &mut OperatorContext<'_>) -> Result<()> {
-        let QLearningOperator { plan, policy, tables, unlearned, outliers, .. } = &mut *self;
-        let count = batch.num_rows();
-        let keys: Vec<ArrayRef> = plan.keys.iter().map(|key| batch.column(*key).clone()).collect();
-        tables.tick(scope.now_ms);
+    fn on_batch(&mut self, _input: usize, batch: RecordBatch, context: &mut OperatorContext<'_>) -> Result<()> {
+        let row_count = batch.num_rows();
+        let keys: Vec<ArrayRef> = self.plan.keys.iter().map(|key| batch.column(*key).clone()).collect();
+        self.tables.tick(context.now_ms);
 
-        let slots = tables.find(&keys, RowSelection::All(if keys.is_empty() { 1 } else { count }), scope.store)?;
-        let mut rows = LearnerBatch::new(plan, &batch)?;
-        let mut chosen = Vec::with_capacity(count);
-        for (at, slot) in slots.into_iter().cycle().take(count).enumerate() {
-            if tables.entry(slot).is_empty() {
-                let mut key = Vec::new();
-                tables.keys().encode(slot, &mut key);
-                tables.change(slot, |table| *table = QTable::new(policy, hash_bytes(&key)));
+        // Without PARTITION BY, all rows share one slot.
+        let key_rows = if keys.is_empty() { 1 } else { row_count };
+        let slots = self.tables.find(&keys, RowSelection::All(key_rows), context.store)?;
+        let mut rows = LearnerBatch::new(&self.plan, &batch)?;
+
+        let mut choices = Vec::with_capacity(row_count);
+        for (row_index, slot) in slots.into_iter().cycle().take(row_count).enumerate() {
+            if self.tables.entry(slot).is_empty() {
+                self.create_table(slot);
             }
 
-            let row = rows.get(at).and_then(|(row, reward, ..)| Some((state_of(policy, row)?, reward)));
-            *unlearned += u64::from(matches!(row, None | Some((_, TrainingLabel::Unusable))));
-            chosen.push(tables.change(slot, |table| match row {
-                // A rare large reward is what a policy must find, so only the limits of registers are outliers.
-                Some((state, TrainingLabel::Known(reward)))
-                    if is_register_limit(reward) && !plan.learner.learns_outliers =>
-                {
-                    *outliers += 1;
-                    Some(table.step(policy, plan.learner.rate, state, None))
-                }
-                Some((state, TrainingLabel::Known(reward))) => {
-                    Some(table.step(policy, plan.learner.rate, state, Some(reward)))
-                }
-                Some((state, _)) => Some(table.step(policy, plan.learner.rate, state, None)),
+            if let Some(row) = rows.get(row_index)
+                && let Some(state) = state_of(&self.policy, row.inputs)
+            {
+                let reward = self.extract_usable_reward(row.label);
+                let choice =
+                    self.tables.change(slot, |table| table.step(&self.policy, self.plan.learner.rate, state, reward));
+                choices.push(Some(choice));
+            } else {
                 // The next reward is not for an action of the model.
-                None => {
-                    table.last = None;
-                    None
-                }
-            }));
+                self.tables.change(slot, |table| table.last = None);
+                self.unlearned_rows += 1;
+                choices.push(None);
+            }
         }
+        self.tables.settle();
 
-        tables.settle();
         let (actions, values) =
-            chosen.iter().map(|it| it.map_or((0, 0.0), |(action, value)| (i64::from(action), value))).unzip();
-        let tensors = [TensorValues::Int64(actions), TensorValues::Float64(values)]
-            .map(|values| Tensor::new(vec![count], values));
-        let valid = Some(chosen.iter().map(Option::is_some).collect());
-        let outputs = bound_columns(&plan.model, plan.learner.graph_outputs(), &tensors, valid)?;
-        scope.emit(&self.schema, [batch.columns(), &outputs].concat(), "cannot append a model's outputs to the rows")
+            choices.iter().map(|choice| choice.map_or((0, 0.0), |(action, value)| (i64::from(action), value))).unzip();
+        let tensors = [
+            Tensor::new(vec![row_count], TensorValues::Int64(actions)),
+            Tensor::new(vec![row_count], TensorValues::Float64(values)),
+        ];
+        let validity = choices.iter().map(Option::is_some).collect();
+        let outputs = bound_columns(&self.plan.model, self.plan.learner.graph_outputs(), &tensors, Some(validity))?;
+        context.emit(&self.schema, [batch.columns(), &outputs].concat(), "cannot append a model's outputs to the rows")
     }
 
     fn keyed(&self) -> Option<&dyn AnyKeyedState> {
@@ -130,7 +150,7 @@ impl StreamOperator for QLearningOperator {
     }
 
     fn count(&self, metrics: &OperatorMetrics) {
-        metrics.set(Counter::UnlearnedRows, self.unlearned);
-        metrics.set(Counter::OutlierRows, self.outliers);
+        metrics.set(Counter::UnlearnedRows, self.unlearned_rows);
+        metrics.set(Counter::OutlierRows, self.outlier_rows);
     }
 }

@@ -3,8 +3,8 @@
 //! rows that a crash rolls back. After a crash the restored versions are published again, and the registry ignores
 //! duplicates.
 //!
-//! A backlog can end more periods of `'publish.every'` between two barriers than a checkpoint should hold. These versions
-//! are then published at once. That is safe, because a replay creates the same ones.
+//! A backlog can end more periods of `'publish.every'` between two barriers than a checkpoint should hold. These
+//! versions are then published at once. That is safe, because a replay creates the same ones.
 
 use super::registry_writer::{RegistryWriter, StagedModelVersion};
 use crate::connector::PublishProgress;
@@ -34,7 +34,8 @@ const STAGED_MAX: usize = 1;
 const PERIODS_MAX: usize = 32;
 const PERIOD_BYTES_MAX: usize = 4 << 20;
 
-/// The checkpointed list of trained model versions that have not been published yet, stored after a format version byte.
+/// The checkpointed list of trained model versions that have not been published yet, stored after a format version
+/// byte.
 #[derive(Clone, PartialEq, Message)]
 struct PublisherState {
     /// The staged model versions, oldest first.
@@ -48,48 +49,51 @@ pub struct ModelVersionPublisher {
     /// Whether the versions belong to periods of event time.
     has_periods: bool,
     /// The origin recorded with each model version: the job's name, and the job and operator ids.
-    by: (String, String),
+    author: String,
+    operator_path: String,
     runtime: Handle,
     /// The model versions created since the last barrier.
-    made: Vec<StagedModelVersion>,
+    unstaged: Vec<StagedModelVersion>,
     /// The number of the last published version.
     last_number: u32,
     /// Set when the task is cancelled.
     pub(super) cancelled: Arc<AtomicBool>,
     waiting: PublisherState,
     /// The last completed checkpoint. Model versions staged up to this epoch are to be published.
-    complete: Epoch,
+    completed_epoch: Epoch,
     /// The background task that sends the oldest staged model version to the registry.
-    storing: Option<JoinHandle<Result<u32>>>,
+    store_task: Option<JoinHandle<Result<u32>>>,
     /// The last background task that reads whether a version is still held back.
-    refreshing: Option<JoinHandle<()>>,
+    refresh_task: Option<JoinHandle<()>>,
 }
 
 impl ModelVersionPublisher {
     /// The non-keyed checkpoint state of an `ML_LEARN` with no unpublished model versions: only the format version.
+    #[deprecated(note = "RENAME NOTHING EMPTY_STATE")]
     pub const NOTHING: [u8; 1] = [1];
 
     /// Creates the publisher; must be called within the worker's tokio runtime. An unreachable model registry is
-    /// reported through `server` as the reason why the subtask is stalled.
+    /// reported through `stall_reporter` as the reason why the subtask is stalled.
     pub fn new(
         registry: ModelRegistry,
         plan: &plan::Learn,
         publish: &PublishPolicy,
         (name, job, operator): (&str, &JobId, OperatorId),
-        server: StallReporter,
+        stall_reporter: StallReporter,
     ) -> ModelVersionPublisher {
         ModelVersionPublisher {
-            writer: Arc::new(RegistryWriter::new(registry, plan, publish, server)),
+            writer: Arc::new(RegistryWriter::new(registry, plan, publish, stall_reporter)),
             has_periods: publish.every_ms.is_some(),
-            by: (format!("job {name}"), format!("{job}/{operator}")),
+            author: format!("job {name}"),
+            operator_path: format!("{job}/{operator}"),
             runtime: Handle::current(),
-            made: Vec::new(),
+            unstaged: Vec::new(),
             last_number: 0,
             cancelled: Arc::default(),
             waiting: PublisherState::default(),
-            complete: Epoch(0),
-            storing: None,
-            refreshing: None,
+            completed_epoch: Epoch(0),
+            store_task: None,
+            refresh_task: None,
         }
     }
 
@@ -97,63 +101,75 @@ impl ModelVersionPublisher {
         self.waiting.staged.len() < STAGED_MAX
     }
 
-    /// Adds a model version to stage at the next barrier. Unless it belongs to a period of event time, it replaces any other that
-    /// was added since the last barrier. `file` takes a matrix of encoded rows, or an image.
+    /// Adds a model version to stage at the next barrier. Unless it belongs to a period of event time, it replaces any
+    /// other that was added since the last barrier. `file` takes a matrix of encoded rows, or an image.
+    #[deprecated(note = "RENAME add add_version")]
     pub fn add(
         &mut self,
         plan: &plan::Learn,
         file: Vec<u8>,
-        made: VersionStatistics,
-        why: &str,
+        statistics: VersionStatistics,
+        reason: &str,
         now_ms: i64,
     ) -> Result<()> {
         let file = with_encoded_inputs(file, &plan.model.inputs, &plan.learner.encodings)?;
-        let metrics =
-            [("rows", Some(made.rows as f64)), ("loss", made.loss), ("sites", made.sites.map(|sites| sites as f64))];
-        let algorithm = match made.compared.iter().find(|algorithm| algorithm.chosen) {
+        let metrics = [
+            ("rows", Some(statistics.rows as f64)),
+            ("loss", statistics.loss),
+            ("sites", statistics.sites.map(|sites| sites as f64)),
+        ];
+        let algorithm = match statistics.compared.iter().find(|algorithm| algorithm.chosen) {
             Some(chosen) => format!("auto ({})", chosen.name),
             None if plan.federation.is_some() => format!("federated {}", plan.learner.algorithm.name()),
             None => plan.learner.algorithm.name().into(),
         };
+
         let version = ModelVersion {
             model: plan.model.path.clone(),
             sha256: sha256(&file),
             bytes: file.len() as u64,
             at_ms: now_ms.max(0) as u64,
-            by: self.by.0.clone(),
-            checkpoint: self.by.1.clone(),
-            source: format!("{algorithm}: {why}"),
+            by: self.author.clone(),
+            checkpoint: self.operator_path.clone(),
+            source: format!("{algorithm}: {reason}"),
             signature: signature(plan),
-            profile: made.profile,
+            profile: statistics.profile,
             metrics: metrics.into_iter().filter_map(|(name, value)| Some((name.to_string(), value?))).collect(),
-            window_end_ms: made.window_end_ms,
-            parameters: made.parameters,
-            compared: made.compared,
-            constant: made.constant,
+            window_end_ms: statistics.window_end_ms,
+            parameters: statistics.parameters,
+            compared: statistics.compared,
+            constant: statistics.constant,
             ..ModelVersion::default()
         };
 
         if !self.has_periods {
-            self.made.retain(StagedModelVersion::is_verdict);
+            self.unstaged.retain(StagedModelVersion::is_verdict);
         }
         let staged = StagedModelVersion {
             version,
             file: file.into(),
-            validation: made.validation,
+            validation: statistics.validation,
             ..StagedModelVersion::default()
         };
-        self.made.push(staged.with_verdict(made.verdict.unwrap_or(GateVerdict::Passed)));
+        self.unstaged.push(staged.with_verdict(statistics.verdict.unwrap_or(GateVerdict::Passed)));
 
-        let all = self.made.iter().chain(&self.waiting.staged).map(Message::encoded_len);
-        let is_full = all.clone().count() > PERIODS_MAX || all.sum::<usize>() > PERIOD_BYTES_MAX;
-        if is_full && self.has_periods { self.publish_now() } else { Ok(()) }
+        if self.has_periods && self.has_too_many_pending_versions() {
+            self.publish_now()?;
+        }
+        Ok(())
+    }
+
+    fn has_too_many_pending_versions(&self) -> bool {
+        let count = self.unstaged.len() + self.waiting.staged.len();
+        let bytes: usize = self.unstaged.iter().chain(&self.waiting.staged).map(Message::encoded_len).sum();
+        count > PERIODS_MAX || bytes > PERIOD_BYTES_MAX
     }
 
     /// Adds the verdict of the sites on a registered version, to stage at the next barrier.
     pub fn add_verdict(&mut self, plan: &plan::Learn, number: u32, verdict: GateVerdict) {
         let version =
-            ModelVersion { model: plan.model.path.clone(), number, by: self.by.0.clone(), ..ModelVersion::default() };
-        self.made.push(StagedModelVersion { version, ..StagedModelVersion::default() }.with_verdict(verdict));
+            ModelVersion { model: plan.model.path.clone(), number, by: self.author.clone(), ..ModelVersion::default() };
+        self.unstaged.push(StagedModelVersion { version, ..StagedModelVersion::default() }.with_verdict(verdict));
     }
 
     pub fn describe_held_version(&self) -> Option<InputWarning> {
@@ -162,17 +178,25 @@ impl ModelVersionPublisher {
 
     /// A version may have been held back before a restart, and a user may have promoted it since.
     fn refresh_held_version(&mut self) {
-        let is_due = |task: &JoinHandle<()>| task.is_finished() && self.describe_held_version().is_some();
-        if self.storing.is_none() && self.refreshing.as_ref().is_none_or(is_due) {
+        if self.store_task.is_some() {
+            return;
+        }
+
+        let is_due =
+            self.refresh_task.as_ref().is_none_or(|task| task.is_finished() && self.describe_held_version().is_some());
+        if is_due {
             let writer = self.writer.clone();
-            self.refreshing = Some(self.runtime.spawn(async move { writer.refresh_held_version().await }));
+            self.refresh_task = Some(self.runtime.spawn(async move { writer.refresh_held_version().await }));
         }
     }
 
     /// Publishes all versions without waiting for their checkpoint, and returns when the registry has them.
     fn publish_now(&mut self) -> Result<()> {
-        self.waiting.staged.append(&mut self.made);
-        self.waiting.staged.iter_mut().for_each(|staged| staged.epoch = 0);
+        self.waiting.staged.append(&mut self.unstaged);
+        for staged in &mut self.waiting.staged {
+            staged.epoch = 0;
+        }
+
         self.store_next();
         while !matches!(self.published()?, PublishProgress::All) {
             if self.cancelled.load(Ordering::Relaxed) {
@@ -189,83 +213,98 @@ impl ModelVersionPublisher {
     /// Restores the staged model versions and publishes them at once, because the restored checkpoint is complete.
     pub fn restore(&mut self, blobs: &[Vec<u8>]) -> Result<()> {
         for blob in blobs {
-            let message = blob.strip_prefix(&ModelVersionPublisher::NOTHING);
-            let message = message
-                .ok_or_else(|| Error::corrupt("the stored model versions of an ML_LEARN have an unknown format"))?;
-            let staged = PublisherState::decode(message)
-                .corrupt(|| "cannot decode the stored model versions of an ML_LEARN".into())?
-                .staged;
-            self.waiting.staged.extend(staged.into_iter().map(|staged| StagedModelVersion { epoch: 0, ..staged }));
+            let Some(message) = blob.strip_prefix(&ModelVersionPublisher::NOTHING) else {
+                return Err(Error::corrupt("the stored model versions of an ML_LEARN have an unknown format"));
+            };
+            let state = PublisherState::decode(message)
+                .corrupt(|| "cannot decode the stored model versions of an ML_LEARN".into())?;
+            for staged in state.staged {
+                self.waiting.staged.push(StagedModelVersion { epoch: 0, ..staged });
+            }
         }
+
         self.store_next();
         Ok(())
     }
 
+    #[deprecated(note = "RENAME store_next start_storing_next_version")]
     fn store_next(&mut self) {
-        let next = self.waiting.staged.first().filter(|next| next.epoch <= self.complete.0 && self.storing.is_none());
-        let Some(mut staged) = next.cloned() else { return };
+        let Some(oldest) = self.waiting.staged.first() else { return };
+        if oldest.epoch > self.completed_epoch.0 || self.store_task.is_some() {
+            return;
+        }
+
+        let mut staged = oldest.clone();
         if staged.version.window_end_ms != 0 {
             staged.version.number = self.last_number + 1;
         }
 
         let writer = self.writer.clone();
-        self.refreshing.iter().for_each(JoinHandle::abort);
-        self.storing = Some(self.runtime.spawn(async move { writer.store(staged).await }));
+        self.refresh_task.iter().for_each(JoinHandle::abort);
+        self.store_task = Some(self.runtime.spawn(async move { writer.store(staged).await }));
     }
 }
 
 /// Describes the inputs and outputs of a learner's versions for users.
+#[deprecated(note = "RENAME signature describe_signature")]
 fn signature(plan: &plan::Learn) -> String {
-    let inputs = match &plan.model.inputs.fields {
-        _ if plan.model.takes_image() => "image".into(),
-        fields if plan.learner.encodings.is_empty() => format!("`input` f32 [N, {}]", fields.len()),
-        fields => {
-            let input = |(field, encoding): (&ef_proto::schema::Field, &plan::InputEncoding)| {
-                if encoding.categories.is_empty() {
-                    format!("`{}` f32 [N, {}]", field.name, encoding.columns())
-                } else {
-                    format!("`{}` string [N]", field.name)
-                }
-            };
-            fields.iter().zip(&plan.learner.encodings).map(input).collect::<Vec<_>>().join(", ")
-        }
+    let fields = &plan.model.inputs.fields;
+    let encodings = &plan.learner.encodings;
+
+    let inputs = if plan.model.takes_image() {
+        "image".into()
+    } else if encodings.is_empty() {
+        format!("`input` f32 [N, {}]", fields.len())
+    } else {
+        let inputs: Vec<String> =
+            fields.iter().zip(encodings).map(|(field, encoding)| describe_input(&field.name, encoding)).collect();
+        inputs.join(", ")
     };
     format!("{inputs} → `{}`", plan.learner.graph_outputs().join("`, `"))
 }
 
+fn describe_input(name: &str, encoding: &plan::InputEncoding) -> String {
+    if encoding.categories.is_empty() {
+        format!("`{name}` f32 [N, {}]", encoding.columns())
+    } else {
+        format!("`{name}` string [N]")
+    }
+}
+
 impl CheckpointPublisher for ModelVersionPublisher {
     fn stage(&mut self, epoch: Epoch) -> Vec<u8> {
-        for mut made in self.made.drain(..) {
-            (made.epoch, made.version.checkpoint) = (epoch.0, format!("{}/{epoch}", self.by.1));
-            self.waiting.staged.push(made);
+        for mut staged in self.unstaged.drain(..) {
+            staged.epoch = epoch.0;
+            staged.version.checkpoint = format!("{}/{epoch}", self.operator_path);
+            self.waiting.staged.push(staged);
         }
         [&ModelVersionPublisher::NOTHING[..], &self.waiting.encode_to_vec()].concat()
     }
 
     fn commit(&mut self, epoch: Epoch) {
-        self.complete = self.complete.max(epoch);
+        self.completed_epoch = self.completed_epoch.max(epoch);
         self.store_next();
         self.refresh_held_version();
     }
 
     fn published(&mut self) -> Result<PublishProgress> {
-        if let Some(ended) = self.storing.as_mut().and_then(|storing| storing.now_or_never()) {
-            self.storing = None;
-            self.last_number = ended.internal(|| "publishing a version".into())??;
+        if let Some(result) = self.store_task.as_mut().and_then(|task| task.now_or_never()) {
+            self.store_task = None;
+            self.last_number = result.internal(|| "publishing a version".into())??;
             self.waiting.staged.remove(0);
             self.store_next();
         }
-        Ok(self
-            .waiting
-            .staged
-            .first()
-            .map_or(PublishProgress::All, |next| PublishProgress::UpTo(Epoch(next.epoch.saturating_sub(1)))))
+
+        Ok(match self.waiting.staged.first() {
+            Some(oldest) => PublishProgress::UpTo(Epoch(oldest.epoch.saturating_sub(1))),
+            None => PublishProgress::All,
+        })
     }
 }
 
 impl Drop for ModelVersionPublisher {
     fn drop(&mut self) {
-        self.storing.iter().for_each(JoinHandle::abort);
-        self.refreshing.iter().for_each(JoinHandle::abort);
+        self.store_task.iter().for_each(JoinHandle::abort);
+        self.refresh_task.iter().for_each(JoinHandle::abort);
     }
 }

@@ -36,6 +36,7 @@ pub struct StagedModelVersion {
 }
 
 impl StagedModelVersion {
+    #[deprecated(note = "RENAME is_verdict is_verdict_only")]
     pub fn is_verdict(&self) -> bool {
         self.file.is_empty()
     }
@@ -75,6 +76,7 @@ impl RegistryWriter {
     }
 
     /// Returns the version's number. Retries for as long as the registry is unreachable.
+    #[deprecated(note = "RENAME store store_with_retries")]
     pub async fn store(&self, staged: StagedModelVersion) -> Result<u32> {
         loop {
             match self.try_store(&staged).await {
@@ -125,6 +127,7 @@ impl RegistryWriter {
         Ok(*number)
     }
 
+    #[deprecated(note = "RENAME find_verdict decide_verdict")]
     async fn find_verdict(&self, staged: &StagedModelVersion) -> Result<GateVerdict> {
         if let Some(rows) = &staged.validation {
             let candidate = VersionFile { version: staged.version.clone(), file: staged.file.clone() };

@@ -26,70 +26,109 @@ pub enum TrainingLabel {
     Unusable,
 }
 
+impl TrainingLabel {
+    #[inline]
+    fn from_class_index(index: Option<usize>) -> TrainingLabel {
+        index.map_or(TrainingLabel::Unusable, |index| TrainingLabel::Known(index as f64))
+    }
+}
+
 /// A batch converted to rows of numbers for training a model, with space for the model's predictions.
 pub struct LearnerBatch {
-    inputs: usize,
+    inputs_per_row: usize,
     /// The encoded inputs in row-major order.
     values: Vec<f64>,
     /// Whether the learner can use the row: each input fits the `f32` of a published model, or is a missing value that
     /// the learner accepts. Its categories are known, and its arrays have the declared length.
-    is_whole: Vec<bool>,
+    is_usable: Vec<bool>,
     labels: Vec<TrainingLabel>,
     times: Vec<Option<i64>>,
     resets: Option<BooleanArray>,
-    width: usize,
-    /// The predictions, `width` values per row.
+    scores_per_row: usize,
+    /// The predictions, in row-major order.
     scores: Vec<f64>,
     is_scored: Vec<bool>,
     /// The outputs of the graph that has predicted the rows, if any.
     graph_outputs: Option<Vec<Tensor>>,
 }
 
-fn is_finite(value: f64) -> bool {
+/// One usable row of a [`LearnerBatch`], with the space for its prediction.
+pub struct LearnerRow<'a> {
+    pub inputs: &'a [f64],
+    pub label: TrainingLabel,
+    pub scores: &'a mut [f64],
+    pub is_scored: &'a mut bool,
+}
+
+/// A declared input of a model, and its position in an encoded row.
+struct EncodedInput<'a> {
+    name: &'a str,
+    encoding: &'a InputEncoding,
+    /// The position of the input's first number.
+    offset: usize,
+}
+
+fn is_finite_as_f32(value: f64) -> bool {
     (value as f32).is_finite()
 }
 
-/// Each declared input's name and encoding, and the position of its first number in an encoded row.
-fn encoded_inputs(plan: &plan::Learn) -> impl Iterator<Item = (&str, &InputEncoding, usize)> {
+/// Lists the model's inputs. One without a declared encoding is a single number.
+fn list_encoded_inputs(plan: &plan::Learn) -> impl Iterator<Item = EncodedInput<'_>> {
     const NUMBER: &InputEncoding = &InputEncoding { categories: Vec::new(), length: 0 };
     let encodings = plan.learner.encodings.iter().chain(std::iter::repeat(NUMBER));
-    plan.model.inputs.fields.iter().zip(encodings).scan(0, |next, (field, encoding)| {
-        *next += encoding.columns();
-        Some((field.name.as_str(), encoding, *next - encoding.columns()))
+
+    let mut next_offset = 0;
+    plan.model.inputs.fields.iter().zip(encodings).map(move |(field, encoding)| {
+        let offset = next_offset;
+        next_offset += encoding.columns();
+        EncodedInput { name: &field.name, encoding, offset }
     })
 }
 
 /// The inputs that are single numbers, with their positions in an encoded row. Only they have a profile.
+#[deprecated(note = "RENAME profiled_inputs list_scalar_inputs")]
 pub fn profiled_inputs(plan: &plan::Learn) -> impl Iterator<Item = (&str, usize)> {
-    encoded_inputs(plan).filter(|(_, encoding, _)| encoding.is_number()).map(|(name, _, at)| (name, at))
+    list_encoded_inputs(plan).filter(|input| input.encoding.is_number()).map(|input| (input.name, input.offset))
 }
 
 /// The name of each number in an encoded row: that of its input, and for an array with the index.
 pub fn column_names(plan: &plan::Learn) -> Vec<String> {
-    let name =
-        |name: &str, is_array: bool, index: usize| if is_array { format!("{name}[{index}]") } else { name.into() };
-    encoded_inputs(plan)
-        .flat_map(|(input, it, _)| (1..=it.columns()).map(move |index| name(input, it.length > 0, index)))
-        .collect()
+    let mut names = Vec::new();
+    for EncodedInput { name, encoding, .. } in list_encoded_inputs(plan) {
+        let is_array = encoding.length > 0;
+        for index in 1..=encoding.columns() {
+            names.push(if is_array { format!("{name}[{index}]") } else { name.into() });
+        }
+    }
+    names
 }
 
 /// Splits a batch so that the encoded rows of each part take little memory.
+#[deprecated(note = "RENAME parts split_batch")]
 pub fn parts<'a>(plan: &plan::Learn, batch: &'a RecordBatch) -> impl Iterator<Item = RecordBatch> + use<'a> {
-    let rows = (PART_VALUES_MAX / (plan.columns() * plan.learner.classes.len().max(1)).max(1)).max(1);
-    (0..batch.num_rows()).step_by(rows).map(move |from| batch.slice(from, rows.min(batch.num_rows() - from)))
+    let values_per_row = (plan.columns() * plan.learner.classes.len().max(1)).max(1);
+    let part_rows = (PART_VALUES_MAX / values_per_row).max(1);
+    (0..batch.num_rows())
+        .step_by(part_rows)
+        .map(move |offset| batch.slice(offset, part_rows.min(batch.num_rows() - offset)))
 }
 
 /// The numbers of a column, with NaN for NULL.
 fn numbers_or_nan(column: &ArrayRef) -> Result<Vec<f64>> {
     let mut values = numbers(column)?;
     if let Some(nulls) = column.nulls() {
-        values.iter_mut().zip(nulls).filter(|(_, is_valid)| !is_valid).for_each(|(value, _)| *value = f64::NAN);
+        for (value, is_valid) in values.iter_mut().zip(nulls) {
+            if !is_valid {
+                *value = f64::NAN;
+            }
+        }
     }
     Ok(values)
 }
 
-/// Writes the numbers of one input into each of `rows`. An unknown category or a wrong length becomes infinity, which no
-/// learner uses.
+/// Writes the numbers of one input into each of `rows`. An unknown category or a wrong length becomes infinity, which
+/// no learner uses.
+#[deprecated(note = "RENAME encode encode_input_column")]
 fn encode<'a>(column: &ArrayRef, encoding: &InputEncoding, rows: impl Iterator<Item = &'a mut [f64]>) -> Result<()> {
     if let Some(strings) = column.as_string_opt::<i32>() {
         let positions: HashMap<&str, usize> = encoding.categories.iter().map(String::as_str).zip(0..).collect();
@@ -116,169 +155,190 @@ fn encode<'a>(column: &ArrayRef, encoding: &InputEncoding, rows: impl Iterator<I
 
 impl LearnerBatch {
     pub fn new(plan: &plan::Learn, batch: &RecordBatch) -> Result<LearnerBatch> {
-        let inputs = plan.columns();
-        let rows = batch.num_rows();
-        let mut times = Vec::new();
-        let mut values = vec![0.0; rows * inputs];
-        let width = width(&plan.learner, inputs);
-        for (arg, (_, encoding, at)) in plan.args.iter().zip(encoded_inputs(plan)) {
-            encode(batch.column(*arg), encoding, values.chunks_exact_mut(inputs).map(|row| &mut row[at..]))?;
+        let row_count = batch.num_rows();
+        let inputs_per_row = plan.columns();
+        let scores_per_row = width(&plan.learner, inputs_per_row);
+
+        let mut values = vec![0.0; row_count * inputs_per_row];
+        for (column, EncodedInput { encoding, offset, .. }) in plan.args.iter().zip(list_encoded_inputs(plan)) {
+            let rows = values.chunks_exact_mut(inputs_per_row).map(|row| &mut row[offset..]);
+            encode(batch.column(*column), encoding, rows)?;
         }
 
-        let is_usable = |value: &f64| is_finite(*value) || plan.model.null_is_missing && value.is_nan();
         // Counting is vectorized, and most batches have only finite values.
-        let is_whole = if values.iter().filter(|value| value.abs() <= f64::from(f32::MAX)).count() == values.len() {
-            vec![true; rows]
+        let finite_values = values.iter().filter(|value| value.abs() <= f64::from(f32::MAX)).count();
+        let is_usable = if finite_values == values.len() {
+            vec![true; row_count]
         } else {
-            values.chunks_exact(inputs).map(|row| row.iter().all(is_usable)).collect()
+            let is_usable_value =
+                |value: &f64| is_finite_as_f32(*value) || (plan.model.null_is_missing && value.is_nan());
+            values.chunks_exact(inputs_per_row).map(|row| row.iter().all(is_usable_value)).collect()
         };
-        let labels = match plan.label {
-            Some(label) => read_labels(&plan.learner, batch.column(label))?,
-            None => vec![TrainingLabel::Known(0.0); rows],
-        };
-        plan.time.map_or(Ok(()), |time| times_ms(batch.column(time), &mut times))?;
 
-        let resets = plan.reset.map(|reset| batch.column(reset).as_boolean().clone());
-        let scores = vec![0.0; rows * width];
-        let is_scored = vec![false; rows];
+        let labels = match plan.label {
+            Some(column) => read_labels(&plan.learner, batch.column(column))?,
+            None => vec![TrainingLabel::Known(0.0); row_count],
+        };
+        let mut times = Vec::new();
+        if let Some(column) = plan.time {
+            times_ms(batch.column(column), &mut times)?;
+        }
+
         Ok(LearnerBatch {
-            inputs,
+            inputs_per_row,
             values,
-            is_whole,
+            is_usable,
             labels,
             times,
-            resets,
-            width,
-            scores,
-            is_scored,
+            resets: plan.reset.map(|column| batch.column(column).as_boolean().clone()),
+            scores_per_row,
+            scores: vec![0.0; row_count * scores_per_row],
+            is_scored: vec![false; row_count],
             graph_outputs: None,
         })
     }
 
     /// The number of rows whose inputs the learner cannot use.
+    #[deprecated(note = "RENAME unusable count_unusable_rows")]
     pub fn unusable(&self) -> u64 {
-        self.is_whole.iter().filter(|is_whole| !**is_whole).count() as u64
+        self.is_usable.iter().filter(|is_usable| !**is_usable).count() as u64
     }
 
     /// Whether the row starts a new warm-up.
-    pub fn resets(&self, at: usize) -> bool {
-        self.resets.as_ref().is_some_and(|resets| resets.is_valid(at) && resets.value(at))
+    #[deprecated(note = "RENAME resets is_reset_row")]
+    pub fn resets(&self, row: usize) -> bool {
+        self.resets.as_ref().is_some_and(|resets| resets.is_valid(row) && resets.value(row))
     }
 
-    pub fn time_ms(&self, at: usize) -> i64 {
-        self.times.get(at).copied().flatten().unwrap_or(i64::MIN)
+    pub fn time_ms(&self, row: usize) -> i64 {
+        self.times.get(row).copied().flatten().unwrap_or(i64::MIN)
     }
 
-    /// Returns a row's inputs and label, and the output slots for its prediction. None if the row is not usable.
+    /// Returns None if the row is not usable.
     #[inline]
-    pub fn get(&mut self, at: usize) -> Option<(&[f64], TrainingLabel, &mut [f64], &mut bool)> {
-        let row = &self.values[at * self.inputs..][..self.inputs];
-        let scores = &mut self.scores[at * self.width..][..self.width];
-        self.is_whole[at].then_some((row, self.labels[at], scores, &mut self.is_scored[at]))
+    #[deprecated(note = "RENAME get get_usable_row")]
+    pub fn get(&mut self, row: usize) -> Option<LearnerRow<'_>> {
+        let inputs = &self.values[row * self.inputs_per_row..][..self.inputs_per_row];
+        let scores = &mut self.scores[row * self.scores_per_row..][..self.scores_per_row];
+        if !self.is_usable[row] {
+            return None;
+        }
+        Some(LearnerRow { inputs, label: self.labels[row], scores, is_scored: &mut self.is_scored[row] })
     }
 
     /// Predicts all rows with a learned graph. The scores are the last output, or the second of a detector.
     pub fn predict_with(&mut self, graph: &ModelRunner, learner: &LearnerConfig) -> Result<()> {
         let values = TensorValues::Float32(self.values.iter().map(|value| *value as f32).collect());
-        let outputs = graph.run(Tensor::new(vec![self.is_whole.len(), self.inputs], values))?;
-        if let Some(scores) =
-            outputs.last().filter(|_| learner.algorithm.needs_label()).and_then(|scores| scores.values.float64())
+        let outputs = graph.run(Tensor::new(vec![self.is_usable.len(), self.inputs_per_row], values))?;
+
+        if learner.algorithm.needs_label()
+            && let Some(scores) = outputs.last().and_then(|output| output.values.float64())
         {
             self.scores = scores.into_owned();
         }
-
-        if let Some(scores) =
-            outputs.get(1).filter(|_| learner.anomalies.is_some()).and_then(|scores| scores.values.float64())
+        if learner.anomalies.is_some()
+            && let Some(scores) = outputs.get(1).and_then(|output| output.values.float64())
         {
-            self.scores.iter_mut().step_by(self.width).zip(scores.iter()).for_each(|(stored, score)| *stored = *score);
+            for (stored, score) in self.scores.iter_mut().step_by(self.scores_per_row).zip(scores.iter()) {
+                *stored = *score;
+            }
         }
 
-        self.is_scored.clone_from(&self.is_whole);
+        self.is_scored.clone_from(&self.is_usable);
         self.graph_outputs = Some(outputs);
         Ok(())
     }
 
     /// Converts the predictions to the model's declared output columns, in the same way as for its published ONNX file.
+    #[deprecated(note = "RENAME outputs into_output_columns")]
     pub fn outputs(self, plan: &plan::Learn) -> Result<Vec<ArrayRef>> {
-        let rows = self.is_scored.len();
+        let row_count = self.is_scored.len();
         let learner = &plan.learner;
         let fields = &plan.model.outputs.fields;
-        let valid = Some(NullBuffer::from(self.is_scored)).filter(|valid| valid.null_count() > 0);
-        let mut tensors = Vec::new();
+        let validity = Some(NullBuffer::from(self.is_scored)).filter(|validity| validity.null_count() > 0);
 
-        match (self.graph_outputs, learner.anomalies) {
-            // A graph that was fitted before the job's SQL asked for the distance has none.
-            (Some(outputs), _) if outputs.len() >= learner.graph_outputs().len() => tensors = outputs,
-            _ if learner.has_window() => {
-                return Ok(fields
-                    .iter()
-                    .map(|field| arrow_array::new_null_array(&field.ty.to_arrow(), rows))
-                    .collect());
-            }
-            (_, Some(anomalies)) => {
-                let column = |field| baseline_column(plan, field, &self.scores, anomalies.threshold, valid.clone());
-                return Ok(fields.iter().map(column).collect());
-            }
-            _ => {
-                let scores = self.scores.chunks_exact(self.width);
-                if !learner.classes.is_empty() {
-                    tensors.push(Tensor::new(
-                        vec![rows],
-                        labels(learner).pick(&Vec::from_iter(scores.clone().map(winner))),
-                    ));
-                }
-
-                tensors.push(match learner.algorithm {
-                    LearningAlgorithm::KMeans => Tensor::new(
-                        vec![rows],
-                        TensorValues::Float64(scores.map(|it| it[winner(it)].abs().sqrt()).collect()),
-                    ),
-                    _ => Tensor::new(vec![rows, self.width], TensorValues::Float64(self.scores)),
-                });
-            }
+        // A graph that was fitted before the job's SQL asked for the distance has too few outputs.
+        if let Some(outputs) = self.graph_outputs
+            && outputs.len() >= learner.graph_outputs().len()
+        {
+            return bound_columns(&plan.model, learner.graph_outputs(), &outputs, validity);
         }
-        bound_columns(&plan.model, learner.graph_outputs(), &tensors, valid)
+        if learner.has_window() {
+            return Ok(fields
+                .iter()
+                .map(|field| arrow_array::new_null_array(&field.ty.to_arrow(), row_count))
+                .collect());
+        }
+        if let Some(anomalies) = learner.anomalies {
+            return Ok(fields
+                .iter()
+                .map(|field| baseline_column(plan, field, &self.scores, anomalies.threshold, validity.clone()))
+                .collect());
+        }
+
+        let mut tensors = Vec::new();
+        let row_scores = self.scores.chunks_exact(self.scores_per_row);
+        if !learner.classes.is_empty() {
+            let winners = Vec::from_iter(row_scores.clone().map(winner));
+            tensors.push(Tensor::new(vec![row_count], labels(learner).pick(&winners)));
+        }
+
+        if learner.algorithm == LearningAlgorithm::KMeans {
+            let distances = row_scores.map(|scores| scores[winner(scores)].abs().sqrt()).collect();
+            tensors.push(Tensor::new(vec![row_count], TensorValues::Float64(distances)));
+        } else {
+            tensors.push(Tensor::new(vec![row_count, self.scores_per_row], TensorValues::Float64(self.scores)));
+        }
+        bound_columns(&plan.model, learner.graph_outputs(), &tensors, validity)
     }
 }
 
 /// An output column of a baseline. `scores` has the score and the position of the cause of each row.
+#[deprecated(note = "RENAME baseline_column build_baseline_output_column")]
 fn baseline_column(
     plan: &plan::Learn,
     field: &Field,
     scores: &[f64],
     threshold: f64,
-    valid: Option<NullBuffer>,
+    validity: Option<NullBuffer>,
 ) -> ArrayRef {
-    let rows = scores.as_chunks::<2>().0.iter();
+    let (pairs, _) = scores.as_chunks::<2>();
+    let rows = pairs.iter();
+
     match field.ty {
-        DataType::Boolean => Arc::new(BooleanArray::new(rows.map(|[score, _]| *score > threshold).collect(), valid)),
-        DataType::Float32 => Arc::new(Float32Array::new(rows.map(|[score, _]| *score as f32).collect(), valid)),
-        DataType::Float64 => Arc::new(Float64Array::new(rows.map(|[score, _]| *score).collect(), valid)),
+        DataType::Boolean => Arc::new(BooleanArray::new(rows.map(|[score, _]| *score > threshold).collect(), validity)),
+        DataType::Float32 => Arc::new(Float32Array::new(rows.map(|[score, _]| *score as f32).collect(), validity)),
+        DataType::Float64 => Arc::new(Float64Array::new(rows.map(|[score, _]| *score).collect(), validity)),
         _ => {
             let names = column_names(plan);
-            let is_valid = |row| valid.as_ref().is_none_or(|valid| valid.is_valid(row));
-            Arc::new(StringArray::from_iter(
-                rows.enumerate().map(|(row, [_, cause])| is_valid(row).then(|| &names[*cause as usize])),
-            ))
+            let causes = rows.enumerate().map(|(row, [_, cause])| {
+                let is_valid = validity.as_ref().is_none_or(|validity| validity.is_valid(row));
+                is_valid.then(|| &names[*cause as usize])
+            });
+            Arc::new(StringArray::from_iter(causes))
         }
     }
 }
 
 fn read_labels(learner: &LearnerConfig, column: &ArrayRef) -> Result<Vec<TrainingLabel>> {
-    let known = |position: Option<usize>| {
-        position.map_or(TrainingLabel::Unusable, |position| TrainingLabel::Known(position as f64))
-    };
-    if let Some(texts) = column.as_string_opt::<i32>() {
-        let label = |text: &str| known(learner.classes.iter().position(|class| class == text));
-        return Ok(texts.iter().map(|text| text.map_or(TrainingLabel::Missing, label)).collect());
+    if let Some(strings) = column.as_string_opt::<i32>() {
+        let labels = strings.iter().map(|string| match string {
+            Some(string) => TrainingLabel::from_class_index(learner.classes.iter().position(|class| class == string)),
+            None => TrainingLabel::Missing,
+        });
+        return Ok(labels.collect());
     }
 
     let classes = learner.numbered_classes().unwrap_or_default();
     let nulls = column.nulls();
-    let label = |(at, value): (usize, f64)| match learner.classes.is_empty() {
-        _ if nulls.is_some_and(|nulls| nulls.is_null(at)) => TrainingLabel::Missing,
-        true if is_finite(value) => TrainingLabel::Known(value),
-        _ => known(classes.iter().position(|class| *class as f64 == value)),
-    };
-    Ok(numbers(column)?.into_iter().enumerate().map(label).collect())
+    let labels = numbers(column)?.into_iter().enumerate().map(|(row, value)| {
+        if nulls.is_some_and(|nulls| nulls.is_null(row)) {
+            TrainingLabel::Missing
+        } else if learner.classes.is_empty() && is_finite_as_f32(value) {
+            TrainingLabel::Known(value)
+        } else {
+            TrainingLabel::from_class_index(classes.iter().position(|class| *class as f64 == value))
+        }
+    });
+    Ok(labels.collect())
 }

@@ -1,6 +1,6 @@
-//! The half of a federated `ML_LEARN` in the top tier. It keeps the newest sums of each site, and publishes their merged
-//! model. So there are no rounds: an offline site counts with what it sent last, until it is deleted. The [`SiteGate`]
-//! decides which sites are merged, and which versions are promoted.
+//! The half of a federated `ML_LEARN` in the top tier. It keeps the newest sums of each site, and publishes their
+//! merged model. So there are no rounds: an offline site counts with what it sent last, until it is deleted. The
+//! [`SiteGate`] decides which sites are merged, and which versions are promoted.
 //!
 //! State: one `KeyedEntryState` entry, a protobuf-encoded `MergeState`, and the blob of the [`ModelVersionPublisher`].
 
@@ -32,7 +32,8 @@ use std::collections::BTreeMap;
 /// The most bytes of the sums of all sites.
 const SUMS_BYTES_MAX: usize = 64 << 20;
 
-/// Parameters that differ by a smaller fraction make no new version. That ends the Newton steps once they have converged.
+/// Parameters that differ by a smaller fraction make no new version. That ends the Newton steps once they have
+/// converged.
 const TOLERANCE: f64 = 1e-9;
 
 /// After the first site has validated a version, the others have one publish interval and this much longer.
@@ -92,7 +93,7 @@ pub struct SiteMergeOperator {
     publisher: Option<ModelVersionPublisher>,
     bridges: Option<BridgeRegistry>,
     /// The number of sums that were refused.
-    refused: u64,
+    rejected_reports: u64,
     outlying_sites: OutlyingSites,
 }
 
@@ -109,11 +110,12 @@ impl SiteMergeOperator {
             state,
             publisher,
             bridges,
-            refused: 0,
+            rejected_reports: 0,
             outlying_sites: OutlyingSites::default(),
         })
     }
 
+    #[deprecated(note = "RENAME decode decode_sums")]
     fn decode(&self, bytes: &[u8]) -> std::result::Result<SiteSums, &'static str> {
         let sums = SiteSums::decode(bytes).map_err(|_| "they are damaged")?;
         if sums.model != model_id(&self.plan) {
@@ -122,6 +124,7 @@ impl SiteMergeOperator {
         Ok(sums)
     }
 
+    #[deprecated(note = "RENAME check_sums decode_and_check_sums")]
     fn check_sums(&self, state: &MergeState, site: &str, bytes: &[u8]) -> std::result::Result<SiteSums, &'static str> {
         if state.heap_bytes() + bytes.len() - state.sites.get(site).map_or(0, Vec::len) > SUMS_BYTES_MAX {
             return Err("the sums of all sites would take more than 64 MiB");
@@ -132,18 +135,47 @@ impl SiteMergeOperator {
         Ok(sums)
     }
 
-    /// Creates a version if one is due. `is_last`: the input has ended.
-    fn make_version(&mut self, is_last: bool, scope: &mut OperatorContext<'_>) -> Result<()> {
-        self.state.tick(scope.now_ms);
-        let slot = self.state.find(&[], RowSelection::All(1), scope.store)?[0];
-        let is_deleted = |site: &str| self.bridges.as_ref().is_some_and(|bridges| bridges.is_deleted(site));
-        if self.state.entry(slot).sites.keys().any(|site| is_deleted(site)) {
+    /// Creates a version if one is due.
+    fn create_version_if_due(&mut self, has_input_ended: bool, context: &mut OperatorContext<'_>) -> Result<()> {
+        self.state.tick(context.now_ms);
+        let slot = self.state.find(&[], RowSelection::All(1), context.store)?[0];
+        self.remove_deleted_sites(slot);
+        self.refresh_outlying_sites(slot);
+
+        if let Some(publish) = &self.plan.publish
+            && let Some(publisher) = &mut self.publisher
+            && (has_input_ended || publisher.has_capacity())
+        {
+            let wait_ms = publish.interval_ms.saturating_add(VALIDATION_GRACE_MS);
+            if let Some(number) = self.state.entry(slot).gate.find_due_version(wait_ms, context.now_ms) {
+                let verdict = self.state.change(slot, |state| state.gate.decide_version(number));
+                publisher.add_verdict(&self.plan, number, verdict);
+            }
+
+            let due_ms = self.state.entry(slot).made_ms.saturating_add_unsigned(publish.interval_ms);
+            if has_input_ended || context.now_ms >= due_ms {
+                self.merge_sums(slot, publish.min_rows, has_input_ended, context.now_ms)?;
+            }
+        }
+
+        self.state.settle();
+        Ok(())
+    }
+
+    fn remove_deleted_sites(&mut self, slot: u32) {
+        let Some(bridges) = &self.bridges else { return };
+
+        if self.state.entry(slot).sites.keys().any(|site| bridges.is_deleted(site)) {
             self.state.change(slot, |state| {
-                state.sites.retain(|site, _| !is_deleted(site));
-                state.gate.remove_sites(is_deleted);
+                state.sites.retain(|site, _| !bridges.is_deleted(site));
+                state.gate.remove_sites(|site| bridges.is_deleted(site));
                 state.has_news = true;
             });
         }
+    }
+
+    /// Updates the warning about outlying sites. A learner that learns outliers has none.
+    fn refresh_outlying_sites(&mut self, slot: u32) {
         if self.plan.learner.learns_outliers && !self.state.entry(slot).gate.outlying.is_empty() {
             self.state.change(slot, |state| {
                 state.gate.outlying.clear();
@@ -151,32 +183,15 @@ impl SiteMergeOperator {
             });
         }
         self.outlying_sites.update(&self.plan, &self.state.entry(slot).gate.outlying);
-
-        if let Some((publish, publisher)) = self.plan.publish.as_ref().zip(self.publisher.as_mut())
-            && (is_last || publisher.has_capacity())
-        {
-            let wait_ms = publish.interval_ms.saturating_add(VALIDATION_GRACE_MS);
-            if let Some(number) = self.state.entry(slot).gate.find_due_version(wait_ms, scope.now_ms) {
-                publisher.add_verdict(
-                    &self.plan,
-                    number,
-                    self.state.change(slot, |state| state.gate.decide_version(number)),
-                );
-            }
-
-            if is_last || scope.now_ms >= self.state.entry(slot).made_ms.saturating_add_unsigned(publish.interval_ms) {
-                self.merge_sums(slot, publish.min_rows, is_last, scope.now_ms)?;
-            }
-        }
-        self.state.settle();
-        Ok(())
     }
 
-    /// Publishes the model of the sums, if it is new. So is one that still needs a verdict, which no site will give any more.
-    fn merge_sums(&mut self, slot: u32, rows_min: u64, is_last: bool, now_ms: i64) -> Result<()> {
+    /// Publishes the model of the sums if it has changed, or if it still needs a verdict that no site will give.
+    #[deprecated(note = "RENAME merge_sums publish_merged_model")]
+    fn merge_sums(&mut self, slot: u32, rows_min: u64, has_input_ended: bool, now_ms: i64) -> Result<()> {
         let learner = &self.plan.learner;
         let state = self.state.entry(slot);
-        let verdict = if learner.has_gate() { state.gate.decide_new_version(is_last) } else { GateVerdict::Passed };
+        let verdict =
+            if learner.has_gate() { state.gate.decide_new_version(has_input_ended) } else { GateVerdict::Passed };
         let is_pending = verdict == GateVerdict::Pending;
         let needs_verdict = state.is_pending && !is_pending;
         if !state.has_news && !needs_verdict {
@@ -187,8 +202,8 @@ impl SiteMergeOperator {
         let sites: Vec<SiteSums> = usual_sites.filter_map(|(_, sums)| self.decode(sums).ok()).collect();
         let rows = sites.iter().map(|site| site.rows).sum();
         let merged =
-            (rows >= rows_min).then(|| merge(learner, &sites, &column_names(&self.plan), &state.parameters)).flatten();
-        if merged.is_none() && is_last {
+            if rows >= rows_min { merge(learner, &sites, &column_names(&self.plan), &state.parameters) } else { None };
+        if merged.is_none() && has_input_ended {
             tracing::warn!(
                 "no version of model `{}` is published: the sites have too few rows, or one class",
                 self.plan.model.name
@@ -213,7 +228,9 @@ impl SiteMergeOperator {
         }
         if is_pending {
             let mut labels = LabelTotals::default();
-            sites.iter().for_each(|site| labels.merge(&site.labels));
+            for site in &sites {
+                labels.merge(&site.labels);
+            }
             statistics.constant = labels.compute_constant(learner);
         }
 
@@ -221,36 +238,43 @@ impl SiteMergeOperator {
             state.parameters = parameters;
             state.made_ms = now_ms;
         });
-        let why = format!("the sums of {} {}", sites.len(), if sites.len() == 1 { "site" } else { "sites" });
-        self.publisher.as_mut().map_or(Ok(()), |publisher| publisher.add(&self.plan, file, statistics, &why, now_ms))
+
+        let Some(publisher) = &mut self.publisher else { return Ok(()) };
+        let reason = format!("the sums of {} {}", sites.len(), if sites.len() == 1 { "site" } else { "sites" });
+        publisher.add(&self.plan, file, statistics, &reason, now_ms)
     }
 }
 
+#[deprecated(note = "RENAME is_same are_parameters_close")]
 fn is_same(new: &[f64], old: &[f64]) -> bool {
-    let is_close = |(new, old): (&f64, &f64)| (new - old).abs() <= TOLERANCE * old.abs().max(1e-3);
-    !new.is_empty() && new.len() == old.len() && new.iter().zip(old).all(is_close)
+    !new.is_empty()
+        && new.len() == old.len()
+        && new.iter().zip(old).all(|(new, old)| (new - old).abs() <= TOLERANCE * old.abs().max(1e-3))
 }
 
 impl StreamOperator for SiteMergeOperator {
-    fn on_batch(&mut self, _input: usize, batch: RecordBatch, scope: &mut OperatorContext<'_>) -> Result<()> {
-        self.state.tick(scope.now_ms);
-        let slot = self.state.find(&[], RowSelection::All(1), scope.store)?[0];
-        for (site, bytes) in batch.column(0).as_string::<i32>().iter().zip(batch.column(3).as_binary::<i32>()) {
+    fn on_batch(&mut self, _input: usize, batch: RecordBatch, context: &mut OperatorContext<'_>) -> Result<()> {
+        self.state.tick(context.now_ms);
+        let slot = self.state.find(&[], RowSelection::All(1), context.store)?[0];
+
+        let sites = batch.column(0).as_string::<i32>();
+        let encoded_sums = batch.column(3).as_binary::<i32>();
+        for (site, bytes) in sites.iter().zip(encoded_sums) {
             let site = site.unwrap_or_default();
             match self.check_sums(self.state.entry(slot), site, bytes.unwrap_or_default()) {
                 Ok(mut sums) => self.state.change(slot, |state| {
-                    let was_outlying = state.gate.outlying.clone();
-                    state.gate.record_report(site, &mut sums, scope.now_ms);
+                    let outlying_before = state.gate.outlying.clone();
+                    state.gate.record_report(site, &mut sums, context.now_ms);
 
                     let bytes = sums.encode_to_vec();
-                    let has_changed = state.sites.get(site) != Some(&bytes) && !was_outlying.contains_key(site);
-                    state.has_news |= has_changed || state.gate.outlying != was_outlying;
+                    let has_changed = state.sites.get(site) != Some(&bytes) && !outlying_before.contains_key(site);
+                    state.has_news |= has_changed || state.gate.outlying != outlying_before;
                     state.sites.insert(site.into(), bytes);
                 }),
-                Err(why) => {
-                    self.refused += 1;
+                Err(reason) => {
+                    self.rejected_reports += 1;
                     tracing::warn!(
-                        "model `{}` does not use the new sums of site '{site}': {why}",
+                        "model `{}` does not use the new sums of site '{site}': {reason}",
                         self.plan.model.name
                     );
                 }
@@ -261,12 +285,12 @@ impl StreamOperator for SiteMergeOperator {
         Ok(())
     }
 
-    fn on_watermark(&mut self, watermark: i64, scope: &mut OperatorContext<'_>) -> Result<()> {
-        if watermark == END_OF_TIME { self.make_version(true, scope) } else { Ok(()) }
+    fn on_watermark(&mut self, watermark: i64, context: &mut OperatorContext<'_>) -> Result<()> {
+        if watermark == END_OF_TIME { self.create_version_if_due(true, context) } else { Ok(()) }
     }
 
-    fn before_barrier(&mut self, scope: &mut OperatorContext<'_>) -> Result<()> {
-        self.make_version(false, scope)
+    fn before_barrier(&mut self, context: &mut OperatorContext<'_>) -> Result<()> {
+        self.create_version_if_due(false, context)
     }
 
     fn snapshot(&mut self, store: &mut dyn KeyedStateStore) -> Result<Vec<u8>> {
@@ -275,7 +299,9 @@ impl StreamOperator for SiteMergeOperator {
     }
 
     fn restore(&mut self, store: &mut dyn KeyedStateStore, blobs: &[Vec<u8>]) -> Result<()> {
-        self.publisher.as_mut().map_or(Ok(()), |publisher| publisher.restore(blobs))?;
+        if let Some(publisher) = &mut self.publisher {
+            publisher.restore(blobs)?;
+        }
         self.state.restore(store, blobs.is_empty())
     }
 
@@ -292,7 +318,7 @@ impl StreamOperator for SiteMergeOperator {
     }
 
     fn count(&self, metrics: &OperatorMetrics) {
-        metrics.set(Counter::UnlearnedRows, self.refused);
+        metrics.set(Counter::UnlearnedRows, self.rejected_reports);
 
         let held_version = self.publisher.as_ref().and_then(ModelVersionPublisher::describe_held_version);
         metrics.set_warnings(held_version.into_iter().chain(self.outlying_sites.warning.clone()).collect());

@@ -1,4 +1,5 @@
-//! Computes what a site sends for a federated model: the sums of its training window, and its evidence for the promotion gate.
+//! Computes what a site sends for a federated model: the sums of its training window, and its evidence for the
+//! promotion gate.
 
 use super::rows::column_names;
 use crate::error::Result;
@@ -18,7 +19,7 @@ const NEW_ROWS_MIN: usize = 100;
 /// What a site knows when a report is due.
 pub struct SiteReport {
     pub plan: Learn,
-    /// The training window, oldest row first.
+    /// The training window, oldest row first. A row is its inputs, then its label.
     pub rows: Vec<f32>,
     /// The number of all rows that have entered the window, and of those since the last sums.
     pub learned_rows: u64,
@@ -27,8 +28,15 @@ pub struct SiteReport {
     pub has_ended: bool,
 }
 
+/// A training window, divided into the rows to fit and those that no version ever learns.
+#[derive(Default)]
+struct HoldOutSplit {
+    fitted: Vec<f32>,
+    held_out: Vec<f32>,
+}
+
 impl SiteReport {
-    /// None if no trees fit the rows.
+    /// Computes the statistics from which the parent site merges a model. None if no trees fit the rows.
     pub fn compute_sums(&self) -> Result<Option<SiteSums>> {
         let learner = &self.plan.learner;
         let inputs = self.plan.columns();
@@ -37,8 +45,8 @@ impl SiteReport {
         }
 
         let split = (learner.algorithm == LearningAlgorithm::BoostedTrees).then(|| self.split_rows());
-        let fitted_rows = split.as_ref().map_or(&self.rows, |[fitted, _]| fitted);
-        let held_out_rows = split.as_ref().map(|[_, held_out]| &held_out[..]);
+        let fitted_rows = split.as_ref().map_or(&self.rows, |split| &split.fitted);
+        let held_out_rows = split.as_ref().map(|split| split.held_out.as_slice());
         let Some(mut sums) = SiteSums::of(learner, fitted_rows, inputs, &self.versions.parameters)? else {
             return Ok(None);
         };
@@ -53,31 +61,41 @@ impl SiteReport {
         Ok(Some(sums))
     }
 
-    /// Trees can memorize their rows. Returns the rows to fit, and those that no version ever learns.
-    fn split_rows(&self) -> [Vec<f32>; 2] {
+    /// Trees can memorize their rows, so some are held out to validate them.
+    fn split_rows(&self) -> HoldOutSplit {
         let rows = self.rows.chunks_exact(self.plan.columns() + 1);
-        let first_number = self.learned_rows - rows.len() as u64;
+        let earlier_rows = self.learned_rows - rows.len() as u64;
 
-        let mut parts = [Vec::new(), Vec::new()];
-        for (number, row) in (first_number + 1..).zip(rows) {
-            parts[usize::from(hash_u64(number).is_multiple_of(HELD_OUT_STRIDE as u64))].extend_from_slice(row);
+        let mut split = HoldOutSplit::default();
+        for (number, row) in (earlier_rows + 1..).zip(rows) {
+            if hash_u64(number).is_multiple_of(HELD_OUT_STRIDE as u64) {
+                split.held_out.extend_from_slice(row);
+            } else {
+                split.fitted.extend_from_slice(row);
+            }
         }
-        parts
+        split
     }
 
     /// None if there is no version, or it is one of a revision with other inputs or classes.
     fn validate_version(&self, held_out_rows: Option<&[f32]>) -> Option<SiteValidation> {
-        let (version, runner) = self.versions.validated.as_ref().zip(self.versions.candidate.as_ref())?;
+        let version = self.versions.validated.as_ref()?;
+        let runner = self.versions.candidate.as_ref()?;
         if version.constant.len() != self.plan.learner.classes.len().max(1) {
             return None;
         }
 
-        let length = self.plan.columns() + 1;
-        let new_rows = (self.new_rows as usize).min(self.rows.len() / length);
-        let new_values = (new_rows >= NEW_ROWS_MIN).then(|| &self.rows[self.rows.len() - new_rows * length..]);
+        let row_length = self.plan.columns() + 1;
+        let new_rows = (self.new_rows as usize).min(self.rows.len() / row_length);
+        let unlearned_rows = if new_rows >= NEW_ROWS_MIN {
+            Some(&self.rows[self.rows.len() - new_rows * row_length..])
+        } else {
+            held_out_rows
+        };
 
-        let score_rows = |rows: &ValidationRows| runner.score_learner_rows(&self.plan, rows.rows());
-        let evidence = self.collect_evidence(new_values.or(held_out_rows), version.constant.clone(), score_rows)?;
+        let evidence = self.collect_evidence(unlearned_rows, version.constant.clone(), |rows| {
+            runner.score_learner_rows(&self.plan, rows.rows())
+        })?;
         Some(SiteValidation { version: version.number, evidence, has_ended: false })
     }
 
@@ -86,15 +104,15 @@ impl SiteReport {
         let inputs = self.plan.columns();
         let model = merge(&self.plan.learner, std::slice::from_ref(sums), &column_names(&self.plan), &[])?;
 
-        let score_rows = |rows: &ValidationRows| {
+        let constant = sums.labels.compute_constant(&self.plan.learner);
+        let evidence = self.collect_evidence(held_out_rows, constant, |rows| {
             let values = rows.rows().flat_map(|row| &row[..inputs]).copied().collect();
             boost::predict(&ModelRunner::of_learner(&model.file, inputs)?, values, inputs)
-        };
-        let evidence =
-            self.collect_evidence(held_out_rows, sums.labels.compute_constant(&self.plan.learner), score_rows)?;
+        })?;
         Some(SiteValidation { version: 0, evidence, has_ended: true })
     }
 
+    /// Compares the scores of `score_rows` with the champion's, and with the `constant` prediction.
     /// Without unlearned rows, the whole window is used, and the gate demands a larger gain.
     fn collect_evidence(
         &self,
@@ -107,7 +125,9 @@ impl SiteReport {
         let values = unlearned_rows.unwrap_or(&self.rows);
 
         let mut rows = ValidationRows::new(learner, inputs, constant);
-        rows.hold_out(values, (values.len() / (inputs + 1)).div_ceil(count_rows_max(learner, inputs)).max(1));
+        let row_count = values.len() / (inputs + 1);
+        let stride = row_count.div_ceil(count_rows_max(learner, inputs)).max(1);
+        rows.hold_out(values, stride);
 
         let champion = self.versions.champion.as_ref();
         let champion_scores = champion.and_then(|champion| champion.score_learner_rows(&self.plan, rows.rows()).ok());
@@ -115,7 +135,8 @@ impl SiteReport {
 
         if unlearned_rows.is_none() {
             let is_bayes = learner.algorithm == LearningAlgorithm::NaiveBayes;
-            evidence.fitted_parameters = (inputs * if is_bayes { 2 * (learner.classes.len() - 1) } else { 1 }) as u32;
+            let parameters_per_input = if is_bayes { 2 * (learner.classes.len() - 1) } else { 1 };
+            evidence.fitted_parameters = (inputs * parameters_per_input) as u32;
         }
         Some(evidence)
     }

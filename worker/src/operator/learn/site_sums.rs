@@ -1,12 +1,12 @@
-//! The half of a federated `ML_LEARN` at a site. It keeps a training window, and emits one row with its sums per publish
-//! interval, if the window or the version that they refer to has changed. Until there is a champion, it reports on a new
-//! version at once.
+//! The half of a federated `ML_LEARN` at a site. It keeps a training window, and emits one row with its sums per
+//! publish interval, if the window or the version that they refer to has changed. Until there is a champion, it reports
+//! on a new version at once.
 //!
 //! State: one `KeyedEntryState` entry, a protobuf-encoded `SiteWindowState`. Sums that a crash interrupts are still due
 //! afterwards.
 
 use super::background::BackgroundFit;
-use super::rows::{LearnerBatch, TrainingLabel, column_names, parts};
+use super::rows::{LearnerBatch, LearnerRow, TrainingLabel, column_names, parts};
 use super::site_report::SiteReport;
 use super::warnings::OutlierCounts;
 use crate::error::{ErrorContext, Result};
@@ -46,6 +46,7 @@ struct SiteWindowState {
 }
 
 impl SiteWindowState {
+    #[deprecated(note = "RENAME screen_row screen_for_outliers")]
     fn screen_row(&mut self, settings: Option<&GuardSettings>, row: LabelledRow) -> Screening {
         let Some(settings) = settings else {
             self.guard = OutlierGuard::default();
@@ -56,16 +57,20 @@ impl SiteWindowState {
 
     fn add_row(&mut self, row: LabelledRow, screening: Screening, window_rows: u64) {
         match screening {
-            Screening::Learn => self.window.push(row.inputs, row.label, window_rows),
-            Screening::Skip(_) => return,
+            Screening::Learn => {
+                self.window.push(row.inputs, row.label, window_rows);
+                self.learned += 1;
+            }
+            Screening::Skip(_) => {}
             Screening::Relearn(screened) => {
                 self.window = TrainingWindow::default();
                 self.learned = screened.iter().count() as u64;
                 self.sent_learned = 0;
-                return screened.iter().for_each(|row| self.window.push(row.inputs, row.label, window_rows));
+                for row in screened.iter() {
+                    self.window.push(row.inputs, row.label, window_rows);
+                }
             }
         }
-        self.learned += 1;
     }
 }
 
@@ -93,7 +98,8 @@ impl KeyedStateEntry for SiteWindowState {
     }
 }
 
-/// Identifies what the sums of a learner mean.
+/// Hashes the algorithm, inputs and classes of a learner. Only sums with the same hash can be merged.
+#[deprecated(note = "RENAME model_id hash_model_definition")]
 pub fn model_id(plan: &plan::Learn) -> u64 {
     let categories = plan.learner.encodings.iter().flat_map(|encoding| &encoding.categories);
     let algorithm = plan.learner.algorithm.name().to_owned();
@@ -108,15 +114,21 @@ pub fn model_id(plan: &plan::Learn) -> u64 {
     hash_bytes(words.join("\n").as_bytes())
 }
 
+/// The result of summing a training window, with the number of rows learned and the base version at its start.
+struct ComputedSums {
+    sums: Option<SiteSums>,
+    learned_rows: u64,
+    base_version: u32,
+}
+
 /// The operator that summarizes a site's rows for a federated model.
 pub struct SiteSumsOperator {
     plan: plan::Learn,
     federation: Federation,
     versions: ActiveModelVersions,
     state: KeyedEntryState<SiteWindowState>,
-    /// The sums, with the number of rows learned and the base version when they were started.
-    summing: BackgroundFit<(Option<SiteSums>, u64, u32)>,
-    unlearned: u64,
+    summing: BackgroundFit<ComputedSums>,
+    unlearned_rows: u64,
     outliers: OutlierCounts,
     has_ended: bool,
 }
@@ -136,100 +148,122 @@ impl SiteSumsOperator {
             versions,
             state,
             summing,
-            unlearned: 0,
+            unlearned_rows: 0,
             has_ended: false,
             outliers: OutlierCounts::default(),
         })
     }
 
-    /// Starts the sums if they are due, and emits those that are finished. `is_last`: the input has ended.
-    fn send(&mut self, is_last: bool, scope: &mut OperatorContext<'_>) -> Result<()> {
+    /// Starts the sums if they are due, and emits those that are finished.
+    #[deprecated(note = "RENAME send send_sums_if_due")]
+    fn send(&mut self, has_input_ended: bool, context: &mut OperatorContext<'_>) -> Result<()> {
         let Some(publish) = &self.plan.publish else { return Ok(()) };
-        self.has_ended |= is_last;
-        self.state.tick(scope.now_ms);
-        let slot = self.state.find(&[], RowSelection::All(1), scope.store)?[0];
-        let state = self.state.entry(slot);
-        let loaded = self.versions.loaded();
-        let learned = state.learned;
+        self.has_ended |= has_input_ended;
+        self.state.tick(context.now_ms);
+        let slot = self.state.find(&[], RowSelection::All(1), context.store)?[0];
 
-        // Without a promotion gate, only a Newton step depends on a version.
-        let champion = loaded.served.champion.as_ref().map(|champion| champion.number);
-        let validated = loaded.validated.as_ref().map(|version| version.number);
-        let base =
-            validated.or(champion.filter(|_| self.plan.learner.algorithm == LearningAlgorithm::Logistic)).unwrap_or(0);
+        self.start_summing_if_due(slot, publish.interval_ms, has_input_ended, context.now_ms)?;
 
-        let has_rows = state.window.rows(self.plan.columns()) >= self.federation.min_rows;
-        let has_news =
-            (learned, base) != (state.sent_learned, state.sent_base) || is_last && self.plan.learner.has_gate();
-        let is_awaited = champion.is_none() && base != state.sent_base;
-        let is_time = is_awaited || scope.now_ms >= state.sent_ms.saturating_add_unsigned(publish.interval_ms);
-
-        if has_rows && has_news && (is_time && !self.summing.is_started() || is_last) {
-            let report = SiteReport {
-                plan: self.plan.clone(),
-                rows: state.window.ordered(),
-                learned_rows: learned,
-                new_rows: learned.saturating_sub(state.sent_learned),
-                versions: loaded.clone(),
-                has_ended: self.has_ended,
-            };
-            self.summing.start(move || Ok((report.compute_sums()?, learned, base)))?;
-        } else if is_last && !has_rows && learned > 0 {
-            tracing::warn!(
-                "model `{}` gets no sums from here: the {learned} rows are fewer than 'federated.min-rows'",
-                self.plan.model.name
-            );
-        }
-        if let Some((sums, learned, base)) = self.summing.finish(is_last)? {
+        if let Some(ComputedSums { sums, learned_rows, base_version }) = self.summing.finish(has_input_ended)? {
             self.state.change(slot, |state| {
-                (state.sent_learned, state.sent_base, state.sent_ms) = (learned, base, scope.now_ms)
+                state.sent_learned = learned_rows;
+                state.sent_base = base_version;
+                state.sent_ms = context.now_ms;
             });
             match sums {
-                Some(sums) => self.emit(SiteSums { model: model_id(&self.plan), ..sums }, base, scope)?,
+                Some(sums) => self.emit(SiteSums { model: model_id(&self.plan), ..sums }, base_version, context)?,
                 None => tracing::info!(
                     "model `{}` gets no trees from here: all rows have the same label",
                     self.plan.model.name
                 ),
             }
         }
+
         self.state.settle();
         Ok(())
     }
 
-    fn emit(&self, sums: SiteSums, base: u32, scope: &mut OperatorContext<'_>) -> Result<()> {
+    fn start_summing_if_due(&mut self, slot: u32, interval_ms: u64, has_input_ended: bool, now_ms: i64) -> Result<()> {
+        let state = self.state.entry(slot);
+        let learned_rows = state.learned;
+        if state.window.rows(self.plan.columns()) < self.federation.min_rows {
+            if has_input_ended && learned_rows > 0 {
+                tracing::warn!(
+                    "model `{}` gets no sums from here: the {learned_rows} rows are fewer than 'federated.min-rows'",
+                    self.plan.model.name
+                );
+            }
+            return Ok(());
+        }
+
+        let loaded = self.versions.loaded();
+        let base_version = match (&loaded.validated, &loaded.served.champion) {
+            (Some(validated), _) => validated.number,
+            // Without a promotion gate, only the Newton step of a logistic regression depends on a version.
+            (None, Some(champion)) if self.plan.learner.algorithm == LearningAlgorithm::Logistic => champion.number,
+            (None, _) => 0,
+        };
+
+        let has_new_base = base_version != state.sent_base;
+        let has_changes = learned_rows != state.sent_learned || has_new_base;
+        let is_due = if has_input_ended {
+            has_changes || self.plan.learner.has_gate()
+        } else {
+            let is_awaited = loaded.served.champion.is_none() && has_new_base;
+            let has_interval_passed = now_ms >= state.sent_ms.saturating_add_unsigned(interval_ms);
+            has_changes && (is_awaited || has_interval_passed) && !self.summing.is_started()
+        };
+        if !is_due {
+            return Ok(());
+        }
+
+        let report = SiteReport {
+            plan: self.plan.clone(),
+            rows: state.window.ordered(),
+            learned_rows,
+            new_rows: learned_rows.saturating_sub(state.sent_learned),
+            versions: loaded.clone(),
+            has_ended: self.has_ended,
+        };
+        self.summing.start(move || Ok(ComputedSums { sums: report.compute_sums()?, learned_rows, base_version }))
+    }
+
+    #[deprecated(note = "RENAME emit emit_sums")]
+    fn emit(&self, sums: SiteSums, base_version: u32, context: &mut OperatorContext<'_>) -> Result<()> {
         let columns: Vec<ArrayRef> = vec![
             Arc::new(StringArray::from_iter_values([&self.federation.site])),
-            Arc::new(Int64Array::from(vec![i64::from(base)])),
+            Arc::new(Int64Array::from(vec![i64::from(base_version)])),
             Arc::new(Int64Array::from(vec![sums.rows as i64])),
             Arc::new(BinaryArray::from_iter_values([sums.encode_to_vec()])),
         ];
-        scope.emit(&Federation::summary().to_arrow(), columns, "a site's sums")
+        context.emit(&Federation::summary().to_arrow(), columns, "a site's sums")
     }
 }
 
 impl StreamOperator for SiteSumsOperator {
-    fn on_batch(&mut self, _input: usize, batch: RecordBatch, scope: &mut OperatorContext<'_>) -> Result<()> {
-        let SiteSumsOperator { plan, federation, state, unlearned, outliers, .. } = self;
+    fn on_batch(&mut self, _input: usize, batch: RecordBatch, context: &mut OperatorContext<'_>) -> Result<()> {
+        let SiteSumsOperator { plan, federation, state, unlearned_rows, outliers, .. } = self;
         let settings = GuardSettings::new(&plan.learner);
-        let fixed = plan.learner.anomalies.filter(|baseline| baseline.adapt == BaselineAdaptation::Never);
-        let rows_max = fixed.map_or(u64::MAX, |baseline| baseline.warm_up_rows.max(federation.min_rows));
-        state.tick(scope.now_ms);
+        let fixed_baseline = plan.learner.anomalies.filter(|baseline| baseline.adapt == BaselineAdaptation::Never);
+        let rows_max = fixed_baseline.map_or(u64::MAX, |baseline| baseline.warm_up_rows.max(federation.min_rows));
+        state.tick(context.now_ms);
 
-        let slot = state.find(&[], RowSelection::All(1), scope.store)?[0];
+        let slot = state.find(&[], RowSelection::All(1), context.store)?[0];
         for batch in parts(plan, &batch) {
             let mut rows = LearnerBatch::new(plan, &batch)?;
-            *unlearned += rows.unusable();
+            *unlearned_rows += rows.unusable();
             state.change(slot, |state| {
-                for at in 0..batch.num_rows() {
-                    match rows.get(at) {
-                        Some((inputs, TrainingLabel::Known(label), ..)) if state.learned < rows_max => {
+                for row_index in 0..batch.num_rows() {
+                    let Some(LearnerRow { inputs, label, .. }) = rows.get(row_index) else { continue };
+                    match label {
+                        TrainingLabel::Known(label) if state.learned < rows_max => {
                             let row = LabelledRow { inputs, label, time_ms: 0 };
                             let screening = state.screen_row(settings.as_ref(), row);
                             outliers.record(&screening);
                             state.add_row(row, screening, plan.learner.window_rows);
                         }
-                        Some((_, TrainingLabel::Unusable, ..)) => *unlearned += 1,
-                        _ => {}
+                        TrainingLabel::Unusable => *unlearned_rows += 1,
+                        TrainingLabel::Known(_) | TrainingLabel::Missing => {}
                     }
                 }
             });
@@ -239,12 +273,12 @@ impl StreamOperator for SiteSumsOperator {
         Ok(())
     }
 
-    fn on_watermark(&mut self, watermark: i64, scope: &mut OperatorContext<'_>) -> Result<()> {
-        if watermark == END_OF_TIME { self.send(true, scope) } else { Ok(()) }
+    fn on_watermark(&mut self, watermark: i64, context: &mut OperatorContext<'_>) -> Result<()> {
+        if watermark == END_OF_TIME { self.send(true, context) } else { Ok(()) }
     }
 
-    fn before_barrier(&mut self, scope: &mut OperatorContext<'_>) -> Result<()> {
-        self.send(false, scope)
+    fn before_barrier(&mut self, context: &mut OperatorContext<'_>) -> Result<()> {
+        self.send(false, context)
     }
 
     fn on_generation(&mut self, generation: u32) -> Result<()> {
@@ -260,7 +294,7 @@ impl StreamOperator for SiteSumsOperator {
     }
 
     fn count(&self, metrics: &OperatorMetrics) {
-        metrics.set(Counter::UnlearnedRows, self.unlearned);
+        metrics.set(Counter::UnlearnedRows, self.unlearned_rows);
         metrics.set(Counter::OutlierRows, self.outliers.rows);
         metrics.set_warnings(Vec::from_iter(self.outliers.describe(&self.plan)));
     }

@@ -60,6 +60,13 @@ pub struct RetrainingState {
     pub fault: FaultTracker,
 }
 
+impl RetrainingState {
+    #[inline]
+    fn heap_bytes(&self) -> usize {
+        self.window.heap_bytes() + self.fitting.as_ref().map_or(0, |rows| 4 * rows.values.len())
+    }
+}
+
 impl LearnedModelState {
     /// Forgets all learned rows. The next version is due like a first one.
     pub fn forget_rows(&mut self) {
@@ -100,12 +107,10 @@ impl KeyedStateEntry for LearnedModelState {
     }
 
     fn heap_bytes(&self) -> usize {
-        let retraining =
-            |it: &RetrainingState| it.window.heap_bytes() + it.fitting.as_ref().map_or(0, |rows| 4 * rows.values.len());
         8 * self.parameters.len()
             + self.watch.as_deref().map_or(0, PublishTrigger::heap_bytes)
             + self.window.as_deref().map_or(0, TrainingWindow::heap_bytes)
-            + self.retraining.as_deref().map_or(0, retraining)
+            + self.retraining.as_deref().map_or(0, RetrainingState::heap_bytes)
             + self.guard.heap_bytes()
             + self.sites.as_deref().map_or(0, SiteGuards::heap_bytes)
             + self.recent.as_deref().map_or(0, RecentPredictions::heap_bytes)

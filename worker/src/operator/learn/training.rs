@@ -1,7 +1,7 @@
-//! What `ML_LEARN` does with one row and the model of its key: predict, screen, learn.
+//! What `ML_LEARN` does with one row and the model of its key: predict it, screen it for outliers, and learn it.
 
 use super::lasting_alarms::LastingAlarms;
-use super::rows::{LearnerBatch, TrainingLabel, profiled_inputs};
+use super::rows::{LearnerBatch, LearnerRow, TrainingLabel, profiled_inputs};
 use super::state::LearnedModelState;
 use super::warnings::{OutlierCounts, OutlyingSites};
 use crate::learn::guard::{GuardSettings, LabelledRow, OutlierGuard, Screening};
@@ -13,11 +13,12 @@ use ef_proto::counters::Counter;
 use ef_proto::plan::{Learn, LearningAlgorithm};
 use ef_proto::rpc::InputWarning;
 
-const BASELINE_REMEDY: &str = "Check the machine. If it is healthy, its baseline is from another state, such as a stop: start a new warm-up with 'reset'.";
+const BASELINE_REMEDY: &str = "Check the machine. If it is healthy, its baseline is from another state, such as a \
+    stop: start a new warm-up with 'reset'.";
 const FOREST_REMEDY: &str =
     "Check the machines. If they are healthy, set 'outliers' = 'learn' until the model has their new state.";
 
-/// What a batch has beside the values that are learned.
+/// The key and the site of each row of a batch, and the processing time.
 pub struct BatchContext<'a> {
     pub keys: &'a [ArrayRef],
     pub sites: Option<&'a StringArray>,
@@ -47,7 +48,7 @@ impl RowTrainer {
             online: OnlineLearner::new(&plan.learner, plan.columns()),
             guard: GuardSettings::new(&plan.learner),
             has_window: plan.learner.has_window(),
-            profiled: profiled_inputs(plan).map(|(_, at)| at).collect(),
+            profiled: profiled_inputs(plan).map(|(_, offset)| offset).collect(),
             profiled_values: Vec::new(),
             unlearned_rows: 0,
             warm_up_rows: 0,
@@ -59,51 +60,55 @@ impl RowTrainer {
 
     /// Scores a row with a baseline that learns no more. Returns the key's new count of consecutive unusual rows.
     #[inline]
+    #[deprecated(note = "RENAME score_row score_without_learning")]
     pub fn score_row(
         &mut self,
         model: &LearnedModelState,
         rows: &mut LearnerBatch,
-        at: usize,
+        row_index: usize,
         batch: &BatchContext,
     ) -> u32 {
         let mut unusual_rows = model.unusual_rows;
-        if let Some((inputs, _, scores, is_scored)) = rows.get(at) {
+        if let Some(LearnerRow { inputs, scores, is_scored, .. }) = rows.get(row_index) {
             *is_scored = self.online.predict(&model.parameters, inputs, scores);
             let is_unusual = self.plan.learner.anomalies.is_some_and(|detector| scores[0] > detector.threshold);
-            self.alarms.record_row(&mut unusual_rows, is_unusual, batch.keys, at, batch.now_ms);
+            self.alarms.record_row(&mut unusual_rows, is_unusual, batch.keys, row_index, batch.now_ms);
         }
         unusual_rows
     }
 
     /// Predicts and learns a row. A model with a training window has predicted it already.
     #[inline]
+    #[deprecated(note = "RENAME process_row predict_and_learn_row")]
     pub fn process_row(
         &mut self,
         model: &mut LearnedModelState,
         rows: &mut LearnerBatch,
-        at: usize,
+        row_index: usize,
         batch: &BatchContext,
     ) {
-        if rows.resets(at) {
+        if rows.resets(row_index) {
             model.parameters.fill(0.0);
             model.guard = OutlierGuard::default();
         }
 
-        let time_ms = rows.time_ms(at);
-        let Some((inputs, label, scores, is_scored)) = rows.get(at) else { return };
+        let time_ms = rows.time_ms(row_index);
+        let Some(LearnerRow { inputs, label, scores, is_scored }) = rows.get(row_index) else { return };
         if !self.has_window {
             *is_scored = self.online.predict(&model.parameters, inputs, scores);
         }
         let scores = is_scored.then_some(&*scores);
 
-        let is_fault = self.track_alarm(model, scores, at, batch);
+        let is_fault = self.track_alarm(model, scores, row_index, batch);
         let TrainingLabel::Known(label) = label else {
             self.unlearned_rows += u64::from(matches!(label, TrainingLabel::Unusable));
             return;
         };
         let row = LabelledRow { inputs, label, time_ms };
 
-        if batch.sites.is_some_and(|sites| !self.screen_site(model, sites.value(at), row)) {
+        if let Some(sites) = batch.sites
+            && !self.screen_site(model, sites.value(row_index), row)
+        {
             return;
         }
         if is_fault {
@@ -115,11 +120,12 @@ impl RowTrainer {
 
     /// Follows the alarm of a detector. Returns whether the row belongs to a fault that a forest must not learn.
     #[inline]
+    #[deprecated(note = "RENAME track_alarm track_alarm_and_detect_fault")]
     fn track_alarm(
         &mut self,
         model: &mut LearnedModelState,
         scores: Option<&[f64]>,
-        at: usize,
+        row_index: usize,
         batch: &BatchContext,
     ) -> bool {
         let Some(detector) = &self.plan.learner.anomalies else { return false };
@@ -130,17 +136,13 @@ impl RowTrainer {
             && self.guard.is_some()
             && model.retraining.get_or_insert_default().fault.record_score(score, detector.threshold);
 
-        self.alarms.record_row(
-            &mut model.unusual_rows,
-            is_fault || score > detector.threshold,
-            batch.keys,
-            at,
-            batch.now_ms,
-        );
+        let is_unusual = is_fault || score > detector.threshold;
+        self.alarms.record_row(&mut model.unusual_rows, is_unusual, batch.keys, row_index, batch.now_ms);
         is_fault
     }
 
     /// Returns whether the row may be learned.
+    #[deprecated(note = "RENAME screen_site passes_site_outlier_guard")]
     fn screen_site(&mut self, model: &mut LearnedModelState, site: &str, row: LabelledRow) -> bool {
         let Some(settings) = &self.guard else { return true };
 
@@ -154,7 +156,9 @@ impl RowTrainer {
             SiteScreening::SkipSite => self.outliers.rows += 1,
             SiteScreening::Restart => {
                 self.unlearned_rows += 1;
-                // Trees keep such rows apart by themselves, and their window may have failures that took long to collect.
+
+                // Trees keep such rows apart by themselves, and their window may have failures that took long to
+                // collect.
                 if self.plan.learner.algorithm != LearningAlgorithm::BoostedTrees {
                     tracing::warn!(
                         "model `{}` starts again, because it has learned an outlying site",
@@ -168,13 +172,15 @@ impl RowTrainer {
     }
 
     #[inline]
+    #[deprecated(note = "RENAME screen_row learn_row_unless_outlier")]
     fn screen_row(&mut self, model: &mut LearnedModelState, row: LabelledRow, scores: Option<&[f64]>) {
-        let Some(settings) = self.guard.as_ref().filter(|_| self.plan.site.is_none()) else {
+        // A row with a site was already screened by the guard of that site.
+        let (Some(settings), None) = (&self.guard, self.plan.site) else {
             model.guard = OutlierGuard::default();
             return self.learn_row(model, row, scores);
         };
 
-        let has_learned = model.parameters[0] > 0.0 || self.has_window && model.watch.is_some();
+        let has_learned = model.parameters[0] > 0.0 || (self.has_window && model.watch.is_some());
         let screening = model.guard.screen_row(settings, row, has_learned);
         self.outliers.record(&screening);
 
@@ -183,7 +189,9 @@ impl RowTrainer {
             Screening::Skip(_) => {}
             Screening::Relearn(screened) => {
                 model.forget_rows();
-                screened.iter().for_each(|row| self.learn_row(model, row, None));
+                for row in screened.iter() {
+                    self.learn_row(model, row, None);
+                }
             }
         }
         if self.online.is_final(&model.parameters) {
@@ -202,7 +210,10 @@ impl RowTrainer {
         }
 
         let Some(publish) = &self.plan.publish else { return };
-        if let Some(scores) = scores.filter(|_| learner.has_gate() && !self.has_window) {
+        if let Some(scores) = scores
+            && learner.has_gate()
+            && !self.has_window
+        {
             model.recent.get_or_insert_default().add_row(learner, row, scores);
         }
 
@@ -214,7 +225,7 @@ impl RowTrainer {
         let mut profiled_values = row.inputs;
         if self.profiled.len() < row.inputs.len() {
             self.profiled_values.clear();
-            self.profiled_values.extend(self.profiled.iter().map(|at| row.inputs[*at]));
+            self.profiled_values.extend(self.profiled.iter().map(|offset| row.inputs[*offset]));
             profiled_values = &self.profiled_values;
         }
         trigger.learned(publish, profiled_values, scores.and_then(|scores| loss(learner, scores, row.label)));

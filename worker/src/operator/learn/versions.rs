@@ -1,11 +1,9 @@
-//! When `ML_LEARN` creates its versions: by processing time at barriers, or with `'publish.every'` at the end of each period of
-//! event time.
+//! Creates the model versions of `ML_LEARN` at barriers, by processing time. For `'publish.every'`, see `periods`.
 //!
-//! A fit to a training window runs in the background, and its version is created at a later barrier. The stream waits only for
-//! the first and the last fit, and for each fit while it reads a backlog.
+//! A fit to a training window runs in the background, and its version is created at a later barrier. The stream waits
+//! only for the first and the last fit.
 
 use super::rows::{column_names, profiled_inputs};
-use super::state::LearnedModelState;
 use super::{LearnOperator, OperatorContext};
 use crate::error::Result;
 use crate::keys::RowSelection;
@@ -13,6 +11,7 @@ use crate::learn::diverged;
 use crate::learn::fit::FittedModel;
 use crate::learn::publish_trigger::{PublishTrigger, VersionStatistics};
 use arrow_array::RecordBatch;
+use ef_proto::plan::PublishPolicy;
 
 /// Until the first model exists, a batch is learned in parts of at least this many rows.
 const PART_ROWS_MIN: u64 = 64;
@@ -30,129 +29,161 @@ pub enum VersionOccasion {
 
 impl LearnOperator {
     /// The slot of the only model of a learner without PARTITION BY.
-    pub(super) fn slot(&mut self, scope: &mut OperatorContext<'_>) -> Result<u32> {
-        self.models.tick(scope.now_ms);
-        Ok(self.models.find(&[], RowSelection::All(1), scope.store)?[0])
+    #[deprecated(note = "RENAME slot find_unkeyed_model_slot")]
+    pub(super) fn slot(&mut self, context: &mut OperatorContext<'_>) -> Result<u32> {
+        self.models.tick(context.now_ms);
+        Ok(self.models.find(&[], RowSelection::All(1), context.store)?[0])
     }
 
     /// The number of rows still to learn before the first fit. None if the learner waits for none.
-    fn rows_until_first_fit(&mut self, scope: &mut OperatorContext<'_>) -> Result<Option<u64>> {
-        let (Some(publish), Some(_), Some(_)) = (self.plan.publish.clone(), &self.trainer, &self.publisher) else {
+    fn rows_until_first_fit(&mut self, context: &mut OperatorContext<'_>) -> Result<Option<u64>> {
+        if self.window_trainer.is_none() || self.publisher.is_none() {
             return Ok(None);
+        }
+        let Some(publish) = self.plan.publish.clone() else { return Ok(None) };
+
+        let slot = self.slot(context)?;
+        let rows = match &self.models.entry(slot).watch {
+            Some(trigger) => trigger.rows_until_first(&publish),
+            None => Some(publish.min_rows),
         };
-        let slot = self.slot(scope)?;
-        let rows =
-            self.models.entry(slot).watch.as_deref().map_or(Some(publish.min_rows), |it| it.rows_until_first(&publish));
         self.models.settle();
         Ok(rows)
     }
 
-    /// Processes a batch. A file may be read to its end before the first barrier, so the first fit does not wait for one.
+    /// Processes a batch. A file may be read to its end before the first barrier, so the first fit does not wait for
+    /// one.
     pub(super) fn process_with_first_fit(
         &mut self,
         mut batch: RecordBatch,
-        scope: &mut OperatorContext<'_>,
+        context: &mut OperatorContext<'_>,
     ) -> Result<()> {
-        while let Some(missing) = self.rows_until_first_fit(scope)? {
+        while let Some(missing) = self.rows_until_first_fit(context)? {
             let rows = missing.max(PART_ROWS_MIN).min(batch.num_rows() as u64) as usize;
-            self.process(&batch.slice(0, rows), scope)?;
-            self.make_version(VersionOccasion::FirstFit, scope)?;
+            self.process(&batch.slice(0, rows), context)?;
+            self.create_version_if_due(VersionOccasion::FirstFit, context)?;
             if rows == batch.num_rows() {
                 return Ok(());
             }
             batch = batch.slice(rows, batch.num_rows() - rows);
         }
-        self.process(&batch, scope)
+        self.process(&batch, context)
     }
 
     /// Creates a model version if one is due by processing time.
-    pub(super) fn make_version(&mut self, occasion: VersionOccasion, scope: &mut OperatorContext<'_>) -> Result<()> {
-        let is_last = occasion == VersionOccasion::End;
-        let waits = occasion != VersionOccasion::Barrier;
-        let is_possible = self.publisher.as_ref().is_some_and(|publisher| is_last || publisher.has_capacity());
-        let Some(publish) = self.plan.publish.clone().filter(|_| is_possible) else { return Ok(()) };
-        let slot = self.slot(scope)?;
-        let model = self.models.entry(slot);
-        let name = &self.plan.model.name;
-        let watch = model.watch.as_deref();
-        let is_warm = self.training.online.is_warm(&model.parameters);
-        if is_last && watch.is_some_and(PublishTrigger::knows_one_class) {
-            tracing::warn!("no version of model `{name}` is published: all its training rows have the same label");
-        } else if is_last && watch.is_some() && !is_warm {
-            tracing::warn!("the input has ended during the warm-up of model `{name}`, so no version is published");
+    pub(super) fn create_version_if_due(
+        &mut self,
+        occasion: VersionOccasion,
+        context: &mut OperatorContext<'_>,
+    ) -> Result<()> {
+        let has_input_ended = occasion == VersionOccasion::End;
+        let should_wait = occasion != VersionOccasion::Barrier;
+        let Some(publish) = self.plan.publish.clone() else { return Ok(()) };
+        let Some(publisher) = &self.publisher else { return Ok(()) };
+        if !has_input_ended && !publisher.has_capacity() {
+            return Ok(());
         }
 
-        let is_held_back = self.publisher.as_ref().is_some_and(|publisher| publisher.describe_held_version().is_some());
-        let retry = watch
-            .filter(|watch| is_held_back && watch.is_retry_due(&publish) && watch.has_news())
-            .map(|_| "its last version was held back");
-        let due = watch.and_then(|watch| watch.due(&publish, scope.now_ms)).or(retry).map(str::to_owned);
-        let is_due = is_warm && if is_last { watch.is_some_and(PublishTrigger::has_news) } else { due.is_some() };
+        let slot = self.slot(context)?;
+        let model = self.models.entry(slot);
+        let trigger = model.watch.as_deref();
+        let is_warm = self.row_trainer.online.is_warm(&model.parameters);
+        if has_input_ended && let Some(trigger) = trigger {
+            self.warn_if_unpublishable(trigger, is_warm);
+        }
 
-        let made = match &mut self.trainer {
-            Some(trainer) => {
-                if is_due && (waits || !trainer.is_fitting()) {
-                    trainer.start(model, model.training_rows(&self.plan.learner, None))?;
-                }
-                trainer.finish(waits)?
+        let due_reason = trigger.and_then(|trigger| self.find_reason_to_publish(trigger, &publish, context.now_ms));
+        let is_triggered =
+            if has_input_ended { trigger.is_some_and(PublishTrigger::has_news) } else { due_reason.is_some() };
+        let is_due = is_warm && is_triggered;
+        let reason = due_reason.as_deref().unwrap_or("its input has ended");
+
+        if let Some(trainer) = &mut self.window_trainer {
+            if is_due && (should_wait || !trainer.is_fitting()) {
+                trainer.start(model, model.training_rows(&self.plan.learner, None))?;
             }
-            None => is_due.then(|| self.online_model(slot)).transpose()?.map(Some),
-        };
-
-        if let Some(made) = made {
-            self.publish(slot, made, (&due.unwrap_or_else(|| "its input has ended".into()), 0), scope.now_ms)?;
+            if let Some(fitted) = trainer.finish(should_wait)? {
+                self.publish(slot, fitted, reason, 0, context.now_ms)?;
+            }
+        } else if is_due {
+            let fitted = self.online_model(slot)?;
+            self.publish(slot, Some(fitted), reason, 0, context.now_ms)?;
         }
 
         self.models.settle();
         Ok(())
     }
 
-    pub(super) fn online_model(&mut self, slot: u32) -> Result<FittedModel> {
-        let file = self
-            .training
-            .online
-            .write(&self.models.entry(slot).parameters, &column_names(&self.plan))
-            .ok_or_else(diverged)?;
+    fn warn_if_unpublishable(&self, trigger: &PublishTrigger, is_warm: bool) {
+        let name = &self.plan.model.name;
+        if trigger.knows_one_class() {
+            tracing::warn!("no version of model `{name}` is published: all its training rows have the same label");
+        } else if !is_warm {
+            tracing::warn!("the input has ended during the warm-up of model `{name}`, so no version is published");
+        }
+    }
 
+    fn find_reason_to_publish(&self, trigger: &PublishTrigger, publish: &PublishPolicy, now_ms: i64) -> Option<String> {
+        if let Some(reason) = trigger.due(publish, now_ms) {
+            return Some(reason.to_owned());
+        }
+
+        let is_held_back = self.publisher.as_ref().is_some_and(|publisher| publisher.describe_held_version().is_some());
+        let should_retry = is_held_back && trigger.is_retry_due(publish) && trigger.has_news();
+        should_retry.then(|| "its last version was held back".to_owned())
+    }
+
+    /// Writes the ONNX file of a model that learns row by row, and selects its validation rows.
+    #[deprecated(note = "RENAME online_model export_online_model")]
+    pub(super) fn online_model(&mut self, slot: u32) -> Result<FittedModel> {
+        let parameters = &self.models.entry(slot).parameters;
+        let file = self.row_trainer.online.write(parameters, &column_names(&self.plan)).ok_or_else(diverged)?;
+
+        let mut fitted = FittedModel { file, compared: Vec::new(), validation: None };
         let learner = &self.plan.learner;
-        let select_rows = |model: &mut LearnedModelState| {
-            model.recent.get_or_insert_default().select_rows(learner, self.plan.columns())
-        };
-        let validation = learner.has_gate().then(|| self.models.change(slot, select_rows));
-        Ok(FittedModel { file, compared: Vec::new(), validation })
+        if learner.has_gate() {
+            let rows = self
+                .models
+                .change(slot, |model| model.recent.get_or_insert_default().select_rows(learner, self.plan.columns()));
+            fitted.validation = Some(rows);
+        }
+        Ok(fitted)
     }
 
     /// Makes a model the current one and passes it to the publisher. None: a fit has kept the old one.
+    /// `window_end_ms` is 0 unless the version belongs to a period of event time.
+    #[deprecated(note = "RENAME publish publish_version")]
     pub(super) fn publish(
         &mut self,
         slot: u32,
-        made: Option<FittedModel>,
-        (why, window_end_ms): (&str, i64),
+        fitted: Option<FittedModel>,
+        reason: &str,
+        window_end_ms: i64,
         now_ms: i64,
     ) -> Result<()> {
-        let LearnOperator { plan, models, publisher: Some(publisher), trainer, .. } = self else { return Ok(()) };
+        let LearnOperator { plan, models, publisher: Some(publisher), window_trainer, .. } = self else {
+            return Ok(());
+        };
         models.change(slot, |model| {
             let names: Vec<&str> = profiled_inputs(plan).map(|(name, _)| name).collect();
             let first_version_ms = model.watch.as_deref().and_then(PublishTrigger::find_first_version_ms);
             let statistics = model.watch.get_or_insert_default().make(&names, now_ms);
-            let Some(FittedModel { file, compared, mut validation }) = made else { return Ok(()) };
+            let Some(FittedModel { file, compared, mut validation }) = fitted else { return Ok(()) };
 
-            if let Some(validation) = validation.as_mut().filter(|_| plan.learner.algorithm.needs_window()) {
+            if let Some(validation) = &mut validation
+                && plan.learner.algorithm.needs_window()
+            {
                 validation.memorized_since_ms = first_version_ms;
             }
-            if trainer.is_some() {
+            if window_trainer.is_some() {
                 model.fitted.clone_from(&file);
             }
-            if let Some(chosen) = compared.iter().find(|it| it.chosen) {
+            if let Some(chosen) = compared.iter().find(|algorithm| algorithm.chosen) {
                 model.retraining.get_or_insert_default().leader.clone_from(&chosen.name);
             }
-            publisher.add(
-                plan,
-                file,
-                VersionStatistics { window_end_ms, compared, validation, ..statistics },
-                why,
-                now_ms,
-            )
+
+            let statistics = VersionStatistics { window_end_ms, compared, validation, ..statistics };
+            publisher.add(plan, file, statistics, reason, now_ms)
         })
     }
 }

@@ -6,13 +6,15 @@ use ef_proto::plan::Learn;
 use ef_proto::rpc::InputWarning;
 use std::collections::BTreeMap;
 
-/// A skipped row counts as much as this many learned rows. The warning is shown while the excess is at least `EXCESS_MIN`.
+/// A skipped row counts as much as this many learned rows. The warning is shown while the excess is at least
+/// `EXCESS_MIN`.
 const SKIPPED_ROW_WEIGHT: u64 = 20;
 const EXCESS_MIN: u64 = 100 * SKIPPED_ROW_WEIGHT;
 const EXCESS_MAX: u64 = 120 * SKIPPED_ROW_WEIGHT;
 
 const NAMED_SITES_MAX: usize = 8;
 
+#[deprecated(note = "RENAME warn build_urgent_warning")]
 fn warn(subject: String, detail: String, remedy: &str) -> InputWarning {
     InputWarning { subject, detail, remedy: remedy.into(), is_urgent: true }
 }
@@ -22,6 +24,7 @@ pub fn log_warning(plan: &Learn, InputWarning { subject, detail, remedy, .. }: &
     tracing::warn!("model `{}`: {subject}: {detail}. {remedy}", plan.model.name);
 }
 
+#[deprecated(note = "RENAME name_column format_column_name")]
 fn name_column(plan: &Learn, column: usize) -> String {
     column_names(plan).get(column).map_or_else(|| "the label".into(), |name| format!("`{name}`"))
 }
@@ -32,6 +35,24 @@ pub fn describe_held_version(number: u32, reason: &str) -> InputWarning {
     warn(format!("version {number} is held back"), reason.into(), remedy)
 }
 
+fn describe_outlying_sites(plan: &Learn, outlying: &BTreeMap<String, u32>) -> Option<InputWarning> {
+    let subject = match outlying.len() {
+        0 => return None,
+        1 => "a site is held back".into(),
+        count => format!("{count} sites are held back"),
+    };
+
+    let mut examples = Vec::new();
+    for (site, column) in outlying.iter().take(NAMED_SITES_MAX) {
+        let escaped_site = site.escape_debug().to_string();
+        examples.push(format!("{} at site `{escaped_site:.100}`", name_column(plan, *column as usize)));
+    }
+
+    let detail = format!("the values of {} are far from those of most sites", examples.join(", "));
+    let remedy = "Check the site's units and sensors. If its values are right, set 'outliers' = 'learn'.";
+    Some(warn(subject, detail, remedy))
+}
+
 /// The outlying sites of a learner, as they were last reported.
 #[derive(Default)]
 pub struct OutlyingSites {
@@ -40,26 +61,18 @@ pub struct OutlyingSites {
 }
 
 impl OutlyingSites {
+    /// Rebuilds and logs the warning if the sites have changed. `outlying` maps each site to its unusual column.
+    #[deprecated(note = "RENAME update update_warning")]
     pub fn update(&mut self, plan: &Learn, outlying: &BTreeMap<String, u32>) {
         if self.sites.iter().eq(outlying.keys()) {
             return;
         }
+
         self.sites = outlying.keys().cloned().collect();
-
-        let describe_site = |(site, column): (&String, &u32)| {
-            format!("{} at site `{:.100}`", name_column(plan, *column as usize), site.escape_debug().to_string())
-        };
-        let named = Vec::from_iter(outlying.iter().take(NAMED_SITES_MAX).map(describe_site));
-        let subject = if outlying.len() == 1 {
-            "a site is held back".into()
-        } else {
-            format!("{} sites are held back", outlying.len())
-        };
-        let detail = format!("the values of {} are far from those of most sites", named.join(", "));
-        let remedy = "Check the site's units and sensors. If its values are right, set 'outliers' = 'learn'.";
-
-        self.warning = (!outlying.is_empty()).then(|| warn(subject, detail, remedy));
-        self.warning.iter().for_each(|warning| log_warning(plan, warning));
+        self.warning = describe_outlying_sites(plan, outlying);
+        if let Some(warning) = &self.warning {
+            log_warning(plan, warning);
+        }
     }
 }
 
@@ -67,12 +80,15 @@ impl OutlyingSites {
 #[derive(Default)]
 pub struct OutlierCounts {
     pub rows: u64,
+    /// Rises with each skipped row, and falls with each learned one.
     excess: u64,
+    /// The column that has caused the last row to be skipped.
     last_column: usize,
 }
 
 impl OutlierCounts {
     #[inline]
+    #[deprecated(note = "RENAME record record_screening")]
     pub fn record(&mut self, screening: &Screening) {
         match screening {
             Screening::Learn => self.excess = self.excess.saturating_sub(1),
@@ -85,14 +101,14 @@ impl OutlierCounts {
         }
     }
 
+    #[deprecated(note = "RENAME describe build_warning")]
     pub fn describe(&self, plan: &Learn) -> Option<InputWarning> {
-        (self.excess >= EXCESS_MIN).then(|| {
-            let detail = format!("{} has error codes or outliers", name_column(plan, self.last_column));
-            warn(
-                "it skips many rows".into(),
-                detail,
-                "Check the sensor. If its values are right, set 'outliers' = 'learn'.",
-            )
-        })
+        if self.excess < EXCESS_MIN {
+            return None;
+        }
+
+        let detail = format!("{} has error codes or outliers", name_column(plan, self.last_column));
+        let remedy = "Check the sensor. If its values are right, set 'outliers' = 'learn'.";
+        Some(warn("it skips many rows".into(), detail, remedy))
     }
 }

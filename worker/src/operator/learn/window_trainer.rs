@@ -1,5 +1,5 @@
-//! Models that `ML_LEARN` fits to a training window, such as boosted trees. A background thread fits them, and rows are predicted
-//! with the graph of the last finished fit.
+//! Models that `ML_LEARN` fits to a training window, such as boosted trees. A background thread fits them, and rows are
+//! predicted with the graph of the last finished fit.
 
 use super::background::BackgroundFit;
 use super::rows::{LearnerBatch, column_names};
@@ -15,7 +15,7 @@ use std::sync::Arc;
 /// Fits a model to a training window on a background thread, and predicts with the current one.
 pub struct WindowTrainer {
     learner: LearnerConfig,
-    names: Vec<String>,
+    column_names: Vec<String>,
     /// The current model, loaded lazily from the file in the state.
     runner: Option<Arc<ModelRunner>>,
     fitting: BackgroundFit<Option<FittedModel>>,
@@ -30,46 +30,54 @@ impl WindowTrainer {
         }
         Ok(WindowTrainer {
             learner: plan.learner.clone(),
-            names: column_names(plan),
+            column_names: column_names(plan),
             runner: None,
             fitting: BackgroundFit::default(),
         })
     }
 
+    #[deprecated(note = "RENAME runner get_or_load_runner")]
     fn runner(&mut self, file: &[u8]) -> Result<Option<Arc<ModelRunner>>> {
         if file.is_empty() {
             self.runner = None;
         } else if self.runner.is_none() {
-            self.runner = Some(Arc::new(ModelRunner::of_learner(file, self.names.len())?));
+            self.runner = Some(Arc::new(ModelRunner::of_learner(file, self.column_names.len())?));
         }
         Ok(self.runner.clone())
     }
 
     /// Predicts all rows, if a model has been fitted yet.
     pub fn predict(&mut self, file: &[u8], rows: &mut LearnerBatch) -> Result<()> {
-        self.runner(file)?.map_or(Ok(()), |runner| rows.predict_with(&runner, &self.learner))
+        let Some(runner) = self.runner(file)? else { return Ok(()) };
+        rows.predict_with(&runner, &self.learner)
     }
 
     pub fn is_fitting(&self) -> bool {
         self.fitting.is_started()
     }
 
+    #[deprecated(note = "RENAME start start_fit")]
     pub fn start(&mut self, model: &LearnedModelState, rows: TrainingRows) -> Result<()> {
         let learner = self.learner.clone();
-        let names = self.names.clone();
+        let column_names = self.column_names.clone();
         let runner = self.runner(&model.fitted)?;
-        let leader = model.retraining.as_ref().map(|it| it.leader.clone()).unwrap_or_default();
-        self.fitting
-            .start(move || fit(&learner, &rows, &names, &PreviousModel { runner: runner.as_deref(), leader: &leader }))
+        let leader = model.retraining.as_ref().map(|retraining| retraining.leader.clone()).unwrap_or_default();
+
+        self.fitting.start(move || {
+            let previous = PreviousModel { runner: runner.as_deref(), leader: &leader };
+            fit(&learner, &rows, &column_names, &previous)
+        })
     }
 
-    /// Returns the result of a finished fit, which is None if the old model is kept.
-    pub fn finish(&mut self, waits: bool) -> Result<Option<Option<FittedModel>>> {
-        let fitted = self.fitting.finish(waits)?;
+    /// Returns None unless a fit has finished, and `Some(None)` if that fit keeps the old model.
+    #[deprecated(note = "RENAME finish take_finished_fit")]
+    pub fn finish(&mut self, should_wait: bool) -> Result<Option<Option<FittedModel>>> {
+        let fitted = self.fitting.finish(should_wait)?;
         match fitted {
             Some(Some(_)) => self.runner = None,
             Some(None) => tracing::info!(
-                "keeping the old model: all rows of the training window have the same label, or the new trees are no better"
+                "keeping the old model: all rows of the training window have the same label, or the new trees are \
+                 no better"
             ),
             None => {}
         }

@@ -1,7 +1,9 @@
-//! The half of a patch memory in the top tier, if its images stay at the sites. It keeps the newest vectors of each site, and
-//! publishes a memory that is chosen from all of them. An offline site counts with what it sent last, until it is deleted.
+//! The half of a patch memory in the top tier, if its images stay at the sites. It keeps the newest vectors of each
+//! site, and publishes a memory that is chosen from all of them. An offline site counts with what it sent last, until
+//! it is deleted.
 //!
-//! State: one `KeyedEntryState` entry, a protobuf-encoded `PatchMergeState`, and the blob of the [`ModelVersionPublisher`].
+//! State: one `KeyedEntryState` entry, a protobuf-encoded `PatchMergeState`, and the blob of the
+//! [`ModelVersionPublisher`].
 
 use super::{SiteVectors, load_backbone};
 use crate::connector::BridgeRegistry;
@@ -67,7 +69,7 @@ pub struct PatchMergeOperator {
     state: KeyedEntryState<PatchMergeState>,
     publisher: ModelVersionPublisher,
     bridges: BridgeRegistry,
-    refused: u64,
+    rejected_reports: u64,
 }
 
 impl PatchMergeOperator {
@@ -79,7 +81,7 @@ impl PatchMergeOperator {
     ) -> Result<Self> {
         let backbone = load_backbone(plan)?;
         let state = KeyedEntryState::new(Vec::new(), max_parallelism, None)?;
-        Ok(PatchMergeOperator { plan: plan.clone(), backbone, state, publisher, bridges, refused: 0 })
+        Ok(PatchMergeOperator { plan: plan.clone(), backbone, state, publisher, bridges, rejected_reports: 0 })
     }
 
     fn decode_vectors(&self, bytes: &[u8]) -> Option<SiteVectors> {
@@ -91,8 +93,8 @@ impl PatchMergeOperator {
         is_valid.then_some(vectors)
     }
 
-    /// Creates a version if one is due. `is_last`: the input has ended.
-    fn make_version(&mut self, is_last: bool, context: &mut OperatorContext<'_>) -> Result<()> {
+    /// Creates a version if one is due.
+    fn create_version_if_due(&mut self, has_input_ended: bool, context: &mut OperatorContext<'_>) -> Result<()> {
         self.state.tick(context.now_ms);
         let slot = self.state.find(&[], RowSelection::All(1), context.store)?[0];
         if self.state.entry(slot).sites.keys().any(|site| self.bridges.is_deleted(site)) {
@@ -106,7 +108,7 @@ impl PatchMergeOperator {
         let interval_ms = self.plan.publish.as_ref().map_or(0, |publish| publish.interval_ms);
         let is_due =
             self.publisher.has_capacity() && context.now_ms >= state.made_ms.saturating_add_unsigned(interval_ms);
-        if state.has_news && (is_due || is_last) {
+        if state.has_news && (is_due || has_input_ended) {
             let values = state.sites.values().flat_map(|site| site.values.iter().copied()).collect();
             let memory = choose_vectors(values, self.backbone.length, self.backbone.settings.memory_vectors);
             let file = self.backbone.version(&memory).map_err(Error::invalid)?;
@@ -127,8 +129,8 @@ impl PatchMergeOperator {
     }
 }
 
-fn choose_vectors(values: Vec<f32>, length: usize, count: usize) -> Vec<f32> {
-    PatchSample { values, seen: 0 }.memory(length, count)
+fn choose_vectors(values: Vec<f32>, vector_length: usize, count: usize) -> Vec<f32> {
+    PatchSample { values, seen: 0 }.memory(vector_length, count)
 }
 
 impl StreamOperator for PatchMergeOperator {
@@ -136,10 +138,12 @@ impl StreamOperator for PatchMergeOperator {
         self.state.tick(context.now_ms);
         let slot = self.state.find(&[], RowSelection::All(1), context.store)?[0];
 
-        for (site, bytes) in batch.column(0).as_string::<i32>().iter().zip(batch.column(3).as_binary::<i32>()) {
+        let sites = batch.column(0).as_string::<i32>();
+        let encoded_vectors = batch.column(3).as_binary::<i32>();
+        for (site, bytes) in sites.iter().zip(encoded_vectors) {
             let site = site.unwrap_or_default();
             let Some(vectors) = self.decode_vectors(bytes.unwrap_or_default()) else {
-                self.refused += 1;
+                self.rejected_reports += 1;
                 let model = &self.plan.model.name;
                 tracing::warn!(
                     "model `{model}` does not use the vectors of site '{site}': they do not fit its backbone"
@@ -148,7 +152,8 @@ impl StreamOperator for PatchMergeOperator {
             };
 
             self.state.change(slot, |state| {
-                // Until a version knows a new site, all of its parts may look defective. So that version is due at once.
+                // Until a version knows a new site, all of its parts may look defective. So that version is due at
+                // once.
                 if state.sites.insert(site.into(), vectors).is_none() {
                     state.made_ms = 0;
                 }
@@ -168,11 +173,11 @@ impl StreamOperator for PatchMergeOperator {
     }
 
     fn on_watermark(&mut self, watermark: i64, context: &mut OperatorContext<'_>) -> Result<()> {
-        if watermark == END_OF_TIME { self.make_version(true, context) } else { Ok(()) }
+        if watermark == END_OF_TIME { self.create_version_if_due(true, context) } else { Ok(()) }
     }
 
     fn before_barrier(&mut self, context: &mut OperatorContext<'_>) -> Result<()> {
-        self.make_version(false, context)
+        self.create_version_if_due(false, context)
     }
 
     fn snapshot(&mut self, store: &mut dyn KeyedStateStore) -> Result<Vec<u8>> {
@@ -198,6 +203,6 @@ impl StreamOperator for PatchMergeOperator {
     }
 
     fn count(&self, metrics: &OperatorMetrics) {
-        metrics.set(Counter::UnlearnedRows, self.refused);
+        metrics.set(Counter::UnlearnedRows, self.rejected_reports);
     }
 }
