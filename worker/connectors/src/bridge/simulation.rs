@@ -8,6 +8,7 @@
 mod copies;
 mod invariants;
 mod site;
+mod tests;
 
 use super::receiver::{self, Action, BridgeReceiver, ReceivedChunk, SiteCursor};
 use super::sender;
@@ -556,42 +557,4 @@ fn run(seed: u64, bug: Bug) -> Result<World, String> {
 /// The seeds to run. `EF_BRIDGE_SEEDS` sets their number.
 fn seeds() -> std::ops::Range<u64> {
     0..std::env::var("EF_BRIDGE_SEEDS").map_or(200, |count| count.parse().expect("EF_BRIDGE_SEEDS is a number"))
-}
-
-#[test]
-fn rows_count_once_whatever_is_lost_cut_or_restored() {
-    let (mut read, mut acknowledged, mut disks, mut images, mut alone, mut lost) = (0, 0, 0, 0, 0, 0);
-    for seed in seeds() {
-        let world = run(seed, Bug::None).unwrap_or_else(|what| panic!("{what}"));
-        read += world.state.rows.len();
-        acknowledged += world.acknowledged;
-        disks += world.sites.len() - 1;
-        images += world.restored_images;
-        alone += world.alone;
-        lost += world.lost;
-    }
-    assert!(
-        read > 20_000 && acknowledged > 2_000 && disks > 20 && images > 20 && alone > 200 && lost > 1_000,
-        "{read} rows, {acknowledged} releases, {disks} new disks, {images} old images, {alone} checkpoints without a link, \
-         {lost} rows dropped"
-    );
-}
-
-#[test]
-fn planted_bugs_are_found() {
-    for (bug, expected) in [
-        (Bug::AcknowledgesReceipt, "deleted below"),
-        (Bug::SendsUncommitted, "is read before its checkpoint"),
-        (Bug::DoesNotFence, "deleted below"),
-        (Bug::ForgetsRefused, "and the cursor is at"),
-        (Bug::DedupsByTime, "a row is read twice"),
-        (Bug::DropsUncommitted, "is lost before its checkpoint"),
-        (Bug::DropsSilently, "is asked for, and deleted below"),
-        (Bug::CountsRecords, "rows are counted as lost of"),
-        (Bug::ForgetsGivenUp, "and the cursor is at"),
-    ] {
-        let mut failures = (0..200).filter_map(|seed| run(seed, bug).err()).peekable();
-        let first = failures.peek().cloned();
-        assert!(failures.any(|what| what.contains(expected)), "{bug:?}: {first:?}");
-    }
 }
