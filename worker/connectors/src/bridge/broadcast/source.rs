@@ -110,7 +110,7 @@ impl TableCopySource {
             other_sources: Vec::new(),
             stall_reporter: context.stall_reasons.reporter(),
             is_first_subscription,
-            is_last_run: context.is_last_run.clone(),
+            is_last_run: context.last.clone(),
         })
     }
 
