@@ -47,31 +47,43 @@ pub fn plan_part(
     limits::on_deep_stack(|| {
         edition::begin(options.edition);
         let bound = bind(sql, vars, models)?;
+
         let mut notices = config::notices(&bound.config);
         notices.extend(bound.notices.iter().cloned());
         notices.extend(bound.catalog.tables.values().filter_map(|table| table.notice()));
-        let dropping = bound.catalog.tables.values().filter(|table| table.drops_oldest());
-        let dropping: Vec<String> = dropping.map(|table| table.name.clone()).collect();
+        let lossy_tables: Vec<String> = bound
+            .catalog
+            .tables
+            .values()
+            .filter(|table| table.drops_oldest())
+            .map(|table| table.name.clone())
+            .collect();
 
-        let LoweredPlan { plan, tiers, bridges, meanings, notices: of_plan } =
+        let LoweredPlan { plan, tiers, bridges, meanings, notices: plan_notices } =
             lower::lower(bound, &options).map_err(|error| opaque::located(error, sql))?;
-        notices.extend(of_plan);
+        notices.extend(plan_notices);
         notices.extend(config::without_checkpoints(&plan));
+
         let guarantees =
-            ef_connectors::guarantee::list_paths(&plan, &|table| dropping.iter().any(|name| name == table));
+            ef_connectors::guarantee::list_paths(&plan, &|table| lossy_tables.iter().any(|name| name == table));
         Ok(PlannedJob { guarantees, plan, notices, tiers, bridges, is_corrected: edition::is_corrected(), meanings })
     })
 }
 
 /// Replaces each CR outside string literals by LF.
 fn end_lines_with_lf(sql: &str) -> String {
-    let mut text = String::with_capacity(sql.len());
-    let mut is_string = false;
-    let mut is_comment = false;
+    let mut converted = String::with_capacity(sql.len());
+    let mut is_in_string = false;
+    let mut is_in_comment = false;
+
     for character in sql.chars() {
-        is_comment = (is_comment || !is_string && character == '-' && text.ends_with('-')) && character != '\r';
-        is_string ^= character == '\'' && !is_comment;
-        text.push(if character == '\r' && !is_string { '\n' } else { character });
+        match character {
+            '\r' => is_in_comment = false,
+            '-' if !is_in_string && converted.ends_with('-') => is_in_comment = true,
+            '\'' if !is_in_comment => is_in_string = !is_in_string,
+            _ => {}
+        }
+        converted.push(if character == '\r' && !is_in_string { '\n' } else { character });
     }
-    text
+    converted
 }

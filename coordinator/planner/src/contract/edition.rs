@@ -2,8 +2,8 @@
 //! incompatible state: the keys, sums and rows stored by the old expression differ from those of the corrected one. So
 //! a job that resumes from state is planned in the newest edition whose operators can restore all of that state.
 //!
-//! A correction that changes an operator id for any previously accepted SQL must be guarded by [`since`] with the
-//! newest edition, and the old branch stays. The first such correction after a release starts a new edition.
+//! A correction that changes an operator id for any previously accepted SQL must be guarded by [`is_edition_at_least`]
+//! with the newest edition, and the old branch stays. The first such correction after a release starts a new edition.
 //! `lower/tests/ids.rs` fails if a correction lacks the guard.
 
 #![cfg_attr(not(feature = "sql"), expect(dead_code, reason = "only the planner asks for corrections"))]
@@ -53,7 +53,8 @@ pub enum PlannerEdition {
     /// - A filter before a `SESSION` without `GROUP BY` removes rows before they extend a session.
     /// - A window aggregate whose calls share an expression still assigns the rows to slices itself.
     /// - A GROUP BY above a temporal join or an UNNEST has exactly the written keys, also if it reads another GROUP BY.
-    /// - Images in any format stay in their tier, and so does whatever depends on their content. A patch memory over them
+    /// - Images in any format stay in their tier, and so does whatever depends on their content. A patch memory over
+    /// them
     ///   learns at the sites, and they are deduplicated there.
     #[default]
     Fourth,
@@ -66,27 +67,29 @@ impl PlannerEdition {
 
 thread_local! {
     /// The version (edition) of the translation rules that this thread is planning with. Thread-local, because
-    /// callbacks of the SQL parser and
-    /// DataFusion cannot take it as an argument.
-    static PLANNED: Cell<PlannerEdition> = const { Cell::new(PlannerEdition::Fourth) };
-    static IS_CORRECTED: Cell<bool> = const { Cell::new(false) };
+    /// callbacks of the SQL parser and DataFusion cannot take it as an argument.
+    static CURRENT_EDITION: Cell<PlannerEdition> = const { Cell::new(PlannerEdition::Fourth) };
+    static DEPENDS_ON_EDITION: Cell<bool> = const { Cell::new(false) };
 }
 
 /// Sets the version (edition) of the translation rules that this thread plans with from now on.
+#[deprecated(note = "RENAME begin set_current_edition")]
 pub fn begin(edition: PlannerEdition) {
-    PLANNED.set(edition);
-    IS_CORRECTED.set(false);
+    CURRENT_EDITION.set(edition);
+    DEPENDS_ON_EDITION.set(false);
 }
 
 /// Whether the current planning run applies the bug fixes introduced in this version (edition) of the planner's rules.
 /// Call it only where the answer changes the plan: the call records that earlier editions plan this SQL differently.
+#[deprecated(note = "RENAME since is_edition_at_least")]
 pub fn since(edition: PlannerEdition) -> bool {
-    IS_CORRECTED.set(true);
-    PLANNED.get() >= edition
+    DEPENDS_ON_EDITION.set(true);
+    CURRENT_EDITION.get() >= edition
 }
 
 /// Whether an earlier version (edition) of the planner's rules might plan the current SQL differently, because planning
-/// has called [`since`].
+/// has called [`is_edition_at_least`].
+#[deprecated(note = "RENAME is_corrected plan_depends_on_edition")]
 pub fn is_corrected() -> bool {
-    IS_CORRECTED.get()
+    DEPENDS_ON_EDITION.get()
 }

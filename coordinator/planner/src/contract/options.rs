@@ -14,7 +14,8 @@ pub struct PlanOptions {
     pub name: String,
     /// Parallelism of the job's operators; None: `SET 'parallelism.default'`, or 1.
     pub parallelism: Option<u32>,
-    /// Parallelism of individual operators. Downstream operators that take their parallelism from their input inherit it.
+    /// Parallelism of individual operators. Downstream operators that take their parallelism from their input inherit
+    /// it.
     pub overrides: BTreeMap<OperatorId, u32>,
     /// The part of the job to plan. None: the job is not divided among tiers.
     pub cut: Option<JobPartSpec>,
@@ -39,6 +40,7 @@ impl PlanOptions {
     }
 
     /// Whether the errors of this tier's operators reach a higher tier.
+    #[deprecated(note = "RENAME reports_upwards reports_errors_to_higher_tier")]
     pub fn reports_upwards(&self, tier: Tier) -> bool {
         self.has_sites(tier) || self.has_remote_workers(tier)
     }
@@ -55,7 +57,8 @@ pub struct JobPartSpec {
     pub tiers: Vec<Tier>,
     /// The tier that runs this part of the job.
     pub here: Tier,
-    /// The name of the site for which the job is planned. It may be empty at the coordinator that the job was submitted to.
+    /// The name of the site for which the job is planned. It may be empty at the coordinator that the job was submitted
+    /// to.
     pub site: String,
     pub labels: BTreeMap<String, String>,
     /// Whether sites send partial results to window aggregates in a parent tier, where these can be merged. If false,
@@ -71,6 +74,7 @@ pub struct JobPartSpec {
 
 impl JobPartSpec {
     /// Whether this is the part of the job that runs in the top tier, at the coordinator that the job was submitted to.
+    #[deprecated(note = "RENAME is_top is_top_tier")]
     pub fn is_top(&self) -> bool {
         self.tiers.last() == Some(&self.here)
     }

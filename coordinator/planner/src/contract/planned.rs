@@ -8,7 +8,8 @@ use ef_proto::plan::{Plan, StateInheritance};
 use ef_proto::state_transfer::StateOrigin;
 use ef_proto::wire::generated::control;
 
-/// The planner's result: the plan of a job or, if the job is divided among tiers, of the operators that run in one tier and site.
+/// The planner's result: the plan of a job or, if the job is divided among tiers, of the operators that run in one tier
+/// and site.
 #[derive(Clone, Debug, PartialEq)]
 pub struct PlannedJob {
     /// The plan of the operators that run in this tier and site. It is empty if the whole job runs elsewhere.
@@ -43,27 +44,35 @@ impl PlannedJob {
 
     pub fn from_wire(planned: control::Planned) -> Result<PlannedJob, Error> {
         let control::Planned { plan, notices, tiers, bridges, is_corrected, meanings, guarantees } = planned;
-        let unknown = |what: &dyn std::fmt::Display| Error::invalid(format!("the plan cannot be decoded: {what}"));
-        let tier = |name: &String| Tier::parse(name).ok_or_else(|| unknown(&format_args!("`{name}` is not a tier")));
         Ok(PlannedJob {
             guarantees,
             plan: Plan::decode(&plan)?,
             notices,
-            tiers: tiers.iter().map(tier).collect::<Result<_, _>>()?,
-            bridges: serde_json::from_str(&bridges).map_err(|error| unknown(&error))?,
+            tiers: tiers.iter().map(|name| parse_tier(name)).collect::<Result<_, _>>()?,
+            bridges: serde_json::from_str(&bridges).map_err(|error| undecodable_plan_error(&error))?,
             is_corrected,
-            meanings: serde_json::from_str(&meanings).map_err(|error| unknown(&error))?,
+            meanings: serde_json::from_str(&meanings).map_err(|error| undecodable_plan_error(&error))?,
         })
     }
 }
 
 /// The operators in this tier and site that inherit other state than that under their own id, or that must ignore it.
+#[deprecated(note = "RENAME heirs list_state_inheritances")]
 pub fn heirs(old: &PlannedJob, new: &PlannedJob) -> Vec<StateInheritance> {
-    meaning::heirs((&old.plan, &old.meanings), (&new.plan, &new.meanings), StateOrigin::is_inheritance)
+    meaning::heirs(&old.plan, &old.meanings, &new.plan, &new.meanings, StateOrigin::is_inheritance)
 }
 
-/// Like [`heirs`], but with the operators whose stored rows or keys are migrated too. A plan's list of heirs cannot describe
-/// that, so it only predicts what a site decides from its checkpoint.
+/// Like [`list_state_inheritances`], but with the operators whose stored rows or keys are migrated too. A plan's list
+/// of inheritances cannot describe that, so it only predicts what a site decides from its checkpoint.
+#[deprecated(note = "RENAME predict_heirs predict_state_inheritances")]
 pub fn predict_heirs(old: &PlannedJob, new: &PlannedJob) -> Vec<StateInheritance> {
-    meaning::heirs((&old.plan, &old.meanings), (&new.plan, &new.meanings), |_| true)
+    meaning::heirs(&old.plan, &old.meanings, &new.plan, &new.meanings, |_| true)
+}
+
+fn parse_tier(name: &str) -> Result<Tier, Error> {
+    Tier::parse(name).ok_or_else(|| undecodable_plan_error(&format_args!("`{name}` is not a tier")))
+}
+
+fn undecodable_plan_error(cause: &dyn std::fmt::Display) -> Error {
+    Error::invalid(format!("the plan cannot be decoded: {cause}"))
 }

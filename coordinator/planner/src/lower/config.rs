@@ -7,7 +7,9 @@ use crate::bind::bound::SessionSetting;
 use crate::contract::options::PlanOptions;
 use crate::text::error::{PlannerError, SqlSpan, edit_distance};
 use ef_proto::connector::lookup::{CAPACITY_DEFAULT, TIMEOUT_MS_DEFAULT};
-use ef_proto::connector::{MEMORY_ACCEPTED, SinkConnector, parse_duration_ms, parse_memory_bytes, parse_state_memory};
+use ef_proto::connector::{
+    CAMERA, MEMORY_ACCEPTED, SinkConnector, parse_duration_ms, parse_memory_bytes, parse_state_memory,
+};
 use ef_proto::job_config::{self, ConfigError, JobConfig};
 use ef_proto::keys::MAX_PARALLELISM_DEFAULT;
 use ef_proto::placement::Tier;
@@ -61,8 +63,9 @@ const KEYS: &[(&str, fn(&str) -> bool, &str)] = &[
 
 /// Validates a memory size in a SET option. Sizes that are too small pass, because existing cluster jobs may set them
 /// without effect; `efctl run` rejects them later.
-fn is_memory(text: &str) -> bool {
-    parse_state_memory(text, 0).is_some() || parse_memory_bytes(text).is_some()
+#[deprecated(note = "RENAME is_memory is_memory_size")]
+fn is_memory(value: &str) -> bool {
+    parse_state_memory(value, 0).is_some() || parse_memory_bytes(value).is_some()
 }
 
 /// The parsed SET options and other job settings that affect planning.
@@ -70,6 +73,7 @@ fn is_memory(text: &str) -> bool {
 pub struct PlannerSettings {
     pub name: String,
     /// Whether the plan is for a child site, which runs some of the operators of a job that is divided among tiers.
+    #[deprecated(note = "RENAME at_site is_at_site")]
     pub at_site: bool,
     pub parallelism: u32,
     pub max_parallelism: u16,
@@ -96,142 +100,192 @@ impl PlannerSettings {
         config: &BTreeMap<String, SessionSetting>,
         options: &PlanOptions,
     ) -> Result<PlannerSettings, PlannerError> {
-        for (key, SessionSetting { value, span }) in config {
-            if job_config::KEYS.contains(&key.as_str()) {
-                continue;
-            }
+        validate_settings(config)?;
+        let job_config = parse_job_config(config)?;
 
-            // Unknown SET options are ignored, as in Flink; `notices` warns about them.
-            let Some((_, accepts, expected)) = KEYS.iter().find(|(known, ..)| known == key) else { continue };
-            if !accepts(value.trim()) {
-                // If the option expects a reference to a secret (`env:` or `file:`), an invalid value may be the secret
-                // itself, so show neither the value nor its line.
-                let (found, span) = match *expected {
-                    REFERENCE => ("something else".into(), SqlSpan::UNKNOWN),
-                    _ => (format!("'{value}'"), *span),
-                };
-                let message = format!("SET '{key}': found {found}");
-                return Err(PlannerError::new(message, span).hint(format!("accepted: {expected}")));
-            }
-        }
+        // The parallelism that the caller requests applies only to the job's operators in the top tier, not to those at
+        // sites.
+        let is_at_site = options.cut.as_ref().is_some_and(|part| !part.is_top());
+        let requested_parallelism = if is_at_site { None } else { options.parallelism };
+        let file_parallelism: Option<u32> = get_number(config, "parallelism.default");
 
-        let texts = config.iter().map(|(key, setting)| (key.clone(), setting.value.clone())).collect();
-        let job = JobConfig::parse(&texts).map_err(|ConfigError { key, found, accepted }| {
-            let span = config.get(&key).map_or(SqlSpan::UNKNOWN, |setting| setting.span);
-            PlannerError::new(format!("SET '{key}': found {found}"), span).hint(format!("accepted: {accepted}"))
-        })?;
-        let get = |key: &str| config.get(key).map(|setting| setting.value.trim());
-        let duration = |key: &str| get(key).and_then(parse_duration_ms).filter(|ms| *ms > 0);
-        let set: Option<u32> = get("parallelism.default").and_then(|n| n.parse().ok());
-        let at_site = options.cut.as_ref().is_some_and(|cut| !cut.is_top());
-
-        // The parallelism that the caller requests applies only to the job's operators in the top tier, not to those at sites.
-        let asked = options.parallelism.filter(|_| !at_site);
         let settings = PlannerSettings {
-            name: get("pipeline.name").unwrap_or(&options.name).to_string(),
-            at_site,
-            parallelism: asked.or(set).unwrap_or(1).max(1),
-            max_parallelism: get("pipeline.max-parallelism")
-                .and_then(|n| n.parse().ok())
-                .unwrap_or(MAX_PARALLELISM_DEFAULT),
-            state_ttl_ms: duration("table.exec.state.ttl"),
-            idle_timeout_ms: duration("table.exec.source.idle-timeout"),
-            progress: get(RUNTIME_MODE).and_then(mode).flatten(),
-            events_duplicate: get(EVENTS_DUPLICATE).is_some_and(|text| text.eq_ignore_ascii_case("true")),
-            upsert_materialize: get(UPSERT_MATERIALIZE)
+            name: get_trimmed_value(config, "pipeline.name").unwrap_or(&options.name).to_string(),
+            at_site: is_at_site,
+            parallelism: requested_parallelism.or(file_parallelism).unwrap_or(1).max(1),
+            max_parallelism: get_number(config, "pipeline.max-parallelism").unwrap_or(MAX_PARALLELISM_DEFAULT),
+            state_ttl_ms: get_positive_duration_ms(config, "table.exec.state.ttl"),
+            idle_timeout_ms: get_positive_duration_ms(config, "table.exec.source.idle-timeout"),
+            progress: get_trimmed_value(config, RUNTIME_MODE).and_then(mode).flatten(),
+            events_duplicate: get_trimmed_value(config, EVENTS_DUPLICATE)
+                .is_some_and(|value| value.eq_ignore_ascii_case("true")),
+            upsert_materialize: get_trimmed_value(config, UPSERT_MATERIALIZE)
                 .and_then(UpsertMaterialize::parse)
                 .unwrap_or(UpsertMaterialize::Auto),
-            tier: job.tier,
-            merge_tier: job.merge_tier,
-            lookup_capacity: get("table.exec.async-lookup.buffer-capacity")
-                .and_then(|n| n.parse().ok())
-                .unwrap_or(CAPACITY_DEFAULT),
-            lookup_timeout_ms: duration("table.exec.async-lookup.timeout").unwrap_or(TIMEOUT_MS_DEFAULT),
+            tier: job_config.tier,
+            merge_tier: job_config.merge_tier,
+            lookup_capacity: get_number(config, "table.exec.async-lookup.buffer-capacity").unwrap_or(CAPACITY_DEFAULT),
+            lookup_timeout_ms: get_positive_duration_ms(config, "table.exec.async-lookup.timeout")
+                .unwrap_or(TIMEOUT_MS_DEFAULT),
         };
 
-        // Check the file's parallelism even if the caller overrides it, because the file may later run without the override.
-        let max = settings.max_parallelism;
-        let place = config.get("parallelism.default").map_or(SqlSpan::UNKNOWN, |setting| setting.span);
-        for (found, span) in set.map(|set| (set, place)).into_iter().chain([(settings.parallelism, SqlSpan::UNKNOWN)]) {
-            if found > u32::from(max) {
-                let message =
-                    format!("parallelism {found} is more than the {max} key groups (the maximum parallelism)");
-                let hint = format!("accepted: 1 to {max}, or a larger SET 'pipeline.max-parallelism'");
-                return Err(PlannerError::new(message, span).hint(hint));
-            }
+        // Check the file's parallelism even if the caller overrides it, because the file may later run without the
+        // override.
+        if let Some(parallelism) = file_parallelism {
+            check_parallelism_limit(parallelism, settings.max_parallelism, config["parallelism.default"].span)?;
         }
+        check_parallelism_limit(settings.parallelism, settings.max_parallelism, SqlSpan::UNKNOWN)?;
         Ok(settings)
     }
 }
 
+fn validate_settings(config: &BTreeMap<String, SessionSetting>) -> Result<(), PlannerError> {
+    for (key, SessionSetting { value, span }) in config {
+        if job_config::KEYS.contains(&key.as_str()) {
+            continue;
+        }
+
+        // Unknown SET options are ignored, as in Flink; `list_unknown_key_notices` warns about them.
+        let Some((_, is_valid, expected)) = KEYS.iter().find(|(known_key, ..)| known_key == key) else { continue };
+        if is_valid(value.trim()) {
+            continue;
+        }
+
+        // If the option expects a reference to a secret (`env:` or `file:`), an invalid value may be the secret
+        // itself, so show neither the value nor its line.
+        if *expected == REFERENCE {
+            return Err(invalid_setting_error(key, "something else", expected, SqlSpan::UNKNOWN));
+        }
+        return Err(invalid_setting_error(key, &format!("'{value}'"), expected, *span));
+    }
+    Ok(())
+}
+
+fn parse_job_config(config: &BTreeMap<String, SessionSetting>) -> Result<JobConfig, PlannerError> {
+    let values = config.iter().map(|(key, setting)| (key.clone(), setting.value.clone())).collect();
+
+    JobConfig::parse(&values).map_err(|ConfigError { key, found, accepted }| {
+        let span = config.get(&key).map_or(SqlSpan::UNKNOWN, |setting| setting.span);
+        invalid_setting_error(&key, &found, &accepted, span)
+    })
+}
+
+fn invalid_setting_error(key: &str, found: &str, accepted: &str, span: SqlSpan) -> PlannerError {
+    PlannerError::new(format!("SET '{key}': found {found}"), span).hint(format!("accepted: {accepted}"))
+}
+
+fn get_trimmed_value<'a>(config: &'a BTreeMap<String, SessionSetting>, key: &str) -> Option<&'a str> {
+    config.get(key).map(|setting| setting.value.trim())
+}
+
+fn get_number<T: std::str::FromStr>(config: &BTreeMap<String, SessionSetting>, key: &str) -> Option<T> {
+    get_trimmed_value(config, key)?.parse().ok()
+}
+
+fn get_positive_duration_ms(config: &BTreeMap<String, SessionSetting>, key: &str) -> Option<u64> {
+    get_trimmed_value(config, key).and_then(parse_duration_ms).filter(|ms| *ms > 0)
+}
+
+fn check_parallelism_limit(parallelism: u32, max: u16, span: SqlSpan) -> Result<(), PlannerError> {
+    if parallelism <= u32::from(max) {
+        return Ok(());
+    }
+
+    let message = format!("parallelism {parallelism} is more than the {max} key groups (the maximum parallelism)");
+    let hint = format!("accepted: 1 to {max}, or a larger SET 'pipeline.max-parallelism'");
+    Err(PlannerError::new(message, span).hint(hint))
+}
+
 /// The SET keys that have an effect.
+#[deprecated(note = "RENAME known known_setting_keys")]
 pub fn known() -> impl Iterator<Item = &'static str> {
     KEYS.iter().map(|(known, ..)| *known).chain(job_config::KEYS.iter().copied())
 }
 
 /// A warning for each unknown SET option, suggesting the closest known key. Values are not shown: one may be a secret
 /// with a misspelt key.
+#[deprecated(note = "RENAME notices list_unknown_key_notices")]
 pub fn notices(config: &BTreeMap<String, SessionSetting>) -> Vec<String> {
-    let unknown = config.iter().filter(|(key, _)| !known().any(|known| known == key.as_str()));
-    let notice = |(key, setting): (&String, &SessionSetting)| {
-        let lower = key.to_lowercase();
-        let distance = |known: &&str| edit_distance(known, &lower);
-        let near = known().min_by_key(distance).filter(|near| distance(near) <= (key.chars().count() / 6).max(2));
-        let meant = near.map(|near| format!("; did you mean '{near}'?")).unwrap_or_default();
-        format!("line {}: SET '{key}' is not known and has no effect{meant}", setting.span.line)
-    };
-    unknown.map(notice).collect()
+    let mut notices = Vec::new();
+    for (key, setting) in config.iter().filter(|(key, _)| !is_known_key(key)) {
+        let suggestion =
+            find_similar_key(key).map(|similar| format!("; did you mean '{similar}'?")).unwrap_or_default();
+        notices.push(format!("line {}: SET '{key}' is not known and has no effect{suggestion}", setting.span.line));
+    }
+    notices
+}
+
+fn is_known_key(key: &str) -> bool {
+    known().any(|known_key| known_key == key)
+}
+
+fn find_similar_key(key: &str) -> Option<&'static str> {
+    let lowercase = key.to_lowercase();
+    let max_distance = (key.chars().count() / 6).max(2);
+
+    let closest = known().min_by_key(|known_key| edit_distance(known_key, &lowercase))?;
+    (edit_distance(closest, &lowercase) <= max_distance).then_some(closest)
 }
 
 /// Warnings about how disabling periodic checkpoints affects this plan.
+#[deprecated(note = "RENAME without_checkpoints list_disabled_checkpoint_notices")]
 pub fn without_checkpoints(plan: &Plan) -> Vec<String> {
-    let interval_ms = plan.config.get(job_config::INTERVAL).and_then(|text| parse_duration_ms(text));
+    let interval_ms = plan.config.get(job_config::INTERVAL).and_then(|value| parse_duration_ms(value));
     if interval_ms != Some(0) {
         return Vec::new();
     }
 
-    let off = format!("SET '{}' = '0 s'", job_config::INTERVAL);
-    if plan.operators.iter().any(|op| op.kind.is_bridge()) {
+    let setting = format!("SET '{}' = '0 s'", job_config::INTERVAL);
+    if plan.operators.iter().any(|operator| operator.kind.is_bridge()) {
         return vec![format!(
-            "{off} has no effect: rows from sites are delivered only when a checkpoint completes, so \
+            "{setting} has no effect: rows from sites are delivered only when a checkpoint completes, so \
              checkpoints stay on"
         )];
     }
 
-    let waits = |op: &PlanOperator| match &op.kind {
-        OperatorKind::Sink(sink) if sink.connector.guarantee() == SinkGuarantee::ExactlyOnce => Some(format!(
-            "table `{}`: its rows become visible only when a checkpoint completes, and {off} takes no \
+    let mut notices = Vec::new();
+    for operator in &plan.operators {
+        if let OperatorKind::Sink(sink) = &operator.kind
+            && sink.connector.guarantee() == SinkGuarantee::ExactlyOnce
+        {
+            notices.push(format!(
+                "table `{}`: its rows become visible only when a checkpoint completes, and {setting} takes no \
              checkpoint before the job ends",
-            sink.table
-        )),
-        _ => None,
-    };
-    plan.operators.iter().filter_map(waits).collect()
+                sink.table
+            ));
+        }
+    }
+    notices
 }
 
-fn is_duration(text: &str) -> bool {
-    parse_duration_ms(text).is_some()
+fn is_duration(value: &str) -> bool {
+    parse_duration_ms(value).is_some()
 }
 
-fn is_count(text: &str) -> bool {
-    text.parse::<u32>().is_ok_and(|n| n > 0)
+#[deprecated(note = "RENAME is_count is_positive_integer")]
+fn is_count(value: &str) -> bool {
+    value.parse::<u32>().is_ok_and(|n| n > 0)
 }
 
-fn is_capacity(text: &str) -> bool {
-    text.parse::<u32>().is_ok_and(|n| (1..=100_000).contains(&n))
+#[deprecated(note = "RENAME is_capacity is_lookup_capacity")]
+fn is_capacity(value: &str) -> bool {
+    value.parse::<u32>().is_ok_and(|n| (1..=100_000).contains(&n))
 }
 
-fn is_output_mode(text: &str) -> bool {
-    matches!(text.to_ascii_uppercase().as_str(), "ORDERED" | "ALLOW_UNORDERED")
+fn is_output_mode(value: &str) -> bool {
+    matches!(value.to_ascii_uppercase().as_str(), "ORDERED" | "ALLOW_UNORDERED")
 }
 
-fn is_mode(text: &str) -> bool {
-    mode(text).is_some()
+#[deprecated(note = "RENAME is_mode is_runtime_mode")]
+fn is_mode(value: &str) -> bool {
+    mode(value).is_some()
 }
 
-/// How watermarks advance in this `'execution.runtime-mode'`. `Some(None)`: each table's default. None: the mode is unknown.
-fn mode(text: &str) -> Option<Option<WatermarkProgress>> {
-    match text.to_ascii_lowercase().as_str() {
+/// How watermarks advance in this `'execution.runtime-mode'`. `Some(None)`: each table's default. None: the mode is
+/// unknown.
+#[deprecated(note = "RENAME mode parse_runtime_mode")]
+fn mode(value: &str) -> Option<Option<WatermarkProgress>> {
+    match value.to_ascii_lowercase().as_str() {
         "streaming" => Some(Some(WatermarkProgress::ByRow)),
         "batch" => Some(Some(WatermarkProgress::AtEnd)),
         "automatic" => Some(None),
@@ -239,73 +293,91 @@ fn mode(text: &str) -> Option<Option<WatermarkProgress>> {
     }
 }
 
-fn is_max_parallelism(text: &str) -> bool {
-    text.parse::<u32>().is_ok_and(|n| (1..=1 << 15).contains(&n))
+fn is_max_parallelism(value: &str) -> bool {
+    value.parse::<u32>().is_ok_and(|n| (1..=1 << 15).contains(&n))
 }
 
-fn is_text(text: &str) -> bool {
-    !text.is_empty()
+#[deprecated(note = "RENAME is_text is_not_empty")]
+fn is_text(value: &str) -> bool {
+    !value.is_empty()
 }
 
-fn is_boolean(text: &str) -> bool {
-    text.parse::<bool>().is_ok()
+fn is_boolean(value: &str) -> bool {
+    value.parse::<bool>().is_ok()
 }
 
-fn is_flag(text: &str) -> bool {
-    text.eq_ignore_ascii_case("true") || text.eq_ignore_ascii_case("false")
+#[deprecated(note = "RENAME is_flag is_boolean_ignoring_case")]
+fn is_flag(value: &str) -> bool {
+    value.eq_ignore_ascii_case("true") || value.eq_ignore_ascii_case("false")
 }
 
-fn is_reference(text: &str) -> bool {
-    CredentialSource::parse("", text).is_ok()
+#[deprecated(note = "RENAME is_reference is_secret_reference")]
+fn is_reference(value: &str) -> bool {
+    CredentialSource::parse("", value).is_ok()
 }
 
-fn is_backend(text: &str) -> bool {
-    matches!(text.to_ascii_lowercase().as_str(), "memory" | "hashmap" | "rocksdb")
+#[deprecated(note = "RENAME is_backend is_state_backend")]
+fn is_backend(value: &str) -> bool {
+    matches!(value.to_ascii_lowercase().as_str(), "memory" | "hashmap" | "rocksdb")
 }
 
-fn is_enforcer(text: &str) -> bool {
-    matches!(text.to_ascii_uppercase().as_str(), "ERROR" | "DROP")
+#[deprecated(note = "RENAME is_enforcer is_not_null_enforcer")]
+fn is_enforcer(value: &str) -> bool {
+    matches!(value.to_ascii_uppercase().as_str(), "ERROR" | "DROP")
 }
 
-fn is_zone(text: &str) -> bool {
-    ZoneRules::parse(text).is_ok()
+#[deprecated(note = "RENAME is_zone is_time_zone")]
+fn is_zone(value: &str) -> bool {
+    ZoneRules::parse(value).is_ok()
 }
 
 /// Applies default settings to jobs that send rows between tiers. During a network outage a full send buffer blocks the
 /// job and its checkpoints, which must not fail the job. At a site, the job also restarts without limit, because no
 /// user is there to restart it, and stores its checkpoints locally.
-pub fn for_sites(config: &mut BTreeMap<String, String>, operators: &[PlanOperator], at_site: bool) {
-    if at_site {
+#[deprecated(note = "RENAME for_sites apply_site_defaults")]
+pub fn for_sites(config: &mut BTreeMap<String, String>, operators: &[PlanOperator], is_at_site: bool) {
+    if is_at_site {
         config.retain(|key, _| !job_config::is_for_the_top(key));
         if !config.contains_key(job_config::RETAINED) {
             config.entry(job_config::RETAINED_BEFORE.into()).or_insert_with(|| "3".into());
         }
     }
 
-    let bridges = operators.iter().any(|operator| match &operator.kind {
+    let sends_over_bridge = operators.iter().any(|operator| match &operator.kind {
         OperatorKind::Sink(sink) => matches!(sink.connector, SinkConnector::Bridge(_)),
         _ => false,
     });
-    if bridges || at_site {
+    if sends_over_bridge || is_at_site {
         config.entry(job_config::TOLERABLE.into()).or_insert_with(|| i32::MAX.to_string());
     }
 }
 
 /// A live camera cannot be replayed, so its job takes a checkpoint every second unless it sets another interval.
+#[deprecated(note = "RENAME for_cameras apply_camera_defaults")]
 pub fn for_cameras(config: &mut BTreeMap<String, String>, operators: &[PlanOperator]) {
-    let is_camera = |op: &PlanOperator| matches!(&op.kind, OperatorKind::Source(it) if it.connector.name() == ef_proto::connector::CAMERA);
-    if operators.iter().any(is_camera) {
+    let reads_camera = operators
+        .iter()
+        .any(|operator| matches!(&operator.kind, OperatorKind::Source(source) if source.connector.name() == CAMERA));
+    if reads_camera {
         config.entry(job_config::INTERVAL.into()).or_insert_with(|| "1 s".into());
     }
 }
 
 /// The known SET options as the coordinator and workers read them: trimmed, with one canonical spelling for each value.
+#[deprecated(note = "RENAME normalised normalize_settings")]
 pub fn normalised(config: BTreeMap<String, SessionSetting>) -> BTreeMap<String, String> {
-    let value = |key: &str, value: String| match (key, value.trim().to_ascii_lowercase().as_str()) {
-        ("state.backend", "hashmap") => "memory".to_string(),
-        ("state.backend" | "tier" | "exchange.compression" | "restart-strategy.type", value) => value.to_string(),
-        _ => value.trim().to_string(),
-    };
-    let config = config.into_iter().filter(|(key, _)| known().any(|known| known == key));
-    config.map(|(key, setting)| (key.clone(), value(&key, setting.value))).collect()
+    config
+        .into_iter()
+        .filter(|(key, _)| is_known_key(key))
+        .map(|(key, setting)| (key.clone(), normalize_value(&key, setting.value.trim())))
+        .collect()
+}
+
+fn normalize_value(key: &str, value: &str) -> String {
+    let lowercase = value.to_ascii_lowercase();
+    match key {
+        "state.backend" if lowercase == "hashmap" => "memory".to_string(),
+        "state.backend" | "tier" | "exchange.compression" | "restart-strategy.type" => lowercase,
+        _ => value.to_string(),
+    }
 }

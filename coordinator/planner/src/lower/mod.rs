@@ -3,7 +3,8 @@
 //! is divided, and chooses the workers. [`spread`] adds subtasks, exchanges and the two phases of window aggregates.
 //! SQL that the runtime does not support is rejected here by name; nothing else may fail.
 //!
-//! Operator ids depend only on the first step ([`graph::id`]), so that parallelism, placement and SET options do not change them.
+//! Operator ids depend only on the first step ([`graph::id`]), so that parallelism, placement and SET options do not
+//! change them.
 
 pub mod config;
 pub mod graph;
@@ -20,13 +21,12 @@ use crate::text::limits;
 use ef_proto::connector::DeferredOptions;
 use ef_proto::expr::DEPTH_MAX;
 use ef_proto::function::module;
-use ef_proto::placement::Tier;
-use ef_proto::plan::{Guard, OperatorKind, Plan};
-use graph::{OperatorGraph, id, labels, narrow, time_zone};
+use ef_proto::placement::{PlacementConstraint, Tier};
+use ef_proto::plan::{Guard, OperatorKind, Plan, PlanEdge, PlanOperator};
+use graph::{NodeId, OperatorGraph, id, labels, narrow, time_zone};
 use place::cut;
 use place::images::adapt;
 use relation::RelationLowering;
-use relation::side_outputs::SideOutputs;
 use relation::sink::SinkLowering;
 use relation::source::SourceLowering;
 use std::collections::BTreeMap;
@@ -44,87 +44,37 @@ pub struct LoweredPlan {
     pub notices: Vec<String>,
 }
 
-pub fn lower(bound: BoundScript, options: &PlanOptions) -> Result<LoweredPlan, PlannerError> {
-    let settings = config::PlannerSettings::parse(&bound.config, options)?;
-    if bound.inserts.is_empty() {
-        let what = "nothing to run: the file has no INSERT INTO statement and no final SELECT";
-        // The planner's notices include the output of DESCRIBE and SHOW statements. Put them into the error, so that
-        // the user still sees that output.
-        let shown: String = bound.notices.iter().map(|notice| format!("{notice}\n")).collect();
-        return Err(PlannerError::new(format!("{shown}{what}"), SqlSpan::UNKNOWN));
-    }
+#[deprecated(note = "RENAME lower lower_script")]
+pub fn lower(script: BoundScript, options: &PlanOptions) -> Result<LoweredPlan, PlannerError> {
+    let settings = config::PlannerSettings::parse(&script.config, options)?;
+    let JobGraph { mut graph, sources, table_constraints, table_parallelisms, statement_spans } =
+        build_job_graph(&script, &settings, options)?;
 
-    let mut lowering = RelationLowering {
-        sources: SourceLowering::new(&bound.inserts, &bound.catalog, &settings, options.cut.as_ref())?,
-        settings: &settings,
-        graph: OperatorGraph::default(),
-        sides: SideOutputs::default(),
-        places: BTreeMap::new(),
-        filtered: false,
-        versions: None,
-        versioned: false,
-        is_broadcast: false,
-        computes_versions: false,
-        needs_labels: false,
-        uses_geometries: false,
-        updating_window: Default::default(),
-    };
-
-    let mut sinks = SinkLowering::default();
-    let mut statements = Vec::new();
-    for insert in &bound.inserts {
-        lowering.uses_geometries = relation::join::spatial::uses_geometries(&insert.plan);
-        lowering.needs_labels = match &insert.target {
-            InsertTarget::Table(name) => {
-                bound.catalog.tables.get(name).is_some_and(|it| it.connector() == Guard::CONNECTOR)
-            }
-            InsertTarget::Stdout => false,
-        };
-        let rel = lowering.plan(&insert.plan).map_err(|error| error.or_at(insert.span))?;
-        sinks.add(insert, rel, &mut lowering.graph).map_err(|error| error.or_at(insert.span))?;
-        statements.resize(lowering.graph.nodes.len(), insert.span);
-    }
-
-    let RelationLowering { mut graph, sources, sides, places, .. } = lowering;
-    sides.connect(&sources, &bound.catalog, &mut graph, &mut sinks)?;
-    let mut declared = sources.constraints();
-    declared.extend(places);
-
-    let sinks = sinks.finish(&bound.catalog, &settings, &mut graph)?;
-    declared.extend(sinks.iter().map(|(node, common)| (*node, common.constraint.clone())));
-    adapt::move_operators(&mut graph, &mut declared, &bound.catalog, settings.tier, options)?;
-    statements.resize(graph.nodes.len(), SqlSpan::UNKNOWN);
-    if let Some(zone) = &bound.catalog.zone {
-        time_zone::localize(&mut graph, zone)?;
-    }
-
-    graph::normalize::extend_ttls(&mut graph, &sources.normalizers);
     let ids = id::ids(&graph);
     let notices = labels::notices(&graph);
-    let given = std::mem::take(&mut graph.given);
-    let nulls = bound.config.get("table.exec.sink.not-null-enforcer");
+    let deferred_by_node = std::mem::take(&mut graph.given);
 
-    let placement = place::PlacementInput {
+    let null_enforcer = script.config.get("table.exec.sink.not-null-enforcer");
+    let rules = place::PlacementRules {
         options,
-        catalog: &bound.catalog,
-        tables: &declared,
+        catalog: &script.catalog,
+        tables: &table_constraints,
         site_keys: &sources.site_keys(),
         residency: &sources.residency(),
         max_holds_ms: &sources.max_holds_ms(),
         max_behinds_ms: &sources.max_behinds_ms(),
         job: settings.tier,
         merge_tier: settings.merge_tier,
-        drops_nulls: nulls.is_some_and(|set| set.value.eq_ignore_ascii_case("DROP")),
-        inserts: &bound.inserts,
-        statements: &statements,
+        drops_nulls: null_enforcer.is_some_and(|setting| setting.value.eq_ignore_ascii_case("DROP")),
+        inserts: &script.inserts,
+        statements: &statement_spans,
     };
-
-    let withheld = adapt::list_withheld_reports(&graph, &ids, &placement)?;
-    let mut part = cut::part(graph, ids.clone(), &placement, options.cut.as_ref())?;
+    let withheld_reports = adapt::list_withheld_reports(&graph, &ids, &rules)?;
+    let mut part = cut::part(graph, ids.clone(), &rules, options.cut.as_ref())?;
     narrow::narrow(&mut part.graph);
+
     let mut overrides = options.overrides.clone();
-    let of_sinks = sinks.iter().filter_map(|(node, common)| Some((*node, common.sink_parallelism?)));
-    for (node, parallelism) in of_sinks.chain(sources.parallelisms()) {
+    for (node, parallelism) in table_parallelisms {
         overrides.entry(ids[node.0]).or_insert(parallelism);
     }
 
@@ -132,48 +82,136 @@ pub fn lower(bound: BoundScript, options: &PlanOptions) -> Result<LoweredPlan, P
     // planned there.
     overrides.retain(|id, _| part.ids.contains(id) || !ids.contains(id));
     let (operators, edges) = spread::spread(&part.graph, &part.ids, &part.constraints, &settings, &overrides)?;
-    let mut config = config::normalised(bound.config);
-    config::for_sites(&mut config, &operators, settings.at_site);
-    config::for_cameras(&mut config, &operators);
 
-    let name = settings.name.clone();
-    let max_parallelism = settings.max_parallelism;
-    let functions = bound.catalog.functions.values();
-    let modules = functions.map(|own| (digest_of(&own.reference), own.module.as_ref().clone())).collect();
-    let given = given.into_iter().map(|(node, given)| DeferredOptions { operator: ids[node.0], ..given });
-    let given = given.filter(|given| operators.iter().any(|op| op.id == given.operator)).collect();
-
-    let mut plan = Plan {
-        name,
-        operators,
-        edges,
-        max_parallelism,
-        config,
-        modules,
-        given,
-        heirs: Vec::new(),
-        earlier: Vec::new(),
-        state_description: String::new(),
-    };
-
-    withheld.iter().for_each(|reports| reports.add_to(&mut plan));
-    if plan.operators.iter().any(|operator| is_too_deep(&operator.kind)) {
-        return Err(limits::too_deep(SqlSpan::UNKNOWN));
+    let deferred_options = deferred_by_node
+        .into_iter()
+        .map(|(node, deferred)| DeferredOptions { operator: ids[node.0], ..deferred })
+        .filter(|deferred| operators.iter().any(|operator| operator.id == deferred.operator))
+        .collect();
+    let mut plan = assemble_plan(script, &settings, operators, edges, deferred_options);
+    for reports in &withheld_reports {
+        reports.add_to(&mut plan);
     }
 
+    if plan.operators.iter().any(|operator| has_too_deep_expression(&operator.kind)) {
+        return Err(limits::too_deep(SqlSpan::UNKNOWN));
+    }
     plan.validate().map_err(internal)?;
+
     let cut::JobPartGraph { tiers, bridges, meanings, .. } = part;
     plan.state_description = graph::description::describe_state(&plan, &meanings);
     Ok(LoweredPlan { plan, tiers, bridges, meanings, notices })
 }
 
+/// The operators of the whole job, and what its tables declare about them.
+struct JobGraph {
+    graph: OperatorGraph,
+    sources: SourceLowering,
+    table_constraints: BTreeMap<NodeId, PlacementConstraint>,
+    table_parallelisms: Vec<(NodeId, u32)>,
+    /// For each operator, the SQL position of the statement that it was created for.
+    statement_spans: Vec<SqlSpan>,
+}
+
+fn build_job_graph(
+    script: &BoundScript,
+    settings: &config::PlannerSettings,
+    options: &PlanOptions,
+) -> Result<JobGraph, PlannerError> {
+    if script.inserts.is_empty() {
+        return Err(nothing_to_run_error(script));
+    }
+
+    let catalog = &script.catalog;
+    let sources = SourceLowering::new(&script.inserts, catalog, settings, options.cut.as_ref())?;
+    let mut lowering = RelationLowering::new(settings, sources);
+    let mut sinks = SinkLowering::default();
+    let mut statement_spans = Vec::new();
+
+    for insert in &script.inserts {
+        lowering.uses_geometries = relation::join::spatial::uses_geometries(&insert.plan);
+        lowering.needs_labels = match &insert.target {
+            InsertTarget::Table(name) => {
+                catalog.tables.get(name).is_some_and(|table| table.connector() == Guard::CONNECTOR)
+            }
+            InsertTarget::Stdout => false,
+        };
+
+        let relation = lowering.plan(&insert.plan).map_err(|error| error.or_at(insert.span))?;
+        sinks.add(insert, relation, &mut lowering.graph).map_err(|error| error.or_at(insert.span))?;
+        statement_spans.resize(lowering.graph.nodes.len(), insert.span);
+    }
+
+    let RelationLowering { mut graph, sources, .. } = lowering;
+    lowering.sides.connect(&sources, catalog, &mut graph, &mut sinks)?;
+    let sink_options = sinks.finish(catalog, settings, &mut graph)?;
+
+    let mut table_constraints = sources.constraints();
+    table_constraints.extend(lowering.places);
+    table_constraints.extend(sink_options.iter().map(|(node, common)| (*node, common.constraint.clone())));
+    adapt::move_operators(&mut graph, &mut table_constraints, catalog, settings.tier, options)?;
+    statement_spans.resize(graph.nodes.len(), SqlSpan::UNKNOWN);
+
+    if let Some(zone) = &catalog.zone {
+        time_zone::localize(&mut graph, zone)?;
+    }
+    graph::normalize::extend_ttls(&mut graph, &sources.normalizers);
+
+    let table_parallelisms = sink_options
+        .iter()
+        .filter_map(|(node, common)| Some((*node, common.sink_parallelism?)))
+        .chain(sources.parallelisms())
+        .collect();
+    Ok(JobGraph { graph, sources, table_constraints, table_parallelisms, statement_spans })
+}
+
+fn nothing_to_run_error(script: &BoundScript) -> PlannerError {
+    // The planner's notices include the output of DESCRIBE and SHOW statements. Put them into the error, so that the
+    // user still sees that output.
+    let notices: String = script.notices.iter().map(|notice| format!("{notice}\n")).collect();
+    let message = "nothing to run: the file has no INSERT INTO statement and no final SELECT";
+    PlannerError::new(format!("{notices}{message}"), SqlSpan::UNKNOWN)
+}
+
+fn assemble_plan(
+    script: BoundScript,
+    settings: &config::PlannerSettings,
+    operators: Vec<PlanOperator>,
+    edges: Vec<PlanEdge>,
+    deferred_options: Vec<DeferredOptions>,
+) -> Plan {
+    let mut config = config::normalised(script.config);
+    config::for_sites(&mut config, &operators, settings.at_site);
+    config::for_cameras(&mut config, &operators);
+
+    let modules = script
+        .catalog
+        .functions
+        .values()
+        .map(|function| (extract_module_digest(&function.reference), function.module.as_ref().clone()))
+        .collect();
+
+    Plan {
+        name: settings.name.clone(),
+        operators,
+        edges,
+        max_parallelism: settings.max_parallelism,
+        config,
+        modules,
+        given: deferred_options,
+        heirs: Vec::new(),
+        earlier: Vec::new(),
+        state_description: String::new(),
+    }
+}
+
 /// Whether an expression exceeds the workers' depth limit. Only chains of projections are split to stay within it.
-fn is_too_deep(kind: &OperatorKind) -> bool {
+fn has_too_deep_expression(kind: &OperatorKind) -> bool {
     let OperatorKind::Calc(calc) = kind else { return false };
     calc.filter.iter().chain(&calc.project).any(|expr| expr.depth() > DEPTH_MAX)
 }
 
-fn digest_of(reference: &str) -> String {
+fn extract_module_digest(reference: &str) -> String {
     module::of_reference(reference).map_or_else(String::new, |(_, digest)| digest.to_string())
 }
 

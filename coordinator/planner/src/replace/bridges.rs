@@ -6,7 +6,7 @@ use ef_proto::ids::OperatorId;
 use ef_proto::keys::hash_bytes;
 use ef_proto::placement::{PlacementConstraint, Tier};
 use ef_proto::plan::StateInheritance;
-use ef_proto::schema::{Field, Schema};
+use ef_proto::schema::Schema;
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -34,103 +34,170 @@ pub struct PlannedBridge {
 /// A hash of the ids and columns of a job's bridges (streams between tiers), to check that parent and site agree on
 /// what is sent. Never 0.
 pub fn fingerprint(bridges: &PlannedBridges) -> u64 {
-    let column = |field: &Field| format!("{}: {}", field.name, field.ty);
-    let bridge = |(id, bridge): (&OperatorId, &PlannedBridge)| {
-        format!("{id} {:?}", bridge.columns.fields.iter().map(column).collect::<Vec<_>>())
-    };
-    hash_bytes(bridges.iter().map(bridge).collect::<Vec<_>>().join("\n").as_bytes()).max(1)
+    let mut lines = Vec::new();
+    for (id, bridge) in bridges {
+        let columns: Vec<String> =
+            bridge.columns.fields.iter().map(|field| format!("{}: {}", field.name, field.ty)).collect();
+        lines.push(format!("{id} {columns:?}"));
+    }
+
+    hash_bytes(lines.join("\n").as_bytes()).max(1)
 }
 
 /// Whether a bridge (stream between tiers) of the job's new revision takes over the buffered rows of an old one. It
 /// does if it feeds all of the old bridge's sink tables that still exist, and no other old bridge feeds them.
-fn is_continued_by(old: (&PlannedBridges, &PlannedBridge), new: (&PlannedBridges, &PlannedBridge)) -> bool {
-    let (all_old, old) = old;
-    let (all_new, new) = new;
-    let meets = |a: &PlannedBridge, b: &PlannedBridge| a.from == b.from && !a.tables.is_disjoint(&b.tables);
-    let alone = |all: &PlannedBridges, one: &PlannedBridge| all.values().filter(|other| meets(other, one)).count() == 1;
-    meets(old, new) && (old.tables == new.tables || alone(all_old, new) && alone(all_new, old))
+fn is_continued_by(
+    all_old: &PlannedBridges,
+    old: &PlannedBridge,
+    all_new: &PlannedBridges,
+    new: &PlannedBridge,
+) -> bool {
+    if !shares_origins_and_a_table(old, new) {
+        return false;
+    }
+
+    old.tables == new.tables
+        || (count_overlapping_bridges(all_old, new) == 1 && count_overlapping_bridges(all_new, old) == 1)
+}
+
+/// Two such bridges are called overlapping.
+fn shares_origins_and_a_table(bridge: &PlannedBridge, other: &PlannedBridge) -> bool {
+    bridge.from == other.from && !bridge.tables.is_disjoint(&other.tables)
+}
+
+fn count_overlapping_bridges(bridges: &PlannedBridges, bridge: &PlannedBridge) -> usize {
+    bridges.values().filter(|other| shares_origins_and_a_table(other, bridge)).count()
 }
 
 /// The bridges (streams between tiers) of the job's old revision, with operator ids replaced by those of the new
 /// operators that inherit their state.
-pub fn inherited(mut old: PlannedBridges, heirs: &[StateInheritance]) -> PlannedBridges {
+#[deprecated(note = "RENAME inherited replace_inherited_operator_ids")]
+pub fn inherited(mut old: PlannedBridges, inheritances: &[StateInheritance]) -> PlannedBridges {
     for bridge in old.values_mut() {
-        let heir =
-            |from: &String| heirs.iter().fold(from.clone(), |t, h| t.replace(&h.old.to_string(), &h.new.to_string()));
-        bridge.from = bridge.from.iter().map(heir).collect();
+        bridge.from = bridge.from.iter().map(|origin| replace_ids_in_origin(origin.clone(), inheritances)).collect();
     }
     old
 }
 
-/// Finds the bridges (streams between tiers) of a job's new revision that take over an old bridge's buffered rows but
-/// have another id. Maps each new id to the old one.
-pub fn continued(old: &PlannedBridges, new: &PlannedBridges) -> BTreeMap<OperatorId, OperatorId> {
-    // A stream between tiers whose producing operator has a new id still matches the old stream, if no other stream has
-    // the same source and sink tables.
-    let only = |of: &PlannedBridges, other: &PlannedBridges, bridge: &PlannedBridge| {
-        let same = |(id, one): &(&OperatorId, &PlannedBridge)| {
-            !other.contains_key(id) && one.from == bridge.from && one.tables == bridge.tables
-        };
-        let mut found = of.iter().filter(same).map(|(id, _)| *id);
-        found.next().filter(|_| found.next().is_none())
-    };
-
-    let before = |(id, bridge): (&OperatorId, &PlannedBridge)| {
-        if let Some(old_id) = only(old, new, bridge)
-            && only(new, old, bridge) == Some(*id)
-        {
-            return Some((*id, old_id));
-        }
-        let mut others = old.iter().filter(|(_, other)| other.tables != bridge.tables);
-        let (old_id, _) = others.find(|(_, other)| is_continued_by((old, other), (new, bridge)))?;
-        (old_id != id).then_some((*id, *old_id))
-    };
-
-    let mut pairs = new.iter().filter_map(before).collect();
-    pair_twins(old, new, &mut pairs);
-    pairs
+fn replace_ids_in_origin(mut origin: String, inheritances: &[StateInheritance]) -> String {
+    for inheritance in inheritances {
+        origin = origin.replace(&inheritance.old.to_string(), &inheritance.new.to_string());
+    }
+    origin
 }
 
-/// Adds to `pairs` the old bridges that share their origins and a sink table with another, as the two sides of a self-join do,
-/// if one of them now feeds further tables. They are matched by their columns, and the last one by elimination.
-fn pair_twins(old: &PlannedBridges, new: &PlannedBridges, pairs: &mut BTreeMap<OperatorId, OperatorId>) {
-    let is_extended_twin =
-        |was: &PlannedBridge| has_twin(old, was) && new.values().any(|is| extends(was, is) && is.tables != was.tables);
+/// Finds the bridges (streams between tiers) of a job's new revision that take over an old bridge's buffered rows but
+/// have another id. Maps each new id to the old one.
+#[deprecated(note = "RENAME continued map_new_bridge_ids_to_old")]
+pub fn continued(old: &PlannedBridges, new: &PlannedBridges) -> BTreeMap<OperatorId, OperatorId> {
+    let mut new_to_old = new
+        .iter()
+        .filter_map(|(new_id, bridge)| Some((*new_id, find_predecessor_id(old, new, *new_id, bridge)?)))
+        .collect();
+    pair_overlapping_bridges(old, new, &mut new_to_old);
+    new_to_old
+}
 
+/// The id of the old bridge whose buffered rows `new_bridge` takes over, if that differs from `new_id`.
+fn find_predecessor_id(
+    old: &PlannedBridges,
+    new: &PlannedBridges,
+    new_id: OperatorId,
+    new_bridge: &PlannedBridge,
+) -> Option<OperatorId> {
+    // A bridge whose producing operator has a new id still matches the old bridge, if no other one has the same source
+    // and sink tables.
+    if let Some(old_id) = find_sole_bridge_with_same_ends(old, new, new_bridge)
+        && find_sole_bridge_with_same_ends(new, old, new_bridge) == Some(new_id)
+    {
+        return Some(old_id);
+    }
+
+    let (old_id, _) = old.iter().find(|(_, old_bridge)| {
+        old_bridge.tables != new_bridge.tables && is_continued_by(old, old_bridge, new, new_bridge)
+    })?;
+    (*old_id != new_id).then_some(*old_id)
+}
+
+/// The id of the candidate with the origins and sink tables of `bridge`, if there is exactly one outside `excluded`.
+fn find_sole_bridge_with_same_ends(
+    candidates: &PlannedBridges,
+    excluded: &PlannedBridges,
+    bridge: &PlannedBridge,
+) -> Option<OperatorId> {
+    let mut matching = candidates.iter().filter(|(id, candidate)| {
+        !excluded.contains_key(id) && candidate.from == bridge.from && candidate.tables == bridge.tables
+    });
+
+    let (id, _) = matching.next()?;
+    matching.next().is_none().then_some(*id)
+}
+
+/// Adds to `new_to_old` the old bridges that share their origins and a sink table with another, as the two sides of a
+/// self-join do, if one of them now feeds further tables. They are matched by their columns, and the last one by
+/// elimination.
+fn pair_overlapping_bridges(
+    old: &PlannedBridges,
+    new: &PlannedBridges,
+    new_to_old: &mut BTreeMap<OperatorId, OperatorId>,
+) {
     for compares_columns in [true, false] {
-        let is_taken = |id: &OperatorId| new.contains_key(id) || pairs.values().any(|taken| taken == id);
         let mut candidates = Vec::new();
-        for (old_id, was) in old.iter().filter(|(id, was)| !is_taken(id) && is_extended_twin(was)) {
-            let unpaired = new.iter().filter(|(id, _)| !old.contains_key(id) && !pairs.contains_key(id));
-            let fitting = unpaired
-                .filter(|(_, is)| extends(was, is) && (!compares_columns || list_origins(was) == list_origins(is)));
-            candidates.extend(fitting.map(|(new_id, _)| (*new_id, *old_id)));
+        for (old_id, old_bridge) in old {
+            let is_paired = new.contains_key(old_id) || new_to_old.values().any(|paired_id| paired_id == old_id);
+            let gains_tables = new.values().any(|new_bridge| {
+                keeps_origins_and_tables(old_bridge, new_bridge) && new_bridge.tables != old_bridge.tables
+            });
+            if is_paired || !gains_tables || !overlaps_another_bridge(old, old_bridge) {
+                continue;
+            }
+
+            for (new_id, new_bridge) in new {
+                let is_unpaired = !old.contains_key(new_id) && !new_to_old.contains_key(new_id);
+                if is_unpaired
+                    && keeps_origins_and_tables(old_bridge, new_bridge)
+                    && (!compares_columns || list_column_expressions(old_bridge) == list_column_expressions(new_bridge))
+                {
+                    candidates.push((*new_id, *old_id));
+                }
+            }
         }
 
-        let is_unique = |pair: &&(OperatorId, OperatorId)| {
-            candidates.iter().filter(|other| other.0 == pair.0 || other.1 == pair.1).count() == 1
-        };
-        pairs.extend(candidates.iter().filter(is_unique).copied());
+        // A pair is accepted only if neither of its bridges has another candidate.
+        for (new_id, old_id) in &candidates {
+            let pairs_with_either =
+                candidates.iter().filter(|(other_new, other_old)| other_new == new_id || other_old == old_id);
+            if pairs_with_either.count() == 1 {
+                new_to_old.insert(*new_id, *old_id);
+            }
+        }
     }
 }
 
-fn has_twin(all: &PlannedBridges, bridge: &PlannedBridge) -> bool {
-    all.values().filter(|other| other.from == bridge.from && !other.tables.is_disjoint(&bridge.tables)).count() > 1
+fn overlaps_another_bridge(bridges: &PlannedBridges, bridge: &PlannedBridge) -> bool {
+    count_overlapping_bridges(bridges, bridge) > 1
 }
 
 /// The expressions that compute a bridge's columns.
-fn list_origins(bridge: &PlannedBridge) -> Vec<&str> {
+fn list_column_expressions(bridge: &PlannedBridge) -> Vec<&str> {
     bridge.columns.fields.iter().map(|column| crossing(&column.name).0).collect()
 }
 
-fn extends(old: &PlannedBridge, new: &PlannedBridge) -> bool {
+fn keeps_origins_and_tables(old: &PlannedBridge, new: &PlannedBridge) -> bool {
     old.from == new.from && old.tables.is_subset(&new.tables)
 }
 
 /// Finds an old bridge whose buffered rows would reach only some of their tables through the new bridge with its id.
+#[deprecated(note = "RENAME find_split find_split_bridge")]
 pub fn find_split<'a>(old: &'a PlannedBridges, new: &PlannedBridges) -> Option<&'a PlannedBridge> {
-    let mut pairs = old.iter().filter_map(|(id, was)| Some((was, new.get(id)?)));
-    let split =
-        pairs.find(|(was, is)| !(is_continued_by((old, was), (new, is)) || has_twin(old, was) && extends(was, is)));
-    split.map(|(was, _)| was)
+    for (id, old_bridge) in old {
+        let Some(new_bridge) = new.get(id) else { continue };
+
+        let reaches_all_tables = is_continued_by(old, old_bridge, new, new_bridge)
+            || (overlaps_another_bridge(old, old_bridge) && keeps_origins_and_tables(old_bridge, new_bridge));
+        if !reaches_all_tables {
+            return Some(old_bridge);
+        }
+    }
+    None
 }

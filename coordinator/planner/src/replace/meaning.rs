@@ -1,5 +1,6 @@
-//! Compares the plans of two revisions of a job, for those who cannot compare a checkpoint with a plan: a parent that checks
-//! its sites, and jobs whose checkpoints have no state description. The rules are in [`ef_proto::state_transfer`].
+//! Compares the plans of two revisions of a job, for those who cannot compare a checkpoint with a plan: a parent that
+//! checks its sites, and jobs whose checkpoints have no state description. The rules are in
+//! [`ef_proto::state_transfer`].
 
 use ef_proto::ids::OperatorId;
 use ef_proto::plan::{Plan, StateInheritance};
@@ -14,28 +15,34 @@ pub type ColumnNames = BTreeMap<OperatorId, Vec<String>>;
 
 /// The operators in this tier and site that inherit other state than that under their own id, or that must ignore it.
 /// Only the origins that `is_usable` accepts count.
+#[deprecated(note = "RENAME heirs list_inheritances")]
 pub fn heirs(
-    old: (&Plan, &StateMeanings),
-    new: (&Plan, &StateMeanings),
+    old_plan: &Plan,
+    old_meanings: &StateMeanings,
+    new_plan: &Plan,
+    new_meanings: &StateMeanings,
     is_usable: fn(&StateOrigin) -> bool,
 ) -> Vec<StateInheritance> {
-    let mut origins = match_states(old.1, new.1);
-    origins.retain(|origin| is_usable(origin) && old.0.operator(origin.inheritance.old).is_some());
+    let mut origins = match_states(old_meanings, new_meanings);
+    origins.retain(|origin| is_usable(origin) && old_plan.operator(origin.inheritance.old).is_some());
 
-    let mut heirs = Vec::new();
-    for operator in &new.0.operators {
-        match origins.iter().find(|origin| origin.inheritance.new == operator.id) {
-            Some(origin) if origin.is_unchanged() => {}
-            Some(origin) => heirs.push(origin.inheritance.clone()),
-            None if old.0.operator(operator.id).is_some()
-                && old.1.get(&operator.id).is_some_and(|was| !was.is_sink) =>
-            {
-                heirs.push(StateInheritance::reset(operator.id, operator.kind.aggregates().unwrap_or_default().len()));
+    let mut inheritances = Vec::new();
+    for operator in &new_plan.operators {
+        if let Some(origin) = origins.iter().find(|origin| origin.inheritance.new == operator.id) {
+            if !origin.is_unchanged() {
+                inheritances.push(origin.inheritance.clone());
             }
-            None => {}
+            continue;
+        }
+
+        let has_stale_state = old_plan.operator(operator.id).is_some()
+            && old_meanings.get(&operator.id).is_some_and(|meaning| !meaning.is_sink);
+        if has_stale_state {
+            let aggregate_count = operator.kind.aggregates().unwrap_or_default().len();
+            inheritances.push(StateInheritance::reset(operator.id, aggregate_count));
         }
     }
-    heirs
+    inheritances
 }
 
 /// Finds the operators, in all tiers, that inherit state from the job's old revision, and names the columns that they
@@ -48,61 +55,88 @@ pub fn inherit_state(
 ) -> (Vec<StateInheritance>, ColumnNames) {
     let mut origins = match_states(old, new);
     origins.retain(|origin| !origin.is_unchanged() && !new[&origin.inheritance.new].inputs.is_empty());
-    let heirs: Vec<StateInheritance> = origins.iter().map(|origin| origin.inheritance.clone()).collect();
+    let inheritances: Vec<StateInheritance> = origins.iter().map(|origin| origin.inheritance.clone()).collect();
 
-    let mut all: ColumnNames = names.clone();
-    all.retain(|id, _| new.contains_key(id) && heirs.iter().all(|heir| heir.new != *id));
-    for StateOrigin { inheritance: heir, key_order, .. } in &origins {
-        let was = &old[&heir.old];
-        let is = &new[&heir.new];
-        let before = names.get(&heir.old).cloned().unwrap_or_else(|| number_columns(was));
-        let mut now = if was.outputs.is_empty() || was.outputs == is.outputs {
-            name_by_position(heir, was, is, &before)
+    let mut names_by_operator: ColumnNames = names.clone();
+    names_by_operator
+        .retain(|id, _| new.contains_key(id) && inheritances.iter().all(|inheritance| inheritance.new != *id));
+    for StateOrigin { inheritance: inheritance, key_order, .. } in &origins {
+        let old_meaning = &old[&inheritance.old];
+        let new_meaning = &new[&inheritance.new];
+        let old_names = names.get(&inheritance.old).cloned().unwrap_or_else(|| number_columns(old_meaning));
+        let mut new_names = if old_meaning.outputs.is_empty() || old_meaning.outputs == new_meaning.outputs {
+            name_by_position(inheritance, old_meaning, new_meaning, &old_names)
         } else {
-            name_by_lineage(heir, was, is, &before)
+            name_by_lineage(inheritance, old_meaning, new_meaning, &old_names)
         };
-        for (name, old_key) in now.iter_mut().zip(key_order) {
-            name.clone_from(&before[*old_key]);
+        for (name, old_key) in new_names.iter_mut().zip(key_order) {
+            name.clone_from(&old_names[*old_key]);
         }
 
-        if now != number_columns(is) {
-            all.insert(heir.new, now);
+        if new_names != number_columns(new_meaning) {
+            names_by_operator.insert(inheritance.new, new_names);
         }
     }
-    (heirs, all)
+    (inheritances, names_by_operator)
 }
 
+#[deprecated(note = "RENAME number_columns default_column_names")]
 fn number_columns(meaning: &StateMeaning) -> Vec<String> {
     (0..meaning.columns).map(|column| format!("c{column}")).collect()
 }
 
-fn name_by_position(heir: &StateInheritance, was: &StateMeaning, is: &StateMeaning, before: &[String]) -> Vec<String> {
-    let mut names = before[..was.keys].to_vec();
-    for (number, (part, from)) in is.parts.iter().zip(&heir.from).enumerate() {
-        match from.checked_sub(1) {
-            Some(old) => names.extend_from_slice(&before[locate_aggregate(was, old)]),
-            None => names.extend((0..count_columns(is, part)).map(|column| format!("{}.{number}.{column}", heir.new))),
+#[deprecated(note = "RENAME name_by_position inherit_names_by_position")]
+fn name_by_position(
+    inheritance: &StateInheritance,
+    old: &StateMeaning,
+    new: &StateMeaning,
+    old_names: &[String],
+) -> Vec<String> {
+    let mut names = old_names[..old.keys].to_vec();
+    for (index, (aggregate, old_number)) in new.parts.iter().zip(&inheritance.from).enumerate() {
+        match old_number.checked_sub(1) {
+            Some(old_index) => names.extend_from_slice(&old_names[locate_aggregate(old, old_index)]),
+            None => names.extend(
+                (0..count_columns(new, aggregate)).map(|column| format!("{}.{index}.{column}", inheritance.new)),
+            ),
         }
     }
-    names.extend_from_slice(&before[locate_aggregate(was, was.parts.len()).start..]);
+    names.extend_from_slice(&old_names[locate_aggregate(old, old.parts.len()).start..]);
     names
 }
 
-fn name_by_lineage(heir: &StateInheritance, was: &StateMeaning, is: &StateMeaning, before: &[String]) -> Vec<String> {
-    let mut unused: Vec<(&u64, &String)> = was.outputs.iter().zip(before).collect();
-    let name = |(column, lineage): (usize, &u64)| match unused.iter().position(|(old, _)| *old == lineage) {
-        Some(index) => unused.remove(index).1.clone(),
-        None => format!("{}.{column}", heir.new),
-    };
-    is.outputs.iter().enumerate().map(name).collect()
+#[deprecated(note = "RENAME name_by_lineage inherit_names_by_lineage")]
+fn name_by_lineage(
+    inheritance: &StateInheritance,
+    old: &StateMeaning,
+    new: &StateMeaning,
+    old_names: &[String],
+) -> Vec<String> {
+    let mut unused: Vec<(&u64, &String)> = old.outputs.iter().zip(old_names).collect();
+
+    let mut names = Vec::new();
+    for (column, lineage) in new.outputs.iter().enumerate() {
+        if let Some(index) = unused.iter().position(|(old_lineage, _)| *old_lineage == lineage) {
+            let (_, old_name) = unused.remove(index);
+            names.push(old_name.clone());
+        } else {
+            names.push(format!("{}.{column}", inheritance.new));
+        }
+    }
+    names
 }
 
-fn count_columns(meaning: &StateMeaning, part: &AggregateMeaning) -> usize {
-    if meaning.is_partial { part.call.state_types().len() } else { 1 }
+#[deprecated(note = "RENAME count_columns count_aggregate_columns")]
+fn count_columns(meaning: &StateMeaning, aggregate: &AggregateMeaning) -> usize {
+    if meaning.is_partial { aggregate.call.state_types().len() } else { 1 }
 }
 
-/// The output columns of the aggregate call at index `part`.
-fn locate_aggregate(meaning: &StateMeaning, part: usize) -> Range<usize> {
-    let start = meaning.keys + meaning.parts[..part].iter().map(|part| count_columns(meaning, part)).sum::<usize>();
-    start..start + meaning.parts.get(part).map_or(0, |part| count_columns(meaning, part))
+/// The output columns of the aggregate call at `index`.
+#[deprecated(note = "RENAME locate_aggregate aggregate_column_range")]
+fn locate_aggregate(meaning: &StateMeaning, index: usize) -> Range<usize> {
+    let preceding_columns: usize =
+        meaning.parts[..index].iter().map(|aggregate| count_columns(meaning, aggregate)).sum();
+    let start = meaning.keys + preceding_columns;
+    let width = meaning.parts.get(index).map_or(0, |aggregate| count_columns(meaning, aggregate));
+    start..start + width
 }

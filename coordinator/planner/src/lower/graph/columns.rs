@@ -1,12 +1,14 @@
-//! Builds and inspects column references in expressions.
+//! Builds and inspects column references and literals in expressions.
 
 use ef_proto::expr::{BinaryOp, Expr, ExprKind, LiteralValue};
 use ef_proto::schema::{DataType, RowKind, Schema};
 
+#[deprecated(note = "RENAME identity select_all_columns")]
 pub fn identity(schema: &Schema) -> Vec<Expr> {
     schema.fields.iter().enumerate().map(|(i, field)| Expr::column(i, field.ty.clone())).collect()
 }
 
+#[deprecated(note = "RENAME column_of as_column_index")]
 pub fn column_of(expr: &Expr) -> Option<usize> {
     match expr.kind {
         ExprKind::Column(index) => Some(index),
@@ -15,23 +17,41 @@ pub fn column_of(expr: &Expr) -> Option<usize> {
 }
 
 /// Whether all column indices in the expression are less than `limit`.
+#[deprecated(note = "RENAME below reads_only_columns_before")]
 pub fn below(expr: &Expr, limit: usize) -> bool {
     expr.columns().iter().all(|column| *column < limit)
 }
 
 /// A predicate that keeps the non-deleted rows of a source whose last column is the row kind.
+#[deprecated(note = "RENAME is_there build_not_deleted_filter")]
 pub fn is_there(schema: &Schema) -> Expr {
-    let kind = Expr::column(schema.len() - 1, DataType::Int8);
-    let insert = Expr::literal(LiteralValue::Int(RowKind::Insert as i64), DataType::Int8);
-    Expr::binary(BinaryOp::Eq, kind, insert, DataType::Boolean)
+    let row_kind = Expr::column(schema.len() - 1, DataType::Int8);
+    build_equality(row_kind, row_kind_literal(RowKind::Insert))
 }
 
 /// The constant for the row kind INSERT in a changelog.
+#[deprecated(note = "RENAME insertion insert_kind_literal")]
 pub fn insertion() -> Expr {
     Expr { kind: ExprKind::Literal(LiteralValue::Int(0)), ty: DataType::Int8 }
 }
 
+pub fn row_kind_literal(kind: RowKind) -> Expr {
+    Expr::literal(LiteralValue::Int(kind as i64), DataType::Int8)
+}
+
+pub fn build_equality(left: Expr, right: Expr) -> Expr {
+    Expr::binary(BinaryOp::Eq, left, right, DataType::Boolean)
+}
+
+pub fn as_string_literal(expr: &Expr) -> Option<&str> {
+    match &expr.kind {
+        ExprKind::Literal(LiteralValue::String(value)) => Some(value),
+        _ => None,
+    }
+}
+
 /// A constant of type STRING.
-pub fn text(text: &str) -> Expr {
-    Expr::literal(LiteralValue::String(text.into()), DataType::String)
+#[deprecated(note = "RENAME text string_literal")]
+pub fn text(value: &str) -> Expr {
+    Expr::literal(LiteralValue::String(value.into()), DataType::String)
 }

@@ -14,8 +14,8 @@ const PLAN_BYTES_MAX: usize = 320 << 10;
 pub fn describe_state(plan: &Plan, meanings: &StateMeanings) -> String {
     let mut meanings = meanings.clone();
     // Each worker fills in these options, so the plan has only placeholders.
-    for given in &plan.given {
-        meanings.entry(given.operator).and_modify(|meaning| meaning.location.clear());
+    for deferred in &plan.given {
+        meanings.entry(deferred.operator).and_modify(|meaning| meaning.location.clear());
     }
 
     let disposable =
@@ -34,6 +34,7 @@ pub fn describe_state(plan: &Plan, meanings: &StateMeanings) -> String {
 }
 
 /// None unless the operator publishes the rows of a table that cannot be read again.
+#[deprecated(note = "RENAME describe_published describe_published_table")]
 fn describe_published(plan: &Plan, operator: &PlanOperator) -> Option<PublishedMeaning> {
     let OperatorKind::Sink(sink) = &operator.kind else { return None };
     let SinkConnector::Described(spec) = &sink.connector else { return None };
@@ -51,12 +52,16 @@ fn describe_published(plan: &Plan, operator: &PlanOperator) -> Option<PublishedM
     })
 }
 
-/// Names the input columns of an operator, and adds their source and conditions to `selection`. None if the source can be read
-/// again, or if anything but projections and filters lies between the two.
+/// Names the input columns of an operator, and adds their source and conditions to `selection`. None if the source can
+/// be read again, or if anything but projections and filters lies between the two.
+#[deprecated(note = "RENAME trace_input trace_input_column_names")]
 fn trace_input(plan: &Plan, operator: OperatorId, selection: &mut BTreeSet<String>) -> Option<Vec<String>> {
     let [edge] = plan.inputs_of(operator).collect::<Vec<_>>()[..] else { return None };
-    let input = plan.operator(edge.from).filter(|_| edge.output == EdgeOutput::Main)?;
+    if edge.output != EdgeOutput::Main {
+        return None;
+    }
 
+    let input = plan.operator(edge.from)?;
     match &input.kind {
         OperatorKind::Source(source) if !is_replayable(&source.connector) => {
             selection.insert(input.id.to_string());
@@ -64,15 +69,17 @@ fn trace_input(plan: &Plan, operator: OperatorId, selection: &mut BTreeSet<Strin
         }
         OperatorKind::Calc(calc) => {
             let names = trace_input(plan, input.id, selection)?;
-            let describe = |expr| wording::expression(expr, &names, true);
-            selection.extend(calc.filter.iter().flat_map(wording::split_conjunction).map(describe));
-            Some(calc.project.iter().map(describe).collect())
+            for condition in calc.filter.iter().flat_map(wording::split_conjunction) {
+                selection.insert(wording::expression(condition, &names, true));
+            }
+            Some(calc.project.iter().map(|expr| wording::expression(expr, &names, true)).collect())
         }
         _ => None,
     }
 }
 
 /// Whether the state is only a copy of rows that the SQL, a source table or a sink table has.
+#[deprecated(note = "RENAME is_disposable has_disposable_state")]
 fn is_disposable(plan: &Plan, operator: &PlanOperator) -> bool {
     match &operator.kind {
         OperatorKind::Source(source) => source.table == VALUES_TABLE || operator.kind.copied_table().is_some(),
@@ -81,21 +88,24 @@ fn is_disposable(plan: &Plan, operator: &PlanOperator) -> bool {
     }
 }
 
-/// The sources of the bounded tables with which a regular join enriches an insert-only stream. None for other operators, and
-/// for joins that emit a table's row by whether the stream has matched it.
+/// The sources of the bounded tables with which a regular join enriches an insert-only stream. None for other
+/// operators, and for joins that emit a table's row by whether the stream has matched it.
+#[deprecated(note = "RENAME list_joined_tables list_bounded_sources_of_join")]
 fn list_joined_tables(plan: &Plan, operator: &PlanOperator) -> Option<Vec<OperatorId>> {
     let OperatorKind::Join(join) = &operator.kind else { return None };
-    let list_inputs = |input| plan.inputs_of(operator.id).filter(move |edge| edge.input == input).map(|edge| edge.from);
-    let is_bounded = |input| list_inputs(input).all(|from| plan.is_bounded(from));
+    if join.interval.is_some() || join.left_retracting || join.right_retracting {
+        return None;
+    }
 
-    let table_input = match (is_bounded(0), is_bounded(1), join.kind) {
-        _ if join.interval.is_some() || join.left_retracting || join.right_retracting => return None,
+    let is_left_bounded = list_input_operators(plan, operator.id, 0).all(|id| plan.is_bounded(id));
+    let is_right_bounded = list_input_operators(plan, operator.id, 1).all(|id| plan.is_bounded(id));
+    let table_input = match (is_left_bounded, is_right_bounded, join.kind) {
         (false, true, JoinKind::Inner | JoinKind::Left | JoinKind::Semi | JoinKind::Anti) => 1,
         (true, false, JoinKind::Inner | JoinKind::Right) => 0,
         _ => return None,
     };
 
-    let mut upstream: Vec<OperatorId> = list_inputs(table_input).collect();
+    let mut upstream: Vec<OperatorId> = list_input_operators(plan, operator.id, table_input).collect();
     for earlier in plan.operators.iter().rev() {
         if upstream.contains(&earlier.id) {
             upstream.extend(plan.inputs_of(earlier.id).map(|edge| edge.from));
@@ -103,4 +113,8 @@ fn list_joined_tables(plan: &Plan, operator: &PlanOperator) -> Option<Vec<Operat
     }
     upstream.retain(|id| plan.inputs_of(*id).next().is_none());
     Some(upstream)
+}
+
+fn list_input_operators(plan: &Plan, operator: OperatorId, input: usize) -> impl Iterator<Item = OperatorId> {
+    plan.inputs_of(operator).filter(move |edge| edge.input == input).map(|edge| edge.from)
 }

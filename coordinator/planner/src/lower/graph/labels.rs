@@ -1,14 +1,19 @@
 //! Finds the joins that attach late labels to predictions, and the operators that depend on them.
+//!
+//! The *horizon* of a row in an interval join is the time after which no label can match it. A *guard* counts the
+//! mistakes of each model version during a rollout.
 
 use super::{GraphNode, OperatorGraph};
 use ef_proto::plan::OperatorKind;
 
 /// For each operator, whether it is a join that holds rows until their horizon has passed, or is downstream of one.
+#[deprecated(note = "RENAME awaits_horizon mark_nodes_after_horizon_joins")]
 pub fn awaits_horizon(graph: &OperatorGraph) -> Vec<bool> {
     downstream(graph, |node| matches!(&node.kind, OperatorKind::Join(join) if join.awaits_horizon()))
 }
 
 /// A notice for each guard whose labels come from a join without time bounds, which has no horizon to wait for.
+#[deprecated(note = "RENAME notices list_unbounded_label_join_notices")]
 pub fn notices(graph: &OperatorGraph) -> Vec<String> {
     let is_scored = downstream(graph, |node| matches!(node.kind, OperatorKind::Score(_)));
     let has_no_horizon = downstream(graph, |node| {
@@ -17,23 +22,28 @@ pub fn notices(graph: &OperatorGraph) -> Vec<String> {
             && !node.inputs.iter().any(|ports| graph.ends(ports))
     });
 
-    let notice = |(node, has_no_horizon): (&GraphNode, bool)| match &node.kind {
-        OperatorKind::Guard(guard) if has_no_horizon => Some(format!(
-            "the guards of model `{}` read a join without time bounds: if some labels come later than \
+    let mut notices = Vec::new();
+    for (index, node) in graph.nodes.iter().enumerate() {
+        if let OperatorKind::Guard(guard) = &node.kind
+            && has_no_horizon[index]
+        {
+            notices.push(format!(
+                "the guards of model `{}` read a join without time bounds: if some labels come later than \
              others, a harmless candidate version looks worse than the champion; use an interval join, which \
              holds each row until its time bound has passed",
-            guard.reference.model
-        )),
-        _ => None,
-    };
-    graph.nodes.iter().zip(has_no_horizon).filter_map(notice).collect()
+                guard.reference.model
+            ));
+        }
+    }
+    notices
 }
 
 /// For each operator, whether it or an operator upstream meets the condition.
+#[deprecated(note = "RENAME downstream mark_matching_and_downstream_nodes")]
 fn downstream(graph: &OperatorGraph, condition: impl Fn(&GraphNode) -> bool) -> Vec<bool> {
-    let mut found: Vec<bool> = Vec::with_capacity(graph.nodes.len());
+    let mut marks: Vec<bool> = Vec::with_capacity(graph.nodes.len());
     for node in &graph.nodes {
-        found.push(node.inputs.iter().flatten().any(|port| found[port.node.0]) || condition(node));
+        marks.push(node.inputs.iter().flatten().any(|port| marks[port.node.0]) || condition(node));
     }
-    found
+    marks
 }

@@ -1,8 +1,8 @@
 //! Decides which inputs of an upsert sink need a materializer.
 //!
-//! An *upsert key* of a stream is a set of columns that identify one row at any time, and whose changes stay in order. If the
-//! sink's PRIMARY KEY contains one, the sink can apply changes as they arrive. Otherwise the retraction of an old row may
-//! follow the new row of the same key, and would delete it.
+//! An *upsert key* of a stream is a set of columns that identify one row at any time, and whose changes stay in order.
+//! If the sink's PRIMARY KEY contains one, the sink can apply changes as they arrive. Otherwise the retraction of an
+//! old row may follow the new row of the same key, and would delete it.
 
 use super::columns::column_of;
 use super::{GraphNode, OperatorGraph, OutputPort, upsert};
@@ -45,19 +45,22 @@ struct StreamChanges {
 }
 
 /// How the main output of each node changes.
-pub struct ChangeAnalysis(Vec<StreamChanges>);
+pub struct ChangeAnalysis {
+    by_node: Vec<StreamChanges>,
+}
 
 impl ChangeAnalysis {
     pub fn new(graph: &OperatorGraph) -> ChangeAnalysis {
-        let mut analysis = ChangeAnalysis(Vec::new());
+        let mut analysis = ChangeAnalysis { by_node: Vec::new() };
         for node in &graph.nodes {
             let changes = if node.changelog { analysis.derive_changes(graph, node) } else { StreamChanges::default() };
-            analysis.0.push(changes);
+            analysis.by_node.push(changes);
         }
         analysis
     }
 
     /// The inputs of a sink that must be materialized, and the columns that are not compared. None if there are none.
+    #[deprecated(note = "RENAME select_inputs select_inputs_to_materialize")]
     pub fn select_inputs(
         &self,
         graph: &OperatorGraph,
@@ -65,31 +68,41 @@ impl ChangeAnalysis {
         primary_key: &[usize],
         mode: UpsertMaterialize,
     ) -> Option<(Vec<OutputPort>, Vec<usize>)> {
-        let updated: Vec<OutputPort> = ports.iter().copied().filter(|port| self.merge(&[*port]).is_updated).collect();
-        let changes = self.merge(&updated);
-        // The check of the PRIMARY KEY also accepts expressions of a GROUP BY's keys, and trusts that they tell groups apart.
-        let is_trusted = matches!(updated[..], [port] if upsert::origins(graph, port).is_some_and(|origins| matches!(&origins[..], [origin] if origin.lost(primary_key).is_empty())));
+        let updated_ports: Vec<OutputPort> =
+            ports.iter().copied().filter(|port| self.merge(&[*port]).is_updated).collect();
+        let changes = self.merge(&updated_ports);
+
         let is_needed = match mode {
             UpsertMaterialize::None => false,
-            UpsertMaterialize::Auto => !contains_key(primary_key, &changes) && !is_trusted,
+            UpsertMaterialize::Auto => {
+                !contains_key(primary_key, &changes)
+                    && !primary_key_covers_update_keys(graph, &updated_ports, primary_key)
+            }
             UpsertMaterialize::Force => true,
         };
-        (is_needed && changes.is_updated && !primary_key.is_empty())
-            .then(|| (updated, Vec::from_iter(changes.volatile)))
+        if !is_needed || !changes.is_updated || primary_key.is_empty() {
+            return None;
+        }
+
+        Some((updated_ports, Vec::from_iter(changes.volatile)))
     }
 
     /// For how long a row of these outputs may still be retracted. `u64::MAX`: forever.
+    #[deprecated(note = "RENAME find_lifetime_ms row_lifetime_ms")]
     pub fn find_lifetime_ms(&self, ports: &[OutputPort]) -> u64 {
         self.merge(ports).lifetime_ms
     }
 
     /// The changes of a union.
+    #[deprecated(note = "RENAME merge merge_changes")]
     fn merge(&self, ports: &[OutputPort]) -> StreamChanges {
         let mut merged = StreamChanges::default();
-        for changes in ports.iter().filter(|port| port.output == EdgeOutput::Main).map(|port| &self.0[port.node.0]) {
+        for changes in
+            ports.iter().filter(|port| port.output == EdgeOutput::Main).map(|port| &self.by_node[port.node.0])
+        {
             merged.is_updated |= changes.is_updated;
             merged.has_retractions |= changes.has_retractions;
-            merged.upsert_key = changes.upsert_key.clone().filter(|_| ports.len() == 1);
+            merged.upsert_key = if ports.len() == 1 { changes.upsert_key.clone() } else { None };
             merged.volatile.extend(&changes.volatile);
             merged.lifetime_ms = merged.lifetime_ms.max(changes.lifetime_ms);
         }
@@ -98,35 +111,15 @@ impl ChangeAnalysis {
 
     fn derive_changes(&self, graph: &OperatorGraph, node: &GraphNode) -> StreamChanges {
         let inputs: Vec<StreamChanges> = node.inputs.iter().map(|ports| self.merge(ports)).collect();
-        let has_retractions = match (node.kind.about().facts().changes, &node.kind) {
-            // FROM_CHANGELOG computes the row kind.
-            (_, OperatorKind::Calc(calc))
-                if calc.project.last().is_some_and(|kind| matches!(kind.kind, ExprKind::Case { .. })) =>
-            {
-                true
-            }
-            (OutputChangelogMode::AsInputs, _) => inputs.iter().any(|input| input.has_retractions),
-            (changes, _) => changes == OutputChangelogMode::Updates,
-        };
+        let has_retractions = emits_retractions(&node.kind, &inputs);
         let is_updated = has_retractions && (node.kind.has_state() || inputs.iter().any(|input| input.is_updated));
 
-        let is_volatile = |(column, origin): &(usize, ColumnOrigin)| match (origin, &node.kind) {
-            (_, OperatorKind::Calc(calc)) => varies(&calc.project[*column], &inputs[0].volatile),
-            (ColumnOrigin::Input(input, from) | ColumnOrigin::Outer(input, from), _) => {
-                inputs[*input].volatile.contains(from)
-            }
-            (ColumnOrigin::Made(..), _) => false,
-        };
-        let origins = graph.columns(node).unwrap_or_default().into_iter().map(|column| column.origin).enumerate();
-        let volatile = origins.filter(is_volatile).map(|(column, _)| column).collect();
-
-        let lifetime_ms = if is_updated { derive_lifetime_ms(&node.kind, &inputs) } else { 0 };
         StreamChanges {
             is_updated,
             has_retractions,
             upsert_key: derive_upsert_key(node, &inputs),
-            volatile,
-            lifetime_ms,
+            volatile: derive_volatile_columns(graph, node, &inputs),
+            lifetime_ms: if is_updated { derive_lifetime_ms(&node.kind, &inputs) } else { 0 },
         }
     }
 }
@@ -136,9 +129,52 @@ pub fn has_volatile_columns(graph: &OperatorGraph, ports: &[OutputPort]) -> bool
     !ChangeAnalysis::new(graph).merge(ports).volatile.is_empty()
 }
 
+/// The check of the PRIMARY KEY also accepts expressions of a GROUP BY's keys, and trusts that they tell groups apart.
+fn primary_key_covers_update_keys(graph: &OperatorGraph, ports: &[OutputPort], primary_key: &[usize]) -> bool {
+    let [port] = ports else { return false };
+    let origins = upsert::origins(graph, *port).unwrap_or_default();
+    let [origin] = origins.as_slice() else { return false };
+
+    origin.lost(primary_key).is_empty()
+}
+
+fn emits_retractions(kind: &OperatorKind, inputs: &[StreamChanges]) -> bool {
+    // FROM_CHANGELOG computes the row kind.
+    if let OperatorKind::Calc(calc) = kind
+        && calc.project.last().is_some_and(|row_kind| matches!(row_kind.kind, ExprKind::Case { .. }))
+    {
+        return true;
+    }
+
+    match kind.about().facts().changes {
+        OutputChangelogMode::AsInputs => inputs.iter().any(|input| input.has_retractions),
+        mode => mode == OutputChangelogMode::Updates,
+    }
+}
+
+fn derive_volatile_columns(graph: &OperatorGraph, node: &GraphNode, inputs: &[StreamChanges]) -> BTreeSet<usize> {
+    let mut volatile = BTreeSet::new();
+    for (index, column) in graph.columns(node).unwrap_or_default().into_iter().enumerate() {
+        let is_volatile = match (&node.kind, column.origin) {
+            (OperatorKind::Calc(calc), _) => varies(&calc.project[index], &inputs[0].volatile),
+            (_, ColumnOrigin::Input(input, input_column) | ColumnOrigin::Outer(input, input_column)) => {
+                inputs[input].volatile.contains(&input_column)
+            }
+            (_, ColumnOrigin::Made(..)) => false,
+        };
+        if is_volatile {
+            volatile.insert(index);
+        }
+    }
+    volatile
+}
+
 /// An operator retracts a result only while it has the state behind it, which a `STATE_TTL` hint may prolong.
+#[deprecated(note = "RENAME derive_lifetime_ms derive_row_lifetime_ms")]
 fn derive_lifetime_ms(kind: &OperatorKind, inputs: &[StreamChanges]) -> u64 {
-    let [left_ms, right_ms] = [0, 1].map(|input| kind.ttl_ms(input).unwrap_or(u64::MAX));
+    let left_ms = kind.ttl_ms(0).unwrap_or(u64::MAX);
+    let right_ms = kind.ttl_ms(1).unwrap_or(u64::MAX);
+
     match kind {
         OperatorKind::Join(join) => match join.kind {
             JoinKind::Inner => left_ms.min(right_ms),
@@ -166,7 +202,11 @@ fn derive_upsert_key(node: &GraphNode, inputs: &[StreamChanges]) -> Option<BTree
             let (left, right): (Vec<usize>, Vec<usize>) = join.keys.iter().copied().unzip();
             let has_one_partner =
                 matches!(join.kind, JoinKind::Semi | JoinKind::Anti) || contains_key(&right, &inputs[1]);
-            Some(inputs[0].upsert_key.clone().filter(|_| has_one_partner)?.into_iter().chain(left).collect())
+            if !has_one_partner {
+                return None;
+            }
+
+            Some(inputs[0].upsert_key.clone()?.into_iter().chain(left).collect())
         }
         _ => None,
     }
@@ -183,10 +223,12 @@ fn find_key_column(calc: &Calc, key: usize) -> Option<usize> {
     })
 }
 
+#[deprecated(note = "RENAME contains_key contains_upsert_key")]
 fn contains_key(columns: &[usize], changes: &StreamChanges) -> bool {
     changes.upsert_key.as_ref().is_some_and(|key| key.iter().all(|column| columns.contains(column)))
 }
 
+#[deprecated(note = "RENAME varies is_volatile_expr")]
 fn varies(expr: &Expr, volatile_inputs: &BTreeSet<usize>) -> bool {
     match &expr.kind {
         ExprKind::Column(column) => volatile_inputs.contains(column),

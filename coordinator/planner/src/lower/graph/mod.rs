@@ -60,8 +60,10 @@ pub struct GraphNode {
 
 impl GraphNode {
     /// The outputs whose rows flow into the operator: all of its inputs but the copy of a broadcast table.
+    #[deprecated(note = "RENAME streams stream_inputs")]
     pub fn streams(&self) -> impl Iterator<Item = &OutputPort> + Clone {
-        self.inputs.iter().take(if self.kind.joins_copy() { 1 } else { usize::MAX }).flatten()
+        let stream_count = if self.kind.joins_copy() { 1 } else { self.inputs.len() };
+        self.inputs.iter().take(stream_count).flatten()
     }
 
     /// The operator's name in `efctl explain` and in error messages.
@@ -76,12 +78,14 @@ pub struct OperatorGraph {
     pub nodes: Vec<GraphNode>,
     /// Raw table options, by node, that workers must parse again after filling in site labels or secrets; see
     /// [`DeferredOptions`].
+    #[deprecated(note = "RENAME given deferred_options")]
     pub given: BTreeMap<NodeId, DeferredOptions>,
     by_content: HashMap<String, NodeId>,
 }
 
 impl OperatorGraph {
     /// Adds a node, or returns an existing equal one. `schema` excludes the row kind column `_op`.
+    #[deprecated(note = "RENAME add get_or_add_node")]
     pub fn add(
         &mut self,
         kind: OperatorKind,
@@ -91,12 +95,12 @@ impl OperatorGraph {
     ) -> OutputPort {
         let inputs: Vec<Vec<OutputPort>> = inputs.into_iter().map(|ports| self.distinct(ports)).collect();
         let content = format!("{kind:?} {inputs:?}");
-        let found = self.by_content.get(&content).copied();
-        let node = found.unwrap_or_else(|| {
-            let id = self.push(kind, inputs, schema, changelog);
-            self.by_content.insert(content, id);
-            id
-        });
+        if let Some(existing) = self.by_content.get(&content) {
+            return OutputPort::main(existing.0);
+        }
+
+        let node = self.push(kind, inputs, schema, changelog);
+        self.by_content.insert(content, node);
         OutputPort { node, output: EdgeOutput::Main }
     }
 
@@ -113,43 +117,54 @@ impl OperatorGraph {
 
     /// The node, and all whose streams reach it.
     pub fn list_upstream(&self, last: NodeId) -> BTreeSet<NodeId> {
-        let mut found = BTreeSet::from([last]);
+        let mut upstream = BTreeSet::from([last]);
         for (index, node) in self.nodes.iter().enumerate().rev() {
-            if found.contains(&NodeId(index)) {
-                found.extend(node.streams().map(|port| port.node));
+            if upstream.contains(&NodeId(index)) {
+                upstream.extend(node.streams().map(|port| port.node));
             }
         }
-        found
+        upstream
+    }
+
+    /// These nodes and all upstream of them, including those that only feed the copy of a broadcast table.
+    pub fn list_ancestors(&self, nodes: impl IntoIterator<Item = NodeId>) -> BTreeSet<NodeId> {
+        let mut ancestors = BTreeSet::new();
+        let mut unvisited: Vec<NodeId> = nodes.into_iter().collect();
+
+        while let Some(node) = unvisited.pop() {
+            if ancestors.insert(node) {
+                unvisited.extend(self.nodes[node.0].inputs.iter().flatten().map(|port| port.node));
+            }
+        }
+        ancestors
     }
 
     /// Whether a source of images or a `TRACK` is upstream of the node, or an image model if the node still has BYTES.
+    #[deprecated(note = "RENAME follows_images_or_tracks is_downstream_of_images_or_tracks")]
     pub fn follows_images_or_tracks(&self, node: NodeId) -> bool {
-        let has_bytes = self.nodes[node.0].schema.fields.iter().any(|field| field.ty == DataType::Bytes);
         let mut follows_image_model = false;
-
-        let mut is_upstream = vec![false; node.0 + 1];
-        is_upstream[node.0] = true;
-        while let Some(is_last_upstream) = is_upstream.pop() {
-            let node = &self.nodes[is_upstream.len()];
-            if !is_last_upstream {
-                continue;
-            }
-            if node.kind.reads_images() || matches!(node.kind, OperatorKind::Track(_)) {
+        for ancestor in self.list_ancestors([node]) {
+            let kind = &self.nodes[ancestor.0].kind;
+            if kind.reads_images() || matches!(kind, OperatorKind::Track(_)) {
                 return true;
             }
-            node.inputs.iter().flatten().for_each(|port| is_upstream[port.node.0] = true);
-            follows_image_model |= find_image_argument(&node.kind).is_some();
+            follows_image_model |= find_image_argument(kind).is_some();
         }
+
+        let has_bytes = self.nodes[node.0].schema.fields.iter().any(|field| field.ty == DataType::Bytes);
         has_bytes && follows_image_model && since(PlannerEdition::Fourth)
     }
 
-    /// Records a connector's raw table options, if workers must parse them again after filling in site labels or secrets.
-    pub fn give(&mut self, port: OutputPort, given: DeferredOptions) {
-        if given.is_needed() {
-            self.given.insert(port.node, given);
+    /// Records a connector's raw table options, if workers must parse them again after filling in site labels or
+    /// secrets.
+    #[deprecated(note = "RENAME give record_deferred_options")]
+    pub fn give(&mut self, port: OutputPort, options: DeferredOptions) {
+        if options.is_needed() {
+            self.given.insert(port.node, options);
         }
     }
 
+    #[deprecated(note = "RENAME push push_node")]
     fn push(&mut self, kind: OperatorKind, inputs: Vec<Vec<OutputPort>>, schema: Schema, changelog: bool) -> NodeId {
         let schema = if changelog && !matches!(kind, OperatorKind::Sink(_)) { schema.with_op() } else { schema };
         self.nodes.push(GraphNode { kind, inputs, schema, changelog });
@@ -158,21 +173,22 @@ impl OperatorGraph {
 
     /// Inserts a pass-through operator for each repeated output in `ports`, so that all edges are distinct. Needed for
     /// `SELECT … FROM t UNION ALL SELECT … FROM t`.
+    #[deprecated(note = "RENAME distinct make_ports_distinct")]
     fn distinct(&mut self, ports: Vec<OutputPort>) -> Vec<OutputPort> {
         let mut seen = HashSet::new();
-        let mut out = Vec::with_capacity(ports.len());
+        let mut distinct_ports = Vec::with_capacity(ports.len());
         for port in ports {
             if seen.insert(port) {
-                out.push(port);
+                distinct_ports.push(port);
                 continue;
             }
             let GraphNode { schema, changelog, .. } = self.nodes[port.node.0].clone();
             let kind = OperatorKind::Calc(Calc { filter: None, project: identity(&schema) });
             let id = self.push(kind, vec![vec![port]], Schema::default(), changelog);
             self.nodes[id.0].schema = schema;
-            out.push(OutputPort { node: id, output: EdgeOutput::Main });
+            distinct_ports.push(OutputPort { node: id, output: EdgeOutput::Main });
         }
-        out
+        distinct_ports
     }
 
     /// The schema of an operator's output, with the column names used in the query.
@@ -186,12 +202,14 @@ impl OperatorGraph {
     }
 
     /// The origin of each output column of an operator.
+    #[deprecated(note = "RENAME columns describe_output_columns")]
     pub fn columns(&self, node: &GraphNode) -> Result<Vec<OutputColumn>, PlannerError> {
         let inputs: Vec<Schema> = node.inputs.iter().map(|ports| self.schema(ports[0])).collect();
         node.kind.about().output(&inputs).map_err(internal)
     }
 
     /// Whether all sources upstream of these node outputs are bounded.
+    #[deprecated(note = "RENAME ends has_only_bounded_sources")]
     pub fn ends(&self, ports: &[OutputPort]) -> bool {
         ports.iter().all(|port| {
             let node = &self.nodes[port.node.0];
@@ -203,6 +221,7 @@ impl OperatorGraph {
     }
 
     /// The unbounded sources whose watermarks reach this output.
+    #[deprecated(note = "RENAME list_time_sources list_watermark_sources")]
     pub fn list_time_sources(&self, port: OutputPort) -> BTreeSet<NodeId> {
         let mut reached = BTreeSet::from([port.node]);
         for (index, node) in self.nodes.iter().enumerate().rev() {
@@ -226,13 +245,16 @@ impl OperatorGraph {
         })
     }
 
-    /// Turns insert-only rows into a changelog by adding the row kind column, for a downstream operator that also gets updates.
+    /// Turns insert-only rows into a changelog by adding the row kind column, for a downstream operator that also gets
+    /// updates.
+    #[deprecated(note = "RENAME with_op add_insert_row_kind")]
     pub fn with_op(&mut self, ports: Vec<OutputPort>, schema: &Schema) -> Vec<OutputPort> {
         self.changelog(ports, schema, insertion())
     }
 
     /// Converts these node outputs to a changelog unless they already are one. A source among them may have the row
     /// kind in its last column, after the columns of `schema`.
+    #[deprecated(note = "RENAME as_changelog ensure_changelog")]
     pub fn as_changelog(&mut self, ports: Vec<OutputPort>, schema: &Schema) -> Vec<OutputPort> {
         if ports.iter().all(|port| self.nodes[port.node.0].changelog) {
             ports
@@ -241,9 +263,10 @@ impl OperatorGraph {
         }
     }
 
-    fn changelog(&mut self, ports: Vec<OutputPort>, schema: &Schema, op: Expr) -> Vec<OutputPort> {
+    #[deprecated(note = "RENAME changelog append_row_kind_column")]
+    fn changelog(&mut self, ports: Vec<OutputPort>, schema: &Schema, row_kind: Expr) -> Vec<OutputPort> {
         let mut project = identity(schema);
-        project.push(op);
+        project.push(row_kind);
         let kind = OperatorKind::Calc(Calc { filter: None, project });
         vec![self.add(kind, vec![ports], schema.clone(), true)]
     }

@@ -6,8 +6,9 @@ use ef_proto::plan::{Calc, OperatorKind, TopN};
 use ef_proto::schema::Schema;
 use std::collections::BTreeSet;
 
-/// Normalizes these columns of a changelog source. `has_duplicates`: events may be delivered twice. `version_time` is the
-/// time column, if the reader is a temporal join.
+/// Normalizes these columns of a changelog source. `has_duplicates`: events may be delivered twice. `version_time` is
+/// the time column, if the reader is a temporal join.
+#[deprecated(note = "RENAME add_normalizer add_changelog_normalizer")]
 pub fn add_normalizer(
     graph: &mut OperatorGraph,
     source: OutputPort,
@@ -17,13 +18,13 @@ pub fn add_normalizer(
     has_duplicates: bool,
     version_time: Option<&str>,
 ) -> OutputPort {
-    let all = graph.schema(source);
-    let row_kind = all.len() - 1;
-    let schema = Schema::new(columns.iter().map(|column| all.fields[*column].clone()).collect());
+    let source_schema = graph.schema(source);
+    let row_kind = source_schema.len() - 1;
+    let schema = Schema::new(columns.iter().map(|column| source_schema.fields[*column].clone()).collect());
 
     let mut input = source;
     if columns.len() < row_kind {
-        let project = columns.iter().chain([&row_kind]).map(|column| all.column(*column)).collect();
+        let project = columns.iter().chain([&row_kind]).map(|column| source_schema.column(*column)).collect();
         input = graph.add(OperatorKind::Calc(Calc { filter: None, project }), vec![vec![source]], schema.clone(), true);
     }
 
@@ -34,6 +35,7 @@ pub fn add_normalizer(
 }
 
 /// Makes each normalizer keep its rows for as long as any operator downstream does, because only it can retract them.
+#[deprecated(note = "RENAME extend_ttls extend_normalizer_ttls")]
 pub fn extend_ttls(graph: &mut OperatorGraph, normalizers: &BTreeSet<NodeId>) {
     const FOREVER: u64 = u64::MAX;
 
@@ -46,9 +48,9 @@ pub fn extend_ttls(graph: &mut OperatorGraph, normalizers: &BTreeSet<NodeId>) {
         }
 
         for (input, ports) in node.inputs.iter().enumerate() {
-            let own_ms = if node.kind.has_state() { node.kind.ttl_ms(input).unwrap_or(FOREVER) } else { 0 };
+            let retention_ms = if node.kind.has_state() { node.kind.ttl_ms(input).unwrap_or(FOREVER) } else { 0 };
             for port in ports {
-                needed_ms[port.node.0] = needed_ms[port.node.0].max(needed_ms[index]).max(own_ms);
+                needed_ms[port.node.0] = needed_ms[port.node.0].max(needed_ms[index]).max(retention_ms);
             }
         }
     }

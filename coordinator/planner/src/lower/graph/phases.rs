@@ -7,6 +7,7 @@ use ef_proto::schema::{DataType, Field, Schema};
 /// Whether a window aggregate can run in two phases. Not on processing time: the second phase would close a window
 /// before the first has sent its partial result. Nor with an output for late rows, because partial results no longer
 /// contain individual rows.
+#[deprecated(note = "RENAME splits can_run_in_two_phases")]
 pub fn splits(aggregate: &WindowAggregate) -> bool {
     aggregate.phase == AggregationPhase::Single
         && !aggregate.late_output
@@ -15,41 +16,49 @@ pub fn splits(aggregate: &WindowAggregate) -> bool {
         && aggregate.aggregates.iter().all(AggregateCall::mergeable)
 }
 
-/// Splits a window aggregate into two phases. Returns the pre-aggregating phase, its output schema, and the global
-/// phase. `out` is the final output schema.
-pub fn split(
-    aggregate: &WindowAggregate,
-    out: &Schema,
-    first: AggregationPhase,
-) -> (OperatorKind, Schema, OperatorKind) {
-    let count = aggregate.keys.len();
-    let mut fields = out.fields[..count].to_vec();
-    for (call, out) in aggregate.aggregates.iter().zip(&out.fields[count..]) {
-        let types = call.state_types();
-        let single = types.len() == 1;
-        fields.extend(types.into_iter().enumerate().map(|(i, ty)| {
-            let name = if single { out.name.clone() } else { format!("{}.{i}", out.name) };
-            Field::new(name, ty, true)
-        }));
+/// The two phases of a window aggregate.
+pub struct SplitAggregate {
+    /// The pre-aggregating phase.
+    pub partial: OperatorKind,
+    pub partial_schema: Schema,
+    pub global: OperatorKind,
+}
+
+#[deprecated(note = "RENAME split split_into_phases")]
+pub fn split(aggregate: &WindowAggregate, output: &Schema, first_phase: AggregationPhase) -> SplitAggregate {
+    let key_count = aggregate.keys.len();
+    let mut partial_fields = output.fields[..key_count].to_vec();
+    for (call, result) in aggregate.aggregates.iter().zip(&output.fields[key_count..]) {
+        let state_types = call.state_types();
+        let is_single_column = state_types.len() == 1;
+        for (index, ty) in state_types.into_iter().enumerate() {
+            let name = if is_single_column { result.name.clone() } else { format!("{}.{index}", result.name) };
+            partial_fields.push(Field::new(name, ty, true));
+        }
     }
 
-    let slice_end = fields.len();
-    fields.push(Field::new("slice_end", DataType::Int64, false));
-    fields.push(Field::new("rows", DataType::Int64, false));
+    let slice_end = partial_fields.len();
+    partial_fields.push(Field::new("slice_end", DataType::Int64, false));
+    partial_fields.push(Field::new("rows", DataType::Int64, false));
+
     let global = WindowAggregate {
         phase: AggregationPhase::Global,
-        keys: (0..count).collect(),
+        keys: (0..key_count).collect(),
         time: TimeDomain::Event { column: slice_end },
         // Drop the aggregates' FILTER clauses in the global phase: the first phase has already applied them.
         aggregates: aggregate.aggregates.iter().map(|call| AggregateCall { filter: None, ..call.clone() }).collect(),
         ..aggregate.clone()
     };
 
-    let first = WindowAggregate { phase: first, ..aggregate.clone() };
-    (OperatorKind::WindowAggregate(first), Schema::new(fields), OperatorKind::WindowAggregate(global))
+    SplitAggregate {
+        partial: OperatorKind::WindowAggregate(WindowAggregate { phase: first_phase, ..aggregate.clone() }),
+        partial_schema: Schema::new(partial_fields),
+        global: OperatorKind::WindowAggregate(global),
+    }
 }
 
 /// The phase between the two, which merges partial results into fewer ones.
+#[deprecated(note = "RENAME merging derive_merge_phase")]
 pub fn merging(global: &OperatorKind) -> OperatorKind {
     let mut merging = global.clone();
     if let OperatorKind::WindowAggregate(aggregate) = &mut merging {

@@ -9,17 +9,18 @@ use ef_proto::plan::{AggregateFunction, ColumnOrigin, OperatorKind};
 use std::collections::{BTreeMap, BTreeSet};
 
 /// For each operator, the sink tables that its rows reach.
+#[deprecated(note = "RENAME tables list_sink_tables_per_node")]
 pub fn tables(graph: &OperatorGraph) -> Vec<BTreeSet<&str>> {
-    let mut ends = vec![BTreeSet::new(); graph.nodes.len()];
+    let mut tables_by_node = vec![BTreeSet::new(); graph.nodes.len()];
     for (index, node) in graph.nodes.iter().enumerate().rev() {
         if let OperatorKind::Sink(sink) = &node.kind {
             // Rows end at their sink. Its error table does not count, so that adding one renames no bridge upstream.
-            ends[index] = BTreeSet::from([sink.table.as_str()]);
+            tables_by_node[index] = BTreeSet::from([sink.table.as_str()]);
         }
-        let tables = ends[index].clone();
-        node.inputs.iter().flatten().for_each(|port| ends[port.node.0].extend(&tables));
+        let tables = tables_by_node[index].clone();
+        node.inputs.iter().flatten().for_each(|port| tables_by_node[port.node.0].extend(&tables));
     }
-    ends
+    tables_by_node
 }
 
 /// The sink columns that an operator's output column reaches, and whether a NULL in it would fail the job.
@@ -29,41 +30,46 @@ pub struct ColumnTargets {
     /// because its stored values may be written elsewhere by a later revision of the job.
     pub columns: BTreeSet<String>,
     /// Whether a NULL in this column would fail the job.
+    #[deprecated(note = "RENAME fails fails_on_null")]
     pub fails: bool,
 }
 
 /// For each output column of each operator, the sink columns that it reaches.
+#[deprecated(note = "RENAME columns trace_columns_to_sinks")]
 pub fn columns(
     graph: &OperatorGraph,
     drops_nulls: bool,
 ) -> Result<BTreeMap<(OutputPort, usize), ColumnTargets>, PlannerError> {
-    let mut all: BTreeMap<(OutputPort, usize), ColumnTargets> = BTreeMap::new();
+    let mut targets_by_column: BTreeMap<(OutputPort, usize), ColumnTargets> = BTreeMap::new();
     for (index, node) in graph.nodes.iter().enumerate().rev() {
         for (input, ports) in node.inputs.iter().enumerate() {
             for ForwardedColumn { from, to, keeps_null } in passed(graph, node, input)? {
-                let mut ends = match &node.kind {
+                let mut targets = match &node.kind {
                     OperatorKind::Sink(sink) => {
                         let field = &node.schema.fields[to];
-                        let fails = !field.nullable && !drops_nulls && sink.connector != SinkConnector::Stdout;
-                        ColumnTargets { columns: BTreeSet::from([format!("{}.{}", sink.table, field.name)]), fails }
+                        let fails_on_null = !field.nullable && !drops_nulls && sink.connector != SinkConnector::Stdout;
+                        ColumnTargets {
+                            columns: BTreeSet::from([format!("{}.{}", sink.table, field.name)]),
+                            fails: fails_on_null,
+                        }
                     }
-                    _ => all.get(&(OutputPort::main(index), to)).cloned().unwrap_or_default(),
+                    _ => targets_by_column.get(&(OutputPort::main(index), to)).cloned().unwrap_or_default(),
                 };
 
-                ends.fails &= keeps_null;
+                targets.fails &= keeps_null;
                 if node.kind.has_state() {
-                    ends.columns.clear();
+                    targets.columns.clear();
                 }
 
                 for port in ports {
-                    let known = all.entry((*port, from)).or_default();
-                    known.columns.extend(ends.columns.iter().cloned());
-                    known.fails |= ends.fails;
+                    let input_targets = targets_by_column.entry((*port, from)).or_default();
+                    input_targets.columns.extend(targets.columns.iter().cloned());
+                    input_targets.fails |= targets.fails;
                 }
             }
         }
     }
-    Ok(all)
+    Ok(targets_by_column)
 }
 
 /// An input column that an operator passes on or aggregates, as one step in tracing the column to the sinks.
@@ -74,6 +80,7 @@ struct ForwardedColumn {
 }
 
 /// If the expression is just a column, possibly cast, returns that column's index.
+#[deprecated(note = "RENAME value_of column_index_ignoring_casts")]
 fn value_of(expr: &Expr) -> Option<usize> {
     match &expr.kind {
         ExprKind::Cast { input, .. } => value_of(input),
@@ -81,24 +88,34 @@ fn value_of(expr: &Expr) -> Option<usize> {
     }
 }
 
+#[deprecated(note = "RENAME passed list_forwarded_columns")]
 fn passed(graph: &OperatorGraph, node: &GraphNode, input: usize) -> Result<Vec<ForwardedColumn>, PlannerError> {
-    let pass = |from, to| ForwardedColumn { from, to, keeps_null: true };
+    let mut forwarded = Vec::new();
     if let OperatorKind::Calc(calc) = &node.kind {
-        let columns = calc.project.iter().enumerate();
-        return Ok(columns.filter_map(|(to, expr)| Some(pass(value_of(expr)?, to))).collect());
+        for (to, expr) in calc.project.iter().enumerate() {
+            if let Some(from) = value_of(expr) {
+                forwarded.push(ForwardedColumn { from, to, keeps_null: true });
+            }
+        }
+        return Ok(forwarded);
     }
 
-    let columns = graph.columns(node)?.into_iter().take(node.schema.len()).enumerate();
-    let handed = columns.filter_map(|(to, column)| match column.origin {
-        ColumnOrigin::Input(at, from) | ColumnOrigin::Outer(at, from) if at == input => Some(pass(from, to)),
-        _ => None,
-    });
+    for (to, column) in graph.columns(node)?.into_iter().take(node.schema.len()).enumerate() {
+        if let ColumnOrigin::Input(side, from) | ColumnOrigin::Outer(side, from) = column.origin
+            && side == input
+        {
+            forwarded.push(ForwardedColumn { from, to, keeps_null: true });
+        }
+    }
 
     // Skip the global phase of a two-phase aggregate: its arguments are partial results, not the original columns.
     let is_global = matches!(&node.kind, OperatorKind::WindowAggregate(window) if window.phase.merges());
-    let (keys, calls) = node.kind.grouped().filter(|_| !is_global).unwrap_or_default();
-    let aggregated = (keys.len()..).zip(calls).filter_map(|(to, call)| {
-        Some(ForwardedColumn { from: call.arg?, to, keeps_null: call.function != AggregateFunction::Count })
-    });
-    Ok(handed.chain(aggregated).collect())
+    if !is_global && let Some((keys, calls)) = node.kind.grouped() {
+        for (to, call) in (keys.len()..).zip(calls) {
+            if let Some(from) = call.arg {
+                forwarded.push(ForwardedColumn { from, to, keeps_null: call.function != AggregateFunction::Count });
+            }
+        }
+    }
+    Ok(forwarded)
 }

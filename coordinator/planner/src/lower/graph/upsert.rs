@@ -1,5 +1,5 @@
-//! Sinks that update rows by their primary key: whether the key can identify a query's updates, and whether the rows are
-//! partitioned by it already.
+//! Sinks that update rows by their primary key: whether the key can identify a query's updates, and whether the rows
+//! are partitioned by it already.
 //!
 //! A query updates rows by the keys of its GROUP BY. The sink's primary key must distinguish these groups: each key of
 //! the GROUP BY is one of its columns, or is used to compute one. Otherwise the rows of two groups would overwrite and
@@ -8,7 +8,7 @@
 
 use super::columns::column_of;
 use super::{NodeId, OperatorGraph, OutputPort};
-use ef_proto::expr::{Expr, ExprKind};
+use ef_proto::expr::ExprKind;
 use ef_proto::plan::{Calc, EdgeOutput, OperatorKind, SortColumn, Source, TimeDomain, TopN};
 use ef_proto::schema::Field;
 use std::collections::BTreeSet;
@@ -19,6 +19,7 @@ pub struct KeyedOrigin {
     /// The partitioning operator and the operators downstream of it.
     pub path: Vec<NodeId>,
     /// Names of the partitioning keys.
+    #[deprecated(note = "RENAME names key_names")]
     names: Vec<String>,
     /// Whether the last of the keys by which rows are updated is the row number of a Top-N.
     has_row_number: bool,
@@ -29,26 +30,34 @@ pub struct KeyedOrigin {
 #[derive(Clone, Debug, Default)]
 struct KeyDependency {
     /// The index of the partitioning key that this column equals, if any.
+    #[deprecated(note = "RENAME is equal_key")]
     is: Option<usize>,
     /// The indices of the partitioning keys that this column is computed from.
+    #[deprecated(note = "RENAME of used_keys")]
     of: BTreeSet<usize>,
 }
 
 impl KeyedOrigin {
     /// The names of the keys by which the query updates rows (such as GROUP BY keys) that the sink's `primary_key` does
     /// not cover.
+    #[deprecated(note = "RENAME lost list_uncovered_keys")]
     pub fn lost(&self, primary_key: &[usize]) -> Vec<&str> {
-        let lost = (0..self.names.len()).filter(|key| !self.distinguishes(primary_key, *key));
-        lost.map(|key| self.names[key].as_str()).collect()
+        (0..self.names.len())
+            .filter(|key| !self.distinguishes(primary_key, *key))
+            .map(|key| self.names[key].as_str())
+            .collect()
     }
 
-    /// Whether the sink's `primary_key` covers all keys by which the query updates rows, except the row number of a Top-N.
+    /// Whether the sink's `primary_key` covers all keys by which the query updates rows, except the row number of a
+    /// Top-N.
+    #[deprecated(note = "RENAME loses_only_row_number is_only_row_number_uncovered")]
     pub fn loses_only_row_number(&self, primary_key: &[usize]) -> bool {
         self.has_row_number
             && self.lost(primary_key).len() == 1
             && !self.distinguishes(primary_key, self.names.len() - 1)
     }
 
+    #[deprecated(note = "RENAME distinguishes is_key_covered")]
     fn distinguishes(&self, primary_key: &[usize], key: usize) -> bool {
         primary_key.iter().any(|column| self.columns[*column].of.contains(&key))
     }
@@ -56,35 +65,39 @@ impl KeyedOrigin {
     /// Whether the sink's `primary_key` contains all upstream partitioning keys, so that rows with equal primary keys
     /// are already in the same subtask.
     pub fn is_partitioned_by(&self, primary_key: &[usize]) -> bool {
-        let kept: BTreeSet<usize> = primary_key.iter().filter_map(|column| self.columns[*column].is).collect();
-        kept.len() == self.names.len() && !self.names.is_empty()
+        let contained_keys: BTreeSet<usize> =
+            primary_key.iter().filter_map(|column| self.columns[*column].is).collect();
+        contained_keys.len() == self.names.len() && !self.names.is_empty()
     }
 }
 
 /// The operators that partition the rows of a node output by key; several after a UNION. None: an operator in between
 /// may move rows to other subtasks.
+#[deprecated(note = "RENAME origins find_partitioning_origins")]
 pub fn origins(graph: &OperatorGraph, port: OutputPort) -> Option<Vec<KeyedOrigin>> {
     trace(graph, port, &|_, _| None)
 }
 
 /// The keys by which the rows of a node output are updated, such as those of a GROUP BY. `primary_key` returns a
 /// table's primary key.
+#[deprecated(note = "RENAME updated_by find_update_keys")]
 pub fn updated_by(
     graph: &OperatorGraph,
     port: OutputPort,
     primary_key: &dyn Fn(&str) -> Vec<String>,
 ) -> Vec<KeyedOrigin> {
-    let read = |node, source: &Source| {
+    let origins = trace(graph, port, &|node, source| {
         let names = primary_key(&source.table);
         (source.is_changelog() && !names.is_empty()).then(|| of_table(node, source, names))
-    };
-    trace(graph, port, &read).unwrap_or_default()
+    });
+    origins.unwrap_or_default()
 }
 
+#[deprecated(note = "RENAME trace trace_keyed_origins")]
 fn trace(
     graph: &OperatorGraph,
     port: OutputPort,
-    read: &dyn Fn(NodeId, &Source) -> Option<KeyedOrigin>,
+    describe_source: &dyn Fn(NodeId, &Source) -> Option<KeyedOrigin>,
 ) -> Option<Vec<KeyedOrigin>> {
     let node = &graph.nodes[port.node.0];
     if port.output != EdgeOutput::Main {
@@ -98,24 +111,27 @@ fn trace(
         }
         OperatorKind::TopN(top) if top.numbered || top.limit == 1 => {
             let fields = &graph.nodes[port.node.0].schema.fields;
-            let number = top.numbered.then(|| fields.len() - 2);
-            let keys: Vec<usize> = top.keys.iter().copied().chain(number).collect();
+            let row_number = top.numbered.then(|| fields.len() - 2);
+            let keys: Vec<usize> = top.keys.iter().copied().chain(row_number).collect();
             Some(vec![KeyedOrigin { has_row_number: top.numbered, ..keyed(port.node, fields, &keys) }])
         }
         OperatorKind::Calc(calc) => {
-            let mut found = Vec::new();
+            let mut origins = Vec::new();
             for input in &node.inputs[0] {
-                found.extend(trace(graph, *input, read)?.into_iter().map(|keyed| through(keyed, port.node, calc)));
+                origins.extend(
+                    trace(graph, *input, describe_source)?.into_iter().map(|origin| through(origin, port.node, calc)),
+                );
             }
-            Some(found)
+            Some(origins)
         }
-        OperatorKind::Source(source) => read(port.node, source).map(|keyed| vec![keyed]),
+        OperatorKind::Source(source) => describe_source(port.node, source).map(|origin| vec![origin]),
         _ => None,
     }
 }
 
 /// A deduplication that keeps the latest non-retracted row of each primary key. Needed because a row whose rank changes
 /// in a Top-N may be inserted at its new rank before or after it is deleted at the old one.
+#[deprecated(note = "RENAME last_of_each keep_last_row_per_key")]
 pub fn last_of_each(primary_key: &[usize], ttl_ms: Option<u64>) -> TopN {
     TopN {
         keys: primary_key.to_vec(),
@@ -129,43 +145,56 @@ pub fn last_of_each(primary_key: &[usize], ttl_ms: Option<u64>) -> TopN {
     }
 }
 
-/// Describes an output that is partitioned by its first `keys` columns, as that of an aggregate is.
-fn keyed_by_prefix(graph: &OperatorGraph, node: NodeId, keys: usize) -> KeyedOrigin {
-    keyed(node, &graph.nodes[node.0].schema.fields, &(0..keys).collect::<Vec<_>>())
+/// Describes an output that is partitioned by its first `key_count` columns, as that of an aggregate is.
+#[deprecated(note = "RENAME keyed_by_prefix origin_keyed_by_prefix")]
+fn keyed_by_prefix(graph: &OperatorGraph, node: NodeId, key_count: usize) -> KeyedOrigin {
+    keyed(node, &graph.nodes[node.0].schema.fields, &(0..key_count).collect::<Vec<_>>())
 }
 
 /// Describes an output that is partitioned by the columns `keys`.
+#[deprecated(note = "RENAME keyed origin_keyed_by_columns")]
 fn keyed(node: NodeId, fields: &[Field], keys: &[usize]) -> KeyedOrigin {
-    let column = |at: usize| match keys.iter().position(|key| *key == at) {
-        Some(key) => KeyDependency { is: Some(key), of: BTreeSet::from([key]) },
-        None => KeyDependency::default(),
-    };
-    let names = keys.iter().map(|key| fields[*key].name.clone()).collect();
-    KeyedOrigin { path: vec![node], names, has_row_number: false, columns: (0..fields.len()).map(column).collect() }
+    let columns = (0..fields.len())
+        .map(|column| match keys.iter().position(|key| *key == column) {
+            Some(key) => KeyDependency { is: Some(key), of: BTreeSet::from([key]) },
+            None => KeyDependency::default(),
+        })
+        .collect();
+
+    let key_names = keys.iter().map(|key| fields[*key].name.clone()).collect();
+    KeyedOrigin { path: vec![node], names: key_names, has_row_number: false, columns }
 }
 
 /// Describes how a source's rows are keyed by its table's primary key. Key columns that the query does not read have no
 /// output column.
-fn of_table(node: NodeId, source: &Source, names: Vec<String>) -> KeyedOrigin {
-    let key = |at: usize| names.iter().position(|name| *name == source.physical.fields[at].name);
-    let column = |expr: &Expr| KeyDependency {
-        is: column_of(expr).and_then(key),
-        of: expr.columns().into_iter().filter_map(key).collect(),
-    };
-    let columns = source.project.iter().map(column).collect();
-    KeyedOrigin { path: vec![node], names, has_row_number: false, columns }
+#[deprecated(note = "RENAME of_table origin_keyed_by_primary_key")]
+fn of_table(node: NodeId, source: &Source, primary_key: Vec<String>) -> KeyedOrigin {
+    // For each physical column, its position in the primary key.
+    let key_positions: Vec<Option<usize>> =
+        source.physical.fields.iter().map(|field| primary_key.iter().position(|name| *name == field.name)).collect();
+
+    let columns = source
+        .project
+        .iter()
+        .map(|expr| KeyDependency {
+            is: column_of(expr).and_then(|column| key_positions[column]),
+            of: expr.columns().into_iter().filter_map(|column| key_positions[column]).collect(),
+        })
+        .collect();
+    KeyedOrigin { path: vec![node], names: primary_key, has_row_number: false, columns }
 }
 
-fn through(mut keyed: KeyedOrigin, node: NodeId, calc: &Calc) -> KeyedOrigin {
+#[deprecated(note = "RENAME through propagate_through_calc")]
+fn through(mut origin: KeyedOrigin, node: NodeId, calc: &Calc) -> KeyedOrigin {
     let columns = calc.project.iter().map(|expr| match expr.kind {
-        ExprKind::Column(column) => keyed.columns[column].clone(),
+        ExprKind::Column(column) => origin.columns[column].clone(),
         _ => {
-            let mut of = BTreeSet::new();
-            expr.visit_columns(&mut |column| of.extend(&keyed.columns[column].of));
-            KeyDependency { is: None, of }
+            let mut keys = BTreeSet::new();
+            expr.visit_columns(&mut |column| keys.extend(&origin.columns[column].of));
+            KeyDependency { is: None, of: keys }
         }
     });
-    keyed.columns = columns.collect();
-    keyed.path.push(node);
-    keyed
+    origin.columns = columns.collect();
+    origin.path.push(node);
+    origin
 }

@@ -1,5 +1,5 @@
-//! The words in which [`super::meaning`] describes tables, expressions and operators. Checkpoints store them, so other words
-//! for the same SQL need a new [`ef_proto::state_transfer::MEANING_VERSION`].
+//! The words in which [`super::meaning`] describes tables, expressions and operators. Checkpoints store them, so other
+//! words for the same SQL need a new [`ef_proto::state_transfer::MEANING_VERSION`].
 
 use super::columns::column_of;
 use super::{OperatorGraph, id};
@@ -20,11 +20,17 @@ const NAME_BYTES_MAX: usize = 80;
 /// Names the column that distinguishes input rows from the partial results of time-series aggregates.
 pub const IS_INPUT_ROW: &str = "is input row";
 
-pub fn brief(text: String) -> String {
-    if text.len() <= NAME_BYTES_MAX { text } else { format!("{:016x}", hash_bytes(text.as_bytes())) }
+#[deprecated(note = "RENAME brief hash_if_too_long")]
+pub fn brief(description: String) -> String {
+    if description.len() <= NAME_BYTES_MAX {
+        description
+    } else {
+        format!("{:016x}", hash_bytes(description.as_bytes()))
+    }
 }
 
 /// Describes an expression over named columns. `with_modules` distinguishes the versions of a user-defined function.
+#[deprecated(note = "RENAME expression describe_expr")]
 pub fn expression(expr: &Expr, columns: &[String], with_modules: bool) -> String {
     // A wider integer has the same value. The planner adds such casts, as for AVG, only while a column is narrow.
     if let ExprKind::Cast { input, .. } = &expr.kind
@@ -77,6 +83,7 @@ fn escape_field_names(text: &str) -> String {
 }
 
 /// Keeps `$1` in a string from being read as a column, and makes the digests of modules visible.
+#[deprecated(note = "RENAME escape escape_literals_and_name_modules")]
 fn escape(expr: &mut Expr, with_modules: bool) {
     match &mut expr.kind {
         ExprKind::Literal(LiteralValue::String(text)) => *text = text.replace('$', "$ "),
@@ -121,7 +128,7 @@ pub fn name_table(source: &Source) -> String {
 }
 
 pub fn describe_source(source: &Source, id: OperatorId) -> StateMeaning {
-    let what = match &source.connector {
+    let description = match &source.connector {
         // These keep a log on the worker's disk under the operator's id, so their position fits no other id.
         SourceConnector::Mqtt(_) | SourceConnector::Described(_) | SourceConnector::Bridge(_) => {
             format!("source {} {id}", name_table(source))
@@ -138,21 +145,28 @@ pub fn describe_source(source: &Source, id: OperatorId) -> StateMeaning {
         }
         _ => String::new(),
     };
-    StateMeaning { what, location, ..StateMeaning::default() }
+    StateMeaning { what: description, location, ..StateMeaning::default() }
 }
 
 /// Names a source's columns, the computed ones by their expressions.
 pub fn name_source_columns(source: &Source, output: &Schema) -> Vec<String> {
     let physical: Vec<String> = source.physical.fields.iter().map(|field| field.name.clone()).collect();
-    let name = |(expr, field): (&Expr, &Field)| match expr.kind {
-        // The name of the site.
-        ExprKind::Literal(LiteralValue::String(_)) => field.name.clone(),
-        _ => expression(expr, &physical, source.is_changelog()),
-    };
-    source.project.iter().zip(&output.fields).map(name).collect()
+
+    source
+        .project
+        .iter()
+        .zip(&output.fields)
+        .map(|(expr, field)| match expr.kind {
+            // The name of the site.
+            ExprKind::Literal(LiteralValue::String(_)) => field.name.clone(),
+            _ => expression(expr, &physical, source.is_changelog()),
+        })
+        .collect()
 }
 
-/// The element that a column takes from a model's output, such as `[1]`. The output's name may change with the model's file.
+/// The element that a column takes from a model's output, such as `[1]`. The output's name may change with the model's
+/// file.
+#[deprecated(note = "RENAME select_output model_output_subscript")]
 pub fn select_output<'a>(kind: &'a OperatorKind, column: &Field) -> &'a str {
     let model = match kind {
         OperatorKind::Predict(predict) => &predict.model,
@@ -163,8 +177,9 @@ pub fn select_output<'a>(kind: &'a OperatorKind, column: &Field) -> &'a str {
     binding.and_then(|binding| Some(&binding[binding.rfind('[')?..])).unwrap_or_default()
 }
 
-/// Describes an operator whose stored rows can be migrated, by the `names` of its inputs' columns instead of their positions.
-/// The patterns list all fields, so that a new one needs a decision.
+/// Describes an operator whose stored rows can be migrated, by the `names` of its inputs' columns instead of their
+/// positions. The patterns list all fields, so that a new one needs a decision.
+#[deprecated(note = "RENAME describe_row_store describe_row_storing_operator")]
 pub fn describe_row_store(kind: &OperatorKind, names: &[Vec<String>]) -> Option<String> {
     match kind {
         OperatorKind::Join(
@@ -203,8 +218,9 @@ pub fn describe_row_store(kind: &OperatorKind, names: &[Vec<String>]) -> Option<
             volatile: _,
         }) if calls.is_empty() => {
             let keys: Vec<_> = keys.iter().map(|key| &names[0][*key]).collect();
-            let order: Vec<_> = order.iter().map(|by| (&names[0][by.column], by.descending, by.nulls_first)).collect();
-            Some(if normalizes {
+            let order: Vec<_> =
+                order.iter().map(|sort| (&names[0][sort.column], sort.descending, sort.nulls_first)).collect();
+            Some(if *normalizes {
                 format!("table rows by {keys:?}")
             } else {
                 format!("top {limit} replaces {replaces} by {keys:?} order {order:?}")
@@ -215,16 +231,17 @@ pub fn describe_row_store(kind: &OperatorKind, names: &[Vec<String>]) -> Option<
 }
 
 /// Whether the join's state is independent of its condition, apart from the keys. The planner moves a WHERE there.
+#[deprecated(note = "RENAME only_filters_output is_state_independent_of_condition")]
 pub fn only_filters_output(join: &Join) -> bool {
     join.kind == JoinKind::Inner && join.interval.is_none() && !join.updates()
 }
 
 /// Describes the terms of a join's condition, apart from the keys, by the `names` of its inputs' columns.
 pub fn describe_condition(join: &Join, names: &[Vec<String>]) -> BTreeSet<String> {
-    let mut both = names[0][..names[0].len() - usize::from(join.left_retracting)].to_vec();
-    both.extend(names[1].iter().map(|name| format!("right {name}")));
+    let mut joined_names = names[0][..names[0].len() - usize::from(join.left_retracting)].to_vec();
+    joined_names.extend(names[1].iter().map(|name| format!("right {name}")));
 
-    join.filter.iter().flat_map(split_conjunction).map(|term| expression(term, &both, true)).collect()
+    join.filter.iter().flat_map(split_conjunction).map(|term| expression(term, &joined_names, true)).collect()
 }
 
 /// Whether the operator stores no rows, but passes each on at once with further columns: the results of a model that it
@@ -240,6 +257,7 @@ pub fn appends_columns(kind: &OperatorKind) -> bool {
 }
 
 /// Describes such an operator by the `names` and types of the columns that it reads, instead of their positions.
+#[deprecated(note = "RENAME describe_appender describe_column_appender")]
 pub fn describe_appender(kind: &OperatorKind, names: &[String], input: &Schema) -> String {
     let mut kind = kind.clone();
     let columns: Vec<&mut usize> = match &mut kind {
@@ -250,37 +268,37 @@ pub fn describe_appender(kind: &OperatorKind, names: &[String], input: &Schema) 
         _ => Vec::new(),
     };
 
-    let read: Vec<String> = columns
-        .into_iter()
-        .map(std::mem::take)
-        .map(|column| format!("{}: {}", names[column], input.fields[column].ty))
-        .collect();
-    format!("{} of {read:?}", kind.about().identity())
+    let typed_names: Vec<String> =
+        columns.into_iter().map(std::mem::take).map(|column| format_typed_column(column, names, input)).collect();
+    format!("{} of {typed_names:?}", kind.about().identity())
 }
 
 fn describe_time_series(series: &Figures, names: &[String], input: &Schema) -> String {
-    let Figures { keys, time, window, zone, figures, passes: _, ttl_ms: _ } = series;
-    let name_column = |column: &usize| format!("{}: {}", names[*column], input.fields[*column].ty);
+    let Figures { keys, time, window, zone, figures: calls, passes: _, ttl_ms: _ } = series;
 
-    // The other arguments may change, unless only they distinguish two calls.
-    let describe_call = |call: &TimeSeriesCall| {
-        let TimeSeriesCall { measure, value, rollover, max_step, max_age_ms } = call;
-        let twins = figures.iter().filter(|other| (other.measure, other.value) == (*measure, *value)).count();
-        let arguments = if twins > 1 { format!(" {rollover:?} {max_step:?} {max_age_ms:?}") } else { String::new() };
-        format!("{}({}){arguments}", measure.sql(), name_column(value))
-    };
+    let mut described_calls = Vec::with_capacity(calls.len());
+    for TimeSeriesCall { measure, value, rollover, max_step, max_age_ms } in calls {
+        // The other arguments may change, unless only they distinguish two calls.
+        let is_ambiguous = calls.iter().filter(|other| other.measure == *measure && other.value == *value).count() > 1;
+        let arguments = if is_ambiguous { format!(" {rollover:?} {max_step:?} {max_age_ms:?}") } else { String::new() };
+        described_calls.push(format!("{}({}){arguments}", measure.sql(), format_typed_column(*value, names, input)));
+    }
 
-    let calls: Vec<String> = figures.iter().map(describe_call).collect();
-    let keys: Vec<String> = keys.iter().map(name_column).collect();
+    let keys: Vec<String> = keys.iter().map(|key| format_typed_column(*key, names, input)).collect();
+    let time = format_typed_column(*time, names, input);
     let window = window.as_ref().map(ToString::to_string).unwrap_or_default();
-    format!("time series {calls:?} by {keys:?} at {} {window}{}", name_column(time), zone_identity(zone.as_deref()))
+    format!("time series {described_calls:?} by {keys:?} at {time} {window}{}", zone_identity(zone.as_deref()))
+}
+
+fn format_typed_column(column: usize, names: &[String], input: &Schema) -> String {
+    format!("{}: {}", names[column], input.fields[column].ty)
 }
 
 /// For each node, a hash of the settings that its meaning leaves out, and of those upstream.
 pub fn hash_settings(graph: &OperatorGraph) -> Vec<u64> {
     let mut hashes: Vec<u64> = Vec::with_capacity(graph.nodes.len());
     for node in &graph.nodes {
-        let own = match &node.kind {
+        let settings = match &node.kind {
             OperatorKind::Figures(series) => format!("{:?}", series.figures),
             OperatorKind::Resample(resample) => format!("{resample:?}"),
             OperatorKind::Learn(learn) => format!("{:?}", learn.learner),
@@ -292,7 +310,11 @@ pub fn hash_settings(graph: &OperatorGraph) -> Vec<u64> {
 
         // Stateless operators come and go with other queries, so they leave the hash as it is.
         let upstream = node.inputs.iter().flatten().fold(0, |sum: u64, port| sum.wrapping_add(hashes[port.node.0]));
-        hashes.push(if own.is_empty() { upstream } else { hash_bytes(format!("{own} {upstream}").as_bytes()) });
+        hashes.push(if settings.is_empty() {
+            upstream
+        } else {
+            hash_bytes(format!("{settings} {upstream}").as_bytes())
+        });
     }
     hashes
 }

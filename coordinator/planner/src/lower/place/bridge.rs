@@ -21,53 +21,79 @@ use std::collections::{BTreeMap, BTreeSet};
 /// An operator output that is sent to another tier, and the tier that reads it.
 pub type TierCrossing = (OutputPort, Tier);
 
-/// The id of each bridge (stream between tiers), and the tables or operators that its rows come from. `crossings` maps
-/// each output that crosses tiers to the sink tables that its rows reach.
-pub fn ids(
-    columns: &BridgeColumnNamer,
-    crossings: &BTreeMap<TierCrossing, BTreeSet<&str>>,
-) -> BTreeMap<TierCrossing, (OperatorId, BTreeSet<String>)> {
-    let output = |port: OutputPort| format!("{} {:?}", columns.ids[port.node.0], port.output);
-    let origin = |port: OutputPort, origins: &[BTreeSet<String>]| match port.output {
-        EdgeOutput::Main => origins[port.node.0].clone(),
-        _ => BTreeSet::from([output(port)]),
-    };
-    let trace_origins = |follows_items: bool| {
-        let mut origins = Vec::new();
-        for (index, node) in columns.graph.nodes.iter().enumerate() {
-            let inputs = node.inputs.iter().flatten().flat_map(|port| origin(*port, &origins));
-            let from = match &node.kind {
-                OperatorKind::Unnest(unnest) if follows_items => {
-                    let array = &columns.input(node).fields[unnest.column].name;
-                    inputs.map(|from| format!("items of {array} of {from}")).collect()
-                }
-                _ if passes_rows(node) => inputs.collect(),
-                _ => BTreeSet::from([output(OutputPort::main(index))]),
-            };
-            origins.push(from);
-        }
-        origins
-    };
+/// What identifies a bridge across revisions of its job.
+pub struct BridgeIdentity {
+    pub id: OperatorId,
+    /// The tables or operators that the bridge's rows come from, each with the target tier.
+    pub origins: BTreeSet<String>,
+}
 
+/// `crossings` maps each output that crosses tiers to the sink tables that its rows reach.
+#[deprecated(note = "RENAME ids identify_bridges")]
+pub fn ids(
+    namer: &BridgeColumnNamer,
+    crossings: &BTreeMap<TierCrossing, BTreeSet<&str>>,
+) -> BTreeMap<TierCrossing, BridgeIdentity> {
     // Released ids derive from that of an UNNEST, which changes with every filter and column before it.
-    let producers = trace_origins(false);
-    let origins = trace_origins(true);
-    let key = |((port, tier), tables): (&TierCrossing, &BTreeSet<&str>)| {
-        let ends = format!("bridge of {:?} into {tables:?} to {tier}", origin(*port, &producers));
-        (ends, origin(*port, &origins).into_iter().map(|from| format!("{from} to {tier}")).collect())
-    };
-    let keys: Vec<(String, BTreeSet<String>)> = crossings.iter().map(key).collect();
-    let id = |(crossing, (key, from)): (&TierCrossing, &(String, BTreeSet<String>))| {
-        // Several streams between tiers may have the same source and sink tables. Their ids are then distinguished by
-        // the operator that produces the rows.
-        let alone = keys.iter().filter(|(other, _)| other == key).count() == 1;
-        let text = if alone { key.clone() } else { format!("{key} by {}", output(crossing.0)) };
-        (*crossing, (OperatorId(hash_bytes(text.as_bytes())), from.clone()))
-    };
-    crossings.keys().zip(&keys).map(id).collect()
+    let producers_by_node = trace_row_origins(namer, false);
+    let origins_by_node = trace_row_origins(namer, true);
+
+    let mut routes = Vec::with_capacity(crossings.len());
+    for ((port, tier), tables) in crossings {
+        let producers = list_port_origins(*port, &producers_by_node, namer.ids);
+        routes.push(format!("bridge of {producers:?} into {tables:?} to {tier}"));
+    }
+
+    let mut identities = BTreeMap::new();
+    for (&(port, tier), route) in crossings.keys().zip(&routes) {
+        // Several bridges may have the same source and sink tables. Their ids are then distinguished by the operator
+        // that produces the rows.
+        let is_unique = routes.iter().filter(|other| *other == route).count() == 1;
+        let signature = if is_unique { route.clone() } else { format!("{route} by {}", format_port(port, namer.ids)) };
+
+        let id = OperatorId(hash_bytes(signature.as_bytes()));
+        let origins = list_port_origins(port, &origins_by_node, namer.ids)
+            .iter()
+            .map(|origin| format!("{origin} to {tier}"))
+            .collect();
+        identities.insert((port, tier), BridgeIdentity { id, origins });
+    }
+    identities
+}
+
+/// For each operator, the nearest outputs at or before it that create rows instead of forwarding them.
+fn trace_row_origins(namer: &BridgeColumnNamer, looks_through_unnest: bool) -> Vec<BTreeSet<String>> {
+    let mut origins_by_node = Vec::new();
+
+    for (index, node) in namer.graph.nodes.iter().enumerate() {
+        let input_origins =
+            node.inputs.iter().flatten().flat_map(|port| list_port_origins(*port, &origins_by_node, namer.ids));
+        let origins = match &node.kind {
+            OperatorKind::Unnest(unnest) if looks_through_unnest => {
+                let array = &namer.input(node).fields[unnest.column].name;
+                input_origins.map(|origin| format!("items of {array} of {origin}")).collect()
+            }
+            _ if passes_rows(node) => input_origins.collect(),
+            _ => BTreeSet::from([format_port(OutputPort::main(index), namer.ids)]),
+        };
+        origins_by_node.push(origins);
+    }
+    origins_by_node
+}
+
+fn list_port_origins(port: OutputPort, origins_by_node: &[BTreeSet<String>], ids: &[OperatorId]) -> BTreeSet<String> {
+    match port.output {
+        EdgeOutput::Main => origins_by_node[port.node.0].clone(),
+        EdgeOutput::Late | EdgeOutput::Errors => BTreeSet::from([format_port(port, ids)]),
+    }
+}
+
+fn format_port(port: OutputPort, ids: &[OperatorId]) -> String {
+    format!("{} {:?}", ids[port.node.0], port.output)
 }
 
 /// Whether an operator is stateless and forwards its input rows one by one, changing only their columns.
+#[deprecated(note = "RENAME passes_rows forwards_rows_without_state")]
 fn passes_rows(node: &GraphNode) -> bool {
     use OperatorKind::{Sink, Source, Unnest};
     !node.kind.has_state() && !matches!(node.kind, Source(_) | Sink(_) | Unnest(_))
@@ -78,9 +104,12 @@ fn passes_rows(node: &GraphNode) -> bool {
 pub struct BridgeColumnNamer<'a> {
     graph: &'a OperatorGraph,
     ids: &'a [OperatorId],
-    /// Column names inherited from the job's previous revision; see [`JobPartSpec::columns`](crate::JobPartSpec::columns).
+    /// Column names inherited from the job's previous revision; see
+    /// [`JobPartSpec::columns`](crate::JobPartSpec::columns).
+    #[deprecated(note = "RENAME given inherited_names")]
     given: &'a ColumnNames,
     /// The sink columns that each output column reaches.
+    #[deprecated(note = "RENAME ends targets")]
     ends: BTreeMap<(OutputPort, usize), ColumnTargets>,
     /// The schema of each operator's main output.
     schemas: Vec<Schema>,
@@ -90,30 +119,38 @@ impl<'a> BridgeColumnNamer<'a> {
     pub fn new(
         graph: &'a OperatorGraph,
         ids: &'a [OperatorId],
-        given: &'a ColumnNames,
+        inherited_names: &'a ColumnNames,
         drops_nulls: bool,
     ) -> Result<BridgeColumnNamer<'a>, PlannerError> {
-        let ends = sink_targets::columns(graph, drops_nulls)?;
-        let mut columns = BridgeColumnNamer { graph, ids, given, ends, schemas: Vec::with_capacity(graph.nodes.len()) };
+        let targets = sink_targets::columns(graph, drops_nulls)?;
+        let mut namer = BridgeColumnNamer {
+            graph,
+            ids,
+            given: inherited_names,
+            ends: targets,
+            schemas: Vec::with_capacity(graph.nodes.len()),
+        };
         for node in &graph.nodes {
-            let schema = columns.name(node);
-            columns.schemas.push(schema);
+            let schema = namer.name(node);
+            namer.schemas.push(schema);
         }
-        Ok(columns)
+        Ok(namer)
     }
 
     /// The schema in which this output is sent to another tier. Columns are nullable, because rows buffered by an
     /// earlier revision of the job may lack them, unless a NULL would fail the job.
+    #[deprecated(note = "RENAME crossing bridge_schema")]
     pub fn crossing(&self, port: OutputPort) -> Schema {
         let mut schema = self.of(port);
-        for (at, field) in schema.fields.iter_mut().enumerate() {
-            let ends = self.ends.get(&(port, at)).cloned().unwrap_or_default();
-            field.name = crossing_name(&field.name, &ends.columns);
-            field.nullable = !ends.fails;
+        for (index, field) in schema.fields.iter_mut().enumerate() {
+            let targets = self.ends.get(&(port, index)).cloned().unwrap_or_default();
+            field.name = crossing_name(&field.name, &targets.columns);
+            field.nullable = !targets.fails;
         }
         schema
     }
 
+    #[deprecated(note = "RENAME of port_schema")]
     fn of(&self, port: OutputPort) -> Schema {
         match port.output {
             EdgeOutput::Main => self.schemas[port.node.0].clone(),
@@ -122,40 +159,45 @@ impl<'a> BridgeColumnNamer<'a> {
         }
     }
 
+    #[deprecated(note = "RENAME name name_output_columns")]
     fn name(&self, node: &GraphNode) -> Schema {
-        let named = |name: &dyn Fn(usize, &Field) -> String| {
-            let fields = node.schema.fields.iter().enumerate();
-            Schema::new(fields.map(|(at, field)| Field { name: name(at, field), ..field.clone() }).collect())
-        };
-
         match &node.kind {
-            // A source's columns keep their table's names, which are stable because the operator id already identifies the table.
+            // A source's columns keep their table's names, which are stable because the operator id already identifies
+            // the table.
             OperatorKind::Source(_) => node.schema.clone(),
             OperatorKind::Calc(calc) => {
                 let input = self.input(node);
-                named(&|at, _| match column_of(&calc.project[at]) {
+                rename_fields(&node.schema, &|index, _| match column_of(&calc.project[index]) {
                     Some(column) => input.fields[column].name.clone(),
-                    None => short(&id::in_names(&id::expression(&calc.project[at]), &input)),
+                    None => short(&id::in_names(&id::expression(&calc.project[index]), &input)),
                 })
             }
             OperatorKind::Unnest(unnest) => {
                 let input = self.input(node);
-                let items =
-                    |field: &Field| short(&format!("item {} of {}", field.name, input.fields[unnest.column].name));
-                named(&|at, field| if at < unnest.column { input.fields[at].name.clone() } else { items(field) })
+                let array = &input.fields[unnest.column].name;
+                rename_fields(&node.schema, &|index, field| {
+                    if index < unnest.column {
+                        input.fields[index].name.clone()
+                    } else {
+                        short(&format!("item {} of {array}", field.name))
+                    }
+                })
             }
             OperatorKind::ArrayAggregate(aggregate) => {
                 let names: Vec<String> = self.input(node).fields.into_iter().map(|field| field.name).collect();
                 let (passed, consumed) = names.split_at(aggregate.passed);
-                let what = format!("{} of {consumed:?}", node.kind.about().identity());
-                named(&|at, _| {
-                    passed.get(at).cloned().unwrap_or_else(|| short(&format!("{} {what}", at - passed.len())))
+                let description = format!("{} of {consumed:?}", node.kind.about().identity());
+                rename_fields(&node.schema, &|index, _| {
+                    passed
+                        .get(index)
+                        .cloned()
+                        .unwrap_or_else(|| short(&format!("{} {description}", index - passed.len())))
                 })
             }
             _ if passes_rows(node) => {
                 let input = self.input(node);
                 let added = node.kind.about().added(&input);
-                named(&|at, field| match input.fields.get(at) {
+                rename_fields(&node.schema, &|index, field| match input.fields.get(index) {
                     Some(passed) => passed.name.clone(),
                     None => short(&format!("{added} {}: {}", field.name, field.ty)),
                 })
@@ -163,7 +205,9 @@ impl<'a> BridgeColumnNamer<'a> {
             // Name other operators' columns by position, which is stable as long as the operator id is. An operator
             // that inherits state from an earlier revision of the job keeps that revision's column names instead.
             _ => match self.given.get(&self.ids[self.schemas.len()]) {
-                Some(names) if names.len() == node.schema.len() => named(&|at, _| names[at].clone()),
+                Some(names) if names.len() == node.schema.len() => {
+                    rename_fields(&node.schema, &|index, _| names[index].clone())
+                }
                 _ => by_position(&node.schema),
             },
         }
@@ -171,11 +215,12 @@ impl<'a> BridgeColumnNamer<'a> {
 
     /// The schema of an operator's first input, with the names under which its columns are sent between tiers. In a
     /// UNION, a column's name is derived from its names in all branches.
+    #[deprecated(note = "RENAME input first_input_schema")]
     fn input(&self, node: &GraphNode) -> Schema {
-        let edges: Vec<Schema> = node.inputs[0].iter().map(|port| self.of(*port)).collect();
-        let mut schema = edges[0].clone();
-        for (at, field) in schema.fields.iter_mut().enumerate() {
-            let names: BTreeSet<&str> = edges.iter().map(|edge| edge.fields[at].name.as_str()).collect();
+        let branches: Vec<Schema> = node.inputs[0].iter().map(|port| self.of(*port)).collect();
+        let mut schema = branches[0].clone();
+        for (index, field) in schema.fields.iter_mut().enumerate() {
+            let names: BTreeSet<&str> = branches.iter().map(|branch| branch.fields[index].name.as_str()).collect();
             if names.len() > 1 {
                 field.name = short(&format!("{names:?}"));
             }
@@ -184,11 +229,18 @@ impl<'a> BridgeColumnNamer<'a> {
     }
 }
 
+#[deprecated(note = "RENAME by_position name_fields_by_position")]
 fn by_position(schema: &Schema) -> Schema {
-    let fields = schema.fields.iter().enumerate();
-    Schema::new(fields.map(|(at, field)| Field { name: format!("c{at}"), ..field.clone() }).collect())
+    rename_fields(schema, &|index, _| format!("c{index}"))
 }
 
-fn short(text: &str) -> String {
-    format!("{:016x}", hash_bytes(text.as_bytes()))
+fn rename_fields(schema: &Schema, new_name: &dyn Fn(usize, &Field) -> String) -> Schema {
+    let fields =
+        schema.fields.iter().enumerate().map(|(index, field)| Field { name: new_name(index, field), ..field.clone() });
+    Schema::new(fields.collect())
+}
+
+#[deprecated(note = "RENAME short hash_to_name")]
+fn short(description: &str) -> String {
+    format!("{:016x}", hash_bytes(description.as_bytes()))
 }

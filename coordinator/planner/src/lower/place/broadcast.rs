@@ -1,10 +1,10 @@
-//! Broadcast tables across tiers: decides which broadcast joins run at sites on a copy of their table, and builds the sink
-//! that publishes such a table and the source that receives it.
+//! Broadcast tables across tiers: decides which broadcast joins run at sites on a copy of their table, and builds the
+//! sink that publishes such a table and the source that receives it.
 //!
-//! A table is copied only if the join's rows must reach a table in a lower tier than its own. Otherwise the rows travel to
-//! the table.
+//! A table is copied only if the join's rows must reach a table in a lower tier than its own. Otherwise the rows travel
+//! to the table.
 
-use super::{OperatorPlacement, PlacementInput, feeds, origins, unchecked_places};
+use super::{OperatorPlacement, PlacementRules, feeds, find_common_placement, origins, unchecked_places};
 use crate::logical::catalog::SqlCatalog;
 use crate::lower::graph::{GraphNode, NodeId, OperatorGraph, OutputPort, columns, id};
 use crate::text::error::PlannerError;
@@ -14,66 +14,67 @@ use ef_proto::connector::{
 };
 use ef_proto::ids::OperatorId;
 use ef_proto::placement::Tier;
-use ef_proto::plan::{ColumnOrigin, EdgeOutput, OperatorKind, Sink, Source};
+use ef_proto::plan::{ColumnOrigin, EdgeOutput, OperatorKind, Sink, Source, TemporalJoin};
 use ef_proto::schema::Schema;
 use std::collections::{BTreeMap, BTreeSet};
 
 /// Marks the broadcast joins whose rows go to a table in a lower tier than the joined one.
-pub fn choose_copies(
-    graph: &mut OperatorGraph,
-    placement: &PlacementInput,
-    tiers: &[Tier],
-) -> Result<(), PlannerError> {
-    let places = unchecked_places(graph, placement, tiers)?;
+#[deprecated(note = "RENAME choose_copies mark_joins_that_copy_their_table")]
+pub fn choose_copies(graph: &mut OperatorGraph, rules: &PlacementRules, tiers: &[Tier]) -> Result<(), PlannerError> {
+    let placements = unchecked_places(graph, rules, tiers)?;
     // For each operator, the lowest level of the tables that its rows reach.
-    let mut lowest = vec![usize::MAX; graph.nodes.len()];
+    let mut lowest_sink_levels = vec![usize::MAX; graph.nodes.len()];
     for index in (0..graph.nodes.len()).rev() {
         if matches!(graph.nodes[index].kind, OperatorKind::Sink(_)) {
-            lowest[index] = places[index].level;
+            lowest_sink_levels[index] = placements[index].level;
         }
-        let is_below = table_place(graph, &places, index).is_some_and(|table| lowest[index] < table.level);
+        let is_below_table =
+            table_place(graph, &placements, index).is_some_and(|table| lowest_sink_levels[index] < table.level);
         let node = &mut graph.nodes[index];
         if let OperatorKind::TemporalJoin(join) = &mut node.kind {
-            join.copied = is_below;
+            join.copied = is_below_table;
         }
         for port in node.streams().filter(|port| port.output == EdgeOutput::Main) {
-            lowest[port.node.0] = lowest[port.node.0].min(lowest[index]);
+            lowest_sink_levels[port.node.0] = lowest_sink_levels[port.node.0].min(lowest_sink_levels[index]);
         }
     }
     Ok(())
 }
 
 /// Unmarks the joins that do not run below their table after all. Returns whether there were any.
-pub fn drop_needless_copies(graph: &mut OperatorGraph, places: &[OperatorPlacement]) -> bool {
+#[deprecated(note = "RENAME drop_needless_copies unmark_needless_table_copies")]
+pub fn drop_needless_copies(graph: &mut OperatorGraph, placements: &[OperatorPlacement]) -> bool {
     let mut has_dropped = false;
     for index in 0..graph.nodes.len() {
-        let is_below = table_place(graph, places, index).is_some_and(|table| places[index].level < table.level);
+        let is_below_table =
+            table_place(graph, placements, index).is_some_and(|table| placements[index].level < table.level);
         if let OperatorKind::TemporalJoin(join) = &mut graph.nodes[index].kind {
-            has_dropped |= join.copied && !is_below;
-            join.copied &= is_below;
+            has_dropped |= join.copied && !is_below_table;
+            join.copied &= is_below_table;
         }
     }
     has_dropped
 }
 
 /// Where the table of a broadcast join is. None: the operator is no broadcast join, or its table is in several places.
+#[deprecated(note = "RENAME table_place find_broadcast_table_placement")]
 fn table_place<'a>(
     graph: &OperatorGraph,
-    places: &'a [OperatorPlacement],
+    placements: &'a [OperatorPlacement],
     join: usize,
 ) -> Option<&'a OperatorPlacement> {
     let node = &graph.nodes[join];
     let ports = node.inputs[node.kind.shared_input()?].iter().flat_map(|port| origins(graph, *port));
-    let mut all = ports.map(|port| &places[port.node.0]);
-    all.next().filter(|first| all.all(|place| place == *first))
+    find_common_placement(ports.map(|port| &placements[port.node.0]))
 }
 
 /// A table that is copied to the sites of a lower tier.
 #[derive(Clone)]
 pub struct BroadcastTable {
-    /// The id of the sink and of the sources. It does not depend on the join's condition, so that changing it keeps the copies.
+    /// The id of the sink and of the sources. It does not depend on the join's condition, so that changing it keeps the
+    /// copies.
     pub id: OperatorId,
-    pub place: OperatorPlacement,
+    pub placement: OperatorPlacement,
     pub ports: Vec<OutputPort>,
     name: String,
     /// The columns, with the row kind last.
@@ -83,21 +84,17 @@ pub struct BroadcastTable {
 }
 
 /// The table of each join that uses a copy.
+#[deprecated(note = "RENAME tables list_copied_tables")]
 pub fn tables(
     graph: &OperatorGraph,
     ids: &[OperatorId],
-    places: &[OperatorPlacement],
+    placements: &[OperatorPlacement],
     catalog: &SqlCatalog,
 ) -> Result<BTreeMap<NodeId, BroadcastTable>, PlannerError> {
     let mut tables = BTreeMap::new();
     for (index, node) in graph.nodes.iter().enumerate() {
-        let (OperatorKind::TemporalJoin(join), Some(place)) = (&node.kind, table_place(graph, places, index)) else {
-            continue;
-        };
-
-        if !join.copied {
-            continue;
-        }
+        let OperatorKind::TemporalJoin(join @ TemporalJoin { copied: true, .. }) = &node.kind else { continue };
+        let Some(placement) = table_place(graph, placements, index).cloned() else { continue };
 
         let mut site_column = None;
         for (left, right) in &join.keys {
@@ -114,46 +111,50 @@ pub fn tables(
 
         let columns: Vec<String> = schema.fields.iter().map(|field| format!("{}: {}", field.name, field.ty)).collect();
         let id = id::derived(ids[ports[0].node.0], &format!("broadcast {columns:?} by {key:?} for {site_column:?}"));
-        let upstream = upstream(graph, &ports);
-        let sources = || upstream.iter().filter_map(|at| source_of(&graph.nodes[*at]));
-        let is_snapshot = |source: &Source| catalog.tables.get(&source.table).is_some_and(|table| table.is_snapshot());
 
-        let completion = if upstream.iter().any(|at| places[*at] != *place) {
+        let producers = upstream(graph, &ports);
+        let source_tables: Vec<&str> =
+            producers.iter().filter_map(|producer| source_table_name(&graph.nodes[*producer])).collect();
+        let completion = if producers.iter().any(|producer| placements[*producer] != placement) {
             TableCompletion::AtOnce
         } else if graph.ends(&ports) {
             TableCompletion::End
-        } else if sources().all(is_snapshot) {
+        } else if source_tables.iter().all(|name| catalog.tables.get(*name).is_some_and(|table| table.is_snapshot())) {
             TableCompletion::Watermark
         } else {
             TableCompletion::Silence
         };
 
-        let names = sources().map(|source| source.table.as_str()).collect::<Vec<_>>().join(", ");
-        let is_computed = upstream.iter().any(|at| matches!(graph.nodes[*at].kind, OperatorKind::GroupAggregate(_)));
-        let name = if is_computed { format!("aggregates of {names}") } else { names };
+        let mut name = source_tables.join(", ");
+        if producers.iter().any(|producer| matches!(graph.nodes[*producer].kind, OperatorKind::GroupAggregate(_))) {
+            name = format!("aggregates of {name}");
+        }
+
         let options = BroadcastOptions { site: String::new(), site_column, completion };
-        tables.insert(NodeId(index), BroadcastTable { id, place: place.clone(), ports, name, schema, key, options });
+        tables.insert(NodeId(index), BroadcastTable { id, placement, ports, name, schema, key, options });
     }
     Ok(tables)
 }
 
-fn source_of(node: &GraphNode) -> Option<&Source> {
-    if let OperatorKind::Source(source) = &node.kind { Some(source) } else { None }
+fn source_table_name(node: &GraphNode) -> Option<&str> {
+    if let OperatorKind::Source(source) = &node.kind { Some(&source.table) } else { None }
 }
 
 /// The operators whose rows flow into these ports.
+#[deprecated(note = "RENAME upstream list_upstream_nodes")]
 fn upstream(graph: &OperatorGraph, ports: &[OutputPort]) -> BTreeSet<usize> {
-    let mut found = BTreeSet::new();
-    let mut open: Vec<OutputPort> = ports.iter().flat_map(|port| origins(graph, *port)).collect();
-    while let Some(port) = open.pop() {
-        if found.insert(port.node.0) {
-            open.extend(feeds(graph, &graph.nodes[port.node.0]));
+    let mut nodes = BTreeSet::new();
+    let mut unvisited: Vec<OutputPort> = ports.iter().flat_map(|port| origins(graph, *port)).collect();
+    while let Some(port) = unvisited.pop() {
+        if nodes.insert(port.node.0) {
+            unvisited.extend(feeds(graph, &graph.nodes[port.node.0]));
         }
     }
-    found
+    nodes
 }
 
 /// Whether a column is the unchanged METADATA column `site` in all of these ports.
+#[deprecated(note = "RENAME is_site_name is_site_name_column")]
 fn is_site_name(
     graph: &OperatorGraph,
     catalog: &SqlCatalog,
@@ -161,10 +162,13 @@ fn is_site_name(
     column: usize,
 ) -> Result<bool, PlannerError> {
     for port in ports {
+        if port.output != EdgeOutput::Main {
+            return Ok(false);
+        }
+
         let node = &graph.nodes[port.node.0];
-        let is_name = match source_of(node) {
-            _ if port.output != EdgeOutput::Main => false,
-            Some(source) => catalog.tables.get(&source.table).is_some_and(|table| {
+        let is_name = match source_table_name(node) {
+            Some(name) => catalog.tables.get(name).is_some_and(|table| {
                 table.column(&node.schema.fields[column].name).is_some_and(|column| table.names_site(column))
             }),
             None => match graph.columns(node)?[column].origin {
@@ -182,6 +186,7 @@ fn is_site_name(
 
 impl BroadcastTable {
     /// The sink that publishes the table. `inputs` are its `ports` in the part of the job that has the table.
+    #[deprecated(note = "RENAME sink build_sink_node")]
     pub fn sink(&self, stream: String, inputs: Vec<OutputPort>) -> GraphNode {
         let changelog = SinkChangelogMode::Upsert;
         let guarantee = SinkGuarantee::ExactlyOnce;
@@ -193,6 +198,7 @@ impl BroadcastTable {
     }
 
     /// The source that keeps the copy of a site.
+    #[deprecated(note = "RENAME source build_source_node")]
     pub fn source(&self, stream: String, site: String) -> GraphNode {
         let connector = BroadcastOptions { site, ..self.options.clone() }.to_spec(stream);
         let source = Source {

@@ -1,15 +1,16 @@
-//! Extracts the part of a job that one tier and site runs: its operators, and a bridge for each edge to or from another part.
+//! Extracts the part of a job that one tier and site runs: its operators, and a bridge for each edge to or from another
+//! part.
 //!
-//! Coordinators do not negotiate: each plans the whole SQL, which determines the ids, names and columns of both ends of a bridge.
+//! Coordinators do not negotiate: each plans the whole SQL, which determines the ids, names and columns of both ends of
+//! a bridge.
 
-use super::LevelLimit;
-use super::bridge::{self, BridgeColumnNamer, TierCrossing};
+use super::bridge::{self, BridgeColumnNamer, BridgeIdentity, TierCrossing};
 use super::broadcast::{self, BroadcastTable};
 use super::intermediate::TieredCopies;
 use super::placed::PlacedGraph;
 use super::{
-    OperatorPlacement, PlacementInput, feeds, images, is_changelog_adapter, places, residency, row_time, tiers,
-    unchecked_places, uplink,
+    LevelLimit, OperatorPlacement, PlacementRules, feeds, images, is_changelog_adapter, places, residency, row_time,
+    tiers, unchecked_places, uplink,
 };
 use crate::contract::options::JobPartSpec;
 use crate::lower::graph::{GraphNode, NodeId, OperatorGraph, OutputPort, columns, meaning, sink_targets};
@@ -34,229 +35,314 @@ pub struct JobPartGraph {
     pub constraints: Vec<PlacementConstraint>,
     /// The tiers that run parts of the job, from the lowest. Empty: the job is not divided.
     pub tiers: Vec<Tier>,
-    /// All of the job's bridges (streams between tiers), including those that neither start nor end in this tier and site.
+    /// All of the job's bridges (streams between tiers), including those that neither start nor end in this tier and
+    /// site.
     pub bridges: PlannedBridges,
     /// A description of each operator's state, in all tiers. Used to carry state over to a new revision of the job.
     pub meanings: StateMeanings,
 }
 
-/// Extracts the operators that run in the tier and site that `cut` selects, or the whole job if `cut` is None.
+/// Extracts the operators that run in the tier and site that `spec` selects, or the whole job if `spec` is None.
+#[deprecated(note = "RENAME part extract_job_part")]
 pub fn part(
     mut graph: OperatorGraph,
     ids: Vec<OperatorId>,
-    placement: &PlacementInput,
-    cut: Option<&JobPartSpec>,
+    rules: &PlacementRules,
+    spec: Option<&JobPartSpec>,
 ) -> Result<JobPartGraph, PlannerError> {
-    let Some(cut) = cut.filter(|cut| !cut.tiers.is_empty()) else {
-        residency::check(&graph, placement, None)?;
-        images::check::check_job(&graph, placement, None)?;
-        return Ok(whole(graph, ids, placement));
+    let Some(spec) = spec.filter(|spec| !spec.tiers.is_empty()) else {
+        residency::check(&graph, rules, None)?;
+        images::check::check_job(&graph, rules, None)?;
+        return Ok(whole(graph, ids, rules));
     };
 
-    broadcast::choose_copies(&mut graph, placement, &cut.tiers)?;
-    let usual = unchecked_places(&graph, placement, &cut.tiers)?;
-    let Some(copies) = TieredCopies::new(&graph, &usual, placement) else {
-        return divided(graph, ids, placement, cut, &[]);
+    broadcast::choose_copies(&mut graph, rules, &spec.tiers)?;
+    let default_placements = unchecked_places(&graph, rules, &spec.tiers)?;
+    let Some(copies) = TieredCopies::new(&graph, &default_placements, rules) else {
+        return divided(graph, ids, rules, spec, &[]);
     };
 
-    let placement = PlacementInput {
-        tables: &copies.map(placement.tables),
-        site_keys: &copies.map(placement.site_keys),
-        residency: &copies.map(placement.residency),
-        max_holds_ms: &copies.map(placement.max_holds_ms),
-        max_behinds_ms: &copies.map(placement.max_behinds_ms),
-        statements: &copies.list(placement.statements),
-        ..*placement
+    let rules = PlacementRules {
+        tables: &copies.map(rules.tables),
+        site_keys: &copies.map(rules.site_keys),
+        residency: &copies.map(rules.residency),
+        max_holds_ms: &copies.map(rules.max_holds_ms),
+        max_behinds_ms: &copies.map(rules.max_behinds_ms),
+        statements: &copies.list(rules.statements),
+        ..*rules
     };
 
     let ids = copies.list(&ids);
-    divided(copies.graph, ids, &placement, cut, &copies.limits)
+    divided(copies.graph, ids, &rules, spec, &copies.limits)
 }
 
-fn whole(graph: OperatorGraph, ids: Vec<OperatorId>, placement: &PlacementInput) -> JobPartGraph {
-    let constraints = tiers::constraints(&graph, placement.tables, placement.job);
+#[deprecated(note = "RENAME whole keep_job_undivided")]
+fn whole(graph: OperatorGraph, ids: Vec<OperatorId>, rules: &PlacementRules) -> JobPartGraph {
+    let constraints = tiers::constraints(&graph, rules.tables, rules.job);
     let meanings = meaning::meanings(&graph, &ids);
     JobPartGraph { graph, ids, constraints, tiers: vec![], bridges: PlannedBridges::new(), meanings }
 }
 
+#[deprecated(note = "RENAME divided place_and_extract_part")]
 fn divided(
     mut graph: OperatorGraph,
     ids: Vec<OperatorId>,
-    placement: &PlacementInput,
-    cut: &JobPartSpec,
+    rules: &PlacementRules,
+    spec: &JobPartSpec,
     limits: &[LevelLimit],
 ) -> Result<JobPartGraph, PlannerError> {
-    let top = cut.tiers.len() - 1;
-    let mut places = places(&graph, placement, &cut.tiers, limits)?;
-    if broadcast::drop_needless_copies(&mut graph, &places) {
-        places = super::places(&graph, placement, &cut.tiers, limits)?;
+    let mut placements = places(&graph, rules, &spec.tiers, limits)?;
+    if broadcast::drop_needless_copies(&mut graph, &placements) {
+        placements = places(&graph, rules, &spec.tiers, limits)?;
     }
 
-    residency::check(&graph, placement, Some((&places, cut)))?;
-    let counted = images::check::check_job(&graph, placement, Some((&places, cut)))?;
-    let is_divided = places.iter().any(|place| place.level < top);
-    if !is_divided && cut.is_top() {
-        return Ok(whole(graph, ids, placement));
+    residency::check(&graph, rules, Some((&placements, spec)))?;
+    let counted_images = images::check::check_job(&graph, rules, Some((&placements, spec)))?;
+
+    let top_level = spec.tiers.len() - 1;
+    let is_divided = placements.iter().any(|placement| placement.level < top_level);
+    if !is_divided && spec.is_top() {
+        return Ok(whole(graph, ids, rules));
     }
 
-    let merge_level = cut.tiers.iter().position(|tier| Some(*tier) == placement.merge_tier);
-    let PlacedGraph { graph, ids, places, moved: placed } =
-        PlacedGraph::new(graph, ids, places, cut.slices, merge_level, &counted);
-    let levels: BTreeSet<usize> = places.iter().map(|place| place.level).chain([top]).collect();
-    let meanings = meaning::meanings(&graph, &ids);
-    let ends = sink_targets::tables(&graph);
+    let merge_level = spec.tiers.iter().position(|tier| Some(*tier) == rules.merge_tier);
+    let placed = PlacedGraph::new(graph, ids, placements, spec.slices, merge_level, &counted_images);
+    let meanings = meaning::meanings(&placed.graph, &placed.ids);
+
+    let crossings = list_tier_crossings(&placed, spec);
+    let namer = BridgeColumnNamer::new(&placed.graph, &placed.ids, &spec.columns, rules.drops_nulls)?;
+    let identities = bridge::ids(&namer, &crossings);
+    let bridge_ids = reuse_old_bridge_ids(&identities, spec);
+
+    let mut bridges = PlannedBridges::new();
+    for (crossing, identity) in identities {
+        let (port, target_tier) = crossing;
+        let sender = &placed.placements[port.node.0];
+        let bridge = PlannedBridge {
+            columns: namer.crossing(port),
+            from: identity.origins,
+            tables: crossings[&crossing].iter().map(|table| table.to_string()).collect(),
+            place: PlacementConstraint { tier: Some(spec.tiers[sender.level]), selector: sender.sites.clone() },
+            ends_at: (target_tier != spec.tiers[top_level]).then_some(target_tier),
+        };
+        bridges.insert(bridge_ids[&crossing], bridge);
+    }
+
+    let local = JobPartBuilder::new(&placed, rules, spec, &crossings, &bridge_ids, namer)?.build();
+    let constraints = derive_worker_constraints(&local, &placed, rules, spec);
+    let tiers = if is_divided { list_used_tiers(&placed.placements, &spec.tiers) } else { Vec::new() };
+    Ok(JobPartGraph { graph: local.graph, ids: local.ids, constraints, tiers, bridges, meanings })
+}
+
+/// Each output that is read in another tier, with the sink tables that its rows reach.
+fn list_tier_crossings<'a>(placed: &'a PlacedGraph, spec: &JobPartSpec) -> BTreeMap<TierCrossing, BTreeSet<&'a str>> {
+    let PlacedGraph { graph, placements, .. } = placed;
+    let sink_tables = sink_targets::tables(graph);
+
     let mut crossings: BTreeMap<TierCrossing, BTreeSet<&str>> = BTreeMap::new();
+    for (index, placement) in placements.iter().enumerate() {
+        if is_changelog_adapter(graph, OutputPort::main(index)) {
+            continue;
+        }
 
-    for (index, place) in
-        places.iter().enumerate().filter(|(index, _)| !is_changelog_adapter(&graph, OutputPort::main(*index)))
-    {
-        let elsewhere = feeds(&graph, &graph.nodes[index]).into_iter().filter(|port| places[port.node.0] != *place);
-        for port in elsewhere {
-            crossings.entry((port, cut.tiers[place.level])).or_default().extend(&ends[index]);
+        for port in feeds(graph, &graph.nodes[index]) {
+            if placements[port.node.0] != *placement {
+                crossings.entry((port, spec.tiers[placement.level])).or_default().extend(&sink_tables[index]);
+            }
+        }
+    }
+    crossings
+}
+
+/// Gives each bridge the id of the one that it continues from the job's previous revision, unless that id is in use.
+fn reuse_old_bridge_ids(
+    identities: &BTreeMap<TierCrossing, BridgeIdentity>,
+    spec: &JobPartSpec,
+) -> BTreeMap<TierCrossing, OperatorId> {
+    let mut used_ids: BTreeSet<OperatorId> = identities.values().map(|identity| identity.id).collect();
+
+    let mut bridge_ids = BTreeMap::new();
+    for (crossing, identity) in identities {
+        let id = match spec.continued.get(&identity.id) {
+            Some(old_id) if !used_ids.contains(old_id) => *old_id,
+            _ => identity.id,
+        };
+        used_ids.insert(id);
+        bridge_ids.insert(*crossing, id);
+    }
+    bridge_ids
+}
+
+/// For each local operator, the workers that may run it.
+fn derive_worker_constraints(
+    local: &LocalOperators,
+    placed: &PlacedGraph,
+    rules: &PlacementRules,
+    spec: &JobPartSpec,
+) -> Vec<PlacementConstraint> {
+    // Within a site, operators need no placement constraints, because any of the site's workers may run them.
+    if !spec.is_top() {
+        return vec![PlacementConstraint::default(); local.graph.nodes.len()];
+    }
+
+    let mut table_constraints = BTreeMap::new();
+    for (node, constraint) in rules.tables {
+        if let Some(local_node) = local.node_ids.get(&placed.moved[node.0]) {
+            table_constraints.insert(*local_node, constraint.clone());
         }
     }
 
-    let columns = BridgeColumnNamer::new(&graph, &ids, &cut.columns, placement.drops_nulls)?;
-    let named = bridge::ids(&columns, &crossings);
-    let mut taken: BTreeSet<OperatorId> = named.values().map(|(id, _)| *id).collect();
-    let mut continued = |id| cut.continued.get(id).copied().filter(|old| taken.insert(*old)).unwrap_or(*id);
-    let bridges = named.iter().map(|(crossing, (id, _))| (*crossing, continued(id))).collect();
+    let site_tiers = &spec.tiers[..spec.tiers.len() - 1];
+    let job_tier = rules.job.filter(|tier| !site_tiers.contains(tier));
+    tiers::constraints(&local.graph, &table_constraints, job_tier)
+}
 
-    let mut cutter = JobPartBuilder {
-        whole: &graph,
-        ids: &ids,
-        places: &places,
-        cut,
-        bridges: &bridges,
-        max_holds_ms: placement.max_holds_ms.iter().map(|(node, ms)| (placed[node.0], *ms)).collect(),
-        max_behinds_ms: placement.max_behinds_ms.iter().map(|(node, ms)| (placed[node.0], *ms)).collect(),
-        uplinks: uplink::uplinks(&graph, placement.catalog, &crossings),
-        columns,
-        tables: broadcast::tables(&graph, &ids, &places, placement.catalog)?,
-        part: OperatorGraph::default(),
-        part_ids: vec![],
-        moved: BTreeMap::new(),
-        arrived: BTreeMap::new(),
-    };
+/// The tiers that run an operator, and the top tier.
+fn list_used_tiers(placements: &[OperatorPlacement], tiers: &[Tier]) -> Vec<Tier> {
+    let levels: BTreeSet<usize> = placements.iter().map(|placement| placement.level).chain([tiers.len() - 1]).collect();
+    levels.into_iter().map(|level| tiers[level]).collect()
+}
 
-    cutter.run();
-    let JobPartBuilder { part: graph, part_ids: ids, moved, columns, .. } = cutter;
-    let bridge = |(crossing, (_, from)): (&TierCrossing, &(_, BTreeSet<String>))| {
-        let tables = crossings[crossing].iter().map(|table| table.to_string()).collect();
-        let OperatorPlacement { level, sites } = &places[crossing.0.node.0];
-        let place = PlacementConstraint { tier: Some(cut.tiers[*level]), selector: sites.clone() };
-        let ends_at = Some(crossing.1).filter(|tier| *tier != cut.tiers[top]);
-        let columns = columns.crossing(crossing.0);
-        let from = from.clone();
-        (bridges[crossing], PlannedBridge { columns, from, tables, place, ends_at })
-    };
-
-    let bridges = named.iter().map(bridge).collect();
-    let constraints = if cut.is_top() {
-        let here = |(node, table): (&NodeId, &PlacementConstraint)| Some((*moved.get(&placed[node.0])?, table.clone()));
-        let tables = placement.tables.iter().filter_map(here).collect();
-        let job = placement.job.filter(|tier| !cut.tiers[..top].contains(tier));
-        tiers::constraints(&graph, &tables, job)
-    } else {
-        // Within a site, operators need no placement constraints, because any of the site's workers may run them.
-        vec![PlacementConstraint::default(); graph.nodes.len()]
-    };
-
-    let tiers = levels.into_iter().filter(|_| is_divided).map(|level| cut.tiers[level]).collect();
-    Ok(JobPartGraph { graph, ids, constraints, tiers, bridges, meanings })
+/// The operators of one tier and site, including the ends of its bridges.
+#[derive(Default)]
+struct LocalOperators {
+    graph: OperatorGraph,
+    ids: Vec<OperatorId>,
+    /// Maps node ids in the whole job's graph to those in `graph`.
+    node_ids: BTreeMap<NodeId, NodeId>,
 }
 
 struct JobPartBuilder<'a> {
+    #[deprecated(note = "RENAME whole job_graph")]
     whole: &'a OperatorGraph,
     ids: &'a [OperatorId],
-    places: &'a [OperatorPlacement],
+    placements: &'a [OperatorPlacement],
+    #[deprecated(note = "RENAME cut spec")]
     cut: &'a JobPartSpec,
+    #[deprecated(note = "RENAME bridges bridge_ids")]
     bridges: &'a BTreeMap<TierCrossing, OperatorId>,
     max_holds_ms: BTreeMap<NodeId, u64>,
     max_behinds_ms: BTreeMap<NodeId, u64>,
     uplinks: BTreeMap<TierCrossing, UplinkOptions>,
+    #[deprecated(note = "RENAME columns namer")]
     columns: BridgeColumnNamer<'a>,
     /// The table of each join that uses a copy.
+    #[deprecated(note = "RENAME tables broadcast_tables")]
     tables: BTreeMap<NodeId, BroadcastTable>,
-    part: OperatorGraph,
-    part_ids: Vec<OperatorId>,
-    /// Maps node ids in the whole job's graph to node ids in the subgraph for this tier and site.
-    moved: BTreeMap<NodeId, NodeId>,
+    local: LocalOperators,
     /// Maps outputs of operators in other tiers to the source operators that receive their rows in this tier.
+    #[deprecated(note = "RENAME arrived bridge_sources")]
     arrived: BTreeMap<OutputPort, OutputPort>,
 }
 
-impl JobPartBuilder<'_> {
-    fn run(&mut self) {
-        for (index, place) in self.places.iter().enumerate() {
-            if !self.cut.runs(place) || is_changelog_adapter(self.whole, OutputPort::main(index)) {
+impl<'a> JobPartBuilder<'a> {
+    fn new(
+        placed: &'a PlacedGraph,
+        rules: &PlacementRules,
+        spec: &'a JobPartSpec,
+        crossings: &BTreeMap<TierCrossing, BTreeSet<&str>>,
+        bridge_ids: &'a BTreeMap<TierCrossing, OperatorId>,
+        namer: BridgeColumnNamer<'a>,
+    ) -> Result<JobPartBuilder<'a>, PlannerError> {
+        let PlacedGraph { graph, ids, placements, .. } = placed;
+
+        Ok(JobPartBuilder {
+            whole: graph,
+            ids,
+            placements,
+            cut: spec,
+            bridges: bridge_ids,
+            max_holds_ms: rules.max_holds_ms.iter().map(|(node, ms)| (placed.moved[node.0], *ms)).collect(),
+            max_behinds_ms: rules.max_behinds_ms.iter().map(|(node, ms)| (placed.moved[node.0], *ms)).collect(),
+            uplinks: uplink::uplinks(graph, rules.catalog, crossings),
+            columns: namer,
+            tables: broadcast::tables(graph, ids, placements, rules.catalog)?,
+            local: LocalOperators::default(),
+            arrived: BTreeMap::new(),
+        })
+    }
+
+    fn build(mut self) -> LocalOperators {
+        for (index, placement) in self.placements.iter().enumerate() {
+            if !self.cut.runs(placement) || is_changelog_adapter(self.whole, OutputPort::main(index)) {
                 continue;
             }
-            let here = self.copy(NodeId(index), place);
+            let local_node = self.copy(NodeId(index), placement);
             for ((port, to), id) in self.bridges.iter().filter(|((port, _), _)| port.node.0 == index) {
-                self.sink(*port, *to, *id, here);
+                self.sink(*port, *to, *id, local_node);
             }
         }
 
         for table in std::mem::take(&mut self.tables).into_values() {
-            if self.cut.runs(&table.place) && !self.part_ids.contains(&table.id) {
-                let inputs = table.ports.iter().map(|port| self.input(*port, &table.place)).collect();
+            if self.cut.runs(&table.placement) && !self.local.ids.contains(&table.id) {
+                let inputs = table.ports.iter().map(|port| self.input(*port, &table.placement)).collect();
                 self.push(table.sink(self.stream(table.id), inputs), table.id);
             }
         }
+        self.local
     }
 
     /// The output in this part that has the rows of `port`, for an operator at `place`.
-    fn input(&mut self, port: OutputPort, place: &OperatorPlacement) -> OutputPort {
-        match self.moved.get(&port.node) {
+    #[deprecated(note = "RENAME input resolve_local_port")]
+    fn input(&mut self, port: OutputPort, placement: &OperatorPlacement) -> OutputPort {
+        match self.local.node_ids.get(&port.node) {
             Some(node) => OutputPort { node: *node, ..port },
-            None if is_changelog_adapter(self.whole, port) => OutputPort { node: self.copy(port.node, place), ..port },
-            None => self.source(port, place),
+            None if is_changelog_adapter(self.whole, port) => {
+                OutputPort { node: self.copy(port.node, placement), ..port }
+            }
+            None => self.source(port, placement),
         }
     }
 
     /// The source that keeps this site's copy of a broadcast table.
+    #[deprecated(note = "RENAME table_copy get_or_add_broadcast_source")]
     fn table_copy(&mut self, table: &BroadcastTable) -> OutputPort {
-        let known = self.part_ids.iter().position(|id| *id == table.id);
+        if let Some(existing) = self.local.ids.iter().position(|id| *id == table.id) {
+            return OutputPort::main(existing);
+        }
+
         let source = table.source(self.stream(table.id), self.cut.site.clone());
-        OutputPort::main(known.unwrap_or_else(|| self.push(source, table.id).0))
+        OutputPort::main(self.push(source, table.id).0)
     }
 
     /// Copies an operator of the whole job into the subgraph for this tier and site, and connects its inputs.
-    fn copy(&mut self, whole: NodeId, place: &OperatorPlacement) -> NodeId {
-        let mut node = self.whole.nodes[whole.0].clone();
+    #[deprecated(note = "RENAME copy copy_node_into_part")]
+    fn copy(&mut self, original: NodeId, placement: &OperatorPlacement) -> NodeId {
+        let mut node = self.whole.nodes[original.0].clone();
         for (input, ports) in node.inputs.iter_mut().enumerate() {
-            *ports = match self.tables.get(&whole).filter(|_| input == 1).cloned() {
-                Some(table) => vec![self.table_copy(&table)],
-                None => ports.iter().map(|port| self.input(*port, place)).collect(),
+            *ports = match self.tables.get(&original) {
+                Some(table) if input == 1 => vec![self.table_copy(&table.clone())],
+                _ => ports.iter().map(|port| self.input(*port, placement)).collect(),
             };
         }
-        let here = self.push(node, self.ids[whole.0]);
-        self.moved.insert(whole, here);
-        here
+        let local_node = self.push(node, self.ids[original.0]);
+        self.local.node_ids.insert(original, local_node);
+        local_node
     }
 
+    #[deprecated(note = "RENAME push push_node")]
     fn push(&mut self, mut node: GraphNode, id: OperatorId) -> NodeId {
         // Rows buffered by an earlier revision of the job may lack columns, so make all columns nullable. Sinks keep
         // their NOT NULL constraints and enforce them.
         if !matches!(&node.kind, OperatorKind::Sink(sink) if sink.connector != SinkConnector::Stdout) {
             node.schema.fields.iter_mut().for_each(|field| field.nullable = true);
         }
-        self.part.nodes.push(node);
-        self.part_ids.push(id);
-        NodeId(self.part.nodes.len() - 1)
+        self.local.graph.nodes.push(node);
+        self.local.ids.push(id);
+        NodeId(self.local.graph.nodes.len() - 1)
     }
 
     /// Adds the source operator that receives `port`'s rows from another tier.
-    fn source(&mut self, port: OutputPort, place: &OperatorPlacement) -> OutputPort {
-        if let Some(arrived) = self.arrived.get(&port) {
-            return *arrived;
+    #[deprecated(note = "RENAME source get_or_add_bridge_source")]
+    fn source(&mut self, port: OutputPort, placement: &OperatorPlacement) -> OutputPort {
+        if let Some(existing) = self.arrived.get(&port) {
+            return *existing;
         }
 
-        let id = self.bridges[&(port, self.cut.tiers[place.level])];
+        let id = self.bridges[&(port, self.cut.tiers[placement.level])];
         let physical = self.columns.crossing(port);
         let source = Source {
-            table: format!("{} from {}", self.rows(port), self.cut.tiers[self.places[port.node.0].level]),
+            table: format!("{} from {}", self.rows(port), self.cut.tiers[self.placements[port.node.0].level]),
             connector: SourceConnector::Bridge(BridgeSourceOptions {
                 stream: self.stream(id),
                 listen: String::new(),
@@ -267,7 +353,7 @@ impl JobPartBuilder<'_> {
                 max_hold_ms: self.max_hold_ms(port),
                 max_behind_ms: self.max_behind_ms(port),
                 follows_clock: self.follows_clock(port),
-                time_sources: self.list_shared_time_sources(port, self.cut.tiers[place.level]),
+                time_sources: self.list_shared_time_sources(port, self.cut.tiers[placement.level]),
                 sites: Vec::new(),
                 excluded: Vec::new(),
             }),
@@ -282,13 +368,14 @@ impl JobPartBuilder<'_> {
 
         let schema = self.whole.schema(port);
         let node = GraphNode { kind: OperatorKind::Source(source), inputs: vec![], schema, changelog: false };
-        let here = OutputPort { node: self.push(node, id), output: EdgeOutput::Main };
-        self.arrived.insert(port, here);
-        here
+        let local_port = OutputPort { node: self.push(node, id), output: EdgeOutput::Main };
+        self.arrived.insert(port, local_port);
+        local_port
     }
 
-    /// Adds the sink operator that sends rows to tier `to`. `here` is the local operator whose output is sent.
-    fn sink(&mut self, port: OutputPort, to: Tier, id: OperatorId, here: NodeId) {
+    /// Adds the sink operator that sends rows to tier `to`. `local_node` is the operator whose output is sent.
+    #[deprecated(note = "RENAME sink add_bridge_sink")]
+    fn sink(&mut self, port: OutputPort, to: Tier, id: OperatorId, local_node: NodeId) {
         let UplinkOptions { log_bytes, drops_oldest, rate_limit, urgent } = self.uplinks[&(port, to)];
         let bridge = BridgeSinkOptions {
             stream: self.stream(id),
@@ -309,24 +396,27 @@ impl JobPartBuilder<'_> {
             keys: vec![],
         };
 
-        let inputs = vec![vec![OutputPort { node: here, ..port }]];
+        let inputs = vec![vec![OutputPort { node: local_node, ..port }]];
         let mut schema = self.columns.crossing(port);
         schema.fields.iter_mut().for_each(|field| field.nullable = true);
         let node = GraphNode { kind: OperatorKind::Sink(sink), inputs, schema, changelog: false };
         self.push(node, id);
     }
 
+    #[deprecated(note = "RENAME stream stream_name")]
     fn stream(&self, bridge: OperatorId) -> String {
         format!("{}/{bridge}", self.cut.job)
     }
 
     /// The smallest `'offline.max-hold'` of the upstream source tables.
+    #[deprecated(note = "RENAME max_hold_ms upstream_max_hold_ms")]
     fn max_hold_ms(&self, port: OutputPort) -> Option<u64> {
         let inputs = self.whole.nodes[port.node.0].streams();
         inputs.filter_map(|port| self.max_hold_ms(*port)).chain(self.max_holds_ms.get(&port.node).copied()).min()
     }
 
     /// The most lenient `'watermark.max-behind'` that an upstream source table sets. 0 means no limit.
+    #[deprecated(note = "RENAME max_behind_ms upstream_max_behind_ms")]
     fn max_behind_ms(&self, port: OutputPort) -> Option<u64> {
         let inputs = self.whole.nodes[port.node.0].streams();
         let limits = inputs.filter_map(|port| self.max_behind_ms(*port));
@@ -336,15 +426,20 @@ impl JobPartBuilder<'_> {
     /// Computes [`BridgeSourceOptions::time_sources`] for the stream that carries `port`'s rows to tier `to`.
     fn list_shared_time_sources(&self, port: OutputPort, to: Tier) -> Vec<OperatorId> {
         let sources = self.whole.list_time_sources(port);
-        let may_idle = |node: &NodeId| self.may_idle(*node);
 
-        let mut others = self.bridges.keys().filter(|(other, tier)| *other != port && *tier == to);
-        let is_shared =
-            others.any(|(other, _)| self.whole.list_time_sources(*other).intersection(&sources).any(may_idle));
-        sources.iter().filter(|_| is_shared).map(|node| self.ids[node.0]).collect()
+        let shares_idling_source =
+            self.bridges.keys().filter(|(other, tier)| *other != port && *tier == to).any(|(other, _)| {
+                self.whole.list_time_sources(*other).intersection(&sources).any(|node| self.may_idle(*node))
+            });
+        if !shares_idling_source {
+            return Vec::new();
+        }
+
+        sources.iter().map(|node| self.ids[node.0]).collect()
     }
 
     /// Computes [`BridgeSourceOptions::follows_clock`].
+    #[deprecated(note = "RENAME follows_clock event_time_follows_clock")]
     fn follows_clock(&self, port: OutputPort) -> bool {
         self.whole.list_upstream(port.node).iter().all(|node| match &self.whole.nodes[node.0].kind {
             OperatorKind::Source(source) => source.follows_clock(),
@@ -352,70 +447,79 @@ impl JobPartBuilder<'_> {
         })
     }
 
+    #[deprecated(note = "RENAME may_idle is_source_with_idle_timeout")]
     fn may_idle(&self, node: NodeId) -> bool {
         let OperatorKind::Source(source) = &self.whole.nodes[node.0].kind else { return false };
         source.watermark.as_ref().is_some_and(|time| time.idle_timeout_ms.is_some())
     }
 
     /// Describes the operators that `port`'s rows reach through tier `to`.
+    #[deprecated(note = "RENAME describe_readers describe_bridge_readers")]
     fn describe_readers(&self, port: OutputPort, to: Tier) -> BridgeReaders {
-        let nodes = &self.whole.nodes;
-        let has_any = |among: &BTreeSet<NodeId>, test: fn(&OperatorKind) -> bool| {
-            among.iter().any(|node| test(&nodes[node.0].kind))
-        };
-
         let senders = self.whole.list_upstream(port.node);
-        let holds_rows = has_any(&senders, |kind| kind.has_state() && !kind.is_partial_window() && !kind.joins_copy());
-        let sets_time = has_any(&senders, |kind| matches!(kind, OperatorKind::SetEventTime(_)));
+        let holds_rows = self
+            .any_operator_matches(&senders, |kind| kind.has_state() && !kind.is_partial_window() && !kind.joins_copy());
+        let sets_time = self.any_operator_matches(&senders, |kind| matches!(kind, OperatorKind::SetEventTime(_)));
         let may_idle = senders.iter().any(|node| self.may_idle(*node));
 
-        let receives = |node: &NodeId| {
-            self.cut.tiers[self.places[node.0].level] == to && feeds(self.whole, &nodes[node.0]).contains(&port)
-        };
-        let readers = self.whole.list_downstream((0..nodes.len()).map(NodeId).filter(receives));
+        let nodes = &self.whole.nodes;
+        let receivers = (0..nodes.len()).filter(|index| {
+            self.cut.tiers[self.placements[*index].level] == to && feeds(self.whole, &nodes[*index]).contains(&port)
+        });
+        let readers = self.whole.list_downstream(receivers.map(NodeId));
+        let has_stateful_reader =
+            self.any_operator_matches(&readers, |kind| kind.has_state() && !kind.is_materializer());
 
         BridgeReaders {
-            keep_state: holds_rows && may_idle && has_any(&readers, |kind| kind.has_state() && !kind.is_materializer()),
-            fill_gaps: (holds_rows || sets_time) && has_any(&readers, OperatorKind::fills_gaps),
+            keep_state: holds_rows && may_idle && has_stateful_reader,
+            fill_gaps: (holds_rows || sets_time) && self.any_operator_matches(&readers, OperatorKind::fills_gaps),
         }
     }
 
+    fn any_operator_matches(&self, nodes: &BTreeSet<NodeId>, predicate: fn(&OperatorKind) -> bool) -> bool {
+        nodes.iter().any(|node| predicate(&self.whole.nodes[node.0].kind))
+    }
+
     /// A display label for the rows of an output, which names the source tables they come from.
+    #[deprecated(note = "RENAME rows format_rows_label")]
     fn rows(&self, port: OutputPort) -> String {
-        let mut what = "";
+        let mut prefix = "";
         let mut tables = BTreeSet::new();
-        let mut from = vec![port];
-        while let Some(port) = from.pop() {
+        let mut unvisited = vec![port];
+        while let Some(port) = unvisited.pop() {
             let node = &self.whole.nodes[port.node.0];
-            what = match port.output {
-                EdgeOutput::Main => what,
+            prefix = match port.output {
+                EdgeOutput::Main => prefix,
                 EdgeOutput::Late => "late rows of ",
                 EdgeOutput::Errors if !matches!(node.kind, OperatorKind::Source(_)) => "rejected rows of ",
                 EdgeOutput::Errors => "undecodable rows of ",
             };
 
             match &node.kind {
-                OperatorKind::Source(source) => drop(tables.insert(source.table.as_str())),
+                OperatorKind::Source(source) => {
+                    tables.insert(source.table.as_str());
+                }
                 OperatorKind::WindowAggregate(window) if window.phase == AggregationPhase::Slices => {
-                    what = "slices of "
+                    prefix = "slices of "
                 }
                 OperatorKind::Learn(learn) if learn.at_sites().is_some() => {
-                    what = if learn.model.takes_image() { "vectors of " } else { "sums of " }
+                    prefix = if learn.model.takes_image() { "vectors of " } else { "sums of " }
                 }
                 _ => {}
             }
-            from.extend(node.streams());
+            unvisited.extend(node.streams());
         }
-        format!("{what}{}", tables.into_iter().collect::<Vec<_>>().join(", "))
+        format!("{prefix}{}", tables.into_iter().collect::<Vec<_>>().join(", "))
     }
 }
 
 impl JobPartSpec {
-    fn runs(&self, place: &OperatorPlacement) -> bool {
-        if place.level + 1 == self.tiers.len() {
+    #[deprecated(note = "RENAME runs includes_placement")]
+    fn runs(&self, placement: &OperatorPlacement) -> bool {
+        if placement.level + 1 == self.tiers.len() {
             self.is_top()
         } else {
-            self.tiers[place.level] == self.here && place.sites.matches(&self.site, &self.labels)
+            self.tiers[placement.level] == self.here && placement.sites.matches(&self.site, &self.labels)
         }
     }
 }

@@ -1,10 +1,12 @@
-//! Moves windows and joins down to the intermediate tier whose table they write, such as a region that totals its gateways.
+//! Moves windows and joins down to the intermediate tier whose table they write, such as a region that totals its
+//! gateways.
 //!
-//! An operator that combines the rows of several sites normally runs in the top tier. If its results go to a table in an
-//! intermediate tier, it runs there instead, once per site of that tier, over the rows of that site's descendants. If
-//! tables in several tiers need it, each tier gets a copy. The copies keep the operator's id, since no plan has two of them.
+//! An operator that combines the rows of several sites normally runs in the top tier. If its results go to a table in
+//! an intermediate tier, it runs there instead, once per site of that tier, over the rows of that site's descendants.
+//! If tables in several tiers need it, each tier gets a copy. The copies keep the operator's id, since no plan has two
+//! of them.
 
-use super::{LevelLimit, OperatorPlacement, PlacementInput, feeds};
+use super::{LevelLimit, OperatorPlacement, PlacementRules, feeds};
 use crate::lower::graph::{GraphNode, NodeId, OperatorGraph, OutputPort};
 use ef_proto::placement::Tier;
 use ef_proto::plan::{EdgeOutput, OperatorKind};
@@ -19,65 +21,92 @@ pub struct TieredCopies {
 }
 
 impl TieredCopies {
-    /// `places`: the placement by the usual rules, in which a sink may be below its input. None: no operator moves.
+    /// `placements` follows the usual rules, in which a sink may be below its input. None: no operator moves.
     pub fn new(
         graph: &OperatorGraph,
-        places: &[OperatorPlacement],
-        placement: &PlacementInput,
+        placements: &[OperatorPlacement],
+        rules: &PlacementRules,
     ) -> Option<TieredCopies> {
-        let needed = limits(graph, places, placement);
-        needed.iter().flatten().find(|limit| limit.is_some())?;
+        let needed_limits = list_needed_level_limits(graph, placements, rules);
+        if needed_limits.iter().flatten().all(Option::is_none) {
+            return None;
+        }
+
         let mut copies = TieredCopies { graph: OperatorGraph::default(), originals: Vec::new(), limits: Vec::new() };
-        let mut made: Vec<BTreeMap<LevelLimit, NodeId>> = vec![BTreeMap::new(); graph.nodes.len()];
-
+        let mut copies_by_original: Vec<BTreeMap<LevelLimit, NodeId>> = vec![BTreeMap::new(); graph.nodes.len()];
         for (index, node) in graph.nodes.iter().enumerate() {
-            for limit in &needed[index] {
-                let sources = |port: &OutputPort| {
-                    // A broadcast table stays in its tier.
-                    let limit = if node.streams().any(|stream| stream == port) { limit } else { &None };
-                    let all = &made[port.node.0];
-                    let nodes = match port.output {
-                        EdgeOutput::Main => vec![*all.get(limit).unwrap_or_else(|| &all[&None])],
-                        // A side table gets the late or undecodable rows of every copy.
-                        EdgeOutput::Late | EdgeOutput::Errors => all.values().copied().collect(),
-                    };
-                    let output = port.output;
-                    nodes.into_iter().map(move |node| OutputPort { node, output })
-                };
+            for &limit in &needed_limits[index] {
+                let inputs = node
+                    .inputs
+                    .iter()
+                    .map(|ports| redirect_ports_to_copies(node, ports, limit, &copies_by_original))
+                    .collect();
 
-                let inputs = node.inputs.iter().map(|ports| ports.iter().flat_map(sources).collect()).collect();
-                made[index].insert(*limit, NodeId(copies.graph.nodes.len()));
+                copies_by_original[index].insert(limit, NodeId(copies.graph.nodes.len()));
                 copies.graph.nodes.push(GraphNode { inputs, ..node.clone() });
                 copies.originals.push(NodeId(index));
-                copies.limits.push(*limit);
+                copies.limits.push(limit);
             }
         }
         Some(copies)
     }
 
     /// Converts a list with an entry for each original operator to one with an entry for each copy.
+    #[deprecated(note = "RENAME list expand_list_to_copies")]
     pub fn list<T: Clone>(&self, by_original: &[T]) -> Vec<T> {
         self.originals.iter().map(|original| by_original[original.0].clone()).collect()
     }
 
+    #[deprecated(note = "RENAME map expand_map_to_copies")]
     pub fn map<T: Clone>(&self, by_original: &BTreeMap<NodeId, T>) -> BTreeMap<NodeId, T> {
-        let entry = |(index, original)| Some((NodeId(index), by_original.get(original)?.clone()));
-        self.originals.iter().enumerate().filter_map(entry).collect()
+        self.originals
+            .iter()
+            .enumerate()
+            .filter_map(|(index, original)| Some((NodeId(index), by_original.get(original)?.clone())))
+            .collect()
     }
 }
 
-/// For each operator, the limits under which its consumers need it.
-fn limits(
+/// The outputs that the copy of `reader` with this limit reads instead of `ports`.
+fn redirect_ports_to_copies(
+    reader: &GraphNode,
+    ports: &[OutputPort],
+    limit: LevelLimit,
+    copies_by_original: &[BTreeMap<LevelLimit, NodeId>],
+) -> Vec<OutputPort> {
+    let mut redirected = Vec::new();
+
+    for port in ports {
+        let copies = &copies_by_original[port.node.0];
+        if port.output == EdgeOutput::Main {
+            // A broadcast table stays in its tier.
+            let input_limit = if reader.streams().any(|stream| stream == port) { limit } else { None };
+            let copy = copies.get(&input_limit).unwrap_or_else(|| &copies[&None]);
+            redirected.push(OutputPort { node: *copy, ..*port });
+        } else {
+            // A side table gets the late or undecodable rows of every copy.
+            redirected.extend(copies.values().map(|copy| OutputPort { node: *copy, ..*port }));
+        }
+    }
+    redirected
+}
+
+/// How far down an operator's rows start, and how far down it can follow them.
+struct LowestLevels {
+    /// The lowest level of the operator's sources.
+    source: usize,
+    /// The lowest level that the operator can move to.
+    allowed: usize,
+}
+
+fn find_lowest_levels(
     graph: &OperatorGraph,
-    places: &[OperatorPlacement],
-    placement: &PlacementInput,
-) -> Vec<BTreeSet<LevelLimit>> {
-    // The lowest level of each operator's sources, and the lowest level that it can move to.
-    let mut lowest: Vec<usize> = Vec::new();
-    let mut floor: Vec<usize> = Vec::new();
+    placements: &[OperatorPlacement],
+    rules: &PlacementRules,
+) -> Vec<LowestLevels> {
+    let mut lowest: Vec<LowestLevels> = Vec::new();
     for (index, node) in graph.nodes.iter().enumerate() {
-        let inputs = || node.streams().map(|port| port.node.0);
-        let table = placement.tables.get(&NodeId(index)).filter(|table| !table.is_any());
+        let table = rules.tables.get(&NodeId(index)).filter(|table| !table.is_any());
         let is_fixed = match node.kind {
             // A model is trained, and its rollout judged, where its registry is.
             OperatorKind::Source(_) | OperatorKind::Learn(_) | OperatorKind::Guard(_) => true,
@@ -85,18 +114,33 @@ fn limits(
             OperatorKind::LookupJoin(_) => table.is_some_and(|table| table.tier.is_none_or(|tier| tier == Tier::Cloud)),
             _ => false,
         };
-        lowest.push(inputs().map(|input| lowest[input]).min().unwrap_or(places[index].level));
-        floor
-            .push(inputs().map(|input| floor[input]).chain(is_fixed.then_some(places[index].level)).max().unwrap_or(0));
+
+        let level = placements[index].level;
+        let source = node.streams().map(|port| lowest[port.node.0].source).min().unwrap_or(level);
+        let mut allowed = node.streams().map(|port| lowest[port.node.0].allowed).max().unwrap_or(0);
+        if is_fixed {
+            allowed = allowed.max(level);
+        }
+        lowest.push(LowestLevels { source, allowed });
     }
+    lowest
+}
+
+/// For each operator, the limits under which its consumers need it.
+fn list_needed_level_limits(
+    graph: &OperatorGraph,
+    placements: &[OperatorPlacement],
+    rules: &PlacementRules,
+) -> Vec<BTreeSet<LevelLimit>> {
+    let lowest = find_lowest_levels(graph, placements, rules);
 
     let mut needed: Vec<BTreeSet<LevelLimit>> = vec![BTreeSet::new(); graph.nodes.len()];
     for (index, node) in graph.nodes.iter().enumerate().rev() {
-        let level = places[index].level;
-        let is_below_input = feeds(graph, node).iter().any(|port| places[port.node.0].level > level);
         if matches!(node.kind, OperatorKind::Sink(_)) {
-            let gathers = is_below_input && lowest[index] < level && floor[index] <= level;
-            needed[index] = BTreeSet::from([gathers.then_some(level)]);
+            let level = placements[index].level;
+            let is_below_input = feeds(graph, node).iter().any(|port| placements[port.node.0].level > level);
+            let pulls_input_down = is_below_input && lowest[index].source < level && lowest[index].allowed <= level;
+            needed[index] = BTreeSet::from([pulls_input_down.then_some(level)]);
         } else if needed[index].is_empty() {
             needed[index].insert(None);
         }
@@ -107,9 +151,10 @@ fn limits(
             }
         }
 
+        // An input inherits a limit only if it would otherwise exceed it.
         for limit in needed[index].clone() {
             for port in node.streams().filter(|port| port.output == EdgeOutput::Main) {
-                needed[port.node.0].insert(limit.filter(|limit| places[port.node.0].level > *limit));
+                needed[port.node.0].insert(limit.filter(|limit| placements[port.node.0].level > *limit));
             }
         }
     }

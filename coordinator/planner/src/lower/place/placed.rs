@@ -1,9 +1,10 @@
-//! A job's operators with their ids and placements.
+//! A job's operators with their ids and placements, and the extra operators that reduce what sites send: the first
+//! phases of window aggregates, and projections that empty the images which are only counted.
 
 use super::OperatorPlacement;
 use super::images::check::CountedImages;
 use crate::lower::graph::columns::identity;
-use crate::lower::graph::phases::{merging, split, splits};
+use crate::lower::graph::phases::{SplitAggregate, merging, split, splits};
 use crate::lower::graph::{GraphNode, NodeId, OperatorGraph, OutputPort, id};
 use ef_proto::expr::{Expr, LiteralValue, UnaryOp};
 use ef_proto::ids::OperatorId;
@@ -16,87 +17,120 @@ use ef_proto::schema::DataType;
 pub struct PlacedGraph {
     pub graph: OperatorGraph,
     pub ids: Vec<OperatorId>,
-    pub places: Vec<OperatorPlacement>,
+    pub placements: Vec<OperatorPlacement>,
     /// For each operator of the original graph, its node id after window aggregates were split into two phases.
+    #[deprecated(note = "RENAME moved new_node_ids")]
     pub moved: Vec<NodeId>,
 }
 
 impl PlacedGraph {
-    /// Assigns the operators to tiers and sites. If `slices` is set, splits each window aggregate that reads rows from
-    /// other tiers or sites into two phases, so that those sites pre-aggregate their own rows. The sites at
+    /// Assigns the operators to tiers and sites. If `pre_aggregates` is set, splits each window aggregate that reads
+    /// rows from other tiers or sites into two phases, so that those sites pre-aggregate their own rows. The sites at
     /// `merge_level` merge the partial results that pass through them.
     pub fn new(
         graph: OperatorGraph,
         ids: Vec<OperatorId>,
-        places: Vec<OperatorPlacement>,
-        slices: bool,
+        placements: Vec<OperatorPlacement>,
+        pre_aggregates: bool,
         merge_level: Option<usize>,
-        counted: &CountedImages,
+        counted_images: &CountedImages,
     ) -> PlacedGraph {
         let mut placed = PlacedGraph::default();
-        for ((mut node, id), place) in graph.nodes.into_iter().zip(ids).zip(places) {
+
+        for ((mut node, id), placement) in graph.nodes.into_iter().zip(ids).zip(placements) {
             node.inputs.iter_mut().flatten().for_each(|port| port.node = placed.moved[port.node.0]);
-            if let Some(columns) = counted.get(&NodeId(placed.moved.len())) {
+
+            let original = NodeId(placed.moved.len());
+            if let Some(columns) = counted_images.get(&original) {
                 for (number, port) in node.inputs[0].iter_mut().enumerate() {
                     *port = placed.empty_columns(*port, columns, id::derived(id, &format!("counted {number}")));
                 }
             }
 
-            let crosses = node.inputs.iter().flatten().any(|port| placed.places[port.node.0] != place);
+            let has_remote_input = node.inputs.iter().flatten().any(|port| placed.placements[port.node.0] != placement);
             if let OperatorKind::WindowAggregate(aggregate) = &node.kind
-                && slices
-                && crosses
+                && pre_aggregates
+                && has_remote_input
                 && splits(aggregate)
             {
-                let (first, columns, global) = split(aggregate, &node.schema, AggregationPhase::Slices);
-                let mut from: Vec<(OperatorPlacement, Vec<OutputPort>)> = Vec::new();
-                for port in &node.inputs[0] {
-                    let place = &placed.places[port.node.0];
-                    match from.iter_mut().find(|(known, _)| known == place) {
-                        Some((_, ports)) => ports.push(*port),
-                        None => from.push((place.clone(), vec![*port])),
-                    }
+                let phases = split(aggregate, &node.schema, AggregationPhase::Slices);
+                let mut partial_results = placed.add_partial_phases(&node.inputs[0], &phases, id);
+                if let Some(level) = merge_level
+                    && level < placement.level
+                {
+                    placed.add_merge_phase(&mut partial_results, &phases, id, level);
                 }
 
-                let combine = |(number, (place, ports)): (usize, (OperatorPlacement, Vec<OutputPort>))| {
-                    let kind = first.clone();
-                    let schema = columns.clone();
-                    let node = GraphNode { kind, inputs: vec![ports], schema, changelog: false };
-                    let id = id::derived(id, &format!("slices {number}"));
-                    // The copies of a window in several tiers share their first phase.
-                    let shared = (0..placed.ids.len()).find(|at| placed.ids[*at] == id && placed.places[*at] == place);
-                    OutputPort::main(shared.unwrap_or_else(|| placed.push(node, id, place).0))
-                };
-
-                let mut ports: Vec<OutputPort> = from.into_iter().enumerate().map(combine).collect();
-                if let Some(level) = merge_level.filter(|level| *level < place.level) {
-                    let below: Vec<_> = ports.extract_if(.., |port| placed.places[port.node.0].level < level).collect();
-                    if !below.is_empty() {
-                        let node = GraphNode {
-                            kind: merging(&global),
-                            inputs: vec![below],
-                            schema: columns,
-                            changelog: false,
-                        };
-                        let at = OperatorPlacement { level, sites: SiteSelector::default() };
-                        ports.push(OutputPort::main(placed.push(node, id::derived(id, "merge"), at).0));
-                    }
-                }
-
-                node.inputs = vec![ports];
-                node.kind = global;
+                node.inputs = vec![partial_results];
+                node.kind = phases.global;
             }
-            let at = placed.push(node, id, place);
-            placed.moved.push(at);
+
+            let new_node = placed.push(node, id, placement);
+            placed.moved.push(new_node);
         }
         placed
     }
 
+    /// Adds the first phase of an aggregate once for each placement of its inputs, and returns their outputs.
+    fn add_partial_phases(
+        &mut self,
+        inputs: &[OutputPort],
+        phases: &SplitAggregate,
+        aggregate_id: OperatorId,
+    ) -> Vec<OutputPort> {
+        let mut inputs_by_placement: Vec<(OperatorPlacement, Vec<OutputPort>)> = Vec::new();
+        for port in inputs {
+            let placement = &self.placements[port.node.0];
+            match inputs_by_placement.iter_mut().find(|(existing, _)| existing == placement) {
+                Some((_, ports)) => ports.push(*port),
+                None => inputs_by_placement.push((placement.clone(), vec![*port])),
+            }
+        }
+
+        let mut outputs = Vec::new();
+        for (number, (placement, ports)) in inputs_by_placement.into_iter().enumerate() {
+            let schema = phases.partial_schema.clone();
+            let node = GraphNode { kind: phases.partial.clone(), inputs: vec![ports], schema, changelog: false };
+            let id = id::derived(aggregate_id, &format!("slices {number}"));
+
+            // The copies of a window in several tiers share their first phase.
+            let partial = self.find_node(id, &placement).unwrap_or_else(|| self.push(node, id, placement));
+            outputs.push(OutputPort::main(partial.0));
+        }
+        outputs
+    }
+
+    /// Replaces the partial results from below `level` by the output of an operator that merges them at that level.
+    fn add_merge_phase(
+        &mut self,
+        partial_results: &mut Vec<OutputPort>,
+        phases: &SplitAggregate,
+        aggregate_id: OperatorId,
+        level: usize,
+    ) {
+        let inputs: Vec<_> =
+            partial_results.extract_if(.., |port| self.placements[port.node.0].level < level).collect();
+        if inputs.is_empty() {
+            return;
+        }
+
+        let schema = phases.partial_schema.clone();
+        let node = GraphNode { kind: merging(&phases.global), inputs: vec![inputs], schema, changelog: false };
+        let placement = OperatorPlacement { level, sites: SiteSelector::default() };
+        let merge = self.push(node, id::derived(aggregate_id, "merge"), placement);
+        partial_results.push(OutputPort::main(merge.0));
+    }
+
+    fn find_node(&self, id: OperatorId, placement: &OperatorPlacement) -> Option<NodeId> {
+        (0..self.ids.len()).find(|index| self.ids[*index] == id && self.placements[*index] == *placement).map(NodeId)
+    }
+
     /// Adds a projection beside `port` that keeps of these STRING or BYTES columns only whether they are NULL.
+    #[deprecated(note = "RENAME empty_columns add_calc_that_empties_columns")]
     fn empty_columns(&mut self, port: OutputPort, columns: &[usize], id: OperatorId) -> OutputPort {
-        let place = self.places[port.node.0].clone();
+        let placement = self.placements[port.node.0].clone();
         // The copies of an aggregate in several tiers share it.
-        if let Some(shared) = (0..self.ids.len()).find(|at| self.ids[*at] == id && self.places[*at] == place) {
+        if let Some(NodeId(shared)) = self.find_node(id, &placement) {
             return OutputPort::main(shared);
         }
 
@@ -115,13 +149,14 @@ impl PlacedGraph {
 
         let kind = OperatorKind::Calc(Calc { filter: None, project });
         let node = GraphNode { kind, inputs: vec![vec![port]], schema, changelog: false };
-        OutputPort::main(self.push(node, id, place).0)
+        OutputPort::main(self.push(node, id, placement).0)
     }
 
-    fn push(&mut self, node: GraphNode, id: OperatorId, place: OperatorPlacement) -> NodeId {
+    #[deprecated(note = "RENAME push push_node")]
+    fn push(&mut self, node: GraphNode, id: OperatorId, placement: OperatorPlacement) -> NodeId {
         self.graph.nodes.push(node);
         self.ids.push(id);
-        self.places.push(place);
-        NodeId(self.places.len() - 1)
+        self.placements.push(placement);
+        NodeId(self.placements.len() - 1)
     }
 }

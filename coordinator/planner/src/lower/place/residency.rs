@@ -5,10 +5,11 @@
 //! enough rows: with HAVING COUNT(v) >= n, where n is at least `'residency.min-rows'`, AVG(v) does not reveal a single
 //! value. The same holds for the sums of a federated learner.
 
-use super::{OperatorPlacement, PlacementInput, feeds};
-use crate::bind::bound::InsertTarget;
+use super::{OperatorPlacement, PlacementRules, feeds};
+use crate::bind::bound::{BoundInsert, InsertTarget};
 use crate::contract::options::JobPartSpec;
 use crate::logical::catalog::CatalogTable;
+use crate::lower::graph::columns::column_of;
 use crate::lower::graph::id::named;
 use crate::lower::graph::{GraphNode, NodeId, OperatorGraph, OutputPort, phases};
 use crate::text::diagnose::span_of;
@@ -21,9 +22,9 @@ use ef_proto::function::Builtin;
 use ef_proto::function::marks::BLENDED;
 use ef_proto::placement::Tier;
 use ef_proto::plan::{
-    AggregateCall, AggregateFunction, ColumnOrigin, EdgeOutput, OperatorKind, OutputColumn, error_schema,
+    AggregateCall, AggregateFunction, Calc, ColumnOrigin, EdgeOutput, OperatorKind, OutputColumn, Source, error_schema,
 };
-use ef_proto::schema::Field;
+use ef_proto::schema::{Field, Schema};
 use std::collections::BTreeSet;
 
 /// A value that `'residency.columns'` forbids to leave its tier, and the table column that it comes from.
@@ -31,21 +32,29 @@ use std::collections::BTreeSet;
 struct RestrictedValue {
     /// The index of the source node.
     source: usize,
+    /// The column that `'residency.columns'` lists.
     column: String,
-    /// The column that queries read: either a column listed in `'residency.columns'`, or a computed column derived from one.
-    read: String,
-    /// The expression that computes this value from a column listed in `'residency.columns'`.
+    /// The column that queries read: either `column`, or a computed column derived from it.
+    queried_column: String,
+    /// The expression that computes this value from `column`.
     expression: String,
     /// If the value is an aggregate: the COUNT call that counts its input rows, which `'residency.min-rows'` requires
-    /// to be large enough. The next field lists the output columns that hold this count.
-    count: Option<String>,
-    counts: BTreeSet<usize>,
+    /// to be large enough.
+    count_call: Option<String>,
+    /// The output columns that hold this count.
+    count_columns: BTreeSet<usize>,
 }
 
 impl RestrictedValue {
     fn new(source: usize, column: &str, expression: String) -> RestrictedValue {
-        let (column, read) = (column.to_owned(), column.to_owned());
-        RestrictedValue { source, column, read, expression, count: None, counts: BTreeSet::new() }
+        RestrictedValue {
+            source,
+            column: column.to_owned(),
+            queried_column: column.to_owned(),
+            expression,
+            count_call: None,
+            count_columns: BTreeSet::new(),
+        }
     }
 }
 
@@ -54,361 +63,467 @@ type RestrictedColumns = Vec<Option<RestrictedValue>>;
 
 /// Rejects a job that sends a value derived from `'residency.columns'` out of its tier, to an operator or table in a
 /// higher tier. `divided` holds the placement of the operators if sites run parts of the job.
+#[deprecated(note = "RENAME check check_column_residency")]
 pub fn check(
     graph: &OperatorGraph,
-    placement: &PlacementInput,
+    rules: &PlacementRules,
     divided: Option<(&[OperatorPlacement], &JobPartSpec)>,
 ) -> Result<(), PlannerError> {
-    if placement.residency.values().all(|residency| residency.columns.is_empty()) {
+    if rules.residency.values().all(|residency| residency.columns.is_empty()) {
         return Ok(());
     }
 
-    let mut rules = ResidencyChecker { graph, placement, values: Vec::with_capacity(graph.nodes.len()) };
+    let mut checker = ResidencyChecker { graph, rules, divided, tracer: RestrictionTracer::new(graph, rules) };
     for (index, node) in graph.nodes.iter().enumerate() {
-        let bridged = |port: &OutputPort| {
-            let (places, cut) = divided.filter(|(places, _)| places[port.node.0] != places[index])?;
-            Some((cut.tiers[places[port.node.0].level], cut.tiers[places[index].level]))
-        };
-        let table = rules.tier(index).filter(|_| matches!(node.kind, OperatorKind::Sink(_)));
-
         for port in feeds(graph, node) {
-            let sent = match &node.kind {
-                // Partial results of a two-phase window aggregate must not leave the tier if their input must not,
-                // because a partial result may cover a single row.
-                OperatorKind::WindowAggregate(window)
-                    if divided.is_some_and(|(_, cut)| cut.slices) && phases::splits(window) =>
-                {
-                    rules.aggregated(node, &window.keys, &window.aggregates)
-                }
-                _ => rules.values_of(port),
-            };
-
-            for kept in sent.into_iter().flatten() {
-                let own = rules.tier(kept.source);
-                let left = bridged(&port).or_else(|| own.zip(table).filter(|(own, table)| table > own));
-                if let Some((from, to)) = left {
-                    return Err(rules.leaves(&kept, index, from, to));
-                }
-            }
+            checker.check_edge(port, index)?;
         }
-
-        let values = rules.values(index, node)?;
-        rules.values.push(values);
+        checker.tracer.trace_next_node(node)?;
     }
     Ok(())
 }
 
 struct ResidencyChecker<'a> {
     graph: &'a OperatorGraph,
-    placement: &'a PlacementInput<'a>,
-    /// For each operator visited so far, its output values that must not leave their tier (`'residency.columns'`).
-    values: Vec<RestrictedColumns>,
+    rules: &'a PlacementRules<'a>,
+    divided: Option<(&'a [OperatorPlacement], &'a JobPartSpec)>,
+    tracer: RestrictionTracer<'a>,
 }
 
-impl ResidencyChecker<'_> {
+/// Follows restricted values through a job's operators, in the graph's order.
+struct RestrictionTracer<'a> {
+    graph: &'a OperatorGraph,
+    rules: &'a PlacementRules<'a>,
+    /// The restricted values in the output of each operator visited so far.
+    outputs: Vec<RestrictedColumns>,
+}
+
+impl<'a> RestrictionTracer<'a> {
+    fn new(graph: &'a OperatorGraph, rules: &'a PlacementRules<'a>) -> RestrictionTracer<'a> {
+        RestrictionTracer { graph, rules, outputs: Vec::with_capacity(graph.nodes.len()) }
+    }
+
     /// The tier that a node's table declares, or else the job's tier.
+    #[deprecated(note = "RENAME tier declared_tier")]
     fn tier(&self, node: usize) -> Option<Tier> {
-        self.placement.tables.get(&NodeId(node)).and_then(|table| table.tier).or(self.placement.job)
+        self.rules.tables.get(&NodeId(node)).and_then(|table| table.tier).or(self.rules.job)
     }
 
+    #[deprecated(note = "RENAME residency source_residency")]
     fn residency(&self, source: usize) -> Option<&DataResidency> {
-        self.placement.residency.get(&NodeId(source))
+        self.rules.residency.get(&NodeId(source))
     }
 
-    fn table(&self, source: usize) -> &CatalogTable {
-        match &self.graph.nodes[source].kind {
-            OperatorKind::Source(source) => &self.placement.catalog.tables[&source.table],
-            _ => unreachable!("only source tables have 'residency.columns'"),
-        }
+    fn required_min_rows(&self, value: &RestrictedValue) -> Option<u64> {
+        self.residency(value.source)?.min_rows
     }
 
-    fn values_of(&self, port: OutputPort) -> RestrictedColumns {
-        let node = &self.graph.nodes[port.node.0];
+    fn list_port_restrictions(&self, port: OutputPort) -> RestrictedColumns {
         match port.output {
-            EdgeOutput::Main => self.values[port.node.0].clone(),
-            EdgeOutput::Late => self.values_of(node.inputs[0][0]),
-            // An error output has the raw row, and an error message that may quote it. Both must stay where any of the
-            // row's values must.
-            EdgeOutput::Errors => {
-                let (restricted, row) = match node.kind {
-                    OperatorKind::Sink(_) | OperatorKind::Calc(_) | OperatorKind::TemporalJoin(_) => {
-                        let values = (0..node.inputs.len()).flat_map(|input| self.input(node, input));
-                        let lowest = values.fold(None, |a, b| self.both(a, b));
-                        (lowest.map(|value| (value.source, value.column)), "a rejected row")
-                    }
-                    _ => {
-                        let column = self.residency(port.node.0).and_then(|residency| residency.columns.first());
-                        (column.map(|column| (port.node.0, column.clone())), "an undecodable row")
-                    }
-                };
-
-                let kept = |expression: &str| {
-                    let (source, column) = restricted.as_ref()?;
-                    Some(RestrictedValue::new(*source, column, format!("{expression} of {row}")))
-                };
-                let fields = error_schema().fields.into_iter();
-                fields.map(|field| kept(&field.name).filter(|_| field.name == "raw" || field.name == "error")).collect()
-            }
+            EdgeOutput::Main => self.outputs[port.node.0].clone(),
+            EdgeOutput::Late => self.list_port_restrictions(self.graph.nodes[port.node.0].inputs[0][0]),
+            EdgeOutput::Errors => self.trace_error_output(port.node.0),
         }
+    }
+
+    /// An error output has the raw row, and an error message that may quote it. Both must stay where any of the row's
+    /// values must.
+    fn trace_error_output(&self, index: usize) -> RestrictedColumns {
+        let node = &self.graph.nodes[index];
+        let (origin, row_description) = match node.kind {
+            OperatorKind::Sink(_) | OperatorKind::Calc(_) | OperatorKind::TemporalJoin(_) => {
+                let strictest = (0..node.inputs.len())
+                    .flat_map(|input| self.input(node, input))
+                    .fold(None, |merged, value| self.both(merged, value));
+                (strictest.map(|value| (value.source, value.column)), "a rejected row")
+            }
+            _ => {
+                let column = self.residency(index).and_then(|residency| residency.columns.first());
+                (column.map(|column| (index, column.clone())), "an undecodable row")
+            }
+        };
+
+        let mut restrictions = Vec::new();
+        for Field { name, .. } in error_schema().fields {
+            restrictions.push(match &origin {
+                Some((source, column)) if name == "raw" || name == "error" => {
+                    Some(RestrictedValue::new(*source, column, format!("{name} of {row_description}")))
+                }
+                _ => None,
+            });
+        }
+        restrictions
     }
 
     /// The values in an operator's input that must not leave their tier (`'residency.columns'`), merged over all of the
     /// input's edges.
+    #[deprecated(note = "RENAME input list_input_restrictions")]
     fn input(&self, node: &GraphNode, input: usize) -> RestrictedColumns {
-        let edges = node.inputs[input].iter().map(|port| self.values_of(*port));
-        edges.reduce(|all, edge| all.into_iter().zip(edge).map(|(a, b)| self.both(a, b)).collect()).unwrap_or_default()
+        node.inputs[input]
+            .iter()
+            .map(|port| self.list_port_restrictions(*port))
+            .reduce(|merged, edge| merged.into_iter().zip(edge).map(|(left, right)| self.both(left, right)).collect())
+            .unwrap_or_default()
     }
 
     /// Merges the `'residency.columns'` restrictions of two values. The lower tier's restriction applies, and a COUNT
     /// column can satisfy `'residency.min-rows'` only if it counts the rows of both.
-    fn both(&self, a: Option<RestrictedValue>, b: Option<RestrictedValue>) -> Option<RestrictedValue> {
-        match (a, b) {
-            (Some(a), Some(b)) => {
-                let counts = &a.counts & &b.counts;
-                let lower = if self.tier(b.source) < self.tier(a.source) { b } else { a };
-                Some(RestrictedValue { counts, ..lower })
+    #[deprecated(note = "RENAME both merge_restrictions")]
+    fn both(&self, left: Option<RestrictedValue>, right: Option<RestrictedValue>) -> Option<RestrictedValue> {
+        match (left, right) {
+            (Some(left), Some(right)) => {
+                let count_columns = &left.count_columns & &right.count_columns;
+                let stricter = if self.tier(right.source) < self.tier(left.source) { right } else { left };
+                Some(RestrictedValue { count_columns, ..stricter })
             }
-            (a, b) => a.or(b),
+            (left, right) => left.or(right),
         }
     }
 
-    fn values(&self, index: usize, node: &GraphNode) -> Result<RestrictedColumns, PlannerError> {
-        Ok(match &node.kind {
-            OperatorKind::Source(source) => {
-                let residency = self.residency(index);
-                let stays = |name: &String| residency.is_some_and(|residency| residency.columns.contains(name));
-                let kept = |field: &Field| {
-                    stays(&field.name).then(|| RestrictedValue::new(index, &field.name, field.name.clone()))
-                };
-                let physical: RestrictedColumns = source.physical.fields.iter().map(kept).collect();
-                let names = |column: usize| source.physical.fields[column].name.clone();
-                let computed = |(expr, field): (&Expr, &Field)| {
-                    let made = self.made(expr, &physical, &names)?;
-                    Some(RestrictedValue { read: field.name.clone(), ..made })
-                };
-                let columns = source.project.iter().zip(&node.schema.fields);
-                columns.map(|column| kept(column.1).or_else(|| computed(column))).collect()
-            }
-            OperatorKind::Calc(calc) => {
-                let mut input = self.input(node, 0);
-                for value in &mut input {
-                    let Some(kept) = value else { continue };
-                    let least = self.residency(kept.source).and_then(|residency| residency.min_rows);
-                    if let (Some(filter), Some(least)) = (&calc.filter, least)
-                        && kept.counts.iter().any(|count| is_at_least(filter, *count, least))
-                    {
-                        *value = None;
-                    }
-                }
+    fn trace_next_node(&mut self, node: &GraphNode) -> Result<(), PlannerError> {
+        let index = self.outputs.len();
+        let mut restrictions = match &node.kind {
+            OperatorKind::Source(source) => self.trace_source(index, source, &node.schema),
+            OperatorKind::Calc(calc) => self.trace_calc(node, calc),
+            _ => self.trace_by_column_origins(node)?,
+        };
 
-                let schema = self.graph.schema(node.inputs[0][0]);
-                let names =
-                    |column: usize| schema.fields.get(column).map(|field| field.name.clone()).unwrap_or_default();
-                let moved = |kept: RestrictedValue| {
-                    let counts = calc.project.iter().enumerate().filter(|(_, expr)| {
-                        matches!(bare(expr).kind, ExprKind::Column(column) if kept.counts.contains(&column))
-                    });
-                    RestrictedValue { counts: counts.map(|(at, _)| at).collect(), ..kept }
-                };
-                calc.project.iter().map(|expr| self.made(expr, &input, &names).map(moved)).collect()
-            }
-            kind @ OperatorKind::Learn(learn)
-                if let Some(federation) = learn.at_sites()
-                    && !learn.model.takes_image() =>
+        if self.is_federated_sum_of_enough_rows(node) {
+            restrictions.fill(None);
+        }
+        self.outputs.push(restrictions);
+        Ok(())
+    }
+
+    fn trace_source(&self, index: usize, source: &Source, output: &Schema) -> RestrictedColumns {
+        let physical: RestrictedColumns =
+            source.physical.fields.iter().map(|field| self.find_declared_restriction(index, &field.name)).collect();
+
+        let mut restrictions = Vec::new();
+        for (expr, field) in source.project.iter().zip(&output.fields) {
+            restrictions.push(self.find_declared_restriction(index, &field.name).or_else(|| {
+                let computed = self.trace_expr(expr, &physical, &source.physical)?;
+                Some(RestrictedValue { queried_column: field.name.clone(), ..computed })
+            }));
+        }
+        restrictions
+    }
+
+    fn find_declared_restriction(&self, source: usize, column: &str) -> Option<RestrictedValue> {
+        let listed = self.residency(source)?.columns.iter().find(|name| *name == column)?;
+        Some(RestrictedValue::new(source, listed, listed.clone()))
+    }
+
+    fn trace_calc(&self, node: &GraphNode, calc: &Calc) -> RestrictedColumns {
+        // A filter like `HAVING COUNT(v) >= 10` lifts the restriction of the aggregates over `v`.
+        let mut input = self.input(node, 0);
+        for restriction in &mut input {
+            if let Some(value) = restriction
+                && let Some(filter) = &calc.filter
+                && let Some(min_rows) = self.required_min_rows(value)
+                && value.count_columns.iter().any(|count| is_at_least(filter, *count, min_rows))
             {
-                let input = self.input(node, 0);
-                let least = |kept: &RestrictedValue| self.residency(kept.source)?.min_rows;
-                let learned = learn.args.iter().chain(&learn.label).filter_map(|column| input[*column].as_ref());
-                let has_enough_rows = learned.filter_map(least).all(|least| least <= federation.min_rows);
-                self.passed(node, kind)?.into_iter().map(|value| value.filter(|_| !has_enough_rows)).collect()
+                *restriction = None;
             }
-            kind => self.passed(node, kind)?,
-        })
+        }
+
+        let input_schema = self.graph.schema(node.inputs[0][0]);
+        let mut output: RestrictedColumns =
+            calc.project.iter().map(|expr| self.trace_expr(expr, &input, &input_schema)).collect();
+
+        // The projection may move or drop the counts.
+        for value in output.iter_mut().flatten() {
+            value.count_columns = (0..calc.project.len())
+                .filter(|index| {
+                    column_of(bare(&calc.project[*index])).is_some_and(|column| value.count_columns.contains(&column))
+                })
+                .collect();
+        }
+        output
     }
 
-    /// Propagates `'residency.columns'` restrictions from an operator's input columns to the output columns that come from them.
-    fn passed(&self, node: &GraphNode, kind: &OperatorKind) -> Result<RestrictedColumns, PlannerError> {
+    /// Whether the node is the half of a federated learner at the sites, and its sums satisfy `'residency.min-rows'`.
+    fn is_federated_sum_of_enough_rows(&self, node: &GraphNode) -> bool {
+        let OperatorKind::Learn(learn) = &node.kind else { return false };
+        let Some(federation) = learn.at_sites() else { return false };
+        if learn.model.takes_image() {
+            return false;
+        }
+
+        let input = self.input(node, 0);
+        learn
+            .args
+            .iter()
+            .chain(&learn.label)
+            .filter_map(|column| self.required_min_rows(input[*column].as_ref()?))
+            .all(|min_rows| min_rows <= federation.min_rows)
+    }
+
+    /// Propagates `'residency.columns'` restrictions from an operator's input columns to the output columns that come
+    /// from them.
+    fn trace_by_column_origins(&self, node: &GraphNode) -> Result<RestrictedColumns, PlannerError> {
         let columns = self.graph.columns(node)?;
-        let moved = |input: usize, kept: RestrictedValue| {
-            let is_count = |column: &OutputColumn| match column.origin {
-                ColumnOrigin::Input(at, from) | ColumnOrigin::Outer(at, from) => {
-                    at == input && kept.counts.contains(&from)
-                }
-                ColumnOrigin::Made(..) => false,
-            };
-            let counts = (0..columns.len()).filter(|at| is_count(&columns[*at])).collect();
-            RestrictedValue { counts, ..kept }
-        };
 
-        let input = |input| self.input(node, input).into_iter().map(|value| Some(moved(input, value?))).collect();
-        let mut inputs: Vec<RestrictedColumns> = (0..node.inputs.len()).map(input).collect();
-        // The two columns of an equi-join key have the same value, so if one must not leave its tier, neither may the other.
-        for (l, r) in kind.pairs() {
-            let both = self.both(inputs[0][*l].clone(), inputs[1][*r].clone());
-            (inputs[0][*l], inputs[1][*r]) = (both.clone(), both);
-        }
-
-        let value = |column: &OutputColumn| match &column.origin {
-            ColumnOrigin::Input(input, from) | ColumnOrigin::Outer(input, from) => inputs[*input][*from].clone(),
-            ColumnOrigin::Made(from, text) => {
-                let of = from.iter().map(|from| inputs[0][*from].clone()).reduce(|a, b| self.both(a, b)).flatten()?;
-                Some(RestrictedValue {
-                    expression: text.replacen("{}", &of.expression, 1),
-                    counts: BTreeSet::new(),
-                    ..of
-                })
+        let mut inputs: Vec<RestrictedColumns> = (0..node.inputs.len()).map(|input| self.input(node, input)).collect();
+        for (input, restrictions) in inputs.iter_mut().enumerate() {
+            for value in restrictions.iter_mut().flatten() {
+                value.count_columns = find_output_positions(&columns, input, &value.count_columns);
             }
-        };
-
-        let mut values: RestrictedColumns = columns.iter().map(value).collect();
-        if let Some((keys, calls)) = kind.grouped() {
-            let aggregated = self.aggregated(node, keys, calls);
-            values.splice(..aggregated.len(), aggregated);
         }
-        Ok(values)
+
+        // The two columns of an equi-join key have the same value, so if one must not leave its tier, neither may the
+        // other.
+        for (left, right) in node.kind.pairs() {
+            let merged = self.both(inputs[0][*left].clone(), inputs[1][*right].clone());
+            inputs[0][*left] = merged.clone();
+            inputs[1][*right] = merged;
+        }
+
+        let mut output: RestrictedColumns =
+            columns.iter().map(|column| self.trace_column(&column.origin, &inputs)).collect();
+        if let Some((keys, calls)) = node.kind.grouped() {
+            let aggregated = self.trace_aggregate(node, keys, calls);
+            output.splice(..aggregated.len(), aggregated);
+        }
+        Ok(output)
+    }
+
+    fn trace_column(&self, origin: &ColumnOrigin, inputs: &[RestrictedColumns]) -> Option<RestrictedValue> {
+        match origin {
+            ColumnOrigin::Input(input, column) | ColumnOrigin::Outer(input, column) => inputs[*input][*column].clone(),
+            ColumnOrigin::Made(operands, template) => {
+                let operand =
+                    operands.iter().fold(None, |merged, column| self.both(merged, inputs[0][*column].clone()))?;
+                let expression = template.replacen("{}", &operand.expression, 1);
+                Some(RestrictedValue { expression, count_columns: BTreeSet::new(), ..operand })
+            }
+        }
     }
 
     /// The value restricted by `'residency.columns'` that an expression over these columns would reveal, if any.
-    fn made(&self, expr: &Expr, input: &RestrictedColumns, names: &dyn Fn(usize) -> String) -> Option<RestrictedValue> {
+    fn trace_expr(&self, expr: &Expr, input: &RestrictedColumns, input_schema: &Schema) -> Option<RestrictedValue> {
         let expr = bare(expr);
         if let ExprKind::Column(column) = expr.kind {
             return input[column].clone();
         }
-        let mut read = None;
-        expr.visit_columns(&mut |column| read = self.both(read.take(), input[column].clone()));
-        let name =
-            |column: usize| Some(input.get(column)?.as_ref().map_or_else(|| names(column), |k| k.expression.clone()));
-        let mut shown = expr.clone();
-        as_written(&mut shown);
-        read.map(|kept| RestrictedValue { expression: named(&shown.to_string(), name), ..kept })
+
+        let mut restriction = None;
+        expr.visit_columns(&mut |column| restriction = self.both(restriction.take(), input[column].clone()));
+        let operand = restriction?;
+
+        let mut displayed = expr.clone();
+        as_written(&mut displayed);
+        let expression = named(&displayed.to_string(), |column| match input.get(column)? {
+            Some(value) => Some(value.expression.clone()),
+            None => Some(input_schema.fields.get(column).map(|field| field.name.clone()).unwrap_or_default()),
+        });
+        Some(RestrictedValue { expression, ..operand })
     }
 
     /// The values in an aggregate's output that must not leave their tier (`'residency.columns'`): first for the
     /// grouping keys, then for the aggregate calls.
-    fn aggregated(&self, node: &GraphNode, keys: &[usize], calls: &[AggregateCall]) -> RestrictedColumns {
+    fn trace_aggregate(&self, node: &GraphNode, keys: &[usize], calls: &[AggregateCall]) -> RestrictedColumns {
         let input = self.input(node, 0);
-        let key = |key: &usize| input[*key].clone().map(|kept| RestrictedValue { counts: BTreeSet::new(), ..kept });
-        let of = |call: &AggregateCall| {
-            let kept = input[call.arg?].clone().filter(|_| call.function != AggregateFunction::Count)?;
-            let is_single = !call.function.is(BLENDED);
-            let counts = calls.iter().enumerate().filter(|(_, count)| !is_single && self.counts(node, count, call));
+
+        let mut output = Vec::new();
+        for key in keys {
+            output.push(input[*key].clone().map(|value| RestrictedValue { count_columns: BTreeSet::new(), ..value }));
+        }
+
+        for call in calls {
+            let revealed_column = if call.function == AggregateFunction::Count { None } else { call.arg };
+            let Some(argument) = revealed_column.and_then(|column| input[column].clone()) else {
+                output.push(None);
+                continue;
+            };
+
             let distinct = if call.distinct { "DISTINCT " } else { "" };
-            Some(RestrictedValue {
-                counts: counts.map(|(at, _)| keys.len() + at).collect(),
-                count: (!is_single).then(|| format!("COUNT({distinct}{})", kept.expression)),
-                expression: format!("{}({distinct}{})", call.sql(), kept.expression),
-                ..kept
-            })
-        };
-        keys.iter().map(key).chain(calls.iter().map(of)).collect()
+            let expression = format!("{}({distinct}{})", call.sql(), argument.expression);
+            let mut result =
+                RestrictedValue { expression, count_call: None, count_columns: BTreeSet::new(), ..argument };
+
+            // Other functions reveal a single value, however many rows they read.
+            if call.function.is(BLENDED) {
+                result.count_call = Some(format!("COUNT({distinct}{})", argument.expression));
+                result.count_columns = (0..calls.len())
+                    .filter(|index| self.counts_values_of_call(node, &calls[*index], call))
+                    .map(|index| keys.len() + index)
+                    .collect();
+            }
+            output.push(Some(result));
+        }
+        output
     }
 
     /// Whether `count` is a lower bound for the number of values that `call` aggregates.
-    fn counts(&self, node: &GraphNode, count: &AggregateCall, call: &AggregateCall) -> bool {
-        let (AggregateFunction::Count, Some(counted), Some(arg)) = (count.function, count.arg, call.arg) else {
+    fn counts_values_of_call(&self, node: &GraphNode, count: &AggregateCall, call: &AggregateCall) -> bool {
+        let (AggregateFunction::Count, Some(counted), Some(aggregated)) = (count.function, count.arg, call.arg) else {
             return false;
         };
+
         // Ignore casts when comparing the arguments of COUNT and the other aggregate: `AVG(v)` reads a cast copy of
         // `v`, unlike `COUNT(v)`.
-        let meaning = |port: &OutputPort, column: usize| match &self.graph.nodes[port.node.0].kind {
-            OperatorKind::Calc(calc) if port.output == EdgeOutput::Main => bare(&calc.project[column]).clone(),
-            _ => Expr::column(column, count.arg_ty.clone()),
+        let has_same_argument = node.inputs[0].iter().all(|port| match &self.graph.nodes[port.node.0].kind {
+            OperatorKind::Calc(calc) if port.output == EdgeOutput::Main => {
+                bare(&calc.project[counted]).kind == bare(&calc.project[aggregated]).kind
+            }
+            _ => counted == aggregated,
+        });
+        has_same_argument
+            && (count.distinct || !call.distinct)
+            && (call.filter.is_none() || count.filter == call.filter)
+    }
+}
+
+impl ResidencyChecker<'_> {
+    fn check_edge(&self, port: OutputPort, reader: usize) -> Result<(), PlannerError> {
+        let node = &self.graph.nodes[reader];
+        let sent_values = match &node.kind {
+            // Partial results of a two-phase window aggregate must not leave the tier if their input must not, because
+            // a partial result may cover a single row.
+            OperatorKind::WindowAggregate(window)
+                if self.divided.is_some_and(|(_, spec)| spec.slices) && phases::splits(window) =>
+            {
+                self.tracer.trace_aggregate(node, &window.keys, &window.aggregates)
+            }
+            _ => self.tracer.list_port_restrictions(port),
         };
-        let same = node.inputs[0].iter().all(|port| meaning(port, counted).kind == meaning(port, arg).kind);
-        same && (count.distinct || !call.distinct) && (call.filter.is_none() || count.filter == call.filter)
+
+        for value in sent_values.into_iter().flatten() {
+            if let Some((from, to)) = self.find_tier_crossing(&value, port, reader) {
+                return Err(self.value_leaves_tier_error(&value, reader, from, to));
+            }
+        }
+        Ok(())
     }
 
-    fn leaves(&self, kept: &RestrictedValue, reader: usize, from: Tier, to: Tier) -> PlannerError {
-        let table = self.table(kept.source);
+    /// The tier that a value leaves and the one that it enters, if the edge is a bridge or ends in a higher table.
+    fn find_tier_crossing(&self, value: &RestrictedValue, port: OutputPort, reader: usize) -> Option<(Tier, Tier)> {
+        if let Some((placements, spec)) = self.divided
+            && placements[port.node.0] != placements[reader]
+        {
+            return Some((spec.tiers[placements[port.node.0].level], spec.tiers[placements[reader].level]));
+        }
+        if !matches!(self.graph.nodes[reader].kind, OperatorKind::Sink(_)) {
+            return None;
+        }
+
+        let source_tier = self.tracer.tier(value.source)?;
+        let sink_tier = self.tracer.tier(reader)?;
+        (sink_tier > source_tier).then_some((source_tier, sink_tier))
+    }
+
+    fn source_table(&self, source: usize) -> &CatalogTable {
+        match &self.graph.nodes[source].kind {
+            OperatorKind::Source(source) => &self.rules.catalog.tables[&source.table],
+            _ => unreachable!("only source tables have 'residency.columns'"),
+        }
+    }
+
+    fn value_leaves_tier_error(&self, value: &RestrictedValue, reader: usize, from: Tier, to: Tier) -> PlannerError {
+        let table = self.source_table(value.source);
         let kind = &self.graph.nodes[reader].kind;
-        let (what, gathers) = match kind {
-            OperatorKind::Sink(sink) => (format!("table `{}`", sink.table), false),
-            kind => (kind.about().facts().sql.into(), kind.has_state()),
+        let target = match kind {
+            OperatorKind::Sink(sink) => format!("table `{}`", sink.table),
+            _ => kind.about().facts().sql.into(),
         };
-        let name = &table.name;
         let message = format!(
-            "`{}` would leave tier {from} for {what} at tier {to}, and column `{}` of table `{name}` must \
+            "`{}` would leave tier {from} for {target} at tier {to}, and column `{}` of table `{}` must \
              not leave its tier, as set by 'residency.columns'",
-            kept.expression, kept.column
+            value.expression, value.column, table.name
         );
-        let least = self.residency(kept.source).and_then(|residency| residency.min_rows);
-        let found = self.find(kind, reader, &kept.read);
 
         // Detect a residency violation caused by `'late.table'`: late rows are written with all their columns, in the
         // tier of the window aggregate.
-        let is_late = gathers && found.is_none() && table.options.contains_key("late.table");
-        let hint = match (&kept.count, least) {
-            (Some(count), Some(least)) if !gathers => {
-                format!("accepted: HAVING {count} >= {least}, which leaves smaller groups out")
-            }
-            (Some(count), None) if !gathers => {
-                format!("accepted: 'residency.min-rows' = '10' in table `{name}`, with HAVING {count} >= 10")
-            }
-            _ if matches!(kind, OperatorKind::Learn(learn) if learn.model.takes_image()) => {
+        let column_span = self.find(kind, reader, &value.queried_column);
+        let is_in_late_rows = combines_rows(kind) && column_span.is_none() && table.options.contains_key("late.table");
+
+        let span = if is_in_late_rows {
+            table.place_of("late.table")
+        } else {
+            let statement_span = self.queries(kind, reader).next().map(|insert| insert.span);
+            column_span.or(statement_span).unwrap_or_else(|| table.place_of(find_option_to_blame(table, kind)))
+        };
+        PlannerError::new(message, span).hint(self.suggest_remedy(value, kind, from, is_in_late_rows))
+    }
+
+    fn suggest_remedy(
+        &self,
+        value: &RestrictedValue,
+        reader: &OperatorKind,
+        from: Tier,
+        is_in_late_rows: bool,
+    ) -> String {
+        let name = &self.source_table(value.source).name;
+        let min_rows = self.tracer.required_min_rows(value);
+
+        if let Some(count) = &value.count_call
+            && !combines_rows(reader)
+        {
+            return match min_rows {
+                Some(min_rows) => format!("accepted: HAVING {count} >= {min_rows}, which leaves smaller groups out"),
+                None => format!("accepted: 'residency.min-rows' = '10' in table `{name}`, with HAVING {count} >= 10"),
+            };
+        }
+
+        match reader {
+            OperatorKind::Learn(learn) if learn.model.takes_image() => {
                 "accepted: 'residency.images' instead of 'residency.columns', which lets vectors leave".into()
             }
-            (_, Some(least)) if matches!(kind, OperatorKind::Learn(learn) if learn.federation.as_ref().is_some_and(|it| it.merges)) =>
+            OperatorKind::Learn(learn)
+                if let Some(min_rows) = min_rows
+                    && learn.federation.as_ref().is_some_and(|federation| federation.merges) =>
             {
-                format!("accepted: a 'federated.min-rows' of {least} or more, as 'residency.min-rows' demands")
+                format!("accepted: a 'federated.min-rows' of {min_rows} or more, as 'residency.min-rows' demands")
             }
-            _ if matches!(kind, OperatorKind::Learn(learn) if learn.keys.is_empty() && learn.federation.is_none()) => {
+            OperatorKind::Learn(learn) if learn.keys.is_empty() && learn.federation.is_none() => {
                 "accepted: a model with 'federated' = 'true', whose sites send only sums".into()
             }
-            _ if is_late => "accepted: no 'late.table', because late rows contain all columns".into(),
-            _ if matches!(kind, OperatorKind::GroupAggregate(_) | OperatorKind::TopN(_)) => format!(
+            _ if is_in_late_rows => "accepted: no 'late.table', because late rows contain all columns".into(),
+            OperatorKind::GroupAggregate(_) | OperatorKind::TopN(_) => format!(
                 "accepted: a GROUP BY over a window, with a column among its keys that is the 'site.key' of \
                  table `{name}`, or METADATA `site`: such a query runs at tier {from}"
             ),
-            _ if gathers => format!(
+            _ if combines_rows(reader) => format!(
                 "accepted: a key column that is the 'site.key' of table `{name}`, or METADATA `site`: then \
                  the operator runs at tier {from}"
             ),
             _ => format!("accepted: a table at tier {from}, or a query without this column"),
-        };
-
-        let side = ["late.table", "error.table"].into_iter().find(|key| match kind {
-            OperatorKind::Sink(sink) => table.options.get(*key) == Some(&sink.table),
-            _ => is_late && *key == "late.table",
-        });
-        let statement = self.queries(kind, reader).next().map(|(_, span)| span).filter(|_| !is_late);
-        let option = || table.place_of(side.unwrap_or("residency.columns"));
-        PlannerError::new(message, found.or(statement).unwrap_or_else(option)).hint(hint)
+        }
     }
 
     /// The queries that an operator was created for.
-    fn queries(&self, kind: &OperatorKind, index: usize) -> impl Iterator<Item = (&LogicalPlan, SqlSpan)> {
-        let written = match kind {
-            OperatorKind::Sink(sink) => Some(sink.table.clone()),
-            _ => None,
-        };
-        let placement = self.placement;
-        let is_for = move |target: &InsertTarget, span: SqlSpan| match (target, &written) {
-            (_, None) => span == placement.statements[index],
-            (InsertTarget::Table(name), Some(table)) => name == table,
-            (InsertTarget::Stdout, Some(table)) => table == "stdout",
-        };
-        placement.inserts.iter().filter(move |insert| is_for(&insert.target, insert.span)).map(|i| (&i.plan, i.span))
+    #[deprecated(note = "RENAME queries list_inserts_of_operator")]
+    fn queries(&self, kind: &OperatorKind, index: usize) -> impl Iterator<Item = &BoundInsert> {
+        self.rules.inserts.iter().filter(move |insert| match (kind, &insert.target) {
+            (OperatorKind::Sink(sink), InsertTarget::Table(name)) => sink.table == *name,
+            (OperatorKind::Sink(sink), InsertTarget::Stdout) => sink.table == "stdout",
+            _ => insert.span == self.rules.statements[index],
+        })
     }
 
-    /// The SQL position where an operator's queries refer to a column, preferably outside a WHERE, for an error message.
+    /// The SQL position where an operator's queries refer to a column, preferably outside a WHERE, for an error
+    /// message.
+    #[deprecated(note = "RENAME find find_column_span")]
     fn find(&self, kind: &OperatorKind, index: usize, column: &str) -> Option<SqlSpan> {
-        let mut found = BTreeSet::new();
-        for (plan, _) in self.queries(kind, index) {
-            let _ = plan.apply_with_subqueries(|plan| {
+        let mut references = BTreeSet::new();
+        for insert in self.queries(kind, index) {
+            let _ = insert.plan.apply_with_subqueries(|plan| {
                 let is_filter = matches!(plan, LogicalPlan::Filter(_));
                 for expr in plan.expressions() {
-                    let columns = expr.column_refs().into_iter().filter(|read| read.name == column);
-                    let spans = columns.map(|read| span_of(&datafusion_expr::Expr::Column(read.clone())));
-                    found.extend(spans.filter(SqlSpan::is_known).map(|span| (is_filter, span)));
+                    let columns = expr.column_refs().into_iter().filter(|reference| reference.name == column);
+                    let spans = columns.map(|reference| span_of(&datafusion_expr::Expr::Column(reference.clone())));
+                    references.extend(spans.filter(SqlSpan::is_known).map(|span| (is_filter, span)));
                 }
                 Ok(TreeNodeRecursion::Continue)
             });
         }
-        found.first().map(|(_, span)| *span)
+        references.first().map(|(_, span)| *span)
     }
 }
 
 /// The expression without casts, which change neither the origin of a value nor whether it is NULL.
+#[deprecated(note = "RENAME bare strip_casts")]
 fn bare(expr: &Expr) -> &Expr {
     match &expr.kind {
         ExprKind::Cast { input, safe: false } => bare(input),
@@ -417,6 +532,7 @@ fn bare(expr: &Expr) -> &Expr {
 }
 
 /// Renames the functions in an expression to their SQL names, for use in error messages.
+#[deprecated(note = "RENAME as_written restore_sql_function_names")]
 fn as_written(expr: &mut Expr) {
     if let ExprKind::Call { function, .. } = &mut expr.kind {
         *function = function.trim_start_matches(Builtin::PREFIX).to_uppercase();
@@ -424,21 +540,52 @@ fn as_written(expr: &mut Expr) {
     expr.children_mut().into_iter().for_each(as_written);
 }
 
-/// Whether a filter passes only rows in which this column is at least `least`.
-fn is_at_least(filter: &Expr, column: usize, least: u64) -> bool {
+/// Whether a filter passes only rows in which this column is at least `minimum`.
+#[deprecated(note = "RENAME is_at_least filter_guarantees_minimum")]
+fn is_at_least(filter: &Expr, column: usize, minimum: u64) -> bool {
     let ExprKind::Binary { op, left, right } = &filter.kind else { return false };
-    let is_column = |expr: &Expr| matches!(bare(expr).kind, ExprKind::Column(found) if found == column);
-    let literal = |expr: &Expr| match bare(expr).kind {
-        ExprKind::Literal(LiteralValue::Int(value)) => u64::try_from(value).ok(),
-        _ => None,
-    };
+    let is_column_left = column_of(bare(left)) == Some(column);
+    let is_column_right = column_of(bare(right)) == Some(column);
 
     match op {
-        BinaryOp::And => is_at_least(left, column, least) || is_at_least(right, column, least),
-        BinaryOp::GtEq | BinaryOp::Eq if is_column(left) => literal(right).is_some_and(|value| value >= least),
-        BinaryOp::Gt if is_column(left) => literal(right).is_some_and(|value| value >= least - 1),
-        BinaryOp::LtEq if is_column(right) => literal(left).is_some_and(|value| value >= least),
-        BinaryOp::Lt if is_column(right) => literal(left).is_some_and(|value| value >= least - 1),
+        BinaryOp::And => is_at_least(left, column, minimum) || is_at_least(right, column, minimum),
+        BinaryOp::GtEq | BinaryOp::Eq if is_column_left => {
+            as_unsigned_literal(right).is_some_and(|value| value >= minimum)
+        }
+        BinaryOp::Gt if is_column_left => as_unsigned_literal(right).is_some_and(|value| value >= minimum - 1),
+        BinaryOp::LtEq if is_column_right => as_unsigned_literal(left).is_some_and(|value| value >= minimum),
+        BinaryOp::Lt if is_column_right => as_unsigned_literal(left).is_some_and(|value| value >= minimum - 1),
         _ => false,
     }
+}
+
+fn as_unsigned_literal(expr: &Expr) -> Option<u64> {
+    match bare(expr).kind {
+        ExprKind::Literal(LiteralValue::Int(value)) => u64::try_from(value).ok(),
+        _ => None,
+    }
+}
+
+/// The positions of the output columns that are copies of these columns of an input.
+fn find_output_positions(output: &[OutputColumn], input: usize, input_columns: &BTreeSet<usize>) -> BTreeSet<usize> {
+    (0..output.len())
+        .filter(|position| match output[*position].origin {
+            ColumnOrigin::Input(side, column) | ColumnOrigin::Outer(side, column) => {
+                side == input && input_columns.contains(&column)
+            }
+            ColumnOrigin::Made(..) => false,
+        })
+        .collect()
+}
+
+fn combines_rows(kind: &OperatorKind) -> bool {
+    !matches!(kind, OperatorKind::Sink(_)) && kind.has_state()
+}
+
+/// The option of a source table that sends rows to `reader`, or else the one that forbids it.
+fn find_option_to_blame(source: &CatalogTable, reader: &OperatorKind) -> &'static str {
+    ["late.table", "error.table"]
+        .into_iter()
+        .find(|key| matches!(reader, OperatorKind::Sink(sink) if source.options.get(*key) == Some(&sink.table)))
+        .unwrap_or("residency.columns")
 }

@@ -1,5 +1,5 @@
-//! Finds the column that relates the rows of a bridge to their site's watermark. With it, the parent recognises the rows
-//! that a restored site sends again.
+//! Finds the column that relates the rows of a bridge to their site's watermark. With it, the parent recognises the
+//! rows that a restored site sends again.
 
 use crate::lower::graph::columns::column_of;
 use crate::lower::graph::{OperatorGraph, OutputPort};
@@ -7,11 +7,15 @@ use ef_proto::connector::BridgeRowTime;
 use ef_proto::expr::{BinaryOp, ExprKind};
 use ef_proto::plan::{AggregationPhase, EdgeOutput, OperatorKind, Source, TimeDomain, WindowAggregate};
 
-/// All columns of an output from which follows at which watermark a row has been emitted.
+/// The columns of an output that determine the watermark at which a row was emitted.
+#[deprecated(note = "RENAME columns list_row_time_columns")]
 pub fn columns(graph: &OperatorGraph, port: OutputPort) -> Vec<BridgeRowTime> {
+    if port.output != EdgeOutput::Main {
+        return Vec::new();
+    }
+
     let node = &graph.nodes[port.node.0];
     match &node.kind {
-        _ if port.output != EdgeOutput::Main => Vec::new(),
         OperatorKind::Source(source) => of_source(source).into_iter().collect(),
         OperatorKind::WindowAggregate(window) if window.time != TimeDomain::Processing => {
             of_window(window, node.schema.len())
@@ -19,17 +23,23 @@ pub fn columns(graph: &OperatorGraph, port: OutputPort) -> Vec<BridgeRowTime> {
         OperatorKind::Calc(calc) => {
             // After a UNION, the column must be a time in every branch.
             let branches = node.inputs.iter().flatten().map(|port| columns(graph, *port));
-            let common = branches.reduce(|all, more| all.into_iter().filter(|time| more.contains(time)).collect());
-            let projected = |time: BridgeRowTime| {
-                let column = calc.project.iter().position(|expr| column_of(expr) == Some(time.column))?;
-                Some(BridgeRowTime { column, ..time })
-            };
-            common.into_iter().flatten().filter_map(projected).collect()
+            let common =
+                branches.reduce(|times, branch| times.into_iter().filter(|time| branch.contains(time)).collect());
+
+            common
+                .into_iter()
+                .flatten()
+                .filter_map(|time| {
+                    let column = calc.project.iter().position(|expr| column_of(expr) == Some(time.column))?;
+                    Some(BridgeRowTime { column, ..time })
+                })
+                .collect()
         }
         _ => Vec::new(),
     }
 }
 
+#[deprecated(note = "RENAME of_source find_source_time_column")]
 fn of_source(source: &Source) -> Option<BridgeRowTime> {
     let watermark = &source.watermark.as_ref()?.expr;
     let time = match &watermark.kind {
@@ -40,21 +50,29 @@ fn of_source(source: &Source) -> Option<BridgeRowTime> {
     Some(BridgeRowTime { column, offset_ms: 0, zone: None, slice_ms: None })
 }
 
-/// `width`: the number of output columns, the last of which are the bounds of the window or slice.
-fn of_window(window: &WindowAggregate, width: usize) -> Vec<BridgeRowTime> {
-    let grid = window.window.grid();
-    let bound = |column, offset_ms| BridgeRowTime { column, offset_ms, zone: window.zone.clone(), slice_ms: None };
-    match window.phase {
+/// The last output columns are `window_start`, `window_end` and `window_time`, or the end of a slice and its row count.
+#[deprecated(note = "RENAME of_window list_window_time_columns")]
+fn of_window(aggregate: &WindowAggregate, column_count: usize) -> Vec<BridgeRowTime> {
+    let grid = aggregate.window.grid();
+    let end = BridgeRowTime { column: column_count - 2, offset_ms: -1, zone: aggregate.zone.clone(), slice_ms: None };
+
+    match aggregate.phase {
         AggregationPhase::Local => Vec::new(),
         AggregationPhase::Slices | AggregationPhase::Merge => {
-            vec![BridgeRowTime { slice_ms: grid.map(|grid| grid.step_ms), ..bound(width - 2, -1) }]
+            vec![BridgeRowTime { slice_ms: grid.map(|grid| grid.step_ms), ..end }]
         }
         AggregationPhase::Single | AggregationPhase::Global => {
-            let start = grid
-                .filter(|grid| !grid.cumulates && window.window.calendar().is_none())
-                .map(|grid| bound(width - 3, grid.size_ms - 1));
-            let time = BridgeRowTime { zone: None, ..bound(width - 1, 0) };
-            [bound(width - 2, -1), time].into_iter().chain(start).collect()
+            let window_time = BridgeRowTime { column: column_count - 1, offset_ms: 0, zone: None, slice_ms: None };
+            let mut times = vec![end.clone(), window_time];
+
+            // The start determines the end only if all windows have the same size.
+            if let Some(grid) = grid
+                && !grid.cumulates
+                && aggregate.window.calendar().is_none()
+            {
+                times.push(BridgeRowTime { column: column_count - 3, offset_ms: grid.size_ms - 1, ..end });
+            }
+            times
         }
     }
 }

@@ -10,43 +10,46 @@ use ef_proto::plan::OperatorKind;
 use std::collections::BTreeMap;
 
 /// The placement constraint of each node, in order. `declared` holds the constraints of source and sink tables, and
-/// `job` is `SET 'tier'`.
+/// `job_tier` is `SET 'tier'`.
+#[deprecated(note = "RENAME constraints derive_placement_constraints")]
 pub fn constraints(
     graph: &OperatorGraph,
     declared: &BTreeMap<NodeId, PlacementConstraint>,
-    job: Option<Tier>,
+    job_tier: Option<Tier>,
 ) -> Vec<PlacementConstraint> {
-    let mut found: Vec<PlacementConstraint> = Vec::with_capacity(graph.nodes.len());
+    let mut constraints: Vec<PlacementConstraint> = Vec::with_capacity(graph.nodes.len());
     for (index, node) in graph.nodes.iter().enumerate() {
         let table = declared.get(&NodeId(index)).filter(|table| !table.is_any());
         let constraint = match (&node.kind, table) {
-            (_, Some(table)) => PlacementConstraint { tier: table.tier.or(job), selector: table.selector.clone() },
-            (OperatorKind::Source(_), None) => anywhere(job),
+            (_, Some(table)) => PlacementConstraint { tier: table.tier.or(job_tier), selector: table.selector.clone() },
+            (OperatorKind::Source(_), None) => anywhere(job_tier),
             (OperatorKind::Sink(_), None) => {
-                let fed = meeting(node, &found, job);
-                if job > fed.tier { anywhere(job) } else { fed }
+                let input = meeting(node, &constraints, job_tier);
+                if job_tier > input.tier { anywhere(job_tier) } else { input }
             }
-            (_, None) => meeting(node, &found, job),
+            (_, None) => meeting(node, &constraints, job_tier),
         };
-        found.push(constraint);
+        constraints.push(constraint);
     }
-    found
+    constraints
 }
 
 /// The placement constraint that a node's inputs share, or else one that allows any site of their highest tier.
-fn meeting(node: &GraphNode, found: &[PlacementConstraint], job: Option<Tier>) -> PlacementConstraint {
-    let mut inputs = node.inputs.iter().flatten().map(|port| &found[port.node.0]);
-    let Some(first) = inputs.next() else { return anywhere(job) };
-    let mut agree = true;
+#[deprecated(note = "RENAME meeting common_input_constraint")]
+fn meeting(node: &GraphNode, constraints: &[PlacementConstraint], job_tier: Option<Tier>) -> PlacementConstraint {
+    let mut inputs = node.inputs.iter().flatten().map(|port| &constraints[port.node.0]);
+    let Some(first) = inputs.next() else { return anywhere(job_tier) };
+    let mut are_all_equal = true;
     let mut highest = first.tier;
     for input in inputs {
-        agree &= input == first;
+        are_all_equal &= input == first;
         highest = highest.max(input.tier);
     }
-    if agree { first.clone() } else { anywhere(highest.max(job)) }
+    if are_all_equal { first.clone() } else { anywhere(highest.max(job_tier)) }
 }
 
 /// A constraint that allows any site of the tier.
+#[deprecated(note = "RENAME anywhere allow_any_site")]
 fn anywhere(tier: Option<Tier>) -> PlacementConstraint {
     PlacementConstraint { tier, selector: SiteSelector::default() }
 }

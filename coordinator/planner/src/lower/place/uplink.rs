@@ -9,34 +9,43 @@ use std::collections::{BTreeMap, BTreeSet};
 
 /// The options for sending rows over each bridge (stream between tiers). `crossings` lists the bridges with the sink
 /// tables that their rows reach.
+#[deprecated(note = "RENAME uplinks derive_uplink_options")]
 pub fn uplinks(
     graph: &OperatorGraph,
     catalog: &SqlCatalog,
     crossings: &BTreeMap<TierCrossing, BTreeSet<&str>>,
 ) -> BTreeMap<TierCrossing, UplinkOptions> {
-    let declared = |table: &str| {
-        let options = catalog.tables.get(table).map(|table| table.options.clone()).unwrap_or_default();
-        // The options were already validated when the table's source or sink was lowered.
-        UplinkOptions::parse(&mut TableOptions::new(table, options)).unwrap_or_default()
-    };
-    let uplink = |((port, tier), into): (&TierCrossing, &BTreeSet<&str>)| {
-        let from = sources(graph, *port).into_iter().map(declared).reduce(UplinkOptions::with).unwrap_or_default();
-        let urgent = from.urgent || into.iter().any(|table| declared(table).urgent);
-        ((*port, *tier), UplinkOptions { urgent, ..from })
-    };
-    crossings.iter().map(uplink).collect()
+    let mut options_by_crossing = BTreeMap::new();
+
+    for (&(port, tier), sink_tables) in crossings {
+        let mut options = sources(graph, port)
+            .into_iter()
+            .map(|table| parse_uplink_options(catalog, table))
+            .reduce(UplinkOptions::with)
+            .unwrap_or_default();
+        options.urgent |= sink_tables.iter().any(|table| parse_uplink_options(catalog, table).urgent);
+        options_by_crossing.insert((port, tier), options);
+    }
+    options_by_crossing
+}
+
+fn parse_uplink_options(catalog: &SqlCatalog, table: &str) -> UplinkOptions {
+    let options = catalog.tables.get(table).map(|table| table.options.clone()).unwrap_or_default();
+    // The options were already validated when the table's source or sink was lowered.
+    UplinkOptions::parse(&mut TableOptions::new(table, options)).unwrap_or_default()
 }
 
 /// The source tables upstream of a port.
+#[deprecated(note = "RENAME sources list_upstream_source_tables")]
 fn sources(graph: &OperatorGraph, port: OutputPort) -> BTreeSet<&str> {
     let mut tables = BTreeSet::new();
-    let mut from = vec![port];
-    while let Some(port) = from.pop() {
+    let mut unvisited = vec![port];
+    while let Some(port) = unvisited.pop() {
         let node = &graph.nodes[port.node.0];
         if let OperatorKind::Source(source) = &node.kind {
             tables.insert(source.table.as_str());
         }
-        from.extend(node.streams());
+        unvisited.extend(node.streams());
     }
     tables
 }

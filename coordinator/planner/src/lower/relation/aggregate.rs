@@ -2,8 +2,8 @@
 //! else gives a changelog.
 
 use super::expr::{self, is_non_null_literal, to_type};
-use super::rel::{PendingRelation, PendingWindowAssign};
-use super::roles::{ColumnTimeRole, RelationWindowing, UpdatingWindow};
+use super::rel::{PendingRelation, PendingWindowAssign, ProjectionBuilder};
+use super::roles::{ColumnTimeRole, RelationWindowing, UpdatingWindow, WINDOW_ROLES};
 use super::{RelationLowering, fields, takes_no_changelog};
 use crate::contract::edition::{PlannerEdition, since};
 use crate::functions::time_series::time_series_call;
@@ -27,317 +27,378 @@ use ef_proto::plan::{
 use ef_proto::schema::{DataType, Field, Schema};
 use std::collections::BTreeSet;
 
-/// A call of an aggregate function, with its argument and FILTER translated to expressions over the upstream operator's columns.
+/// A call of an aggregate function, with its argument and FILTER translated to expressions over the upstream operator's
+/// columns.
 pub struct LoweredAggregateCall {
     pub function: AggregateFunction,
     /// The user-defined aggregate that is called, if any; see [`AggregateCall::own`].
+    #[deprecated(note = "RENAME own user_function")]
     pub own: Option<String>,
     pub arg: Option<Expr>,
     pub filter: Option<Expr>,
     pub distinct: bool,
+    #[deprecated(note = "RENAME out output_field")]
     pub out: Field,
 }
 
+impl LoweredAggregateCall {
+    /// Adds the argument and the filter to the projection that computes the operator's input.
+    pub fn into_plan_call(self, input: &mut ProjectionBuilder) -> AggregateCall {
+        let arg_ty = self.arg.as_ref().map_or(DataType::Null, |arg| arg.ty.clone());
+        let arg = self.arg.map(|arg| input.place(arg, "argument"));
+        let filter = self.filter.map(|filter| input.place(filter, "argument"));
+
+        AggregateCall {
+            function: self.function,
+            own: self.own,
+            arg,
+            arg_ty,
+            filter,
+            distinct: self.distinct,
+            ty: self.out.ty,
+        }
+    }
+}
+
 impl RelationLowering<'_> {
+    #[deprecated(note = "RENAME aggregate lower_aggregate")]
     pub fn aggregate(&mut self, aggregate: &DfAggregate) -> Result<PendingRelation, PlannerError> {
         let has_time_series = aggregate.aggr_expr.iter().any(|call| time_series_call(call).is_some());
         self.updating_window = if has_time_series { UpdatingWindow::Refused } else { UpdatingWindow::Accepted };
-        let mut rel = self.plan(&aggregate.input)?;
+        let mut relation = self.plan(&aggregate.input)?;
         let has_updating_window = std::mem::take(&mut self.updating_window) == UpdatingWindow::Found;
 
         let schema = aggregate.input.schema();
-        let out = fields(&aggregate.schema);
+        let output_fields = fields(&aggregate.schema);
         if let Some(set) = aggregate.group_expr.iter().find(|expr| matches!(expr, DfExpr::GroupingSet(_))) {
             return Err(PlannerError::new("GROUPING SETS, CUBE and ROLLUP are not supported", span_of(set))
                 .hint("accepted: GROUP BY with columns and expressions"));
         }
+
         // With a time-series aggregate, do not precompute expensive columns in a Calc. That would also create a
         // separate operator for the window TVF, but these aggregates must assign rows to windows themselves.
         if has_time_series {
-            rel.plain(&mut self.graph)?
+            relation.plain(&mut self.graph)?
         } else {
-            self.settle(&mut rel, aggregate, schema)?
+            self.settle(&mut relation, aggregate, schema)?
         }
+
         let mut keys = Vec::with_capacity(aggregate.group_expr.len());
-        for (key, name) in aggregate.group_expr.iter().zip(&out) {
-            keys.push((rel.over_base(expr::lower(key, schema)?), name.clone()));
+        for (key, field) in aggregate.group_expr.iter().zip(&output_fields) {
+            keys.push((relation.over_base(expr::lower(key, schema)?), field.clone()));
         }
         if has_time_series {
-            return self.figures(rel, keys, aggregate);
+            return self.figures(relation, keys, aggregate);
         }
+
         let mut calls = Vec::with_capacity(aggregate.aggr_expr.len());
-        for (call, name) in aggregate.aggr_expr.iter().zip(&out[keys.len()..]) {
-            calls.push(call_of(call, name, &rel, schema)?);
+        for (call, field) in aggregate.aggr_expr.iter().zip(&output_fields[keys.len()..]) {
+            calls.push(call_of(call, field, &relation, schema)?);
         }
         if has_updating_window {
-            let has_key = |role| keys.iter().any(|(key, _)| rel.role_of(key) == role);
-            check_updating_window(has_key(ColumnTimeRole::Start) && has_key(ColumnTimeRole::End), &calls)?;
+            check_updating_window(relation.keys_include_window_bounds(&keys), &calls)?;
         }
-        let place = aggregate.group_expr.iter().map(span_of).find(SqlSpan::is_known);
-        self.grouped(rel, keys, calls).map_err(|error| error.or_at(place.unwrap_or(SqlSpan::UNKNOWN)))
+
+        let key_span = aggregate.group_expr.iter().map(span_of).find(SqlSpan::is_known);
+        self.grouped(relation, keys, calls).map_err(|error| error.or_at(key_span.unwrap_or(SqlSpan::UNKNOWN)))
     }
 
     /// Materializes costly columns that several grouping keys or aggregate arguments use. Otherwise each use would
     /// inline the column's expression and compute it again.
+    #[deprecated(note = "RENAME settle precompute_reused_costly_columns")]
     fn settle(
         &mut self,
-        rel: &mut PendingRelation,
+        relation: &mut PendingRelation,
         aggregate: &DfAggregate,
         schema: &DFSchema,
     ) -> Result<(), PlannerError> {
-        let mut uses = vec![0; rel.columns.len()];
+        let mut use_counts = vec![0; relation.columns.len()];
         for expr in aggregate.group_expr.iter().chain(&aggregate.aggr_expr) {
             for (column, count) in expr.column_refs_counts() {
                 if let Some(index) = schema.maybe_index_of_column(column) {
-                    uses[index] += count;
+                    use_counts[index] += count;
                 }
             }
         }
-        if !uses.iter().zip(&rel.columns).any(|(uses, column)| *uses > 1 && !expr::is_cheap(column)) {
+        if !use_counts.iter().zip(&relation.columns).any(|(count, column)| *count > 1 && !expr::is_cheap(column)) {
             return Ok(());
         }
 
-        let has_key = |role| {
-            let columns = aggregate.group_expr.iter().filter_map(DfExpr::try_as_col);
-            columns.filter_map(|column| schema.maybe_index_of_column(column)).any(|index| rel.role(index) == role)
-        };
-        let groups_by_window = has_key(ColumnTimeRole::Start) && has_key(ColumnTimeRole::End);
-        if groups_by_window && rel.can_compute_before_slicing() && since(PlannerEdition::Fourth) {
-            rel.share();
+        let key_roles: Vec<ColumnTimeRole> = aggregate
+            .group_expr
+            .iter()
+            .filter_map(|key| schema.maybe_index_of_column(key.try_as_col()?))
+            .map(|index| relation.role(index))
+            .collect();
+        let groups_by_window = key_roles.contains(&ColumnTimeRole::Start) && key_roles.contains(&ColumnTimeRole::End);
+        if groups_by_window && relation.can_compute_before_slicing() && since(PlannerEdition::Fourth) {
+            relation.share();
             return Ok(());
         }
-        rel.make_costly(&mut self.graph)
+        relation.make_costly(&mut self.graph)
     }
 
-    /// Adds an aggregate operator. `keys` are expressions over the upstream operator's columns. The output has the keys, then
-    /// the aggregate results.
+    /// Adds an aggregate operator. `keys` are expressions over the upstream operator's columns. The output has the
+    /// keys, then the aggregate results.
+    #[deprecated(note = "RENAME grouped add_aggregate")]
     pub fn grouped(
         &mut self,
-        rel: PendingRelation,
+        relation: PendingRelation,
         keys: Vec<(Expr, Field)>,
         calls: Vec<LoweredAggregateCall>,
     ) -> Result<PendingRelation, PlannerError> {
-        let role = |role: ColumnTimeRole| keys.iter().any(|(key, _)| rel.role_of(key) == role);
-        match (&rel.windowing, role(ColumnTimeRole::Start) && role(ColumnTimeRole::End)) {
-            (Some(windowing), true) => {
-                let windowing = windowing.clone();
-                self.window_aggregate(rel, windowing, keys, calls)
+        match relation.windowing.clone() {
+            Some(windowing) if relation.keys_include_window_bounds(&keys) => {
+                self.window_aggregate(relation, windowing, keys, calls)
             }
-            _ => self.group_aggregate(rel, keys, calls),
+            _ => self.group_aggregate(relation, keys, calls),
         }
     }
 
+    #[deprecated(note = "RENAME window_aggregate add_window_aggregate")]
     fn window_aggregate(
         &mut self,
-        mut rel: PendingRelation,
+        mut relation: PendingRelation,
         windowing: RelationWindowing,
         keys: Vec<(Expr, Field)>,
-        calls: Vec<LoweredAggregateCall>,
+        mut calls: Vec<LoweredAggregateCall>,
     ) -> Result<PendingRelation, PlannerError> {
-        if rel.changelog {
+        if relation.changelog {
             return Err(takes_no_changelog("a window aggregate", SqlSpan::UNKNOWN));
         }
-        // Separate the window columns in the GROUP BY from the other keys, which keep their order in the output.
-        let window_role = |rel: &PendingRelation, key: &Expr| {
-            Some(rel.role_of(key))
-                .filter(|role| matches!(role, ColumnTimeRole::Start | ColumnTimeRole::End | ColumnTimeRole::WindowTime))
-        };
-        let roles: Vec<Option<ColumnTimeRole>> = keys.iter().map(|(key, _)| window_role(&rel, key)).collect();
-        let plain: Vec<(Expr, Field)> =
-            keys.iter().zip(&roles).filter(|(_, role)| role.is_none()).map(|(key, _)| key.clone()).collect();
-        let mut plain = distinct_keys(plain);
-        let start = rel.with_role(ColumnTimeRole::Start).expect("a key has this role");
-        let end = rel.with_role(ColumnTimeRole::End).expect("a key has this role");
-        let zone = windowing.zone.clone();
-        let ltz = zone.is_some() || matches!(rel.base.fields[start].ty, DataType::TimestampLtz(_));
 
-        let delivered = rel.delivered();
-        let untouched = |expr: &Expr| below(expr, delivered);
-        let over_input = plain.keys.iter().all(|(key, _)| untouched(key))
-            && calls.iter().flat_map(|call| call.arg.iter().chain(&call.filter)).all(untouched)
-            && rel.filter.iter().all(untouched);
-        let takes_over = rel.assign.clone().filter(|assign| over_input && fits_session(assign, &plain.keys));
-        let mut inputs: Vec<(Expr, Field)> = plain.keys.clone();
-        let column = |rel: &PendingRelation, index: usize| (rel.base.column(index), rel.base.fields[index].clone());
+        // Separate the window columns in the GROUP BY from the other keys, which keep their order in the output.
+        let key_roles: Vec<ColumnTimeRole> = keys.iter().map(|(key, _)| relation.role_of(key)).collect();
+        let mut grouping =
+            distinct_keys(keys.iter().filter(|(key, _)| !relation.role_of(key).is_window_column()).cloned().collect());
+        let key_count = grouping.keys.len();
+
+        let start = relation.with_role(ColumnTimeRole::Start).expect("a key has this role");
+        let end = relation.with_role(ColumnTimeRole::End).expect("a key has this role");
+        let ltz = windowing.zone.is_some() || matches!(relation.base.fields[start].ty, DataType::TimestampLtz(_));
+
+        let fused_window = find_window_to_fuse(&relation, &grouping.keys, &calls);
+        if fused_window.is_none() && relation.assign.is_some() {
+            // The window TVF gets its own operator, which renumbers the columns.
+            relation.rebase(&mut grouping.keys, &mut calls, &[start, end], &mut self.graph)?;
+        }
+
         // The aggregate's input columns are the grouping keys, then the window's columns, then the arguments of the
         // aggregate calls.
-        let first_window = inputs.len();
-        let mut calls = calls;
-        if let Some(assign) = &takes_over {
-            if let TimeDomain::Event { column: time } = assign.time {
-                inputs.push(column(&rel, time));
-            }
-        } else {
-            if rel.assign.is_some() {
-                // The window TVF gets its own operator, which renumbers the columns. Rewrite the grouping keys and the
-                // aggregates' arguments and filters to read that operator's output.
-                calls = rel.rebase(&mut plain.keys, calls, [start, end], &mut self.graph)?;
-                inputs.clone_from(&plain.keys);
-            }
-            let start = rel.with_role(ColumnTimeRole::Start).expect("the assignment made it");
-            let end = rel.with_role(ColumnTimeRole::End).expect("the assignment made it");
-            inputs.extend([column(&rel, start), column(&rel, end)]);
-        }
-        let first_call = inputs.len();
-        push_calls(&mut inputs, &calls);
-        let carried = rel.carry.is_some();
-        let made = rel.make_columns(&inputs, &mut self.graph)?;
-        let (window, time) = match takes_over {
-            Some(assign) => {
-                let time = match assign.time {
-                    TimeDomain::Event { .. } => TimeDomain::Event { column: made.at[first_window] },
-                    TimeDomain::Processing => TimeDomain::Processing,
-                };
-                (assign.window, time)
-            }
-            None => {
-                let start = made.at[first_window];
-                let end = made.at[first_window + 1];
-                let time =
-                    if windowing.processing { TimeDomain::Processing } else { TimeDomain::Event { column: end } };
-                (WindowKind::Attached { start, end }, time)
-            }
-        };
-        let key_columns: Vec<usize> = made.at[..plain.keys.len()].to_vec();
-        let aggregates = aggregates(&calls, &made.at[first_call..]);
-        let mut schema: Vec<Field> = plain.keys.iter().map(|(key, name)| named(name, key)).collect();
-        schema.extend(calls.iter().map(|call| call.out.clone()));
-        let types = bound_types(ltz, zone.is_some());
-        schema.extend(WINDOW_COLUMNS.iter().zip(types).map(|(name, ty)| Field::new(*name, ty, false)));
-        let schema = Schema::new(schema);
+        let mut input_exprs = grouping.keys.clone();
+        input_exprs.extend(list_window_input_columns(&relation, fused_window.as_ref()));
+        let first_call = input_exprs.len();
+        push_calls(&mut input_exprs, &calls);
+        let late_output = relation.carry.is_some();
+        let input = relation.make_columns(&input_exprs, &mut self.graph)?;
+
+        let mut schema = build_aggregate_schema(&grouping.keys, &calls);
+        let first_window_column = schema.len();
+        let window_types = bound_types(ltz, windowing.zone.is_some());
+        schema.fields.extend(WINDOW_COLUMNS.iter().zip(window_types).map(|(name, ty)| Field::new(*name, ty, false)));
+
+        let (window, time) = resolve_window_and_time(fused_window, &windowing, &input.at[key_count..first_call]);
         let kind = OperatorKind::WindowAggregate(WindowAggregate {
             window,
             time,
             ltz,
-            zone,
-            keys: key_columns,
-            aggregates,
+            zone: windowing.zone.clone(),
+            keys: input.at[..key_count].to_vec(),
+            aggregates: aggregates(&calls, &input.at[first_call..]),
             phase: AggregationPhase::Single,
-            late_output: carried,
+            late_output,
         });
-        let port = self.graph.add(kind, vec![made.ports], schema.clone(), false);
-        if let Some(carry) = made.carry {
-            self.sides.late(port.node, carry, made.schema);
+        let port = self.graph.add(kind, vec![input.ports], schema.clone(), false);
+        if let Some(late_columns) = input.carry {
+            self.sides.late(port.node, late_columns, input.schema);
         }
-        let first = schema.len() - 3;
-        let mut out = PendingRelation::of(vec![port], schema, false);
-        out.roles[first..].copy_from_slice(&[ColumnTimeRole::Start, ColumnTimeRole::End, ColumnTimeRole::WindowTime]);
-        out.windowing = Some(windowing);
-        let mut next_plain = plain.position.iter();
-        let mut columns: Vec<usize> = Vec::with_capacity(keys.len() + calls.len());
-        for role in &roles {
-            columns.push(match role {
-                Some(ColumnTimeRole::Start) => first,
-                Some(ColumnTimeRole::End) => first + 1,
-                Some(_) => first + 2,
-                None => *next_plain.next().expect("one position a plain key"),
-            });
-        }
-        columns.extend((0..calls.len()).map(|i| plain.keys.len() + i));
-        out.columns = columns.into_iter().map(|i| out.base.column(i)).collect();
-        out.names = keys.into_iter().map(|(_, name)| name).chain(calls.into_iter().map(|call| call.out)).collect();
-        Ok(out)
+
+        let key_columns = locate_keys_in_output(&key_roles, &grouping.position, first_window_column);
+        let mut output = PendingRelation::of(vec![port], schema, false);
+        output.roles[first_window_column..].copy_from_slice(&WINDOW_ROLES);
+        output.windowing = Some(windowing);
+        output.select_base_columns(key_columns.into_iter().chain(key_count..first_window_column));
+        output.names = list_output_fields(keys, calls);
+        Ok(output)
     }
 
+    #[deprecated(note = "RENAME group_aggregate add_group_aggregate")]
     fn group_aggregate(
         &mut self,
-        mut rel: PendingRelation,
+        mut relation: PendingRelation,
         keys: Vec<(Expr, Field)>,
         mut calls: Vec<LoweredAggregateCall>,
     ) -> Result<PendingRelation, PlannerError> {
-        let mut plain = distinct_keys(keys.clone());
-        if rel.assign.is_some() {
-            calls = rel.rebase(&mut plain.keys, calls, [], &mut self.graph)?;
+        let mut grouping = distinct_keys(keys.clone());
+        let key_count = grouping.keys.len();
+        if relation.assign.is_some() {
+            relation.rebase(&mut grouping.keys, &mut calls, &[], &mut self.graph)?;
         }
 
-        let retracting = rel.changelog;
         // Only window aggregates have late rows, so drop the source columns that were carried along for the
         // `'late.table'` output.
-        rel.carry = None;
+        relation.carry = None;
 
-        let mut inputs = plain.keys.clone();
-        push_calls(&mut inputs, &calls);
-        let ttl_ms = self.ttl_ms(&rel);
-        let made = rel.make_columns(&inputs, &mut self.graph)?;
-        let mut schema: Vec<Field> = plain.keys.iter().map(|(key, name)| named(name, key)).collect();
-        schema.extend(calls.iter().map(|call| call.out.clone()));
+        let retracting = relation.changelog;
+        let ttl_ms = self.ttl_ms(&relation);
+        let mut input_exprs = grouping.keys.clone();
+        push_calls(&mut input_exprs, &calls);
+        let input = relation.make_columns(&input_exprs, &mut self.graph)?;
 
-        let schema = Schema::new(schema);
+        let schema = build_aggregate_schema(&grouping.keys, &calls);
         let kind = OperatorKind::GroupAggregate(GroupAggregate {
-            keys: made.at[..plain.keys.len()].to_vec(),
-            aggregates: aggregates(&calls, &made.at[plain.keys.len()..]),
+            keys: input.at[..key_count].to_vec(),
+            aggregates: aggregates(&calls, &input.at[key_count..]),
             retracting,
             ttl_ms,
         });
+        let port = self.graph.add(kind, vec![input.ports], schema.clone(), true);
 
-        let port = self.graph.add(kind, vec![made.ports], schema.clone(), true);
-        let mut out = PendingRelation::of(vec![port], schema, true);
-        let columns = plain.position.iter().copied().chain((0..calls.len()).map(|i| plain.keys.len() + i));
-        out.columns = columns.map(|i| out.base.column(i)).collect();
-        out.names = keys.into_iter().map(|(_, name)| name).chain(calls.into_iter().map(|call| call.out)).collect();
-        Ok(out)
+        let mut output = PendingRelation::of(vec![port], schema, true);
+        output.select_base_columns(grouping.position.into_iter().chain(key_count..key_count + calls.len()));
+        output.names = list_output_fields(keys, calls);
+        Ok(output)
     }
 }
 
 impl PendingRelation {
     /// Creates the operator for the pending window TVF, and rewrites the grouping keys and the aggregate calls'
-    /// arguments and filters to read that operator's output. The input columns in `keep` are preserved too.
-    fn rebase<const N: usize>(
+    /// arguments and filters to read that operator's output. The input's `extra_columns` are preserved too.
+    #[deprecated(note = "RENAME rebase materialize_window_for_aggregate")]
+    fn rebase(
         &mut self,
         keys: &mut [(Expr, Field)],
-        mut calls: Vec<LoweredAggregateCall>,
-        keep: [usize; N],
+        calls: &mut [LoweredAggregateCall],
+        extra_columns: &[usize],
         graph: &mut OperatorGraph,
-    ) -> Result<Vec<LoweredAggregateCall>, PlannerError> {
-        let mut slots: Vec<&mut Expr> = keys.iter_mut().map(|(key, _)| key).collect();
-        for call in &mut calls {
-            slots.extend(call.arg.as_mut());
-            slots.extend(call.filter.as_mut());
+    ) -> Result<(), PlannerError> {
+        let mut exprs: Vec<&mut Expr> = keys.iter_mut().map(|(key, _)| key).collect();
+        for call in calls {
+            exprs.extend(call.arg.as_mut());
+            exprs.extend(call.filter.as_mut());
         }
 
-        let mut columns: Vec<Expr> = slots.iter().map(|slot| (**slot).clone()).collect();
-        columns.extend(keep.map(|index| self.base.column(index)));
+        let mut columns: Vec<Expr> = exprs.iter().map(|expr| (**expr).clone()).collect();
+        columns.extend(extra_columns.iter().map(|index| self.base.column(*index)));
         self.names = columns
             .iter()
             .enumerate()
-            .map(|(i, column)| match column.kind {
+            .map(|(position, column)| match column.kind {
                 ExprKind::Column(index) => self.base.fields[index].clone(),
-                _ => Field::new(format!("expr{i}"), column.ty.clone(), true),
+                _ => Field::new(format!("expr{position}"), column.ty.clone(), true),
             })
             .collect();
 
         self.columns = columns;
         self.make(graph)?;
-        for (slot, column) in slots.into_iter().zip(&self.columns) {
-            *slot = column.clone();
+        for (expr, column) in exprs.into_iter().zip(&self.columns) {
+            *expr = column.clone();
         }
-        Ok(calls)
+        Ok(())
     }
 }
 
 /// The keys of a GROUP BY without duplicates, and the position of each original key among them.
 struct DistinctKeys {
     keys: Vec<(Expr, Field)>,
+    #[deprecated(note = "RENAME position positions")]
     position: Vec<usize>,
 }
 
-fn distinct_keys(given: Vec<(Expr, Field)>) -> DistinctKeys {
-    let mut keys: Vec<(Expr, Field)> = Vec::with_capacity(given.len());
-    let mut position = Vec::with_capacity(given.len());
-    for key in given {
-        let found = keys.iter().position(|(expr, _)| *expr == key.0);
-        position.push(found.unwrap_or_else(|| {
-            keys.push(key);
-            keys.len() - 1
-        }));
+#[deprecated(note = "RENAME distinct_keys deduplicate_keys")]
+fn distinct_keys(keys: Vec<(Expr, Field)>) -> DistinctKeys {
+    let mut distinct = DistinctKeys { keys: Vec::new(), position: Vec::new() };
+
+    for (key, field) in keys {
+        let existing = distinct.keys.iter().position(|(other, _)| *other == key);
+        distinct.position.push(existing.unwrap_or(distinct.keys.len()));
+        if existing.is_none() {
+            distinct.keys.push((key, field));
+        }
     }
-    DistinctKeys { keys, position }
+    distinct
 }
 
-fn named(name: &Field, expr: &Expr) -> Field {
-    Field::new(&name.name, expr.ty.clone(), name.nullable)
+/// The pending window TVF, if it can be *fused* into the aggregate, which then assigns rows to windows itself.
+fn find_window_to_fuse(
+    relation: &PendingRelation,
+    keys: &[(Expr, Field)],
+    calls: &[LoweredAggregateCall],
+) -> Option<PendingWindowAssign> {
+    let window = relation.assign.as_ref()?;
+
+    let call_inputs = calls.iter().flat_map(|call| call.arg.iter().chain(&call.filter));
+    let reads_no_window_column = keys
+        .iter()
+        .map(|(key, _)| key)
+        .chain(call_inputs)
+        .chain(&relation.filter)
+        .all(|expr| below(expr, relation.delivered()));
+    (reads_no_window_column && fits_session(window, keys)).then(|| window.clone())
 }
 
+/// The columns that determine a row's window: its event time if the window is fused, and otherwise the window's bounds.
+fn list_window_input_columns(
+    relation: &PendingRelation,
+    fused_window: Option<&PendingWindowAssign>,
+) -> Vec<(Expr, Field)> {
+    match fused_window.map(|window| window.time) {
+        Some(TimeDomain::Event { column }) => vec![relation.named_base_column(column)],
+        Some(TimeDomain::Processing) => Vec::new(),
+        None => {
+            let start = relation.with_role(ColumnTimeRole::Start).expect("the assignment made it");
+            let end = relation.with_role(ColumnTimeRole::End).expect("the assignment made it");
+            vec![relation.named_base_column(start), relation.named_base_column(end)]
+        }
+    }
+}
+
+/// `window_columns` has the positions of the columns of [`list_window_input_columns`] in the aggregate's input.
+fn resolve_window_and_time(
+    fused_window: Option<PendingWindowAssign>,
+    windowing: &RelationWindowing,
+    window_columns: &[usize],
+) -> (WindowKind, TimeDomain) {
+    if let Some(fused) = fused_window {
+        return match fused.time {
+            TimeDomain::Event { .. } => (fused.window, TimeDomain::Event { column: window_columns[0] }),
+            TimeDomain::Processing => (fused.window, TimeDomain::Processing),
+        };
+    }
+
+    let start = window_columns[0];
+    let end = window_columns[1];
+    let time = if windowing.processing { TimeDomain::Processing } else { TimeDomain::Event { column: end } };
+    (WindowKind::Attached { start, end }, time)
+}
+
+/// For each key of a GROUP BY, its column in the output of the window aggregate.
+fn locate_keys_in_output(
+    key_roles: &[ColumnTimeRole],
+    plain_key_positions: &[usize],
+    first_window_column: usize,
+) -> Vec<usize> {
+    let mut plain_keys = plain_key_positions.iter();
+
+    key_roles
+        .iter()
+        .map(|role| match WINDOW_ROLES.iter().position(|window_role| window_role == role) {
+            Some(offset) => first_window_column + offset,
+            None => *plain_keys.next().expect("one position a plain key"),
+        })
+        .collect()
+}
+
+fn build_aggregate_schema(keys: &[(Expr, Field)], calls: &[LoweredAggregateCall]) -> Schema {
+    let key_fields = keys.iter().map(|(key, field)| Field::new(&field.name, key.ty.clone(), field.nullable));
+    Schema::new(key_fields.chain(calls.iter().map(|call| call.out.clone())).collect())
+}
+
+fn list_output_fields(keys: Vec<(Expr, Field)>, calls: Vec<LoweredAggregateCall>) -> Vec<Field> {
+    keys.into_iter().map(|(_, field)| field).chain(calls.into_iter().map(|call| call.out)).collect()
+}
+
+#[deprecated(note = "RENAME push_calls push_call_inputs")]
 pub fn push_calls(inputs: &mut Vec<(Expr, Field)>, calls: &[LoweredAggregateCall]) {
     for call in calls {
         if let Some(arg) = &call.arg {
@@ -350,118 +411,152 @@ pub fn push_calls(inputs: &mut Vec<(Expr, Field)>, calls: &[LoweredAggregateCall
     }
 }
 
-/// Builds the plan's aggregate calls. `at` holds the column positions of their arguments and filters, in the order in
-/// which [`push_calls`] added them.
-pub fn aggregates(calls: &[LoweredAggregateCall], at: &[usize]) -> Vec<AggregateCall> {
-    let mut at = at.iter().copied();
-    let one = |call: &LoweredAggregateCall| AggregateCall {
-        function: call.function,
-        own: call.own.clone(),
-        arg: call.arg.as_ref().and_then(|_| at.next()),
-        arg_ty: call.arg.as_ref().map_or(DataType::Null, |arg| arg.ty.clone()),
-        filter: call.filter.as_ref().and_then(|_| at.next()),
-        distinct: call.distinct,
-        ty: call.out.ty.clone(),
-    };
-    calls.iter().map(one).collect()
+/// `input_positions` holds the columns of the calls' arguments and filters, in the order in which [`push_call_inputs`]
+/// added them.
+#[deprecated(note = "RENAME aggregates build_plan_calls")]
+pub fn aggregates(calls: &[LoweredAggregateCall], input_positions: &[usize]) -> Vec<AggregateCall> {
+    let mut positions = input_positions.iter().copied();
+
+    calls
+        .iter()
+        .map(|call| AggregateCall {
+            function: call.function,
+            own: call.own.clone(),
+            arg: if call.arg.is_some() { positions.next() } else { None },
+            arg_ty: call.arg.as_ref().map_or(DataType::Null, |arg| arg.ty.clone()),
+            filter: if call.filter.is_some() { positions.next() } else { None },
+            distinct: call.distinct,
+            ty: call.out.ty.clone(),
+        })
+        .collect()
 }
 
 /// Whether the grouping keys fit the window: session windows must be grouped by exactly their PARTITION BY keys.
+#[deprecated(note = "RENAME fits_session keys_match_session_partitioning")]
 pub fn fits_session(assign: &PendingWindowAssign, keys: &[(Expr, Field)]) -> bool {
-    let grouped: Option<BTreeSet<usize>> = keys.iter().map(|(key, _)| column_of(key)).collect();
-    !matches!(assign.window, WindowKind::Session { .. })
-        || grouped == Some(assign.partition_by.iter().copied().collect())
+    if !matches!(assign.window, WindowKind::Session { .. }) {
+        return true;
+    }
+
+    let key_columns: Option<BTreeSet<usize>> = keys.iter().map(|(key, _)| column_of(key)).collect();
+    key_columns == Some(assign.partition_by.iter().copied().collect())
 }
 
+#[deprecated(note = "RENAME call_of lower_aggregate_call")]
 pub fn call_of(
-    call: &DfExpr,
-    name: &Field,
-    rel: &PendingRelation,
+    expr: &DfExpr,
+    output_field: &Field,
+    relation: &PendingRelation,
     schema: &DFSchema,
 ) -> Result<LoweredAggregateCall, PlannerError> {
-    let (call, span) = match call {
-        DfExpr::Alias(alias) => (alias.expr.as_ref(), span_of(call)),
-        other => (other, span_of(call)),
-    };
-    let DfExpr::AggregateFunction(call) = call else {
-        return Err(PlannerError::new(format!("`{call}` is not an aggregate function"), span));
+    let span = span_of(expr);
+    let unaliased = if let DfExpr::Alias(alias) = expr { alias.expr.as_ref() } else { expr };
+    let DfExpr::AggregateFunction(call) = unaliased else {
+        return Err(PlannerError::new(format!("`{unaliased}` is not an aggregate function"), span));
     };
 
-    let fail = |message: String| PlannerError::new(message, span);
     let params = &call.params;
-    if let Some(own) = udf::of_aggregate(&call.func) {
-        return own_call(own, params, name, rel, schema, span);
+    if let Some(user_function) = udf::of_aggregate(&call.func) {
+        return own_call(user_function, params, output_field, relation, schema, span);
     }
 
-    let name_in_sql = call.func.name().to_uppercase();
-    let Some(function) = AggregateFunction::by_sql(&name_in_sql) else {
-        let known: Vec<&str> =
-            AggregateFunction::ALL.iter().filter_map(|function| function.sql_names().first()).copied().collect();
-        return Err(fail(format!("aggregate function {name_in_sql} is not supported"))
-            .hint(format!("accepted: {}, LISTAGG, PERCENTILE, JSON_ARRAYAGG, JSON_OBJECTAGG", known.join(", "))));
-    };
+    let function = resolve_builtin_aggregate(&call.func.name().to_uppercase(), params, span)?;
+    let arg = lower_aggregate_argument(function, params, relation, schema, span)?
+        .map(|arg| cast_aggregate_argument(function, arg, &output_field.ty));
+    let filter = params.filter.as_deref().map(|filter| condition(filter, relation, schema)).transpose()?;
 
-    let sql = function.sql();
-    if !params.order_by.is_empty() {
-        return Err(
-            fail(format!("ORDER BY inside {sql} is not supported")).hint("values are aggregated in order of arrival")
-        );
-    }
-
-    if params.distinct && matches!(function, AggregateFunction::FirstValue | AggregateFunction::LastValue) {
-        return Err(fail(format!("{sql}(DISTINCT …) is not supported")).hint(format!("accepted: {sql}(column)")));
-    }
-
-    let arg = match params.args.as_slice() {
-        [arg] if function == AggregateFunction::Count && !params.distinct && is_non_null_literal(arg) => None,
-        [] if function == AggregateFunction::Count => None,
-        [arg] => Some(rel.over_base(expr::lower(arg, schema)?)),
-        args => {
-            return Err(fail(format!("{sql} of {} columns is not supported", args.len())).hint("accepted: one column"));
-        }
-    };
-
-    if let Some(arg) = &arg
-        && (params.distinct || function != AggregateFunction::Count)
-        && (function == AggregateFunction::Collect && arg.ty.is_nested()
-            || matches!(arg.ty, DataType::Null | DataType::Interval))
-    {
-        let distinct = if params.distinct { "DISTINCT " } else { "" };
-        return Err(fail(format!("{sql} takes one scalar value per row, found ({distinct}{})", arg.ty))
-            .hint("accepted: a number, string, boolean, date or time"));
-    }
-
-    let ty = name.ty.clone();
-    let arg = arg.map(|arg| match function.result(&arg.ty) {
-        _ if function == AggregateFunction::Avg => exact(arg),
-        Ok(made) if made == arg.ty => to_type(arg, &ty),
-        Ok(DataType::Float64) if arg.ty.is_numeric() => to_type(arg, &DataType::Float64),
-        _ => arg,
-    });
-
-    let filter = params.filter.as_deref().map(|filter| condition(filter, rel, schema)).transpose()?;
-    let distinct = params.distinct && !function.is(ONCE);
-    let text = match (&arg, params.args.first()) {
+    let arg_sql = match (&arg, params.args.first()) {
         (None, _) | (_, None) => "*".to_string(),
         (_, Some(DfExpr::Column(column))) => column.name.clone(),
         (_, Some(arg)) => arg.schema_name().to_string(),
     };
-    let distinct_text = if params.distinct { "DISTINCT " } else { "" };
-    let filtered = if filter.is_some() { " FILTER" } else { "" };
-    let out = Field { name: format!("{sql}({distinct_text}{text}){filtered}"), ..name.clone() };
-    Ok(LoweredAggregateCall { function, own: None, arg, filter, distinct, out })
+    let distinct_sql = if params.distinct { "DISTINCT " } else { "" };
+    let filter_sql = if filter.is_some() { " FILTER" } else { "" };
+    let name = format!("{}({distinct_sql}{arg_sql}){filter_sql}", function.sql());
+
+    let distinct = params.distinct && !function.is(ONCE);
+    Ok(LoweredAggregateCall { function, own: None, arg, filter, distinct, out: Field { name, ..output_field.clone() } })
+}
+
+/// Finds the function, and rejects the ORDER BY and DISTINCT that it does not support.
+fn resolve_builtin_aggregate(
+    name: &str,
+    params: &AggregateFunctionParams,
+    span: SqlSpan,
+) -> Result<AggregateFunction, PlannerError> {
+    let Some(function) = AggregateFunction::by_sql(name) else {
+        let supported: Vec<&str> =
+            AggregateFunction::ALL.iter().filter_map(|function| function.sql_names().first()).copied().collect();
+        return Err(PlannerError::new(format!("aggregate function {name} is not supported"), span)
+            .hint(format!("accepted: {}, LISTAGG, PERCENTILE, JSON_ARRAYAGG, JSON_OBJECTAGG", supported.join(", "))));
+    };
+
+    let sql = function.sql();
+    if !params.order_by.is_empty() {
+        return Err(PlannerError::new(format!("ORDER BY inside {sql} is not supported"), span)
+            .hint("values are aggregated in order of arrival"));
+    }
+    if params.distinct && matches!(function, AggregateFunction::FirstValue | AggregateFunction::LastValue) {
+        return Err(PlannerError::new(format!("{sql}(DISTINCT …) is not supported"), span)
+            .hint(format!("accepted: {sql}(column)")));
+    }
+    Ok(function)
+}
+
+/// None for a COUNT of all rows.
+fn lower_aggregate_argument(
+    function: AggregateFunction,
+    params: &AggregateFunctionParams,
+    relation: &PendingRelation,
+    schema: &DFSchema,
+    span: SqlSpan,
+) -> Result<Option<Expr>, PlannerError> {
+    let sql = function.sql();
+    let is_plain_count = function == AggregateFunction::Count && !params.distinct;
+    let arg = match params.args.as_slice() {
+        [arg] if is_plain_count && is_non_null_literal(arg) => return Ok(None),
+        [] if function == AggregateFunction::Count => return Ok(None),
+        [arg] => relation.over_base(expr::lower(arg, schema)?),
+        args => {
+            let message = format!("{sql} of {} columns is not supported", args.len());
+            return Err(PlannerError::new(message, span).hint("accepted: one column"));
+        }
+    };
+
+    let has_unsupported_type = (function == AggregateFunction::Collect && arg.ty.is_nested())
+        || matches!(arg.ty, DataType::Null | DataType::Interval);
+    if has_unsupported_type && !is_plain_count {
+        let distinct = if params.distinct { "DISTINCT " } else { "" };
+        let message = format!("{sql} takes one scalar value per row, found ({distinct}{})", arg.ty);
+        return Err(PlannerError::new(message, span).hint("accepted: a number, string, boolean, date or time"));
+    }
+    Ok(Some(arg))
+}
+
+/// Casts the argument to the type in which the function accumulates it.
+fn cast_aggregate_argument(function: AggregateFunction, arg: Expr, output_type: &DataType) -> Expr {
+    if function == AggregateFunction::Avg {
+        return exact(arg);
+    }
+
+    match function.result(&arg.ty) {
+        Ok(result_type) if result_type == arg.ty => to_type(arg, output_type),
+        Ok(DataType::Float64) if arg.ty.is_numeric() => to_type(arg, &DataType::Float64),
+        _ => arg,
+    }
 }
 
 /// Lowers the condition of an aggregate's FILTER clause.
-pub fn condition(filter: &DfExpr, rel: &PendingRelation, schema: &DFSchema) -> Result<Expr, PlannerError> {
-    let lowered = rel.over_base(expr::lower(filter, schema)?);
+#[deprecated(note = "RENAME condition lower_filter_clause")]
+pub fn condition(filter: &DfExpr, relation: &PendingRelation, schema: &DFSchema) -> Result<Expr, PlannerError> {
+    let lowered = relation.over_base(expr::lower(filter, schema)?);
     // DataFusion's type coercion casts any value to BOOLEAN, so check the type before that cast.
-    let made = match &lowered.kind {
+    let written_type = match &lowered.kind {
         ExprKind::Cast { input, .. } if matches!(filter, DfExpr::Cast(_)) => &input.ty,
         _ => &lowered.ty,
     };
-    if !matches!(made, DataType::Boolean | DataType::Null) {
-        let message = format!("FILTER takes a condition, found ({made})");
+    if !matches!(written_type, DataType::Boolean | DataType::Null) {
+        let message = format!("FILTER takes a condition, found ({written_type})");
         return Err(PlannerError::new(message, span_of(filter)).hint("accepted: FILTER (WHERE x > 1)"));
     }
     Ok(to_type(lowered, &DataType::Boolean))
@@ -469,46 +564,53 @@ pub fn condition(filter: &DfExpr, rel: &PendingRelation, schema: &DFSchema) -> R
 
 /// Lowers a call of a user-defined aggregate. Its arguments are packed into one ROW value, which is not NULL even if
 /// they all are.
+#[deprecated(note = "RENAME own_call lower_user_aggregate_call")]
 fn own_call(
-    own: &udf::CatalogFunction,
+    function: &udf::CatalogFunction,
     params: &AggregateFunctionParams,
-    name: &Field,
-    rel: &PendingRelation,
+    output_field: &Field,
+    relation: &PendingRelation,
     schema: &DFSchema,
     span: SqlSpan,
 ) -> Result<LoweredAggregateCall, PlannerError> {
-    let called = &own.name;
-    let refuse = |what: &str, hint: &str| Err(PlannerError::new(format!("{called}{what}"), span).hint(hint));
+    let name = &function.name;
     if params.distinct || !params.order_by.is_empty() {
-        return refuse(
-            " with DISTINCT or ORDER BY is not supported",
-            "accepted: a subquery with SELECT DISTINCT as its input",
-        );
+        return Err(PlannerError::new(format!("{name} with DISTINCT or ORDER BY is not supported"), span)
+            .hint("accepted: a subquery with SELECT DISTINCT as its input"));
     }
 
-    if rel.changelog && !own.retracts {
+    if relation.changelog && !function.retracts {
+        let message = format!("{name} does not support retraction, and this query updates rows");
         let hint = format!(
             "accepted: a module that exports `{}{REMOVE}`; or rows that are only inserted",
-            shown(&own.reference)
+            shown(&function.reference)
         );
-        return refuse(" does not support retraction, and this query updates rows", &hint);
+        return Err(PlannerError::new(message, span).hint(hint));
     }
 
-    let args = params.args.iter().zip(&own.arguments).map(|(arg, ty)| Ok(to_type(expr::lower(arg, schema)?, ty)));
-    let args = args.collect::<Result<Vec<_>, PlannerError>>()?;
-    let fields = args.iter().enumerate().map(|(i, arg)| Field::new(format!("f{i}"), arg.ty.clone(), true)).collect();
-    let row = Expr::call(Builtin::MakeRow.name(), args, DataType::Row(fields));
-    let arg = if params.args.is_empty() { None } else { Some(rel.over_base(row)) };
-    let filter = params.filter.as_deref().map(|filter| condition(filter, rel, schema)).transpose()?;
-    let texts: Vec<String> = params.args.iter().map(|arg| arg.schema_name().to_string()).collect();
-    let filtered = if filter.is_some() { " FILTER" } else { "" };
-    let out = Field { name: format!("{called}({}){filtered}", texts.join(", ")), ..name.clone() };
-    let function = AggregateFunction::Own;
-    let own = Some(own.reference.clone());
-    Ok(LoweredAggregateCall { function, own, arg, filter, distinct: false, out })
+    let mut args = Vec::new();
+    for (arg, ty) in params.args.iter().zip(&function.arguments) {
+        args.push(to_type(expr::lower(arg, schema)?, ty));
+    }
+
+    let row_fields =
+        args.iter().enumerate().map(|(index, arg)| Field::new(format!("f{index}"), arg.ty.clone(), true)).collect();
+    let row = Expr::call(Builtin::MakeRow.name(), args, DataType::Row(row_fields));
+
+    let args_sql: Vec<String> = params.args.iter().map(|arg| arg.schema_name().to_string()).collect();
+    let filter_sql = if params.filter.is_some() { " FILTER" } else { "" };
+    Ok(LoweredAggregateCall {
+        function: AggregateFunction::Own,
+        own: Some(function.reference.clone()),
+        arg: if params.args.is_empty() { None } else { Some(relation.over_base(row)) },
+        filter: params.filter.as_deref().map(|filter| condition(filter, relation, schema)).transpose()?,
+        distinct: false,
+        out: Field { name: format!("{name}({}){filter_sql}", args_sql.join(", ")), ..output_field.clone() },
+    })
 }
 
 /// Undoes DataFusion's cast of integers to DOUBLE for AVG, so that the sum is exact.
+#[deprecated(note = "RENAME exact widen_avg_argument")]
 fn exact(arg: Expr) -> Expr {
     match arg.kind {
         ExprKind::Cast { input, safe: false }
@@ -524,6 +626,7 @@ fn exact(arg: Expr) -> Expr {
 }
 
 /// Checks that a GROUP BY gives the same result for the rows that remain in a window as for their changelog.
+#[deprecated(note = "RENAME check_updating_window check_window_aggregate_over_changelog")]
 fn check_updating_window(is_by_window: bool, calls: &[LoweredAggregateCall]) -> Result<(), PlannerError> {
     use AggregateFunction::{ArrayAgg, FirstValue, LastValue};
 

@@ -4,14 +4,34 @@ use crate::lower::graph::{OperatorGraph, OutputPort};
 use ef_proto::connector::SinkConnector;
 use ef_proto::plan::{Federation, Learn, OperatorKind, Sink};
 
-/// Adds a branch that learns from `rows`. It ends in a sink that gets no rows, whose name identifies the bridge between the
-/// halves.
+/// Adds a branch that learns from `rows`. It ends in a sink that gets no rows, whose name identifies the bridge between
+/// the halves.
+#[deprecated(note = "RENAME add_learner add_federated_learner")]
 pub fn add_learner(graph: &mut OperatorGraph, learn: Learn, rows: Vec<OutputPort>, site: &str) {
-    let half = |merges, site: &str| learn.federation.clone().map(|it| Federation { merges, site: site.into(), ..it });
-    let sums = Learn { federation: half(false, site), ..learn.clone() };
-    let merge = Learn { federation: half(true, ""), args: vec![], label: None, ..learn.clone() };
+    let site_half = Learn {
+        federation: learn.federation.clone().map(|federation| Federation {
+            merges: false,
+            site: site.into(),
+            ..federation
+        }),
+        ..learn.clone()
+    };
+    let merging_half = Learn {
+        federation: learn.federation.clone().map(|federation| Federation {
+            merges: true,
+            site: String::new(),
+            ..federation
+        }),
+        args: vec![],
+        label: None,
+        ..learn.clone()
+    };
+
     let table = format!("model {}", learn.model.name);
     let sink = Sink { table, connector: SinkConnector::Blackhole, format: None, changelog: false, keys: vec![] };
-    let branch = [OperatorKind::Learn(sums), OperatorKind::Learn(merge), OperatorKind::Sink(sink)];
-    branch.into_iter().fold(rows, |ports, kind| vec![graph.add(kind, vec![ports], Federation::summary(), false)]);
+
+    let mut ports = rows;
+    for kind in [OperatorKind::Learn(site_half), OperatorKind::Learn(merging_half), OperatorKind::Sink(sink)] {
+        ports = vec![graph.add(kind, vec![ports], Federation::summary(), false)];
+    }
 }

@@ -1,5 +1,5 @@
-//! Translates nodes of the logical plan to operators, with one file per kind of node. A [`rel::PendingRelation`] describes
-//! the rows between them.
+//! Translates nodes of the logical plan to operators, with one file per kind of node. A [`rel::PendingRelation`]
+//! describes the rows between them.
 
 pub mod aggregate;
 pub mod changelog;
@@ -33,13 +33,12 @@ use crate::logical::nodes::{OperatorNode, WindowTvf};
 use crate::logical::pattern::MatchNode;
 use crate::logical::subquery;
 use crate::logical::temporal::TemporalNode;
-use crate::logical::temporal::TemporalVersion;
 use crate::logical::ttl::TtlNode;
 use crate::logical::unnest::UnnestNode;
 use crate::text::diagnose::datafusion;
 use crate::text::error::{PlannerError, SqlSpan};
 use datafusion_common::DFSchema;
-use datafusion_expr::{Distinct, Expr as DfExpr, LogicalPlan, Union};
+use datafusion_expr::{Distinct, Extension, Filter, LogicalPlan, Projection, Union};
 use ef_proto::expr::{Expr, ExprKind, LiteralValue};
 use ef_proto::placement::PlacementConstraint;
 use ef_proto::plan::OperatorKind;
@@ -57,15 +56,20 @@ pub struct RelationLowering<'a> {
     pub settings: &'a PlannerSettings,
     pub graph: OperatorGraph,
     pub sources: SourceLowering,
+    #[deprecated(note = "RENAME sides side_outputs")]
     pub sides: SideOutputs,
     /// The placement of lookup tables, by lookup operator.
+    #[deprecated(note = "RENAME places lookup_constraints")]
     pub places: BTreeMap<NodeId, PlacementConstraint>,
     /// Whether the plan node being lowered is the input of a filter, with only projections in between.
+    #[deprecated(note = "RENAME filtered feeds_filter")]
     pub filtered: bool,
     /// The right side (the versioned table) of the FOR SYSTEM_TIME AS OF join that is being lowered.
+    #[deprecated(note = "RENAME versions versioned_side")]
     pub versions: Option<Arc<LogicalPlan>>,
     /// Whether the plan node being translated is the right side of a temporal join, or feeds one only through nodes
     /// that pass row updates on unchanged.
+    #[deprecated(note = "RENAME versioned feeds_versions")]
     pub versioned: bool,
     /// Whether that temporal join is a broadcast join.
     pub is_broadcast: bool,
@@ -79,18 +83,43 @@ pub struct RelationLowering<'a> {
     pub updating_window: UpdatingWindow,
 }
 
-impl RelationLowering<'_> {
-    /// The state TTL for an input's rows: from a hint, or else the job's. None: unlimited.
-    pub fn ttl_ms(&self, rel: &PendingRelation) -> Option<u64> {
-        rel.ttl_ms.or(self.settings.state_ttl_ms).filter(|ms| *ms > 0)
+impl<'a> RelationLowering<'a> {
+    pub fn new(settings: &'a PlannerSettings, sources: SourceLowering) -> RelationLowering<'a> {
+        RelationLowering {
+            settings,
+            graph: OperatorGraph::default(),
+            sources,
+            sides: SideOutputs::default(),
+            places: BTreeMap::new(),
+            filtered: false,
+            versions: None,
+            versioned: false,
+            is_broadcast: false,
+            computes_versions: false,
+            needs_labels: false,
+            uses_geometries: false,
+            updating_window: UpdatingWindow::default(),
+        }
     }
 
+    /// The state TTL for an input's rows: from a hint, or else the job's. None: unlimited.
+    #[deprecated(note = "RENAME ttl_ms state_ttl_ms")]
+    pub fn ttl_ms(&self, relation: &PendingRelation) -> Option<u64> {
+        relation.ttl_ms.or(self.settings.state_ttl_ms).filter(|ms| *ms > 0)
+    }
+
+    /// Lowers a plan node and its inputs. The flags that describe the node's consumers are narrowed meanwhile.
+    #[deprecated(note = "RENAME plan lower_plan")]
     pub fn plan(&mut self, plan: &LogicalPlan) -> Result<PendingRelation, PlannerError> {
         use LogicalPlan::{Filter, Projection, SubqueryAlias, Window};
-        let above = (self.filtered, self.versioned, self.computes_versions);
+
+        let outer_feeds_filter = self.filtered;
+        let outer_feeds_versions = self.versioned;
+        let outer_computes_versions = self.computes_versions;
+
         self.filtered &= matches!(plan, Filter(_) | Projection(_) | SubqueryAlias(_) | Window(_));
-        let is_side = self.versions.as_deref().is_some_and(|side| std::ptr::eq(side, plan));
-        self.versioned = (self.versioned || is_side) && versions::keeps_versions(plan);
+        let is_versioned_side = self.versions.as_deref().is_some_and(|side| std::ptr::eq(side, plan));
+        self.versioned = (self.versioned || is_versioned_side) && versions::keeps_versions(plan);
         self.computes_versions = self.versioned && (self.computes_versions || versions::computes_from_text(plan));
 
         let is_tvf = matches!(plan, LogicalPlan::Extension(extension) if extension.node.as_any().is::<WindowTvf>());
@@ -98,224 +127,228 @@ impl RelationLowering<'_> {
             self.updating_window = UpdatingWindow::Refused;
         }
 
-        let planned = self.node(plan);
-        (self.filtered, self.versioned, self.computes_versions) = above;
-        planned
+        let lowered = self.node(plan);
+
+        self.filtered = outer_feeds_filter;
+        self.versioned = outer_feeds_versions;
+        self.computes_versions = outer_computes_versions;
+        lowered
     }
 
     /// Translates a plan node for a consumer that accepts no updates. If its output is a changelog with only
     /// insertions, the row kind column is removed.
+    #[deprecated(note = "RENAME rows lower_preferring_insert_only")]
     pub fn rows(&mut self, plan: &LogicalPlan) -> Result<PendingRelation, PlannerError> {
-        let mut rel = self.plan(plan)?;
-        rel.plain(&mut self.graph)?;
-        Ok(rel)
+        let mut relation = self.plan(plan)?;
+        relation.plain(&mut self.graph)?;
+        Ok(relation)
     }
 
-    /// Like [`RelationLowering::rows`], but fails if the rows have updates. `what` names the consumer in the error.
+    /// Like [`Self::lower_preferring_insert_only`], but fails if the rows have updates. The error names `consumer`.
+    #[deprecated(note = "RENAME final_rows lower_requiring_insert_only")]
     pub fn final_rows(
         &mut self,
         plan: &LogicalPlan,
-        what: &str,
+        consumer: &str,
         span: SqlSpan,
     ) -> Result<PendingRelation, PlannerError> {
-        let rel = self.rows(plan)?;
-        if rel.changelog { Err(takes_no_changelog(what, span)) } else { Ok(rel) }
+        let relation = self.rows(plan)?;
+        if relation.changelog { Err(takes_no_changelog(consumer, span)) } else { Ok(relation) }
     }
 
-    pub fn node(&mut self, plan: &LogicalPlan) -> Result<PendingRelation, PlannerError> {
+    #[deprecated(note = "RENAME node lower_node_by_kind")]
+    fn node(&mut self, plan: &LogicalPlan) -> Result<PendingRelation, PlannerError> {
         match plan {
-            LogicalPlan::TableScan(scan) => {
-                let usage = match self.versioned {
-                    true if self.is_broadcast && self.filtered => source::ScanUsage::FilteredCopy,
-                    true if self.computes_versions => source::ScanUsage::ComputedVersions,
-                    true => source::ScanUsage::Versions,
-                    false => source::ScanUsage::Rows,
-                };
-                self.sources.scan(scan, usage, &mut self.graph)
-            }
+            LogicalPlan::TableScan(scan) => self.sources.scan(scan, self.current_scan_usage(), &mut self.graph),
+            LogicalPlan::Values(values) => self.values(values),
+            LogicalPlan::EmptyRelation(empty) if empty.produce_one_row => Ok(self.numbered_rows(1)),
+
             LogicalPlan::Projection(projection) => {
-                let mut rel = self.plan(&projection.input)?;
-                let exprs = self.exprs(&projection.expr, projection.input.schema())?;
-                rel.project(exprs, fields(&projection.schema), &mut self.graph)?;
-                Ok(rel)
+                let input = self.plan(&projection.input)?;
+                self.apply_projection(input, projection)
             }
-            LogicalPlan::Filter(filter) => {
-                let above = std::mem::replace(&mut self.filtered, true);
-                let mut rel = self.plan(&filter.input)?;
-                let predicate = expr::lower(&filter.predicate, filter.input.schema())?;
-                if predicate.kind == ExprKind::Literal(LiteralValue::Boolean(true)) {
-                    return Ok(rel);
-                }
-                rel.restrict(expr::to_type(predicate, &DataType::Boolean), &mut self.graph)?;
-                if !above && rel.numbering.as_ref().is_some_and(PendingRowNumber::is_certain) {
-                    rel.make(&mut self.graph)?;
-                }
-                Ok(rel)
-            }
+            LogicalPlan::Filter(filter) => self.lower_filter(filter),
             LogicalPlan::SubqueryAlias(alias) => self.plan(&alias.input),
             LogicalPlan::Subquery(subquery) => self.plan(&subquery.subquery),
             LogicalPlan::Union(union) => self.union(union),
+
             LogicalPlan::Aggregate(aggregate) => match subquery::value(aggregate) {
                 Some(value) => self.only_row(aggregate, value),
                 None => self.aggregate(aggregate),
             },
             LogicalPlan::Distinct(Distinct::All(input)) => {
-                let rel = self.plan(input)?;
-                let keys = (0..rel.columns.len()).map(|i| (rel.columns[i].clone(), rel.names[i].clone())).collect();
-                self.grouped(rel, keys, vec![])
+                let relation = self.plan(input)?;
+                let keys = relation.named_columns();
+                self.grouped(relation, keys, vec![])
             }
             LogicalPlan::Join(join) => self.join(join),
             LogicalPlan::Window(window) => self.windows(window),
             LogicalPlan::Limit(limit) => self.limited(limit),
             LogicalPlan::Sort(sort) => self.sorted(sort),
-            LogicalPlan::Values(values) => self.values(values),
-            LogicalPlan::EmptyRelation(empty) if empty.produce_one_row => Ok(self.numbered_rows(1)),
-            LogicalPlan::Extension(extension) => {
-                let node = extension.node.as_any();
-                if let Some(tvf) = node.downcast_ref::<WindowTvf>() {
-                    self.window(tvf)
-                } else if let Some(call) = node.downcast_ref::<OperatorNode>() {
-                    self.operator(call)
-                } else if let Some(unnest) = node.downcast_ref::<UnnestNode>() {
-                    self.unnest(unnest)
-                } else if let Some(pattern) = node.downcast_ref::<MatchNode>() {
-                    self.recognize(pattern)
-                } else if let Some(join) = node.downcast_ref::<TemporalNode>() {
-                    let above = self.versions.replace(join.right.clone());
-                    let was_broadcast =
-                        std::mem::replace(&mut self.is_broadcast, matches!(join.versions, TemporalVersion::Newest(_)));
-                    let joined = self.temporal_join(join);
-                    self.is_broadcast = was_broadcast;
-                    self.versions = above;
-                    joined
-                } else if let Some(changelog) = node.downcast_ref::<ChangelogNode>() {
-                    self.changelog(changelog)
-                } else if let Some(kept) = node.downcast_ref::<TtlNode>() {
-                    let mut rel = self.plan(&kept.input)?;
-                    rel.ttl_ms = Some(kept.ms.unsigned_abs());
-                    Ok(rel)
-                } else {
-                    Err(PlannerError::new(format!("{} is not supported", extension.node.name()), SqlSpan::UNKNOWN))
-                }
-            }
+
+            LogicalPlan::Extension(extension) => self.lower_extension(extension),
             other => Err(unsupported(other)),
         }
     }
 
-    pub fn exprs(&self, exprs: &[DfExpr], schema: &DFSchema) -> Result<Vec<Expr>, PlannerError> {
-        exprs.iter().map(|expr| expr::lower(expr, schema)).collect()
+    fn current_scan_usage(&self) -> source::ScanUsage {
+        if !self.versioned {
+            source::ScanUsage::Rows
+        } else if self.is_broadcast && self.filtered {
+            source::ScanUsage::FilteredCopy
+        } else if self.computes_versions {
+            source::ScanUsage::ComputedVersions
+        } else {
+            source::ScanUsage::Versions
+        }
+    }
+
+    fn lower_filter(&mut self, filter: &Filter) -> Result<PendingRelation, PlannerError> {
+        let has_outer_filter = std::mem::replace(&mut self.filtered, true);
+        let mut relation = self.plan(&filter.input)?;
+
+        let predicate = expr::lower(&filter.predicate, filter.input.schema())?;
+        if predicate.kind == ExprKind::Literal(LiteralValue::Boolean(true)) {
+            return Ok(relation);
+        }
+
+        relation.restrict(expr::to_type(predicate, &DataType::Boolean), &mut self.graph)?;
+        if !has_outer_filter && relation.numbering.as_ref().is_some_and(PendingRowNumber::is_certain) {
+            relation.make(&mut self.graph)?;
+        }
+        Ok(relation)
+    }
+
+    /// Lowers one of the nodes that this planner adds to DataFusion's.
+    fn lower_extension(&mut self, extension: &Extension) -> Result<PendingRelation, PlannerError> {
+        let node = extension.node.as_any();
+
+        if let Some(tvf) = node.downcast_ref::<WindowTvf>() {
+            self.window(tvf)
+        } else if let Some(call) = node.downcast_ref::<OperatorNode>() {
+            self.operator(call)
+        } else if let Some(unnest) = node.downcast_ref::<UnnestNode>() {
+            self.unnest(unnest)
+        } else if let Some(pattern) = node.downcast_ref::<MatchNode>() {
+            self.recognize(pattern)
+        } else if let Some(join) = node.downcast_ref::<TemporalNode>() {
+            self.temporal_join(join)
+        } else if let Some(changelog) = node.downcast_ref::<ChangelogNode>() {
+            self.changelog(changelog)
+        } else if let Some(hint) = node.downcast_ref::<TtlNode>() {
+            let mut relation = self.plan(&hint.input)?;
+            relation.ttl_ms = Some(hint.ms.unsigned_abs());
+            Ok(relation)
+        } else {
+            Err(PlannerError::new(format!("{} is not supported", extension.node.name()), SqlSpan::UNKNOWN))
+        }
+    }
+
+    fn apply_projection(
+        &mut self,
+        mut relation: PendingRelation,
+        projection: &Projection,
+    ) -> Result<PendingRelation, PlannerError> {
+        let input_schema = projection.input.schema();
+        let exprs = projection.expr.iter().map(|expr| expr::lower(expr, input_schema)).collect::<Result<_, _>>()?;
+
+        relation.project(exprs, fields(&projection.schema), &mut self.graph)?;
+        Ok(relation)
     }
 
     /// Lowers UNION ALL. It needs no operator: the inputs become several edges into the next one.
+    #[deprecated(note = "RENAME union lower_union")]
     pub fn union(&mut self, union: &Union) -> Result<PendingRelation, PlannerError> {
-        let mut names = fields(&union.schema);
         // The union's schema is older than the outer joins that replace subqueries, which make columns nullable.
+        let mut output_fields = fields(&union.schema);
         for input in &union.inputs {
-            names
-                .iter_mut()
-                .zip(input.schema().fields())
-                .for_each(|(name, field)| name.nullable |= field.is_nullable());
+            for (field, input_field) in output_fields.iter_mut().zip(input.schema().fields()) {
+                field.nullable |= input_field.is_nullable();
+            }
         }
 
-        let mut rels = Vec::with_capacity(union.inputs.len());
+        let mut branches = Vec::with_capacity(union.inputs.len());
         for input in &union.inputs {
-            let mut rel = self.plan(input)?;
-            let columns = ProjectionBuilder::of(&rel).exprs.into_iter();
-            let typed = columns.zip(&names).map(|(column, name)| expr::to_type(column, &name.ty)).collect();
-            rel.project(typed, names.clone(), &mut self.graph)?;
-            rel.make(&mut self.graph)?;
-            // Drop the source columns that were carried along for the `'late.table'` output, because their positions
-            // differ between the UNION's inputs.
-            if rel.base.len() > names.len() {
-                rel.carry = None;
-                rel.make(&mut self.graph)?;
-            }
-            rels.push(rel);
+            branches.push(self.lower_union_branch(input, &output_fields)?);
         }
 
-        let changelog = rels.iter().any(|rel| rel.changelog);
-        let inserts = rels.iter().all(|rel| rel.inserts || !rel.changelog);
-        let mut all: Option<PendingRelation> = None;
-        for mut rel in rels {
-            if changelog && !rel.changelog {
-                rel.ports = self.graph.with_op(rel.ports, &rel.base);
-                rel.changelog = true;
+        let is_changelog = branches.iter().any(|branch| branch.changelog);
+        let is_insert_only = branches.iter().all(|branch| branch.inserts || !branch.changelog);
+        for branch in &mut branches {
+            if is_changelog && !branch.changelog {
+                branch.ports = self.graph.with_op(std::mem::take(&mut branch.ports), &branch.base);
+                branch.changelog = true;
             }
-
-            rel.inserts = inserts;
-            match &mut all {
-                None => all = Some(rel),
-                Some(first) => {
-                    first.ports.extend(rel.ports);
-                    first.carry = first.carry.take().filter(|carry| rel.carry.as_ref() == Some(carry));
-                    let same = first.windowing == rel.windowing;
-                    for (role, other) in first.roles.iter_mut().zip(&rel.roles) {
-                        if role != other || !same && *role != ColumnTimeRole::Rowtime {
-                            *role = ColumnTimeRole::Plain;
-                        }
-                    }
-                    if !same {
-                        first.windowing = None;
-                    }
-                }
-            }
+            branch.inserts = is_insert_only;
         }
-        all.ok_or_else(|| PlannerError::new("a UNION has no inputs", SqlSpan::UNKNOWN))
+
+        branches
+            .into_iter()
+            .reduce(merge_union_branches)
+            .ok_or_else(|| PlannerError::new("a UNION has no inputs", SqlSpan::UNKNOWN))
     }
 
+    /// Lowers one input, and casts its columns to the types of the union.
+    fn lower_union_branch(
+        &mut self,
+        input: &LogicalPlan,
+        output_fields: &[Field],
+    ) -> Result<PendingRelation, PlannerError> {
+        let mut branch = self.plan(input)?;
+        let casts = ProjectionBuilder::of(&branch)
+            .exprs
+            .into_iter()
+            .zip(output_fields)
+            .map(|(column, field)| expr::to_type(column, &field.ty))
+            .collect();
+        branch.project(casts, output_fields.to_vec(), &mut self.graph)?;
+        branch.make(&mut self.graph)?;
+
+        // Drop the source columns that were carried along for the `'late.table'` output, because their positions differ
+        // between the UNION's inputs.
+        if branch.base.len() > output_fields.len() {
+            branch.carry = None;
+            branch.make(&mut self.graph)?;
+        }
+        Ok(branch)
+    }
+
+    #[deprecated(note = "RENAME operator lower_table_function")]
     pub fn operator(&mut self, node: &OperatorNode) -> Result<PendingRelation, PlannerError> {
-        let needs_labels = match node.kind() {
-            // A reward arrives with its row, and the action must not wait.
-            OperatorKind::Learn(learn) => learn.label.is_some() && learn.learner.policy.is_none(),
-            // The other readers of a shared call must not wait.
-            _ => self.needs_labels && node.shared.is_none(),
-        };
-        let above = std::mem::replace(&mut self.needs_labels, needs_labels);
-        let rel = self.final_rows(&node.input, node.operator.function(), node.span);
-        self.needs_labels = above;
-        let mut rel = rel?;
+        let mut input = self.lower_table_function_input(node)?;
         let args = node.arg_indices().map_err(datafusion)?;
-        let time = node.operator.time_arg();
-        if time.is_some() {
+        let time_arg = node.operator.time_arg();
+        if time_arg.is_some() {
             // This table function assigns a new event time. Rows that are late by the new time do not belong in the
             // source's `'late.table'`, so stop forwarding the source columns for that output.
-            rel.carry = None;
-            if !self.graph.has_event_time(&rel.ports) {
+            input.carry = None;
+            if !self.graph.has_event_time(&input.ports) {
                 let message = format!("{}: an input table is unbounded and has no watermark", node.operator.function());
                 return Err(PlannerError::new(message, node.span)
                     .hint("accepted: a WATERMARK FOR the time column of the input table"));
             }
         }
-        // Arguments that need a cast to the table function's declared types are appended as extra columns after the
-        // input columns.
-        let visible = rel.columns.len();
-        let ProjectionBuilder { mut exprs, mut names } = ProjectionBuilder::of(&rel);
-        let mut at = Vec::with_capacity(args.len());
-        for (number, arg) in args.into_iter().enumerate() {
-            let Some(declared) = node.operator.arg_type(number).filter(|ty| **ty != rel.columns[arg].ty) else {
-                at.push(arg);
-                continue;
-            };
-            at.push(exprs.len());
-            exprs.push(expr::to_type(Expr::column(arg, rel.columns[arg].ty.clone()), declared));
-            names.push(Field::new(&rel.names[arg].name, declared.clone(), true));
+
+        let visible_count = input.columns.len();
+        let arg_columns = self.cast_table_function_args(&mut input, node, args)?;
+
+        let output_fields = fields(&node.schema);
+        let mut schema = input.base.clone();
+        schema.fields.extend(output_fields.iter().skip(visible_count).cloned());
+        if let Some(time_arg) = time_arg {
+            for (field, output_field) in schema.fields.iter_mut().zip(&output_fields) {
+                field.nullable |= output_field.nullable;
+            }
+            input.roles.fill(ColumnTimeRole::Plain);
+            input.roles[arg_columns[time_arg]] = ColumnTimeRole::Rowtime;
+            input.windowing = None;
         }
-        rel.project(exprs, names, &mut self.graph)?;
-        rel.make(&mut self.graph)?;
-        let mut schema = rel.base.clone();
-        schema.fields.extend(fields(&node.schema).into_iter().skip(visible));
-        if let Some(time) = time {
-            schema
-                .fields
-                .iter_mut()
-                .zip(fields(&node.schema))
-                .for_each(|(field, made)| field.nullable |= made.nullable);
-            rel.roles.fill(ColumnTimeRole::Plain);
-            (rel.roles[at[time]], rel.windowing) = (ColumnTimeRole::Rowtime, None);
-        }
-        let kind = match (node.operator.federated_scoring(&at), node.operator.make(at, self.ttl_ms(&rel))) {
+
+        // A federated learner becomes a branch of its own, and the query's rows are scored with its newest version.
+        let federated_scoring = node.operator.federated_scoring(&arg_columns);
+        let kind = match (federated_scoring, node.operator.make(arg_columns, self.ttl_ms(&input))) {
             (Some(score), OperatorKind::Learn(learn)) => {
-                federated::add_learner(&mut self.graph, learn, rel.ports.clone(), &self.sources.site);
+                federated::add_learner(&mut self.graph, learn, input.ports.clone(), &self.sources.site);
                 OperatorKind::Score(score)
             }
             (_, kind) => kind,
@@ -326,40 +359,102 @@ impl RelationLowering<'_> {
             && let Some(column) = learn.time
             && since(PlannerEdition::Fourth)
         {
-            self.add_time_sort(&mut rel, column, Vec::new());
+            self.add_time_sort(&mut input, column, Vec::new());
         }
 
-        let port = self.graph.add(kind, vec![rel.ports.clone()], schema.clone(), false);
-        let mut out = PendingRelation::of(vec![port], schema, false);
-        out.roles[..rel.roles.len()].copy_from_slice(&rel.roles);
-        out.windowing = rel.windowing;
-        let outputs = rel.base.len()..out.base.len();
-        out.columns = (0..visible).chain(outputs).map(|i| out.base.column(i)).collect();
-        out.names = fields(&node.schema);
-        out.carry = rel.carry;
-        Ok(out)
+        let port = self.graph.add(kind, vec![input.ports.clone()], schema.clone(), false);
+        let result_columns = input.base.len()..schema.len();
+        let mut output = PendingRelation::of(vec![port], schema, false);
+        output.inherit_time_attributes(&input);
+        output.select_base_columns((0..visible_count).chain(result_columns));
+        output.names = output_fields;
+        output.carry = input.carry;
+        Ok(output)
+    }
+
+    fn lower_table_function_input(&mut self, node: &OperatorNode) -> Result<PendingRelation, PlannerError> {
+        let outer_needs_labels = self.needs_labels;
+        self.needs_labels = match node.kind() {
+            // A reward arrives with its row, and the action must not wait.
+            OperatorKind::Learn(learn) => learn.label.is_some() && learn.learner.policy.is_none(),
+            // The other readers of a shared call must not wait.
+            _ => outer_needs_labels && node.shared.is_none(),
+        };
+
+        let input = self.final_rows(&node.input, node.operator.function(), node.span);
+        self.needs_labels = outer_needs_labels;
+        input
+    }
+
+    /// Materializes the input, and returns the column of each argument. Arguments that need a cast to the table
+    /// function's declared types are appended as extra columns.
+    fn cast_table_function_args(
+        &mut self,
+        input: &mut PendingRelation,
+        node: &OperatorNode,
+        mut arg_columns: Vec<usize>,
+    ) -> Result<Vec<usize>, PlannerError> {
+        let mut projection = ProjectionBuilder::of(input);
+        for (position, column) in arg_columns.iter_mut().enumerate() {
+            if let Some(declared) = node.operator.arg_type(position)
+                && *declared != input.columns[*column].ty
+            {
+                let argument = Expr::column(*column, input.columns[*column].ty.clone());
+                projection.exprs.push(expr::to_type(argument, declared));
+                projection.names.push(Field::new(&input.names[*column].name, declared.clone(), true));
+                *column = projection.exprs.len() - 1;
+            }
+        }
+
+        input.materialize_projection(projection, &mut self.graph)?;
+        Ok(arg_columns)
     }
 }
 
 /// The output columns of a plan node. Types that only DataFusion has are replaced by their counterpart; the lowered
 /// expressions determine the final types.
+#[deprecated(note = "RENAME fields convert_fields")]
 pub fn fields(schema: &DFSchema) -> Vec<Field> {
-    let field = |field: &arrow_schema::FieldRef| {
-        let ty = DataType::from_arrow(field.data_type()).unwrap_or(DataType::Null);
-        Field::new(field.name(), ty, field.is_nullable())
-    };
-    schema.fields().iter().map(field).collect()
+    schema
+        .fields()
+        .iter()
+        .map(|field| {
+            let ty = DataType::from_arrow(field.data_type()).unwrap_or(DataType::Null);
+            Field::new(field.name(), ty, field.is_nullable())
+        })
+        .collect()
 }
 
-pub fn takes_no_changelog(what: &str, span: SqlSpan) -> PlannerError {
-    PlannerError::new(format!("{what} over rows that are updated later is not supported"), span).hint(
+/// Keeps only the time attributes, windows and late-row columns on which both branches agree.
+fn merge_union_branches(mut merged: PendingRelation, branch: PendingRelation) -> PendingRelation {
+    merged.ports.extend(branch.ports);
+    if merged.carry != branch.carry {
+        merged.carry = None;
+    }
+
+    let has_same_windows = merged.windowing == branch.windowing;
+    for (role, branch_role) in merged.roles.iter_mut().zip(&branch.roles) {
+        if role != branch_role || (!has_same_windows && *role != ColumnTimeRole::Rowtime) {
+            *role = ColumnTimeRole::Plain;
+        }
+    }
+    if !has_same_windows {
+        merged.windowing = None;
+    }
+    merged
+}
+
+#[deprecated(note = "RENAME takes_no_changelog updating_input_error")]
+pub fn takes_no_changelog(consumer: &str, span: SqlSpan) -> PlannerError {
+    PlannerError::new(format!("{consumer} over rows that are updated later is not supported"), span).hint(
         "only rows that are never updated are accepted, such as the results of a GROUP BY on window_start \
          and window_end, or of a query without GROUP BY",
     )
 }
 
+#[deprecated(note = "RENAME unsupported unsupported_plan_error")]
 fn unsupported(plan: &LogicalPlan) -> PlannerError {
-    let (what, hint) = match plan {
+    let (feature, hint) = match plan {
         LogicalPlan::EmptyRelation(_) => {
             ("a query that reads no table", "a FROM with a table, and a WHERE that can be true")
         }
@@ -367,5 +462,5 @@ fn unsupported(plan: &LogicalPlan) -> PlannerError {
         LogicalPlan::Distinct(_) => ("SELECT DISTINCT ON", "SELECT DISTINCT, or GROUP BY with FIRST_VALUE"),
         _ => ("this statement", "a SELECT over tables and views"),
     };
-    PlannerError::new(format!("{what} is not supported"), SqlSpan::UNKNOWN).hint(format!("accepted: {hint}"))
+    PlannerError::new(format!("{feature} is not supported"), SqlSpan::UNKNOWN).hint(format!("accepted: {hint}"))
 }

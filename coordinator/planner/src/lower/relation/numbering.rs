@@ -6,7 +6,8 @@ use crate::text::error::SqlSpan;
 use ef_proto::expr::{BinaryOp, Expr, ExprKind, LiteralValue};
 use ef_proto::plan::{SortColumn, TimeDomain};
 
-/// A ROW_NUMBER() call whose operator has not been created yet, because a later condition such as `rn <= 3` may still limit it.
+/// A ROW_NUMBER() call whose operator has not been created yet, because a later condition such as `rn <= 3` may still
+/// limit it.
 #[derive(Clone, Debug)]
 pub struct PendingRowNumber {
     pub keys: Vec<usize>,
@@ -16,86 +17,106 @@ pub struct PendingRowNumber {
     pub ttl_ms: Option<u64>,
     /// Set if ROW_NUMBER() is ordered by time, ascending: rows can then be numbered without a limit, and the first row
     /// of a key is never retracted.
+    #[deprecated(note = "RENAME time ascending_time")]
     pub time: Option<TimeDomain>,
-    /// Set if ROW_NUMBER() is ordered by time, descending: among rows with equal times, the last to arrive counts as the newest.
+    /// Set if ROW_NUMBER() is ordered by time, descending: among rows with equal times, the last to arrive counts as
+    /// the newest.
+    #[deprecated(note = "RENAME newest descending_time")]
     pub newest: Option<TimeDomain>,
     /// Whether the rows have no sort order: they are numbered as they arrive, and none is retracted.
+    #[deprecated(note = "RENAME any is_unordered")]
     pub any: bool,
     /// Set if the PARTITION BY keys include a window: the index of the `window_end` column, and the window definition.
     pub window: Option<(usize, RelationWindowing)>,
     /// The event time column, if ROW_NUMBER() is ordered by it, descending.
+    #[deprecated(note = "RENAME latest descending_time_column")]
     pub latest: Option<usize>,
     /// The SQL position of the call.
     pub span: SqlSpan,
 }
 
 impl PendingRowNumber {
-    /// If this ROW_NUMBER() keeps only the latest row of each key by event time, returns the time column and the key columns.
+    /// If this ROW_NUMBER() keeps only the latest row of each key by event time, returns the time column and the key
+    /// columns.
+    #[deprecated(note = "RENAME versions latest_row_time_and_keys")]
     pub fn versions(&self) -> Option<(usize, &[usize])> {
-        Some((self.latest.filter(|_| self.limit == Some(1) && !self.retracting)?, &self.keys))
+        if self.limit != Some(1) || self.retracting {
+            return None;
+        }
+        Some((self.latest?, &self.keys))
     }
 
     /// Whether this ROW_NUMBER() still waits for a condition that limits the row numbers.
+    #[deprecated(note = "RENAME waits is_waiting_for_limit")]
     pub fn waits(&self) -> bool {
         self.limit.is_none()
     }
 
     /// Whether the operator for this ROW_NUMBER() is already determined, so that later conditions on the row number
     /// cannot change it.
+    #[deprecated(note = "RENAME is_certain is_operator_determined")]
     pub fn is_certain(&self) -> bool {
         if self.limit.is_some() { self.window.is_some() } else { self.time.is_some() }
     }
 
-    /// Extracts the row limit from a filter condition, in which column `at` is the row number. Returns the remaining condition.
-    pub fn restrict(&mut self, predicate: Expr, at: usize) -> Option<Expr> {
+    /// Extracts the row limit from a filter condition. Returns the remaining condition.
+    #[deprecated(note = "RENAME restrict extract_limit")]
+    pub fn restrict(&mut self, predicate: Expr, row_number_column: usize) -> Option<Expr> {
         if let ExprKind::Binary { op: BinaryOp::And, left, right } = predicate.kind {
-            let left = self.restrict(*left, at);
-            let right = self.restrict(*right, at);
+            let left = self.restrict(*left, row_number_column);
+            let right = self.restrict(*right, row_number_column);
             return left.into_iter().chain(right).reduce(Expr::and);
         }
-        let Some((limit, is_all)) = bound(&predicate, at) else { return Some(predicate) };
-        self.limit = Some(self.limit.map_or(limit, |known| known.min(limit)));
-        (!is_all).then_some(predicate)
+
+        let Some(RowLimit { limit, replaces_predicate }) = find_row_limit(&predicate, row_number_column) else {
+            return Some(predicate);
+        };
+        self.limit = Some(self.limit.map_or(limit, |previous| previous.min(limit)));
+        if replaces_predicate { None } else { Some(predicate) }
     }
 }
 
-/// The highest ROW_NUMBER() value that satisfies a predicate such as `rn <= 3`, and whether all lower values satisfy it too.
-fn bound(predicate: &Expr, at: usize) -> Option<(u64, bool)> {
+/// What a predicate such as `rn <= 3` implies for the row number.
+struct RowLimit {
+    /// The highest row number that satisfies the predicate.
+    limit: u64,
+    /// Whether all lower row numbers satisfy it too.
+    replaces_predicate: bool,
+}
+
+fn find_row_limit(predicate: &Expr, row_number_column: usize) -> Option<RowLimit> {
     let (op, left, right) = match &predicate.kind {
         // DataFusion's optimizer replaces a row number condition that is never true by FALSE or NULL.
-        ExprKind::Literal(LiteralValue::Boolean(false) | LiteralValue::Null) => return Some((1, false)),
+        ExprKind::Literal(LiteralValue::Boolean(false) | LiteralValue::Null) => {
+            return Some(RowLimit { limit: 1, replaces_predicate: false });
+        }
         ExprKind::Binary { op: BinaryOp::Or, left, right } => {
-            return Some((bound(left, at)?.0.max(bound(right, at)?.0), false));
+            let left = find_row_limit(left, row_number_column)?;
+            let right = find_row_limit(right, row_number_column)?;
+            return Some(RowLimit { limit: left.limit.max(right.limit), replaces_predicate: false });
         }
-        ExprKind::Binary { op, left, right } => (op, left, right),
+        ExprKind::Binary { op, left, right } => (*op, left, right),
         _ => return None,
     };
 
-    let number = |expr: &Expr| match expr.kind {
-        ExprKind::Literal(LiteralValue::Int(value)) => Some(value),
-        _ => None,
-    };
-
-    let (op, value) = match (column_of(left), column_of(right)) {
-        (Some(column), _) if column == at => (*op, number(right)?),
-        (_, Some(column)) if column == at => {
-            let turned = match op {
-                BinaryOp::Gt => BinaryOp::Lt,
-                BinaryOp::GtEq => BinaryOp::LtEq,
-                BinaryOp::Eq => BinaryOp::Eq,
-                _ => return None,
-            };
-            (turned, number(left)?)
-        }
-        _ => return None,
-    };
-
+    let is_number_left = column_of(left) == Some(row_number_column);
+    let is_number_right = column_of(right) == Some(row_number_column);
     let limit = match op {
-        BinaryOp::Lt => value - 1,
-        BinaryOp::LtEq | BinaryOp::Eq => value,
+        BinaryOp::Lt if is_number_left => as_integer_literal(right)? - 1,
+        BinaryOp::LtEq | BinaryOp::Eq if is_number_left => as_integer_literal(right)?,
+        BinaryOp::Gt if is_number_right => as_integer_literal(left)? - 1,
+        BinaryOp::GtEq | BinaryOp::Eq if is_number_right => as_integer_literal(left)?,
         _ => return None,
     };
 
     // Row numbers start at 1, so for a limit below 1 the condition is kept and rejects every row.
-    Some((limit.max(1) as u64, limit >= 1 && (op != BinaryOp::Eq || limit == 1)))
+    let replaces_predicate = limit >= 1 && (op != BinaryOp::Eq || limit == 1);
+    Some(RowLimit { limit: limit.max(1) as u64, replaces_predicate })
+}
+
+fn as_integer_literal(expr: &Expr) -> Option<i64> {
+    match expr.kind {
+        ExprKind::Literal(LiteralValue::Int(value)) => Some(value),
+        _ => None,
+    }
 }

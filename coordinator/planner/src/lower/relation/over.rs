@@ -1,25 +1,34 @@
 //! Lowers `f(…) OVER (PARTITION BY … ORDER BY time …)`, which appends to each row the results over its preceding rows.
 
-use super::aggregate::{LoweredAggregateCall, call_of};
+use super::aggregate::call_of;
 use super::rel::{PendingRelation, ProjectionBuilder};
-use super::{RelationLowering, expr, fields, takes_no_changelog};
+use super::{RelationLowering, expr, fields};
 use crate::functions::LIBRARY;
 use crate::logical::time::{TimeAttributeKind, attribute, no_order, order};
 use crate::text::diagnose::span_of;
 use crate::text::error::{PlannerError, SqlSpan};
-use datafusion_common::ScalarValue;
+use datafusion_common::{DFSchema, ScalarValue};
 use datafusion_expr::expr::{AggregateFunction, Sort as SortExpr, WindowFunction};
 use datafusion_expr::{Expr as DfExpr, Sort, Window, WindowFrameBound, WindowFrameUnits, WindowFunctionDefinition};
 use ef_proto::expr::{ExprKind, LiteralValue};
 use ef_proto::plan::{
     self, FrameUnit, FramedAggregate, LagCall, OperatorKind, Over, OverCall, OverFrame, SortColumn, TimeDomain, TopN,
 };
-use ef_proto::schema::DataType;
+use ef_proto::schema::{DataType, Field};
 
 /// The name of a helper column that holds the computed argument of an OVER aggregate.
 const ARGUMENT: &str = "argument";
 
+/// What the rows of an OVER window are ordered by.
+enum OverOrder {
+    /// A time attribute: each row's results are final.
+    Time(TimeDomain),
+    /// Another column: a new row updates the results of the rows after it.
+    Value(SortColumn),
+}
+
 impl RelationLowering<'_> {
+    #[deprecated(note = "RENAME windows lower_over_window")]
     pub fn windows(&mut self, window: &Window) -> Result<PendingRelation, PlannerError> {
         let calls: Vec<&WindowFunction> = window.window_expr.iter().filter_map(function).collect();
         let span = window.window_expr.first().map_or(SqlSpan::UNKNOWN, span_of);
@@ -30,158 +39,140 @@ impl RelationLowering<'_> {
             return self.numbered(window, is_filtered);
         }
 
-        let first =
-            calls.first().ok_or_else(|| PlannerError::new("an OVER window without a function is not allowed", span))?;
-        let value = value(first, window);
-        let mut rel = if value.is_some() { self.plan(&window.input)? } else { self.rows(&window.input)? };
-        if rel.changelog && value.is_none() {
-            return Err(takes_no_changelog("an OVER window", span));
-        }
+        let Some(first_call) = calls.first() else {
+            return Err(PlannerError::new("an OVER window without a function is not allowed", span));
+        };
+        let value_sort = value(first_call, window);
+        let mut input = if value_sort.is_some() {
+            self.plan(&window.input)?
+        } else {
+            self.final_rows(&window.input, "an OVER window", span)?
+        };
+        input.carry = None;
+        input.make(&mut self.graph)?;
 
-        rel.carry = None;
-        rel.make(&mut self.graph)?;
-        let visible = rel.columns.len();
         let schema = window.input.schema();
-        let mut columns = ProjectionBuilder::of(&rel);
-        let order = match value {
+        let mut projection = ProjectionBuilder::of(&input);
+        let order = match value_sort {
             Some(sort) => {
-                let column = columns.place(expr::lower(&sort.expr, schema)?, ARGUMENT);
-                Ok(SortColumn { column, descending: false, nulls_first: sort.nulls_first })
+                let column = projection.place(expr::lower(&sort.expr, schema)?, ARGUMENT);
+                OverOrder::Value(SortColumn { column, descending: false, nulls_first: sort.nulls_first })
             }
-            None => Err(time(first, window, &rel, span)?),
+            None => OverOrder::Time(time(first_call, window, &input, span)?),
         };
 
-        let keys = first.params.partition_by.iter();
-        let keys = keys
-            .map(|key| Ok(columns.place(expr::lower(key, schema)?, ARGUMENT)))
-            .collect::<Result<_, PlannerError>>()?;
-        let names = fields(&window.schema).split_off(visible);
-        let mut made = Vec::with_capacity(calls.len());
-
-        for (call, name) in calls.iter().zip(&names) {
-            let framed = match &call.fun {
-                WindowFunctionDefinition::AggregateUDF(of) => {
-                    let mut params = call.params.clone();
-                    #[expect(deprecated)]
-                    params.args.retain(|arg| !matches!(arg, DfExpr::Wildcard { .. }));
-                    DfExpr::AggregateFunction(AggregateFunction::new_udf(
-                        of.clone(),
-                        params.args,
-                        params.distinct,
-                        params.filter,
-                        vec![],
-                        params.null_treatment,
-                    ))
-                }
-                WindowFunctionDefinition::WindowUDF(of) if let Some(function) = LIBRARY.aggregates.get(of.name()) => {
-                    function.call(call.params.args.clone())
-                }
-                WindowFunctionDefinition::WindowUDF(of) => {
-                    made.push(if of.name() == "row_number" {
-                        row_number()
-                    } else {
-                        OverCall::Lag(lag(call, schema, &mut columns, span)?)
-                    });
-                    continue;
-                }
-            };
-
-            let found = call_of(&framed, name, &rel, schema).map_err(|error| error.or_at(span))?;
-            let aggregate = aggregate(found, &mut columns, span)?;
-            made.push(OverCall::Framed(FramedAggregate { aggregate, frame: frame(call, span)? }));
+        let mut keys = Vec::new();
+        for key in &first_call.params.partition_by {
+            keys.push(projection.place(expr::lower(key, schema)?, ARGUMENT));
         }
 
-        rel.project(columns.exprs, columns.names, &mut self.graph)?;
-        rel.make(&mut self.graph)?;
-        let mut base = rel.base.clone();
-        base.fields.extend(names.iter().cloned());
+        let visible_count = input.columns.len();
+        let result_fields = fields(&window.schema).split_off(visible_count);
+        let mut over_calls = Vec::with_capacity(calls.len());
+        for (call, field) in calls.iter().zip(&result_fields) {
+            over_calls.push(lower_over_call(call, field, &input, schema, &mut projection, span)?);
+        }
 
-        let results = rel.base.len()..base.len();
-        let mut out = match order {
-            Err(time) => {
-                let ttl_ms = self.settings.state_ttl_ms;
-                let over = Over { keys, time, calls: made, ttl_ms, ties: vec![], sorts: false };
-                let port = self.graph.add(OperatorKind::Over(over), vec![rel.ports.clone()], base.clone(), false);
-                let mut out = PendingRelation::of(vec![port], base, false);
-                out.roles[..rel.roles.len()].copy_from_slice(&rel.roles);
-                out.windowing = rel.windowing;
-                out
+        input.materialize_projection(projection, &mut self.graph)?;
+        if matches!(order, OverOrder::Value(_)) {
+            check_frames_are_unbounded(&over_calls, span)?;
+        }
+
+        let mut output = self.add_over_operator(&input, keys, order, over_calls, result_fields);
+        let result_columns = input.base.len()..output.base.len();
+        output.select_base_columns((0..visible_count).chain(result_columns));
+        output.names = fields(&window.schema);
+        Ok(output)
+    }
+
+    fn add_over_operator(
+        &mut self,
+        input: &PendingRelation,
+        keys: Vec<usize>,
+        order: OverOrder,
+        calls: Vec<OverCall>,
+        result_fields: Vec<Field>,
+    ) -> PendingRelation {
+        let mut schema = input.base.clone();
+        schema.fields.extend(result_fields);
+
+        match order {
+            OverOrder::Time(time) => {
+                let over = Over { keys, time, calls, ttl_ms: self.settings.state_ttl_ms, ties: vec![], sorts: false };
+                let port = self.graph.add(OperatorKind::Over(over), vec![input.ports.clone()], schema.clone(), false);
+
+                let mut output = PendingRelation::of(vec![port], schema, false);
+                output.inherit_time_attributes(input);
+                output
             }
-            Ok(order) => {
-                let is_total =
-                    |call: &OverCall| matches!(call, OverCall::Framed(call) if call.frame.preceding.is_none());
-                if !made.iter().all(is_total) {
-                    let message =
-                        "an OVER window ordered by a column that is not a time attribute cannot have a bounded frame";
-                    return Err(PlannerError::new(message, span).hint(
-                        "accepted: COUNT, SUM and others over UNBOUNDED PRECEDING; for bounded frames and \
-                         LAG, ORDER BY the column of a WATERMARK",
-                    ));
-                }
-
+            OverOrder::Value(sort) => {
                 let kind = OperatorKind::TopN(TopN {
                     keys,
-                    order: vec![order],
+                    order: vec![sort],
                     limit: u64::MAX,
-                    retracting: rel.changelog,
-                    ttl_ms: self.ttl_ms(&rel),
-                    calls: made,
+                    retracting: input.changelog,
+                    ttl_ms: self.ttl_ms(input),
+                    calls,
                     ..TopN::default()
                 });
 
-                let port = self.graph.add(kind, vec![rel.ports.clone()], base.clone(), true);
-                PendingRelation::of(vec![port], base, true)
+                let port = self.graph.add(kind, vec![input.ports.clone()], schema.clone(), true);
+                PendingRelation::of(vec![port], schema, true)
             }
-        };
-
-        out.columns = (0..visible).chain(results).map(|at| out.base.column(at)).collect();
-        out.names = fields(&window.schema);
-        Ok(out)
+        }
     }
 
     /// Lowers `ORDER BY ts, …`: a row is emitted when the watermark reaches it. Rows of equal time are ordered by the
     /// other columns.
+    #[deprecated(note = "RENAME sorted lower_sort")]
     pub fn sorted(&mut self, sort: &Sort) -> Result<PendingRelation, PlannerError> {
         let order = order(sort);
-        let mut rel = match order {
-            Some((_, TimeAttributeKind::Processing)) => self.plan(&sort.input)?,
-            _ => self.rows(&sort.input)?,
-        };
-        let at = match order {
-            Some((_, TimeAttributeKind::Processing)) => return Ok(rel),
-            Some((at, TimeAttributeKind::Event)) if !rel.changelog && rel.role(at).is_time() => at,
-            _ => return Err(no_order(sort.expr.first().map_or(SqlSpan::UNKNOWN, |by| span_of(&by.expr)))),
-        };
-        rel.carry = None;
+        if matches!(order, Some((_, TimeAttributeKind::Processing))) {
+            // Rows already arrive in this order.
+            return self.plan(&sort.input);
+        }
 
-        let visible = rel.columns.len();
-        let names = rel.names.clone();
-        let mut columns = ProjectionBuilder::of(&rel);
+        let mut relation = self.rows(&sort.input)?;
+        let time_column = match order {
+            Some((time_column, TimeAttributeKind::Event))
+                if !relation.changelog && relation.role(time_column).is_time() =>
+            {
+                time_column
+            }
+            _ => return Err(no_order(sort.expr.first().map_or(SqlSpan::UNKNOWN, |key| span_of(&key.expr)))),
+        };
+        relation.carry = None;
+
+        let visible_count = relation.columns.len();
+        let names = relation.names.clone();
+        let mut projection = ProjectionBuilder::of(&relation);
         let mut ties = Vec::with_capacity(sort.expr.len() - 1);
-        for by in &sort.expr[1..] {
-            let column = columns.place(expr::lower(&by.expr, sort.input.schema())?, ARGUMENT);
-            ties.push(SortColumn { column, descending: !by.asc, nulls_first: by.nulls_first });
+        for key in &sort.expr[1..] {
+            let column = projection.place(expr::lower(&key.expr, sort.input.schema())?, ARGUMENT);
+            ties.push(SortColumn { column, descending: !key.asc, nulls_first: key.nulls_first });
         }
 
         if !ties.is_empty() {
-            rel.project(columns.exprs, columns.names, &mut self.graph)?;
+            relation.project(projection.exprs, projection.names, &mut self.graph)?;
         }
 
-        rel.make(&mut self.graph)?;
-        self.add_time_sort(&mut rel, at, ties);
-        rel.columns.truncate(visible);
-        rel.names = names;
-        Ok(rel)
+        relation.make(&mut self.graph)?;
+        self.add_time_sort(&mut relation, time_column, ties);
+        relation.columns.truncate(visible_count);
+        relation.names = names;
+        Ok(relation)
     }
 
     /// Sorts the rows of a relation without a pending Calc by the event time in `column`.
-    pub fn add_time_sort(&mut self, rel: &mut PendingRelation, column: usize, ties: Vec<SortColumn>) {
+    pub fn add_time_sort(&mut self, relation: &mut PendingRelation, column: usize, ties: Vec<SortColumn>) {
         let time = TimeDomain::Event { column };
         let over = Over { keys: vec![], time, calls: vec![], ttl_ms: None, ties, sorts: true };
-        rel.ports = vec![self.graph.add(OperatorKind::Over(over), vec![rel.ports.clone()], rel.base.clone(), false)];
+        relation.ports =
+            vec![self.graph.add(OperatorKind::Over(over), vec![relation.ports.clone()], relation.base.clone(), false)];
     }
 }
 
+#[deprecated(note = "RENAME function as_window_function")]
 fn function(expr: &DfExpr) -> Option<&WindowFunction> {
     match expr {
         DfExpr::Alias(alias) => function(&alias.expr),
@@ -191,6 +182,7 @@ fn function(expr: &DfExpr) -> Option<&WindowFunction> {
 }
 
 /// ROW_NUMBER() as an OVER aggregate: the count of the rows up to the current one.
+#[deprecated(note = "RENAME row_number build_row_number_call")]
 pub fn row_number() -> OverCall {
     let frame = OverFrame { unit: FrameUnit::Rows, preceding: None };
     let function = plan::AggregateFunction::Count;
@@ -201,50 +193,64 @@ pub fn row_number() -> OverCall {
 }
 
 /// The ORDER BY column if it is not a time attribute. As in Flink, it must be a single ascending column.
+#[deprecated(note = "RENAME value find_non_time_sort_key")]
 fn value<'a>(call: &'a WindowFunction, window: &Window) -> Option<&'a SortExpr> {
     let [sort] = call.params.order_by.as_slice() else { return None };
     let DfExpr::Column(column) = &sort.expr else { return None };
-    let at = window.input.schema().maybe_index_of_column(column).filter(|_| sort.asc)?;
+    if !sort.asc {
+        return None;
+    }
+
+    let index = window.input.schema().maybe_index_of_column(column)?;
     // Exclude timestamps: ordering by a timestamp that is not a time attribute suggests a missing or lost WATERMARK,
     // which must be reported as an error.
-    let is_time = matches!(window.input.schema().field(at).data_type(), arrow_schema::DataType::Timestamp(..));
-    (!is_time && attribute(&window.input, at).is_err()).then_some(sort)
+    let is_timestamp = matches!(window.input.schema().field(index).data_type(), arrow_schema::DataType::Timestamp(..));
+    (!is_timestamp && attribute(&window.input, index).is_err()).then_some(sort)
 }
 
 /// The time attribute that the rows are ordered by.
-pub fn time(
+#[deprecated(note = "RENAME time require_ascending_time_order")]
+fn time(
     call: &WindowFunction,
     window: &Window,
-    rel: &PendingRelation,
+    relation: &PendingRelation,
     span: SqlSpan,
 ) -> Result<TimeDomain, PlannerError> {
-    let refuse = |why: String| {
-        let hint = "accepted: OVER (PARTITION BY k ORDER BY ts) with the column of a WATERMARK, ascending; for a Top-N \
-         in another order, ROW_NUMBER with a condition that limits the row number";
-        Err(PlannerError::new(format!("an OVER window {why}"), span).hint(hint))
-    };
-    let [sort] = call.params.order_by.as_slice() else { return refuse("needs one column in ORDER BY".into()) };
-    let DfExpr::Column(column) = &sort.expr else { return refuse(format!("is ordered by `{}`", sort.expr)) };
-    let Ok(at) = window.input.schema().index_of_column(column) else {
-        return refuse(format!("is ordered by `{}`", column.name));
+    let hint = "accepted: OVER (PARTITION BY k ORDER BY ts) with the column of a WATERMARK, ascending; for a Top-N \
+                in another order, ROW_NUMBER with a condition that limits the row number";
+    find_ascending_time_order(call, window, relation)
+        .map_err(|reason| PlannerError::new(format!("an OVER window {reason}"), span).hint(hint))
+}
+
+/// The error completes the sentence "an OVER window …".
+pub fn find_ascending_time_order(
+    call: &WindowFunction,
+    window: &Window,
+    relation: &PendingRelation,
+) -> Result<TimeDomain, String> {
+    let [sort] = call.params.order_by.as_slice() else { return Err("needs one column in ORDER BY".into()) };
+    let DfExpr::Column(column) = &sort.expr else { return Err(format!("is ordered by `{}`", sort.expr)) };
+    let Ok(index) = window.input.schema().index_of_column(column) else {
+        return Err(format!("is ordered by `{}`", column.name));
     };
 
     if !sort.asc {
-        return refuse("is ordered from the last row to the first (DESC), but must be ascending".into());
+        return Err("is ordered from the last row to the first (DESC), but must be ascending".into());
     }
 
-    match attribute(&window.input, at) {
+    match attribute(&window.input, index) {
         Ok(TimeAttributeKind::Processing) => Ok(TimeDomain::Processing),
-        Ok(TimeAttributeKind::Event) if rel.role(at).is_time() => Ok(TimeDomain::Event { column: at }),
+        Ok(TimeAttributeKind::Event) if relation.role(index).is_time() => Ok(TimeDomain::Event { column: index }),
         Ok(TimeAttributeKind::Event) => {
-            refuse(format!("is ordered by `{}`, which is not a time attribute here", column.name))
+            Err(format!("is ordered by `{}`, which is not a time attribute here", column.name))
         }
-        Err(why) => refuse(format!("is ordered by `{}`, which is not a time attribute: {why}", column.name)),
+        Err(reason) => Err(format!("is ordered by `{}`, which is not a time attribute: {reason}", column.name)),
     }
 }
 
 /// Converts the frame of an OVER window. A RANGE frame arrives as a GROUPS frame with bounds in milliseconds, because
 /// the planner rewrote it that way for DataFusion.
+#[deprecated(note = "RENAME frame lower_frame")]
 fn frame(call: &WindowFunction, span: SqlSpan) -> Result<OverFrame, PlannerError> {
     let frame = &call.params.window_frame;
     let unit = if frame.units == WindowFrameUnits::Rows { FrameUnit::Rows } else { FrameUnit::Range };
@@ -256,38 +262,76 @@ fn frame(call: &WindowFunction, span: SqlSpan) -> Result<OverFrame, PlannerError
     Ok(OverFrame { unit, preceding })
 }
 
-fn aggregate(
-    call: LoweredAggregateCall,
-    columns: &mut ProjectionBuilder,
+fn check_frames_are_unbounded(calls: &[OverCall], span: SqlSpan) -> Result<(), PlannerError> {
+    if calls.iter().all(|call| matches!(call, OverCall::Framed(call) if call.frame.preceding.is_none())) {
+        return Ok(());
+    }
+
+    let message = "an OVER window ordered by a column that is not a time attribute cannot have a bounded frame";
+    Err(PlannerError::new(message, span).hint(
+        "accepted: COUNT, SUM and others over UNBOUNDED PRECEDING; for bounded frames and LAG, ORDER BY the column \
+         of a WATERMARK",
+    ))
+}
+
+/// Adds the call's arguments to `projection`, which computes the operator's input.
+fn lower_over_call(
+    call: &WindowFunction,
+    output_field: &Field,
+    input: &PendingRelation,
+    schema: &DFSchema,
+    projection: &mut ProjectionBuilder,
     span: SqlSpan,
-) -> Result<plan::AggregateCall, PlannerError> {
-    let LoweredAggregateCall { function, own, arg, filter, distinct, out } = call;
-    if function == plan::AggregateFunction::Own {
-        let message = format!("{} over an OVER window is not supported", function.sql());
+) -> Result<OverCall, PlannerError> {
+    let aggregate_expr = match &call.fun {
+        WindowFunctionDefinition::AggregateUDF(udf) => {
+            let mut params = call.params.clone();
+            #[expect(deprecated)]
+            params.args.retain(|arg| !matches!(arg, DfExpr::Wildcard { .. }));
+            DfExpr::AggregateFunction(AggregateFunction::new_udf(
+                udf.clone(),
+                params.args,
+                params.distinct,
+                params.filter,
+                vec![],
+                params.null_treatment,
+            ))
+        }
+        WindowFunctionDefinition::WindowUDF(udf) => match LIBRARY.aggregates.get(udf.name()) {
+            Some(aggregate) => aggregate.call(call.params.args.clone()),
+            None if udf.name() == "row_number" => return Ok(row_number()),
+            None => return Ok(OverCall::Lag(lag(call, schema, projection, span)?)),
+        },
+    };
+
+    let lowered = call_of(&aggregate_expr, output_field, input, schema).map_err(|error| error.or_at(span))?;
+    if lowered.function == plan::AggregateFunction::Own {
+        let message = format!("{} over an OVER window is not supported", lowered.function.sql());
         return Err(PlannerError::new(message, span).hint(
             "accepted: COUNT, SUM, AVG, MIN, MAX, STDDEV_…, VAR_…, FIRST_VALUE, LAST_VALUE, LISTAGG, PERCENTILE, LAG",
         ));
     }
-    let arg_ty = arg.as_ref().map_or(DataType::Null, |arg| arg.ty.clone());
-    let arg = arg.map(|arg| columns.place(arg, ARGUMENT));
-    let filter = filter.map(|filter| columns.place(filter, ARGUMENT));
-    Ok(plan::AggregateCall { function, own, arg, arg_ty, filter, distinct, ty: out.ty })
+
+    let aggregate = lowered.into_plan_call(projection);
+    Ok(OverCall::Framed(FramedAggregate { aggregate, frame: frame(call, span)? }))
 }
 
+#[deprecated(note = "RENAME lag lower_lag_call")]
 fn lag(
     call: &WindowFunction,
-    schema: &datafusion_common::DFSchema,
-    columns: &mut ProjectionBuilder,
+    schema: &DFSchema,
+    projection: &mut ProjectionBuilder,
     span: SqlSpan,
 ) -> Result<LagCall, PlannerError> {
-    let usage = || PlannerError::new("wrong arguments of LAG", span).hint("accepted: LAG(value [, 1 [, default]])");
+    let usage_error = PlannerError::new("wrong arguments of LAG", span).hint("accepted: LAG(value [, 1 [, default]])");
     let mut args = call.params.args.iter().map(|arg| expr::lower(arg, schema));
-    let value = args.next().ok_or_else(usage)??;
+
+    let Some(value) = args.next().transpose()? else { return Err(usage_error) };
     let offset = match args.next().transpose()?.map(|offset| offset.kind) {
         None => 1,
         Some(ExprKind::Literal(LiteralValue::Int(offset))) if (0..1 << 20).contains(&offset) => offset as u64,
-        Some(_) => return Err(usage()),
+        Some(_) => return Err(usage_error),
     };
-    let default = args.next().transpose()?.map(|default| columns.place(expr::to_type(default, &value.ty), ARGUMENT));
-    Ok(LagCall { column: columns.place(value, ARGUMENT), offset, default })
+    let default = args.next().transpose()?.map(|default| projection.place(expr::to_type(default, &value.ty), ARGUMENT));
+    Ok(LagCall { column: projection.place(value, ARGUMENT), offset, default })
 }

@@ -1,125 +1,68 @@
 //! MATCH_RECOGNIZE: an operator that sorts the rows by event time, and one that matches them against the pattern.
 
-use super::aggregate::{LoweredAggregateCall, call_of};
+use super::aggregate::call_of;
 use super::rel::{PendingRelation, ProjectionBuilder};
 use super::roles::ColumnTimeRole;
 use super::{RelationLowering, expr, fields};
 use crate::logical::nodes::TimeAttribute;
-use crate::logical::pattern::{self, MatchNode, PatternNavigation, ReadItem, TieBreakColumn};
+use crate::logical::pattern::{MatchNode, PatternNavigation, ReadItem, TieBreakColumn};
 use crate::text::diagnose::datafusion;
 use crate::text::error::PlannerError;
+use datafusion_common::Column;
 use datafusion_expr::Expr as DfExpr;
 use datafusion_expr::expr::AggregateFunction;
+use ef_proto::expr::Expr;
 use ef_proto::plan::{
-    AggregateCall, Match, NavigationColumn, OperatorKind, Over, PatternItem, PatternItemKind, PatternVariable,
-    SortColumn, TimeDomain,
+    Match, NavigationColumn, OperatorKind, Over, PatternItem, PatternItemKind, PatternVariable, SortColumn, TimeDomain,
 };
 use ef_proto::schema::{DataType, Field, Schema};
 
 impl RelationLowering<'_> {
+    #[deprecated(note = "RENAME recognize lower_match_recognize")]
     pub fn recognize(&mut self, node: &MatchNode) -> Result<PendingRelation, PlannerError> {
-        let mut rel = self.final_rows(&node.input, "MATCH_RECOGNIZE", node.span)?;
-        rel.carry = None;
-        rel.make(&mut self.graph)?;
-        let input = node.input.schema();
-        let index = |column| input.index_of_column(column).map_err(datafusion);
-        let time = match &node.time {
-            TimeAttribute::Event(column) => TimeDomain::Event { column: index(column)? },
-            TimeAttribute::Processing(_) => TimeDomain::Processing,
-        };
+        let mut input = self.final_rows(&node.input, "MATCH_RECOGNIZE", node.span)?;
+        input.carry = None;
+        input.make(&mut self.graph)?;
 
-        if let TimeDomain::Event { column } = time
-            && !rel.role(column).is_time()
-        {
-            let what = format!(
-                "MATCH_RECOGNIZE is ordered by `{}`, which is not a time attribute here",
-                rel.names[column].name
-            );
-            return Err(PlannerError::new(what, node.span).hint("accepted: the column named in WATERMARK FOR"));
-        }
+        let time = resolve_time_domain(node, &input)?;
+        let keys: Vec<usize> =
+            node.partition_by.iter().map(|column| input_column_index(node, column)).collect::<Result<_, _>>()?;
+        let key_count = keys.len();
 
-        let keys: Vec<usize> = node.partition_by.iter().map(index).collect::<Result<_, _>>()?;
-        let mut columns = ProjectionBuilder::of(&rel);
-        let item_types = fields(&node.pattern.items);
+        let mut projection = ProjectionBuilder::of(&input);
         let mut items = Vec::with_capacity(node.items.len());
-
-        for (ReadItem { variable, read, column, function }, field) in node.items.iter().zip(&item_types) {
-            let picked = |offset: u64| {
-                let column = column
-                    .as_ref()
-                    .ok_or_else(|| PlannerError::new("a value read by MATCH_RECOGNIZE has no column", node.span))?;
-                Ok::<_, PlannerError>(NavigationColumn { column: index(column)?, offset })
-            };
-
-            let kind = match (read, function) {
-                (PatternNavigation::First(offset), _) => PatternItemKind::First(picked(*offset)?),
-                (PatternNavigation::Last(offset), _) => PatternItemKind::Last(picked(*offset)?),
-                (PatternNavigation::Aggregate, Some((function, distinct))) => {
-                    let args = column.iter().cloned().map(DfExpr::Column).collect();
-                    let call = AggregateFunction::new_udf(function.clone(), args, *distinct, None, vec![], None);
-                    let call = call_of(&DfExpr::AggregateFunction(call), field, &rel, input);
-                    let LoweredAggregateCall { function, own, arg, distinct, out, .. } =
-                        call.map_err(|error| error.or_at(node.span))?;
-                    let arg_ty = arg.as_ref().map_or(DataType::Null, |arg| arg.ty.clone());
-                    let arg = arg.map(|arg| columns.place(arg, "argument"));
-
-                    PatternItemKind::Aggregate(AggregateCall {
-                        function,
-                        own,
-                        arg,
-                        arg_ty,
-                        filter: None,
-                        distinct,
-                        ty: out.ty,
-                    })
-                }
-                (PatternNavigation::Aggregate, None) => {
-                    return Err(PlannerError::new(
-                        "an aggregate in MATCH_RECOGNIZE has no aggregate function",
-                        node.span,
-                    ));
-                }
-            };
-            items.push(PatternItem { variable: *variable, kind });
+        for (item, field) in node.items.iter().zip(&fields(&node.pattern.items)) {
+            items.push(lower_pattern_item(node, item, field, &input, &mut projection)?);
         }
 
         let mut ties = Vec::with_capacity(node.ties.len());
         for TieBreakColumn { column, descending, nulls_first } in &node.ties {
-            ties.push(SortColumn { column: index(column)?, descending: *descending, nulls_first: *nulls_first });
+            ties.push(SortColumn {
+                column: input_column_index(node, column)?,
+                descending: *descending,
+                nulls_first: *nulls_first,
+            });
         }
 
-        rel.project(columns.exprs, columns.names, &mut self.graph)?;
-        rel.make(&mut self.graph)?;
-        let mut ports = rel.ports.clone();
+        input.materialize_projection(projection, &mut self.graph)?;
+        let mut ports = input.ports;
         if time != TimeDomain::Processing {
             let sort = Over { keys: keys.clone(), time, calls: vec![], ttl_ms: None, ties: vec![], sorts: false };
-            ports = vec![self.graph.add(OperatorKind::Over(sort), vec![ports], rel.base.clone(), false)];
+            ports = vec![self.graph.add(OperatorKind::Over(sort), vec![ports], input.base.clone(), false)];
         }
 
-        let variable = |variable: &pattern::LogicalPatternVariable| {
-            let condition = variable.condition.as_ref().map(|condition| expr::lower(condition, &node.pattern.items));
-            let condition = condition.transpose().map_err(|error| error.or_at(node.span))?;
-            Ok(PatternVariable {
-                least: variable.least,
-                most: variable.most,
-                greedy: variable.greedy,
-                condition: condition.map(|condition| expr::to_type(condition, &DataType::Boolean)),
-            })
-        };
-
-        let variables = node.pattern.variables.iter().map(variable).collect::<Result<_, PlannerError>>()?;
-        let names = fields(&node.schema);
+        let variables = lower_pattern_variables(node)?;
+        let output_fields = fields(&node.schema);
         let mut measures = Vec::with_capacity(node.pattern.measures.len());
-        for (measure, field) in node.pattern.measures.iter().zip(&names[keys.len()..]) {
-            let measure = expr::lower(measure, &node.pattern.items).map_err(|error| error.or_at(node.span))?;
-            measures.push(expr::to_type(measure, &field.ty));
+        for (measure, field) in node.pattern.measures.iter().zip(&output_fields[key_count..]) {
+            measures.push(lower_pattern_expr(node, measure, &field.ty)?);
         }
 
-        let types = keys.iter().map(|key| rel.base.fields[*key].ty.clone());
-        let types = types.chain(measures.iter().map(|measure| measure.ty.clone()));
-        let schema = Schema::new(names.iter().zip(types).map(|(name, ty)| Field::new(&name.name, ty, true)).collect());
-        let width = keys.len();
-
+        let types =
+            keys.iter().map(|key| &input.base.fields[*key].ty).chain(measures.iter().map(|measure| &measure.ty));
+        let schema = Schema::new(
+            output_fields.iter().zip(types).map(|(field, ty)| Field::new(&field.name, ty.clone(), true)).collect(),
+        );
         let kind = OperatorKind::Match(Match {
             keys,
             time,
@@ -135,12 +78,86 @@ impl RelationLowering<'_> {
         });
 
         let port = self.graph.add(kind, vec![ports], schema.clone(), false);
-        let mut out = PendingRelation::of(vec![port], schema, false);
+        let mut output = PendingRelation::of(vec![port], schema, false);
         for measure in 0..node.pattern.measures.len() {
             if time != TimeDomain::Processing && node.is_time(measure) {
-                out.roles[width + measure] = ColumnTimeRole::Rowtime;
+                output.roles[key_count + measure] = ColumnTimeRole::Rowtime;
             }
         }
-        Ok(out)
+        Ok(output)
     }
+}
+
+fn input_column_index(node: &MatchNode, column: &Column) -> Result<usize, PlannerError> {
+    node.input.schema().index_of_column(column).map_err(datafusion)
+}
+
+fn resolve_time_domain(node: &MatchNode, input: &PendingRelation) -> Result<TimeDomain, PlannerError> {
+    let column = match &node.time {
+        TimeAttribute::Event(column) => input_column_index(node, column)?,
+        TimeAttribute::Processing(_) => return Ok(TimeDomain::Processing),
+    };
+
+    if !input.role(column).is_time() {
+        let message =
+            format!("MATCH_RECOGNIZE is ordered by `{}`, which is not a time attribute here", input.names[column].name);
+        return Err(PlannerError::new(message, node.span).hint("accepted: the column named in WATERMARK FOR"));
+    }
+    Ok(TimeDomain::Event { column })
+}
+
+/// An item is a value that DEFINE or MEASURES reads from the matched rows, such as `LAST(A.price)` or `SUM(B.amount)`.
+fn lower_pattern_item(
+    node: &MatchNode,
+    item: &ReadItem,
+    field: &Field,
+    input: &PendingRelation,
+    projection: &mut ProjectionBuilder,
+) -> Result<PatternItem, PlannerError> {
+    let kind = match item.read {
+        PatternNavigation::First(offset) => PatternItemKind::First(resolve_navigation_column(node, item, offset)?),
+        PatternNavigation::Last(offset) => PatternItemKind::Last(resolve_navigation_column(node, item, offset)?),
+        PatternNavigation::Aggregate => {
+            let Some((function, distinct)) = &item.function else {
+                return Err(PlannerError::new("an aggregate in MATCH_RECOGNIZE has no aggregate function", node.span));
+            };
+
+            let args = item.column.iter().cloned().map(DfExpr::Column).collect();
+            let call = AggregateFunction::new_udf(function.clone(), args, *distinct, None, vec![], None);
+            let lowered = call_of(&DfExpr::AggregateFunction(call), field, input, node.input.schema())
+                .map_err(|error| error.or_at(node.span))?;
+            PatternItemKind::Aggregate(lowered.into_plan_call(projection))
+        }
+    };
+    Ok(PatternItem { variable: item.variable, kind })
+}
+
+fn resolve_navigation_column(node: &MatchNode, item: &ReadItem, offset: u64) -> Result<NavigationColumn, PlannerError> {
+    let Some(column) = &item.column else {
+        return Err(PlannerError::new("a value read by MATCH_RECOGNIZE has no column", node.span));
+    };
+    Ok(NavigationColumn { column: input_column_index(node, column)?, offset })
+}
+
+fn lower_pattern_variables(node: &MatchNode) -> Result<Vec<PatternVariable>, PlannerError> {
+    let mut variables = Vec::with_capacity(node.pattern.variables.len());
+    for variable in &node.pattern.variables {
+        let condition = match &variable.condition {
+            Some(condition) => Some(lower_pattern_expr(node, condition, &DataType::Boolean)?),
+            None => None,
+        };
+        variables.push(PatternVariable {
+            least: variable.least,
+            most: variable.most,
+            greedy: variable.greedy,
+            condition,
+        });
+    }
+    Ok(variables)
+}
+
+/// Lowers an expression over the pattern's items, and casts it to `ty`.
+fn lower_pattern_expr(node: &MatchNode, expr: &DfExpr, ty: &DataType) -> Result<Expr, PlannerError> {
+    let lowered = expr::lower(expr, &node.pattern.items).map_err(|error| error.or_at(node.span))?;
+    Ok(expr::to_type(lowered, ty))
 }

@@ -6,7 +6,7 @@
 
 use super::expr::is_cheap;
 use super::numbering::PendingRowNumber;
-use super::roles::{ColumnTimeRole, RelationWindowing};
+use super::roles::{ColumnTimeRole, RelationWindowing, WINDOW_ROLES};
 use crate::lower::graph::columns::{below, column_of, identity};
 use crate::lower::graph::{OperatorGraph, OutputPort};
 use crate::text::error::PlannerError;
@@ -15,7 +15,8 @@ use ef_proto::plan::{Calc, OperatorKind, TimeDomain, WindowAssign, WindowKind};
 use ef_proto::schema::{DataType, Field, Schema};
 use std::collections::BTreeSet;
 
-/// Maximum number of expression nodes that may be duplicated when projections and filters are merged into one Calc operator.
+/// Maximum number of expression nodes that may be duplicated when projections and filters are merged into one Calc
+/// operator.
 const REPEATED_MAX: usize = 1000;
 
 /// A window table function (TUMBLE, HOP, …) whose operator has not been created yet. If a matching GROUP BY follows,
@@ -31,6 +32,7 @@ pub struct PendingWindowAssign {
     pub input_filter: Option<Expr>,
     /// Calcs, not yet created, that compute expensive columns once. They run before the aggregate if a GROUP BY assigns
     /// the windows itself, and otherwise after the window TVF's operator, because sessions need the unfiltered rows.
+    #[deprecated(note = "RENAME shared pending_calcs")]
     pub shared: Vec<PendingRelation>,
 }
 
@@ -54,14 +56,19 @@ pub struct PendingRelation {
     /// The time role (event time, window bound or plain) of each input column, by position.
     pub roles: Vec<ColumnTimeRole>,
     pub windowing: Option<RelationWindowing>,
+    #[deprecated(note = "RENAME changelog is_changelog")]
     pub changelog: bool,
     /// Whether the changelog contains only insertions. It keeps its row kind column for operators that accept
-    /// changelogs, because their ids and state depend on that; for other operators [`PendingRelation::plain`] removes
-    /// the column.
+    /// changelogs, because their ids and state depend on that; for other operators [`Self::drop_needless_row_kind`]
+    /// removes the column.
+    #[deprecated(note = "RENAME inserts is_insert_only")]
     pub inserts: bool,
+    #[deprecated(note = "RENAME assign pending_window")]
     pub assign: Option<PendingWindowAssign>,
     /// A ROW_NUMBER() that has no operator yet. Its result is the last input column.
+    #[deprecated(note = "RENAME numbering pending_row_number")]
     pub numbering: Option<PendingRowNumber>,
+    #[deprecated(note = "RENAME carry late_row_columns")]
     pub carry: Option<LateRowColumns>,
     /// The state TTL from a STATE_TTL hint; 0 means unlimited.
     pub ttl_ms: Option<u64>,
@@ -79,9 +86,12 @@ pub struct MaterializedInput {
     /// The columns, without the row kind column `_op`.
     pub schema: Schema,
     /// Whether the input has no retractions.
+    #[deprecated(note = "RENAME inserts is_insert_only")]
     pub inserts: bool,
     /// For each expression that the operator needs, the index of the input column that holds its value.
+    #[deprecated(note = "RENAME at positions")]
     pub at: Vec<usize>,
+    #[deprecated(note = "RENAME carry late_row_columns")]
     pub carry: Option<LateRowColumns>,
 }
 
@@ -92,29 +102,35 @@ pub struct ProjectionBuilder {
 }
 
 impl ProjectionBuilder {
-    /// Starts a projection with the current columns of `rel`; further columns can be appended.
-    pub fn of(rel: &PendingRelation) -> ProjectionBuilder {
-        let exprs = rel.columns.iter().enumerate().map(|(at, column)| Expr::column(at, column.ty.clone()));
-        ProjectionBuilder { exprs: exprs.collect(), names: rel.names.clone() }
+    /// Starts a projection with the current columns of `relation`; further columns can be appended.
+    #[deprecated(note = "RENAME of from_relation")]
+    pub fn of(relation: &PendingRelation) -> ProjectionBuilder {
+        let exprs = relation.columns.iter().enumerate().map(|(index, column)| Expr::column(index, column.ty.clone()));
+        ProjectionBuilder { exprs: exprs.collect(), names: relation.names.clone() }
     }
 
     /// The position of `expr`. It is added under `name` if it is missing.
+    #[deprecated(note = "RENAME place get_or_add_column")]
     pub fn place(&mut self, expr: Expr, name: &str) -> usize {
         let field = Field::new(name, expr.ty.clone(), true);
         self.place_as(expr, field)
     }
 
+    #[deprecated(note = "RENAME place_as get_or_add_field")]
     fn place_as(&mut self, expr: Expr, field: Field) -> usize {
-        self.exprs.iter().position(|other| *other == expr).unwrap_or_else(|| {
-            self.exprs.push(expr);
-            self.names.push(field);
-            self.exprs.len() - 1
-        })
+        if let Some(position) = self.exprs.iter().position(|existing| *existing == expr) {
+            return position;
+        }
+
+        self.exprs.push(expr);
+        self.names.push(field);
+        self.exprs.len() - 1
     }
 }
 
 impl PendingRelation {
     /// A relation with all columns of these operator outputs, and no pending filter or projection.
+    #[deprecated(note = "RENAME of new")]
     pub fn of(ports: Vec<OutputPort>, base: Schema, changelog: bool) -> PendingRelation {
         let columns = identity(&base);
         PendingRelation {
@@ -136,16 +152,19 @@ impl PendingRelation {
 
     /// The number of input columns that upstream operators really output: all except the window columns of a window TVF
     /// that has no operator yet.
+    #[deprecated(note = "RENAME delivered upstream_column_count")]
     pub fn delivered(&self) -> usize {
-        self.base.len() - if self.assign.is_some() { 3 } else { 0 }
+        self.base.len() - if self.assign.is_some() { WINDOW_ROLES.len() } else { 0 }
     }
 
     /// The time role (event time, window bound or plain) of an output column.
+    #[deprecated(note = "RENAME role column_time_role")]
     pub fn role(&self, column: usize) -> ColumnTimeRole {
         self.role_of(&self.columns[column])
     }
 
     /// The time role (event time, window bound or plain) of an expression over the input columns.
+    #[deprecated(note = "RENAME role_of expr_time_role")]
     pub fn role_of(&self, expr: &Expr) -> ColumnTimeRole {
         match expr.kind {
             ExprKind::Column(index) => self.roles[index],
@@ -153,23 +172,65 @@ impl PendingRelation {
         }
     }
 
+    #[deprecated(note = "RENAME with_role find_column_with_role")]
     pub fn with_role(&self, role: ColumnTimeRole) -> Option<usize> {
-        self.roles.iter().position(|found| *found == role)
+        self.roles.iter().position(|candidate| *candidate == role)
     }
 
-    /// Rewrites an expression over the output columns into one over the input columns, by inlining the pending projection.
+    /// Whether `window_start` and `window_end` are among these expressions over the input columns.
+    pub fn keys_include_window_bounds(&self, keys: &[(Expr, Field)]) -> bool {
+        [ColumnTimeRole::Start, ColumnTimeRole::End]
+            .iter()
+            .all(|role| keys.iter().any(|(key, _)| self.role_of(key) == *role))
+    }
+
+    /// For the output of an operator whose first columns are those of `input`.
+    pub fn inherit_time_attributes(&mut self, input: &PendingRelation) {
+        self.roles[..input.roles.len()].copy_from_slice(&input.roles);
+        self.windowing.clone_from(&input.windowing);
+    }
+
+    pub fn named_columns(&self) -> Vec<(Expr, Field)> {
+        self.columns.iter().cloned().zip(self.names.iter().cloned()).collect()
+    }
+
+    pub fn named_base_column(&self, index: usize) -> (Expr, Field) {
+        (self.base.column(index), self.base.fields[index].clone())
+    }
+
+    /// Makes these input columns the output columns. The caller sets their names.
+    pub fn select_base_columns(&mut self, indices: impl IntoIterator<Item = usize>) {
+        self.columns = indices.into_iter().map(|index| self.base.column(index)).collect();
+    }
+
+    /// Updates the pending projection and filter after the input columns have moved.
+    pub fn remap_column_indices(&mut self, new_index: &dyn Fn(usize) -> usize) {
+        self.columns = std::mem::take(&mut self.columns).into_iter().map(|expr| expr.map_columns(new_index)).collect();
+        self.filter = self.filter.take().map(|filter| filter.map_columns(new_index));
+    }
+
+    /// Rewrites an expression over the output columns into one over the input columns, by inlining the pending
+    /// projection.
+    #[deprecated(note = "RENAME over_base inline_projection")]
     pub fn over_base(&self, expr: Expr) -> Expr {
         expr.substitute(&self.columns)
     }
 
     /// Whether to postpone creating a Calc, at the cost of duplicating expensive expressions, because a later condition
     /// such as `rn <= 3` may still limit the ROW_NUMBER() below it. `REPEATED_MAX` bounds the duplication.
-    fn waits_for_bound(&self, uses: &[usize]) -> bool {
-        let repeated = || uses.iter().zip(&self.columns).map(|(uses, column)| uses * parts(column)).sum::<usize>();
-        self.numbering.as_ref().is_some_and(PendingRowNumber::waits) && repeated() <= REPEATED_MAX
+    #[deprecated(note = "RENAME waits_for_bound should_wait_for_row_limit")]
+    fn waits_for_bound(&self, use_counts: &[usize]) -> bool {
+        if !self.numbering.as_ref().is_some_and(PendingRowNumber::waits) {
+            return false;
+        }
+
+        let repeated_nodes: usize =
+            use_counts.iter().zip(&self.columns).map(|(count, column)| count * parts(column)).sum();
+        repeated_nodes <= REPEATED_MAX
     }
 
     /// The depth of an expression over the output columns once the pending projection is inlined.
+    #[deprecated(note = "RENAME merged_depth depth_after_inlining")]
     fn merged_depth(&self, expr: &Expr) -> usize {
         match expr.kind {
             ExprKind::Column(index) => self.columns[index].depth(),
@@ -178,16 +239,18 @@ impl PendingRelation {
     }
 
     /// Applies a projection: the given expressions over the current output columns become the new output columns.
+    #[deprecated(note = "RENAME project apply_projection")]
     pub fn project(
         &mut self,
         exprs: Vec<Expr>,
         names: Vec<Field>,
         graph: &mut OperatorGraph,
     ) -> Result<(), PlannerError> {
-        let mut uses = vec![0; self.columns.len()];
-        exprs.iter().for_each(|expr| expr.visit_columns(&mut |column| uses[column] += 1));
-        let repeats = uses.iter().zip(&self.columns).any(|(uses, column)| *uses > 1 && !is_cheap(column));
-        if repeats && !self.waits_for_bound(&uses) {
+        let mut use_counts = vec![0; self.columns.len()];
+        exprs.iter().for_each(|expr| expr.visit_columns(&mut |column| use_counts[column] += 1));
+        let repeats_costly_column =
+            use_counts.iter().zip(&self.columns).any(|(count, column)| *count > 1 && !is_cheap(column));
+        if repeats_costly_column && !self.waits_for_bound(&use_counts) {
             self.make_costly(graph)?;
         }
         if exprs.iter().any(|expr| self.merged_depth(expr) > DEPTH_MAX) {
@@ -199,59 +262,71 @@ impl PendingRelation {
     }
 
     /// Adds a filter. `predicate` is an expression over the relation's output columns.
+    #[deprecated(note = "RENAME restrict apply_filter")]
     pub fn restrict(&mut self, predicate: Expr, graph: &mut OperatorGraph) -> Result<(), PlannerError> {
-        let mut uses = vec![0; self.columns.len()];
-        predicate.visit_columns(&mut |column| uses[column] += 1);
-        let repeats = uses.iter().zip(&self.columns).any(|(uses, column)| *uses > 0 && !is_cheap(column));
-        if repeats && !self.waits_for_bound(&uses) {
+        let mut use_counts = vec![0; self.columns.len()];
+        predicate.visit_columns(&mut |column| use_counts[column] += 1);
+        let repeats_costly_column =
+            use_counts.iter().zip(&self.columns).any(|(count, column)| *count > 0 && !is_cheap(column));
+        if repeats_costly_column && !self.waits_for_bound(&use_counts) {
             self.make_costly(graph)?;
         }
 
         let predicate = self.over_base(predicate);
-        let number = self.base.len() - 1;
-        let predicate = match &mut self.numbering {
-            Some(numbering) => match numbering.restrict(predicate, number) {
-                Some(rest) => rest,
-                None => return Ok(()),
-            },
-            None => predicate,
+        let row_number_column = self.base.len() - 1;
+        let remaining = match &mut self.numbering {
+            Some(numbering) => numbering.restrict(predicate, row_number_column),
+            None => Some(predicate),
         };
 
-        self.filter = self.filter.take().into_iter().chain([predicate]).reduce(Expr::and);
+        self.filter = self.filter.take().into_iter().chain(remaining).reduce(Expr::and);
         Ok(())
     }
 
     /// Creates the operators that were deferred for this relation, such as its filter and projection. Their output has
     /// the relation's columns in order, then any source columns forwarded for the `'late.table'` output.
+    #[deprecated(note = "RENAME make materialize")]
     pub fn make(&mut self, graph: &mut OperatorGraph) -> Result<(), PlannerError> {
         self.make_assign(graph)?;
         self.make_numbering(graph)?;
         self.calculate(graph, false)
     }
 
+    pub fn materialize_projection(
+        &mut self,
+        projection: ProjectionBuilder,
+        graph: &mut OperatorGraph,
+    ) -> Result<(), PlannerError> {
+        self.project(projection.exprs, projection.names, graph)?;
+        self.make(graph)
+    }
+
     /// Turns a changelog without retractions into plain rows, for operators that take no updates.
+    #[deprecated(note = "RENAME plain drop_needless_row_kind")]
     pub fn plain(&mut self, graph: &mut OperatorGraph) -> Result<(), PlannerError> {
         self.make_numbering(graph)?;
         if self.changelog && self.inserts { self.calculate(graph, true) } else { Ok(()) }
     }
 
-    /// Creates the Calc operator for the pending filter and projection, unless they change nothing. If `plain`, the
-    /// output has no row kind column `_op`.
-    fn calculate(&mut self, graph: &mut OperatorGraph, plain: bool) -> Result<(), PlannerError> {
-        let visible = self.columns.len();
-        let mut made =
+    /// Creates the Calc operator for the pending filter and projection, unless they change nothing.
+    #[deprecated(note = "RENAME calculate materialize_calc")]
+    fn calculate(&mut self, graph: &mut OperatorGraph, drops_row_kind: bool) -> Result<(), PlannerError> {
+        let visible_count = self.columns.len();
+        let mut projection =
             ProjectionBuilder { exprs: std::mem::take(&mut self.columns), names: std::mem::take(&mut self.names) };
-        let carry = self.carry.take().map(|carry| {
-            let place = |base: &usize| made.place_as(self.base.column(*base), self.base.fields[*base].clone());
-            LateRowColumns { table: carry.table, columns: carry.columns.iter().map(place).collect::<Vec<_>>() }
-        });
-        let ProjectionBuilder { exprs: columns, names } = made;
+        if let Some(late_columns) = &mut self.carry {
+            for column in &mut late_columns.columns {
+                *column = projection.place_as(self.base.column(*column), self.base.fields[*column].clone());
+            }
+        }
+
+        let ProjectionBuilder { exprs: columns, names } = projection;
         self.names = names;
 
         let roles: Vec<ColumnTimeRole> = columns.iter().map(|column| self.role_of(column)).collect();
         let schema = schema_of(&columns, &self.names);
-        if self.filter.is_some() || columns != identity(&self.base) || plain {
-            self.changelog &= !plain;
+        if self.filter.is_some() || columns != identity(&self.base) || drops_row_kind {
+            self.changelog &= !drops_row_kind;
             let mut project = columns;
             if self.changelog {
                 project.push(Expr::column(self.base.len(), DataType::Int8));
@@ -262,16 +337,16 @@ impl PendingRelation {
         }
 
         self.columns = identity(&schema);
-        self.columns.truncate(visible);
-        self.names.truncate(visible);
+        self.columns.truncate(visible_count);
+        self.names.truncate(visible_count);
         self.roles = roles;
         self.base = schema;
-        self.carry = carry;
         Ok(())
     }
 
     /// Creates a Calc for expensive column expressions, so that they are computed once. A session window TVF gets no
     /// operator yet, because a following GROUP BY may assign the sessions itself.
+    #[deprecated(note = "RENAME make_costly materialize_costly_columns")]
     pub fn make_costly(&mut self, graph: &mut OperatorGraph) -> Result<(), PlannerError> {
         match &self.assign {
             Some(PendingWindowAssign { window: WindowKind::Session { .. }, .. }) => {
@@ -282,7 +357,9 @@ impl PendingRelation {
         }
     }
 
-    /// Whether a TUMBLE, HOP or CUMULATE is pending, and neither the filter nor an expensive column reads its window columns.
+    /// Whether a TUMBLE, HOP or CUMULATE is pending, and neither the filter nor an expensive column reads its window
+    /// columns.
+    #[deprecated(note = "RENAME can_compute_before_slicing can_compute_before_windowing")]
     pub fn can_compute_before_slicing(&self) -> bool {
         let mut computed = self.columns.iter().filter(|column| !is_cheap(column)).chain(&self.filter);
 
@@ -292,64 +369,72 @@ impl PendingRelation {
 
     /// Moves expensive column expressions into a Calc that will be created together with the window TVF's operator, so
     /// that they are computed once.
+    #[deprecated(note = "RENAME share move_costly_columns_to_pending_calc")]
     pub fn share(&mut self) {
-        let delivered = self.delivered();
-        let mut costly: Vec<(Expr, Field)> = Vec::new();
-        for (column, name) in self.columns.iter().zip(&self.names) {
-            if !is_cheap(column) && below(column, delivered) && !costly.iter().any(|(known, _)| known == column) {
-                costly.push((column.clone(), name.clone()));
+        let upstream_count = self.delivered();
+        let mut costly = ProjectionBuilder { exprs: Vec::new(), names: Vec::new() };
+        for (column, field) in self.named_columns() {
+            if !is_cheap(&column) && below(&column, upstream_count) {
+                costly.place_as(column, field);
             }
         }
 
-        let windows = (self.base.fields.split_off(delivered), self.roles.split_off(delivered));
+        let window_fields = self.base.fields.split_off(upstream_count);
+        let window_roles = self.roles.split_off(upstream_count);
         let mut calc = PendingRelation::of(vec![], self.base.clone(), false);
         calc.roles.clone_from(&self.roles);
-        calc.filter = self.filter.take_if(|filter| below(filter, delivered));
-        for (column, name) in &costly {
-            calc.columns.push(column.clone());
-            calc.names.push(name.clone());
-        }
+        calc.filter = self.filter.take_if(|filter| below(filter, upstream_count));
+        calc.columns.extend_from_slice(&costly.exprs);
+        calc.names.extend(costly.names);
 
+        // The input columns are now the upstream columns, the costly columns, and the window columns.
         self.base = schema_of(&calc.columns, &calc.names);
         self.roles = calc.columns.iter().map(|column| calc.role_of(column)).collect();
-        self.base.fields.extend(windows.0);
-        self.roles.extend(windows.1);
+        self.base.fields.extend(window_fields);
+        self.roles.extend(window_roles);
         if let Some(assign) = &mut self.assign {
             assign.shared.push(calc);
         }
 
-        let moved = |expr: Expr| match costly.iter().position(|(column, _)| *column == expr) {
-            Some(at) => Expr::column(delivered + at, expr.ty),
-            None => expr.map_columns(&|column| if column < delivered { column } else { column + costly.len() }),
-        };
-        self.columns = std::mem::take(&mut self.columns).into_iter().map(&moved).collect();
-        self.filter = self.filter.take().map(moved);
+        for expr in self.columns.iter_mut().chain(&mut self.filter) {
+            *expr = match costly.exprs.iter().position(|column| column == expr) {
+                Some(position) => Expr::column(upstream_count + position, expr.ty.clone()),
+                None => expr
+                    .clone()
+                    .map_columns(&|column| if column < upstream_count { column } else { column + costly.exprs.len() }),
+            };
+        }
     }
 
     /// Creates the deferred operators for a window TVF, then the Calcs that compute expensive columns from its output.
+    #[deprecated(note = "RENAME make_shared materialize_window_and_calcs")]
     fn make_shared(&mut self, mut assign: PendingWindowAssign, graph: &mut OperatorGraph) -> Result<(), PlannerError> {
-        let shared = std::mem::take(&mut assign.shared);
-        let bounds = self.base.fields.split_off(self.base.len() - 3);
-        let roles = self.roles.split_off(self.base.len());
-        let mut rows = PendingRelation::of(std::mem::take(&mut self.ports), shared[0].base.clone(), false);
-        rows.roles = shared[0].roles.iter().copied().chain(roles).collect();
-        rows.base.fields.extend_from_slice(&bounds);
-        rows.assign = Some(assign);
-        for PendingRelation { columns, names, filter, .. } in shared {
-            let behind = identity(&rows.base).split_off(rows.base.len() - bounds.len());
-            rows.columns = columns.into_iter().chain(behind).collect();
-            rows.names = names.into_iter().chain(bounds.iter().cloned()).collect();
-            rows.filter = filter;
-            rows.make(graph)?;
+        let calcs = std::mem::take(&mut assign.shared);
+        let window_fields = self.base.fields.split_off(self.base.len() - WINDOW_ROLES.len());
+        let window_roles = self.roles.split_off(self.base.len());
+
+        let mut windowed = PendingRelation::of(std::mem::take(&mut self.ports), calcs[0].base.clone(), false);
+        windowed.roles = calcs[0].roles.iter().copied().chain(window_roles).collect();
+        windowed.base.fields.extend_from_slice(&window_fields);
+        windowed.assign = Some(assign);
+        for PendingRelation { columns, names, filter, .. } in calcs {
+            let window_columns = identity(&windowed.base).split_off(windowed.base.len() - window_fields.len());
+            windowed.columns = columns.into_iter().chain(window_columns).collect();
+            windowed.names = names.into_iter().chain(window_fields.iter().cloned()).collect();
+            windowed.filter = filter;
+            windowed.make(graph)?;
         }
 
-        (self.ports, self.base, self.roles) = (rows.ports, rows.base, rows.roles);
+        self.ports = windowed.ports;
+        self.base = windowed.base;
+        self.roles = windowed.roles;
         Ok(())
     }
 
     /// Creates the operators that apply the deferred filter and compute a column for each of `exprs`, which must not
     /// read the columns of a deferred window TVF. Plain column references keep their input order, so that positions are
     /// the same with and without a Calc.
+    #[deprecated(note = "RENAME make_columns materialize_columns")]
     pub fn make_columns(
         mut self,
         exprs: &[(Expr, Field)],
@@ -357,28 +442,37 @@ impl PendingRelation {
     ) -> Result<MaterializedInput, PlannerError> {
         debug_assert!(self.assign.is_none() || exprs.iter().all(|(expr, _)| below(expr, self.delivered())));
         self.drop_assign(graph)?;
-        let mut plain: BTreeSet<usize> = exprs.iter().filter_map(|(expr, _)| column_of(expr)).collect();
-        if let Some(carry) = &self.carry {
-            plain.extend(&carry.columns);
+        let mut forwarded: BTreeSet<usize> = exprs.iter().filter_map(|(expr, _)| column_of(expr)).collect();
+        if let Some(late_columns) = &self.carry {
+            forwarded.extend(&late_columns.columns);
         }
-        if plain.is_empty() && exprs.is_empty() && !self.base.is_empty() {
+        if forwarded.is_empty() && exprs.is_empty() && !self.base.is_empty() {
             // Keep at least one column, so that rows can be counted.
-            plain.insert(0);
+            forwarded.insert(0);
         }
 
-        let names = plain.iter().map(|index| self.base.fields[*index].clone()).collect();
-        let mut made = ProjectionBuilder { exprs: plain.iter().map(|index| self.base.column(*index)).collect(), names };
-        let at = exprs.iter().map(|(expr, name)| made.place_as(expr.clone(), name.clone())).collect();
-        (self.columns, self.names) = (made.exprs, made.names);
+        let names = forwarded.iter().map(|index| self.base.fields[*index].clone()).collect();
+        let mut projection =
+            ProjectionBuilder { exprs: forwarded.iter().map(|index| self.base.column(*index)).collect(), names };
+        let positions = exprs.iter().map(|(expr, name)| projection.place_as(expr.clone(), name.clone())).collect();
+        self.columns = projection.exprs;
+        self.names = projection.names;
         self.make(graph)?;
 
-        let inserts = self.inserts || !self.changelog;
-        Ok(MaterializedInput { ports: self.ports, schema: self.base, inserts, at, carry: self.carry })
+        let is_insert_only = self.inserts || !self.changelog;
+        Ok(MaterializedInput {
+            ports: self.ports,
+            schema: self.base,
+            inserts: is_insert_only,
+            at: positions,
+            carry: self.carry,
+        })
     }
 
     /// Creates the deferred operator for a window TVF, passing on only the columns that are needed.
+    #[deprecated(note = "RENAME make_assign materialize_pending_window")]
     fn make_assign(&mut self, graph: &mut OperatorGraph) -> Result<(), PlannerError> {
-        let Some(mut assign) = self.assign.take() else { return Ok(()) };
+        let Some(assign) = self.assign.take() else { return Ok(()) };
         let is_session = matches!(assign.window, WindowKind::Session { .. });
         if is_session {
             self.carry = None;
@@ -387,63 +481,79 @@ impl PendingRelation {
             return self.make_shared(assign, graph);
         }
 
-        let delivered = self.base.len() - 3;
+        let needed_columns = self.list_needed_upstream_columns(assign.time);
+        if is_session {
+            self.make_sessions(assign, &needed_columns, graph)
+        } else {
+            self.add_window_assign_operator(assign, &needed_columns, graph)
+        }
+    }
+
+    /// The columns that must pass through a window TVF's operator, in ascending order. There is at least one.
+    fn list_needed_upstream_columns(&self, window_time: TimeDomain) -> Vec<usize> {
         let mut needed: BTreeSet<usize> = self.columns.iter().chain(&self.filter).flat_map(Expr::columns).collect();
-        if let TimeDomain::Event { column } = assign.time {
+        if let TimeDomain::Event { column } = window_time {
             needed.insert(column);
         }
-        if let Some(carry) = &self.carry {
-            needed.extend(&carry.columns);
+        if let Some(late_columns) = &self.carry {
+            needed.extend(&late_columns.columns);
         }
 
-        needed.retain(|column| *column < delivered);
+        let upstream_count = self.base.len() - WINDOW_ROLES.len();
+        needed.retain(|column| *column < upstream_count);
         if needed.is_empty() {
             needed.insert(0);
         }
+        needed.into_iter().collect()
+    }
 
-        let kept: Vec<usize> = needed.into_iter().collect();
-        if is_session {
-            return self.make_sessions(assign, &kept, graph);
-        }
+    fn add_window_assign_operator(
+        &mut self,
+        mut assign: PendingWindowAssign,
+        needed_columns: &[usize],
+        graph: &mut OperatorGraph,
+    ) -> Result<(), PlannerError> {
+        let upstream_count = self.base.len() - WINDOW_ROLES.len();
+        let upstream_schema = Schema::new(self.base.fields[..upstream_count].to_vec());
+        let mut input = PendingRelation::of(self.ports.clone(), upstream_schema, false);
+        input.select_base_columns(needed_columns.iter().copied());
+        input.names = needed_columns.iter().map(|index| self.base.fields[*index].clone()).collect();
+        input.make(graph)?;
 
         // Maps an input column to its position after unused columns are removed. The three window columns stay last.
-        let to = |column: usize| match kept.binary_search(&column) {
-            Ok(at) => at,
-            Err(_) => column + kept.len() - delivered,
+        let new_index = |column: usize| match needed_columns.binary_search(&column) {
+            Ok(position) => position,
+            Err(_) => column + needed_columns.len() - upstream_count,
         };
-        let mut below =
-            PendingRelation::of(self.ports.clone(), Schema::new(self.base.fields[..delivered].to_vec()), false);
-        below.columns = kept.iter().map(|i| self.base.column(*i)).collect();
-        below.names = kept.iter().map(|i| self.base.fields[*i].clone()).collect();
-        below.make(graph)?;
+        self.remap_column_indices(&new_index);
         if let TimeDomain::Event { column } = &mut assign.time {
-            *column = to(*column);
+            *column = new_index(*column);
+        }
+        if let Some(late_columns) = &mut self.carry {
+            late_columns.columns.iter_mut().for_each(|column| *column = new_index(*column));
         }
 
-        let mut fields = below.base.fields.clone();
-        fields.extend_from_slice(&self.base.fields[delivered..]);
-        let mut roles: Vec<ColumnTimeRole> = kept.iter().map(|i| self.roles[*i]).collect();
-        roles.extend_from_slice(&self.roles[delivered..]);
+        let mut fields = input.base.fields;
+        fields.extend_from_slice(&self.base.fields[upstream_count..]);
+        self.base = Schema::new(fields);
+
+        let mut roles: Vec<ColumnTimeRole> = needed_columns.iter().map(|index| self.roles[*index]).collect();
+        roles.extend_from_slice(&self.roles[upstream_count..]);
+        self.roles = roles;
 
         let kind =
             OperatorKind::WindowAssign(WindowAssign { window: assign.window, time: assign.time, zone: assign.zone });
-        self.base = Schema::new(fields);
-        self.roles = roles;
-        self.ports = vec![graph.add(kind, vec![below.ports], self.base.clone(), false)];
-        self.columns = std::mem::take(&mut self.columns).into_iter().map(|expr| expr.map_columns(&to)).collect();
-        self.filter = self.filter.take().map(|filter| filter.map_columns(&to));
-        if let Some(carry) = &mut self.carry {
-            carry.columns.iter_mut().for_each(|column| *column = to(*column));
-        }
+        self.ports = vec![graph.add(kind, vec![input.ports], self.base.clone(), false)];
         Ok(())
     }
 
     /// Removes the pending window TVF, because the following aggregate assigns rows to windows itself.
+    #[deprecated(note = "RENAME drop_assign discard_pending_window")]
     fn drop_assign(&mut self, graph: &mut OperatorGraph) -> Result<(), PlannerError> {
         let Some(assign) = self.assign.take() else { return Ok(()) };
-        let delivered = self.base.len() - 3;
-        self.base.fields.truncate(delivered);
-        self.roles.truncate(delivered);
+        let upstream_count = self.base.len() - WINDOW_ROLES.len();
+        self.base.fields.truncate(upstream_count);
+        self.roles.truncate(upstream_count);
         for mut calc in assign.shared {
             calc.ports = std::mem::take(&mut self.ports);
             calc.make(graph)?;
@@ -454,12 +564,15 @@ impl PendingRelation {
 }
 
 /// The schema of an operator with these columns.
-fn schema_of(columns: &[Expr], names: &[Field]) -> Schema {
-    let field = |(column, name): (&Expr, &Field)| Field::new(&name.name, column.ty.clone(), name.nullable);
-    Schema::new(columns.iter().zip(names).map(field).collect())
+#[deprecated(note = "RENAME schema_of projection_schema")]
+pub fn schema_of(columns: &[Expr], names: &[Field]) -> Schema {
+    let fields =
+        columns.iter().zip(names).map(|(column, name)| Field::new(&name.name, column.ty.clone(), name.nullable));
+    Schema::new(fields.collect())
 }
 
 /// The number of nodes of an expression.
+#[deprecated(note = "RENAME parts count_expr_nodes")]
 fn parts(expr: &Expr) -> usize {
     1 + expr.children().into_iter().map(parts).sum::<usize>()
 }

@@ -9,23 +9,35 @@ pub enum ColumnTimeRole {
     Plain,
     /// The event time column, on which the source's watermark is defined.
     Rowtime,
+    /// `window_start`.
     Start,
+    /// `window_end`.
     End,
     /// `window_time`: the time attribute of rows with windows.
     WindowTime,
 }
 
+/// The roles of the columns that a window adds to its rows: `window_start`, `window_end` and `window_time`.
+pub const WINDOW_ROLES: [ColumnTimeRole; 3] = [ColumnTimeRole::Start, ColumnTimeRole::End, ColumnTimeRole::WindowTime];
+
 impl ColumnTimeRole {
+    #[deprecated(note = "RENAME is_time is_time_attribute")]
     pub const fn is_time(self) -> bool {
         matches!(self, ColumnTimeRole::Rowtime | ColumnTimeRole::WindowTime)
     }
+
+    pub fn is_window_column(self) -> bool {
+        WINDOW_ROLES.contains(&self)
+    }
 }
 
-/// The definition of the windows to which a relation's rows are assigned, as in its `window_start` and `window_end` columns.
+/// The definition of the windows to which a relation's rows are assigned, as in its `window_start` and `window_end`
+/// columns.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct RelationWindowing {
     /// The definition of the window TVF.
     pub window: WindowKind,
+    #[deprecated(note = "RENAME processing is_processing_time")]
     pub processing: bool,
     /// The time zone of the windows. None: UTC, or the time column has no zone.
     pub zone: Option<String>,

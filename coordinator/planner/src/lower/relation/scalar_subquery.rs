@@ -10,8 +10,9 @@ use ef_proto::plan::{OperatorKind, SortColumn, TopN};
 impl RelationLowering<'_> {
     /// Adds the operator that fails if a scalar subquery returns more than one row. `value` is the subquery's selected
     /// expression.
+    #[deprecated(note = "RENAME only_row lower_scalar_subquery")]
     pub fn only_row(&mut self, aggregate: &Aggregate, value: &DfExpr) -> Result<PendingRelation, PlannerError> {
-        let mut rel = self.plan(&aggregate.input)?;
+        let mut relation = self.plan(&aggregate.input)?;
         let names = fields(&aggregate.schema);
         let mut exprs = Vec::with_capacity(names.len());
         for (expr, name) in aggregate.group_expr.iter().chain([value]).zip(&names) {
@@ -19,15 +20,16 @@ impl RelationLowering<'_> {
         }
 
         let keys: Vec<usize> = (0..exprs.len() - 1).collect();
-        rel.carry = None;
-        rel.project(exprs, names, &mut self.graph)?;
-        rel.make(&mut self.graph)?;
+        relation.carry = None;
+        relation.project(exprs, names, &mut self.graph)?;
+        relation.make(&mut self.graph)?;
 
-        let retracting = rel.changelog;
-        let ttl_ms = self.ttl_ms(&rel);
+        let retracting = relation.changelog;
+        let ttl_ms = self.ttl_ms(&relation);
         let kind = OperatorKind::TopN(TopN {
             keys,
-            // A scalar subquery runs as a Top-N, which requires a sort order. It keeps only one row, so any order will do.
+            // A scalar subquery runs as a Top-N, which requires a sort order. It keeps only one row, so any order will
+            // do.
             order: vec![SortColumn { column: 0, descending: false, nulls_first: true }],
             limit: 1,
             retracting,
@@ -37,10 +39,10 @@ impl RelationLowering<'_> {
             ..TopN::default()
         });
 
-        let port = self.graph.add(kind, vec![rel.ports], rel.base.clone(), true);
-        let mut out = PendingRelation::of(vec![port], rel.base, true);
-        out.inserts = !retracting;
-        out.names = rel.names;
-        Ok(out)
+        let port = self.graph.add(kind, vec![relation.ports], relation.base.clone(), true);
+        let mut output = PendingRelation::of(vec![port], relation.base, true);
+        output.inserts = !retracting;
+        output.names = relation.names;
+        Ok(output)
     }
 }

@@ -2,9 +2,9 @@
 //! and emits them with the session's bounds when it closes.
 
 use super::rel::{PendingRelation, PendingWindowAssign};
-use super::roles::ColumnTimeRole;
+use super::roles::{ColumnTimeRole, WINDOW_ROLES};
 use crate::contract::edition::{PlannerEdition, since};
-use crate::lower::graph::OperatorGraph;
+use crate::lower::graph::{OperatorGraph, OutputPort};
 use crate::text::error::PlannerError;
 use ef_proto::expr::{BinaryOp, Expr, ExprKind};
 use ef_proto::function::Builtin;
@@ -13,105 +13,132 @@ use ef_proto::plan::{
 };
 use ef_proto::schema::{DataType, Field, Schema};
 
-/// The number of window columns (`window_start`, `window_end`, `window_time`) that precede the row's own columns in a
-/// session's output.
-const BOUNDS: usize = 3;
-
 impl PendingRelation {
-    /// Creates the operators for the pending session windows `assign`, keeping the input columns listed in `kept`.
+    /// Creates the operators for pending session windows. Their output has the window columns, then `needed_columns`.
+    #[deprecated(note = "RENAME make_sessions materialize_session_windows")]
     pub fn make_sessions(
         &mut self,
         assign: PendingWindowAssign,
-        kept: &[usize],
+        needed_columns: &[usize],
         graph: &mut OperatorGraph,
     ) -> Result<(), PlannerError> {
-        let delivered = self.base.len() - BOUNDS;
-        let bounds = self.base.fields.split_off(delivered);
-        let column = |index: usize| self.base.column(index);
-        let field = |index: usize| self.base.fields[index].clone();
+        let upstream_count = self.base.len() - WINDOW_ROLES.len();
+        let window_fields = self.base.fields.split_off(upstream_count);
+        let key_count = assign.partition_by.len();
 
-        // An aggregate collects the rows of each session. Its input has the partition keys, the time, and the whole row
-        // as one value.
-        let mut inputs = assign.partition_by.clone();
-        let time = match assign.time {
-            TimeDomain::Event { column } => {
-                inputs.push(column);
-                TimeDomain::Event { column: assign.partition_by.len() }
-            }
-            TimeDomain::Processing => TimeDomain::Processing,
-        };
-        let stored_fields = kept.iter().enumerate().map(|(position, index)| name_stored_field(field(*index), position));
-        let row = DataType::Row(stored_fields.collect());
-        let args = kept.iter().map(|index| column(*index)).collect();
-        let mut below = PendingRelation::of(self.ports.clone(), self.base.clone(), false);
-        below.columns = inputs.iter().map(|index| column(*index)).collect();
-        below.columns.push(Expr::call(Builtin::MakeRow.name(), args, row.clone()));
-        below.names = inputs.iter().map(|index| field(*index)).collect();
-        below.names.push(Field::new("row", row.clone(), true));
-        if let Some(input_filter) = assign.input_filter.filter(|_| since(PlannerEdition::Fourth)) {
-            self.filter = self.filter.take().and_then(|filter| remove_first_condition(filter, &input_filter));
-            below.filter = Some(input_filter);
-        }
-        below.make(graph)?;
+        let row = self.pack_columns_into_row(needed_columns);
+        let row_type = row.ty.clone();
+        let rows_field = Field::new("rows", DataType::Array(Box::new(row_type.clone())), true);
+        let input = self.materialize_session_input(&assign, row, graph)?;
 
-        let rows = DataType::Array(Box::new(row.clone()));
-        let collected = AggregateCall {
+        let collect_rows = AggregateCall {
             function: AggregateFunction::ArrayAgg,
             own: None,
-            arg: Some(inputs.len()),
-            arg_ty: row,
+            arg: Some(input.base.len() - 1),
+            arg_ty: row_type,
             filter: None,
             distinct: false,
-            ty: rows.clone(),
+            ty: rows_field.ty.clone(),
         };
-        let keys: Vec<usize> = (0..assign.partition_by.len()).collect();
-        let mut fields: Vec<Field> = assign.partition_by.iter().map(|index| field(*index)).collect();
-        fields.push(Field::new("rows", rows.clone(), true));
-        fields.extend_from_slice(&bounds);
-        let ltz = assign.zone.is_some() || matches!(bounds[0].ty, DataType::TimestampLtz(_));
-        let first = keys.len();
         let kind = OperatorKind::WindowAggregate(WindowAggregate {
             window: assign.window,
-            time,
-            ltz,
+            time: match assign.time {
+                TimeDomain::Event { .. } => TimeDomain::Event { column: key_count },
+                TimeDomain::Processing => TimeDomain::Processing,
+            },
+            ltz: assign.zone.is_some() || matches!(window_fields[0].ty, DataType::TimestampLtz(_)),
             zone: assign.zone,
-            keys,
-            aggregates: vec![collected],
+            keys: (0..key_count).collect(),
+            aggregates: vec![collect_rows],
             phase: AggregationPhase::Single,
             late_output: false,
         });
-        let sessions = graph.add(kind, vec![below.ports], Schema::new(fields), false);
 
-        // Move the array of the session's rows to the last column, where UNNEST expects it.
-        let mut project: Vec<Expr> =
-            bounds.iter().enumerate().map(|(i, bound)| Expr::column(first + 1 + i, bound.ty.clone())).collect();
-        project.push(Expr::column(first, rows.clone()));
-        let mut fields = bounds.clone();
-        fields.push(Field::new("rows", rows.clone(), true));
-        let calc = OperatorKind::Calc(Calc { filter: None, project });
-        let calc = graph.add(calc, vec![vec![sessions]], Schema::new(fields), false);
-        let mut fields = bounds;
-        fields.extend(Unnest::items(&rows).unwrap_or_default());
-        let unnest = Unnest { column: BOUNDS, outer: false, numbered: false, changelog: false };
-        let schema = Schema::new(fields);
-        self.ports = vec![graph.add(OperatorKind::Unnest(unnest), vec![vec![calc]], schema.clone(), false)];
+        let mut session_fields: Vec<Field> =
+            assign.partition_by.iter().map(|index| self.base.fields[*index].clone()).collect();
+        session_fields.push(rows_field);
+        session_fields.extend(window_fields);
+        let session_schema = Schema::new(session_fields);
+        let sessions = graph.add(kind, vec![input.ports], session_schema.clone(), false);
+        let rows = unnest_session_rows(sessions, &session_schema, key_count, graph);
 
         // Rows are emitted only when their session closes, so their own event times are behind the watermark. Only
         // `window_time` remains a time attribute.
-        self.roles = vec![ColumnTimeRole::Plain; schema.len()];
-        self.roles[..BOUNDS].copy_from_slice(&[ColumnTimeRole::Start, ColumnTimeRole::End, ColumnTimeRole::WindowTime]);
-        self.base = schema;
-        let to = |index: usize| match kept.binary_search(&index) {
-            Ok(at) => BOUNDS + at,
-            Err(_) => index - delivered,
-        };
-        self.columns = std::mem::take(&mut self.columns).into_iter().map(|expr| expr.map_columns(&to)).collect();
-        self.filter = self.filter.take().map(|filter| filter.map_columns(&to));
+        self.roles = vec![ColumnTimeRole::Plain; rows.base.len()];
+        self.roles[..WINDOW_ROLES.len()].copy_from_slice(&WINDOW_ROLES);
+        self.ports = rows.ports;
+        self.base = rows.base;
+        self.remap_column_indices(&|index| match needed_columns.binary_search(&index) {
+            Ok(position) => WINDOW_ROLES.len() + position,
+            Err(_) => index - upstream_count,
+        });
         Ok(())
+    }
+
+    fn pack_columns_into_row(&self, columns: &[usize]) -> Expr {
+        let fields = columns
+            .iter()
+            .enumerate()
+            .map(|(position, index)| name_stored_field(self.base.fields[*index].clone(), position))
+            .collect();
+        let values = columns.iter().map(|index| self.base.column(*index)).collect();
+        Expr::call(Builtin::MakeRow.name(), values, DataType::Row(fields))
+    }
+
+    /// The input of the aggregate that collects the sessions: the partition keys, the time, and the whole row as one
+    /// value.
+    fn materialize_session_input(
+        &mut self,
+        assign: &PendingWindowAssign,
+        row: Expr,
+        graph: &mut OperatorGraph,
+    ) -> Result<PendingRelation, PlannerError> {
+        let mut columns = assign.partition_by.clone();
+        if let TimeDomain::Event { column } = assign.time {
+            columns.push(column);
+        }
+
+        let mut input = PendingRelation::of(self.ports.clone(), self.base.clone(), false);
+        input.names = columns.iter().map(|index| self.base.fields[*index].clone()).collect();
+        input.names.push(Field::new("row", row.ty.clone(), true));
+        input.select_base_columns(columns);
+        input.columns.push(row);
+
+        if let Some(input_filter) = &assign.input_filter
+            && since(PlannerEdition::Fourth)
+        {
+            self.filter = self.filter.take().and_then(|filter| remove_first_condition(filter, input_filter));
+            input.filter = Some(input_filter.clone());
+        }
+
+        input.make(graph)?;
+        Ok(input)
     }
 }
 
-/// Replaces a generated name such as `max(my_view.v)`. It is part of the state's type, which must not depend on a view's name.
+/// Expands each session into its rows. In `schema`, the array of rows is followed by the window columns.
+fn unnest_session_rows(
+    sessions: OutputPort,
+    schema: &Schema,
+    array_column: usize,
+    graph: &mut OperatorGraph,
+) -> PendingRelation {
+    // Move the array to the last column, where UNNEST expects it.
+    let reordered = (array_column + 1..schema.len()).chain([array_column]);
+    let calc = Calc { filter: None, project: reordered.clone().map(|index| schema.column(index)).collect() };
+    let calc_schema = Schema::new(reordered.map(|index| schema.fields[index].clone()).collect());
+    let calc_port = graph.add(OperatorKind::Calc(calc), vec![vec![sessions]], calc_schema, false);
+
+    let mut output_schema = Schema::new(schema.fields[array_column + 1..].to_vec());
+    output_schema.fields.extend(Unnest::items(&schema.fields[array_column].ty).unwrap_or_default());
+    let unnest = Unnest { column: WINDOW_ROLES.len(), outer: false, numbered: false, changelog: false };
+    let port = graph.add(OperatorKind::Unnest(unnest), vec![vec![calc_port]], output_schema.clone(), false);
+    PendingRelation::of(vec![port], output_schema, false)
+}
+
+/// Replaces a generated name such as `max(my_view.v)`. It is part of the state's type, which must not depend on a
+/// view's name.
+#[deprecated(note = "RENAME name_stored_field replace_generated_field_name")]
 fn name_stored_field(field: Field, position: usize) -> Field {
     let is_generated = field.name.contains('.') || field.name.starts_with("__common_expr");
     if is_generated && since(PlannerEdition::Fourth) {

@@ -3,7 +3,7 @@
 use super::rel::{LateRowColumns, PendingRelation};
 use super::side_table;
 use super::sink::SinkLowering;
-use super::source::SourceLowering;
+use super::source::{SourceLowering, SourceSideTables};
 use crate::logical::catalog::SqlCatalog;
 use crate::lower::graph::{NodeId, OperatorGraph, OutputPort};
 use crate::text::error::PlannerError;
@@ -20,6 +20,7 @@ pub struct SideOutputs {
 #[derive(PartialEq)]
 struct LateSideOutput {
     port: OutputPort,
+    #[deprecated(note = "RENAME carry source_columns")]
     carry: LateRowColumns,
     /// The columns of the late rows: those of the window aggregate's input.
     schema: Schema,
@@ -28,14 +29,16 @@ struct LateSideOutput {
 impl SideOutputs {
     /// Registers a window aggregate whose input carries a source table's columns, so that its late rows can go to that
     /// table's `'late.table'`.
-    pub fn late(&mut self, node: NodeId, carry: LateRowColumns, schema: Schema) {
-        let late = LateSideOutput { port: OutputPort { node, output: EdgeOutput::Late }, carry, schema };
-        if !self.late.iter().any(|found| found.port == late.port) {
+    #[deprecated(note = "RENAME late register_late_output")]
+    pub fn late(&mut self, node: NodeId, late_columns: LateRowColumns, schema: Schema) {
+        let late = LateSideOutput { port: OutputPort { node, output: EdgeOutput::Late }, carry: late_columns, schema };
+        if !self.late.iter().any(|existing| existing.port == late.port) {
             self.late.push(late);
         }
     }
 
     /// Connects the side outputs to the tables that the sources name in `'late.table'` and `'error.table'`.
+    #[deprecated(note = "RENAME connect connect_to_side_tables")]
     pub fn connect(
         self,
         sources: &SourceLowering,
@@ -43,51 +46,71 @@ impl SideOutputs {
         graph: &mut OperatorGraph,
         sinks: &mut SinkLowering,
     ) -> Result<(), PlannerError> {
-        let mut diverting = BTreeSet::new();
+        // An operator after a UNION is reached from several sources, but has only one error table.
+        let mut connected_operators = BTreeSet::new();
+
         for source in sources.made() {
             if let Some(name) = source.late_table {
-                let target = &catalog.tables[name];
-                let mut found = false;
-                for late in self.late.iter().filter(|late| late.carry.table == source.table.name) {
-                    found = true;
-                    // Pair each column that was forwarded for the `'late.table'` output with its name in the source table.
-                    let columns = graph.nodes[source.port.node.0].schema.fields.iter().zip(&late.carry.columns);
-                    let columns: Vec<(String, usize)> = columns.map(|(field, at)| (field.name.clone(), *at)).collect();
-                    let rel = PendingRelation::of(vec![late.port], late.schema.clone(), false);
-                    let ports = side_table::project(rel, &columns, source.table, target, "late rows", graph)?;
-                    sinks.add_side(target, ports, source.table.span);
-                }
-
-                if !found {
-                    let message = format!(
-                        "table `{}`: 'late.table' = '{name}', but no GROUP BY over windows reads this table directly, so no row can be late",
-                        source.table.name
-                    );
-                    return Err(PlannerError::new(message, source.table.place_of("late.table")).hint(
-                        "accepted: leave 'late.table' out, or aggregate by window_start and window_end \
-                         before any join, other GROUP BY or UNION with another table",
-                    ));
-                }
+                self.connect_late_rows(&source, name, catalog, graph, sinks)?;
             }
 
-            if let Some(name) = source.error_table {
-                let target = &catalog.tables[name];
-                let ports = side_table::errors(source.port.node, source.table, target, "undecodable rows", graph)?;
-                sinks.add_side(target, ports, source.table.span);
+            let Some(name) = source.error_table else { continue };
+            let target = &catalog.tables[name];
+            let ports = side_table::errors(source.port.node, source.table, target, "undecodable rows", graph)?;
+            sinks.add_side(target, ports, source.table.span);
 
-                for node in list_row_operators(graph, source.port).into_iter().filter(|_| source.diverts_failed_rows) {
-                    if diverting.insert(node) {
-                        let ports = side_table::errors(node, source.table, target, "failed rows", graph)?;
-                        sinks.add_side(target, ports, source.table.span);
-                    }
+            if !source.diverts_failed_rows {
+                continue;
+            }
+            for node in list_row_operators(graph, source.port) {
+                if connected_operators.insert(node) {
+                    let ports = side_table::errors(node, source.table, target, "failed rows", graph)?;
+                    sinks.add_side(target, ports, source.table.span);
                 }
             }
         }
         Ok(())
     }
+
+    fn connect_late_rows(
+        &self,
+        source: &SourceSideTables,
+        late_table: &str,
+        catalog: &SqlCatalog,
+        graph: &mut OperatorGraph,
+        sinks: &mut SinkLowering,
+    ) -> Result<(), PlannerError> {
+        let outputs: Vec<&LateSideOutput> =
+            self.late.iter().filter(|late| late.carry.table == source.table.name).collect();
+        if outputs.is_empty() {
+            let message = format!(
+                "table `{}`: 'late.table' = '{late_table}', but no GROUP BY over windows reads this table directly, \
+                 so no row can be late",
+                source.table.name
+            );
+            return Err(PlannerError::new(message, source.table.place_of("late.table")).hint(
+                "accepted: leave 'late.table' out, or aggregate by window_start and window_end before any join, \
+                 other GROUP BY or UNION with another table",
+            ));
+        }
+
+        let target = &catalog.tables[late_table];
+        for late in outputs {
+            // Pair each column that was forwarded for the `'late.table'` output with its name in the source table.
+            let names = graph.nodes[source.port.node.0].schema.fields.iter().map(|field| field.name.clone());
+            let columns: Vec<(String, usize)> = names.zip(late.carry.columns.iter().copied()).collect();
+
+            let late_rows = PendingRelation::of(vec![late.port], late.schema.clone(), false);
+            let ports = side_table::project(late_rows, &columns, source.table, target, "late rows", graph)?;
+            sinks.add_side(target, ports, source.table.span);
+        }
+        Ok(())
+    }
 }
 
-/// The filters, projections and broadcast joins that a source's rows pass before they are aggregated or joined otherwise.
+/// The filters, projections and broadcast joins that a source's rows pass before they are aggregated or joined
+/// otherwise.
+#[deprecated(note = "RENAME list_row_operators list_row_wise_operators_after")]
 fn list_row_operators(graph: &OperatorGraph, source: OutputPort) -> Vec<NodeId> {
     let mut reached = vec![source];
     for (index, node) in graph.nodes.iter().enumerate().filter(|(_, node)| !node.changelog) {

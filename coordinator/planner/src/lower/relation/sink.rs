@@ -35,7 +35,8 @@ struct PendingSinkInput {
     /// The columns, without the row kind column `_op`.
     schema: Schema,
     changelog: bool,
-    /// Whether the input is a changelog without retractions; see [`PendingRelation::inserts`].
+    /// Whether the input is a changelog without retractions; see [`PendingRelation::is_insert_only`].
+    #[deprecated(note = "RENAME inserts is_insert_only")]
     inserts: bool,
 }
 
@@ -44,50 +45,59 @@ struct ResolvedSink {
     sink: Sink,
     schema: Schema,
     /// Whether the sink receives the row kind (`_op`).
-    with_op: bool,
+    takes_row_kind: bool,
     common: CommonTableOptions,
     /// For each input, whether it must be deduplicated to the last row per primary key before the sink.
-    kept: Vec<bool>,
+    deduplicated_inputs: Vec<bool>,
     /// The table's options. None for the stdout sink, which has no table.
-    given: Option<DeferredOptions>,
+    deferred: Option<DeferredOptions>,
 }
 
 impl SinkLowering {
+    #[deprecated(note = "RENAME add add_insert")]
     pub fn add(
         &mut self,
         insert: &BoundInsert,
-        mut rel: PendingRelation,
+        mut relation: PendingRelation,
         graph: &mut OperatorGraph,
     ) -> Result<(), PlannerError> {
-        rel.carry = None;
-        rel.make(graph)?;
-        if let Some(field) = rel.base.fields.iter().find(|field| field.ty == DataType::Interval) {
+        relation.carry = None;
+        relation.make(graph)?;
+        if let Some(field) = relation.base.fields.iter().find(|field| field.ty == DataType::Interval) {
             let message = format!("column `{}` is an INTERVAL, which cannot be written to a table", field.name);
             return Err(
                 PlannerError::new(message, insert.span).hint("accepted: a number, such as TIMESTAMPDIFF(SECOND, a, b)")
             );
         }
-        let input =
-            PendingSinkInput { ports: rel.ports, schema: rel.base, changelog: rel.changelog, inserts: rel.inserts };
+
+        let input = PendingSinkInput {
+            ports: relation.ports,
+            schema: relation.base,
+            changelog: relation.changelog,
+            inserts: relation.inserts,
+        };
         self.target(insert.target.clone(), insert.span).inputs.push(input);
         Ok(())
     }
 
     /// Adds a side output whose rows already have the table's columns.
+    #[deprecated(note = "RENAME add_side add_side_output")]
     pub fn add_side(&mut self, table: &CatalogTable, ports: Vec<OutputPort>, span: SqlSpan) {
         let input = PendingSinkInput { ports, schema: table.sink_schema(), changelog: false, inserts: false };
         self.target(InsertTarget::Table(table.name.clone()), span).inputs.push(input);
     }
 
+    #[deprecated(note = "RENAME target get_or_add_sink")]
     fn target(&mut self, target: InsertTarget, span: SqlSpan) -> &mut PendingSink {
-        let at = self.targets.iter().position(|written| written.target == target).unwrap_or_else(|| {
+        let index = self.targets.iter().position(|sink| sink.target == target).unwrap_or_else(|| {
             self.targets.push(PendingSink { target, span, inputs: Vec::new() });
             self.targets.len() - 1
         });
-        &mut self.targets[at]
+        &mut self.targets[index]
     }
 
     /// Adds the sink operators and returns each with its table's common options.
+    #[deprecated(note = "RENAME finish add_sink_operators")]
     pub fn finish(
         mut self,
         catalog: &SqlCatalog,
@@ -95,25 +105,33 @@ impl SinkLowering {
         graph: &mut OperatorGraph,
     ) -> Result<Vec<(NodeId, CommonTableOptions)>, PlannerError> {
         let mut links = self.error_table_links(catalog)?;
-        let mut made = Vec::with_capacity(self.targets.len());
+        let mut sinks = Vec::with_capacity(self.targets.len());
         // The sink of an error table is made after the sinks that feed it.
-        while let Some(at) = self.targets.iter().position(|sink| !links.iter().any(|(_, to)| sink.writes(to))) {
-            let sink = self.targets.remove(at);
-            let link = links.iter().position(|(from, _)| sink.writes(from)).map(|at| links.remove(at));
+        while let Some(index) =
+            self.targets.iter().position(|sink| !links.iter().any(|(_, error_table)| sink.writes(error_table)))
+        {
+            let sink = self.targets.remove(index);
+            let link = links.iter().position(|(table, _)| sink.writes(table)).map(|index| links.remove(index));
             let (node, common) = sink.make(catalog, settings, graph)?;
-            if let Some((from, to)) = link {
-                self.add_side(to, side_table::errors(node, from, to, "rejected rows", graph)?, from.span);
+            if let Some((table, error_table)) = link {
+                self.add_side(
+                    error_table,
+                    side_table::errors(node, table, error_table, "rejected rows", graph)?,
+                    table.span,
+                );
             }
-            made.push((node, common));
+            sinks.push((node, common));
         }
 
-        let Some((from, to)) = links.first() else { return Ok(made) };
-        let message = format!("table `{}`: 'error.table' = '{}' forms a cycle of error tables", from.name, to.name);
-        Err(PlannerError::new(message, from.place_of(ERROR_TABLE))
+        let Some((table, error_table)) = links.first() else { return Ok(sinks) };
+        let message =
+            format!("table `{}`: 'error.table' = '{}' forms a cycle of error tables", table.name, error_table.name);
+        Err(PlannerError::new(message, table.place_of(ERROR_TABLE))
             .hint("accepted: an error table whose own 'error.table' does not lead back to this table"))
     }
 
     /// Pairs each written table that has an error table with that table, which becomes a written table too.
+    #[deprecated(note = "RENAME error_table_links register_error_tables")]
     fn error_table_links<'a>(
         &mut self,
         catalog: &'a SqlCatalog,
@@ -124,30 +142,30 @@ impl SinkLowering {
             next += 1;
             let InsertTarget::Table(name) = &sink.target else { continue };
             // With other connectors, the option applies only to reading the table.
-            let from = catalog.tables.get(name).filter(|table| rejects_rows(table));
-            let Some((from, name)) = from.and_then(|from| Some((from, from.options.get(ERROR_TABLE)?))) else {
-                continue;
-            };
+            let Some(table) = catalog.tables.get(name).filter(|declared| rejects_rows(declared)) else { continue };
+            let Some(name) = table.options.get(ERROR_TABLE) else { continue };
 
-            let Some(to) = catalog.tables.get(name) else {
-                let message = format!("table `{}`: side table `{name}` does not exist", from.name);
+            let Some(error_table) = catalog.tables.get(name) else {
+                let message = format!("table `{}`: side table `{name}` does not exist", table.name);
                 let hint = near(name, catalog.tables.keys().map(String::as_str));
-                return Err(PlannerError::new(message, from.place_of(ERROR_TABLE)).hint(hint));
+                return Err(PlannerError::new(message, table.place_of(ERROR_TABLE)).hint(hint));
             };
 
-            self.target(InsertTarget::Table(to.name.clone()), from.span);
-            links.push((from.as_ref(), to.as_ref()));
+            self.target(InsertTarget::Table(error_table.name.clone()), table.span);
+            links.push((table.as_ref(), error_table.as_ref()));
         }
         Ok(links)
     }
 }
 
+#[deprecated(note = "RENAME rejects_rows can_reject_rows")]
 fn rejects_rows(table: &CatalogTable) -> bool {
     let format = table.options.get("format").map(String::as_str);
     ef_connectors::find_connector(table.connector()).is_ok_and(|connector| connector.rejects_rows(format))
 }
 
 /// Drops `_op` from a changelog that has no retractions. `schema` excludes `_op`.
+#[deprecated(note = "RENAME plain drop_row_kind")]
 fn plain(graph: &mut OperatorGraph, ports: Vec<OutputPort>, schema: &Schema) -> Vec<OutputPort> {
     let kind = OperatorKind::Calc(Calc { filter: None, project: identity(schema) });
     vec![graph.add(kind, vec![ports], schema.clone(), false)]
@@ -155,61 +173,97 @@ fn plain(graph: &mut OperatorGraph, ports: Vec<OutputPort>, schema: &Schema) -> 
 
 /// The operator that counts the rows written to a 'model-guard' table, whose counts decide on a model rollout. The
 /// table's sink itself gets no rows.
+#[deprecated(note = "RENAME guard build_model_guard")]
 fn guard(table: &CatalogTable, changelog: bool, late_labels: bool) -> Result<Guard, PlannerError> {
     let fields = table.sink_schema().fields;
     let guards: Vec<String> = fields.iter().skip(2).map(|field| field.name.clone()).collect();
-    let wrong = |what: String| PlannerError::new(format!("table `{}`: {what}", table.name), table.span);
     if guards.is_empty() || fields.iter().any(|field| field.ty != DataType::Int64) {
+        let reason = "the declared columns do not match those required for a 'model-guard' table";
         let hint = "accepted: version BIGINT, judged BIGINT, then a BIGINT for each guard, as in false_alerts BIGINT";
-        return Err(
-            wrong("the declared columns do not match those required for a 'model-guard' table".into()).hint(hint)
-        );
+        return Err(invalid_table_error(table, reason).hint(hint));
     }
 
-    guards.iter().try_for_each(|guard| check_name("guard", guard)).map_err(wrong)?;
-    if let Some(taken) = guards.iter().find(|guard| Score::GUARDS.contains(&guard.as_str())) {
-        return Err(wrong(format!(
-            "ML_PREDICT counts the guard `{taken}` itself, so a 'model-guard' table cannot use this column name"
-        ))
-        .hint("accepted: another name"));
+    for name in &guards {
+        check_name("guard", name).map_err(|reason| invalid_table_error(table, &reason))?;
+    }
+    if let Some(reserved) = guards.iter().find(|name| Score::GUARDS.contains(&name.as_str())) {
+        let reason = format!(
+            "ML_PREDICT counts the guard `{reserved}` itself, so a 'model-guard' table cannot use this column name"
+        );
+        return Err(invalid_table_error(table, &reason).hint("accepted: another name"));
     }
 
     let model = table.options.get("model").cloned().unwrap_or_default();
-    check_name("model", &model).map_err(wrong)?;
-    Ok(Guard {
-        reference: ModelReference { model, alias: CHAMPION.into(), version: 0, optional: true },
-        guards,
-        changelog,
-        late_labels,
-    })
+    check_name("model", &model).map_err(|reason| invalid_table_error(table, &reason))?;
+    let reference = ModelReference { model, alias: CHAMPION.into(), version: 0, optional: true };
+    Ok(Guard { reference, guards, changelog, late_labels })
+}
+
+fn invalid_table_error(table: &CatalogTable, reason: &str) -> PlannerError {
+    PlannerError::new(format!("table `{}`: {reason}", table.name), table.span)
+}
+
+/// Reduces a changelog to the last row of each primary key.
+fn deduplicate_by_primary_key(
+    input: PendingSinkInput,
+    primary_key: &[usize],
+    settings: &PlannerSettings,
+    graph: &mut OperatorGraph,
+) -> Vec<OutputPort> {
+    // A deduplication retracts rows by all their columns. These rows get a materializer instead.
+    let may_materialize = settings.upsert_materialize != UpsertMaterialize::None;
+    if may_materialize && has_volatile_columns(graph, &input.ports) && since(PlannerEdition::Fourth) {
+        return input.ports;
+    }
+
+    let ttl_ms = settings.state_ttl_ms.filter(|ms| *ms > 0);
+    let deduplication = OperatorKind::TopN(upsert::last_of_each(primary_key, ttl_ms));
+    vec![graph.add(deduplication, vec![input.ports], input.schema, true)]
+}
+
+/// The table's options, and those that its `PARTITIONED BY` and the session's time zone imply.
+fn collect_sink_options(name: &str, table: &CatalogTable, catalog: &SqlCatalog) -> DeferredOptions {
+    let mut deferred = DeferredOptions::new(name, &table.options, &table.sink_schema(), &table.primary_key);
+
+    if table.is_parquet() {
+        for (index, column) in table.partitioned_by.iter().enumerate() {
+            deferred.options.insert(format!("{}{index}", ef_proto::connector::PARTITION_KEYS), column.clone());
+        }
+    }
+    if let Some(option) = ef_connectors::time_zone_option(table.connector())
+        && let Some(zone) = &catalog.zone
+    {
+        deferred.options.entry(option.into()).or_insert_with(|| zone.clone());
+    }
+    deferred
 }
 
 impl PendingSink {
+    #[deprecated(note = "RENAME writes writes_table")]
     fn writes(&self, table: &CatalogTable) -> bool {
         matches!(&self.target, InsertTarget::Table(name) if *name == table.name)
     }
 
+    #[deprecated(note = "RENAME make add_to_graph")]
     fn make(
         self,
         catalog: &SqlCatalog,
         settings: &PlannerSettings,
         graph: &mut OperatorGraph,
     ) -> Result<(NodeId, CommonTableOptions), PlannerError> {
-        let changelog = self.inputs.iter().any(|input| input.changelog);
-        let updates = self.inputs.iter().any(|input| input.changelog && !input.inserts);
-        let resolved = match self.resolve(changelog, catalog, graph) {
+        let is_changelog = self.inputs.iter().any(|input| input.changelog);
+        let has_updates = self.inputs.iter().any(|input| input.changelog && !input.inserts);
+        let resolved = match self.resolve(is_changelog, catalog, graph) {
             // A changelog without updates can also be written to an append-only table.
-            Err(_) if changelog && !updates => self.resolve(false, catalog, graph)?,
+            Err(_) if is_changelog && !has_updates => self.resolve(false, catalog, graph)?,
             resolved => resolved?,
         };
-        let ResolvedSink { sink, schema, with_op, common, kept, given } = resolved;
-        let ttl_ms = settings.state_ttl_ms.filter(|ms| *ms > 0);
-        let may_materialize = settings.upsert_materialize != UpsertMaterialize::None;
+        let ResolvedSink { sink, schema, takes_row_kind, common, deduplicated_inputs, deferred } = resolved;
 
         let mut ports = Vec::new();
-        for (input, is_kept) in self.inputs.into_iter().zip(kept) {
-            let found: Vec<_> = input.schema.fields.iter().map(|field| &field.ty).collect();
-            if found != schema.fields.iter().map(|field| &field.ty).collect::<Vec<_>>() {
+        for (input, needs_deduplication) in self.inputs.into_iter().zip(deduplicated_inputs) {
+            let input_types = input.schema.fields.iter().map(|field| &field.ty);
+            if input_types.ne(schema.fields.iter().map(|field| &field.ty)) {
                 let message = format!(
                     "internal error of the planner: sink `{}` gets input with the wrong schema {:?}",
                     sink.table, input.schema
@@ -217,38 +271,32 @@ impl PendingSink {
                 return Err(PlannerError::new(message, self.span));
             }
 
-            ports.extend(match (input.changelog, with_op) {
-                (false, true) => graph.with_op(input.ports, &input.schema),
-                (true, false) => plain(graph, input.ports, &input.schema),
-                // A deduplication retracts rows by all their columns. These rows get a materializer instead.
-                _ if is_kept
-                    && may_materialize
-                    && has_volatile_columns(graph, &input.ports)
-                    && since(PlannerEdition::Fourth) =>
-                {
-                    input.ports
-                }
-                _ if is_kept => {
-                    let last = OperatorKind::TopN(upsert::last_of_each(&sink.keys, ttl_ms));
-                    vec![graph.add(last, vec![input.ports], input.schema, true)]
-                }
-                _ => input.ports,
+            ports.extend(if takes_row_kind && !input.changelog {
+                graph.with_op(input.ports, &input.schema)
+            } else if !takes_row_kind && input.changelog {
+                plain(graph, input.ports, &input.schema)
+            } else if needs_deduplication {
+                deduplicate_by_primary_key(input, &sink.keys, settings, graph)
+            } else {
+                input.ports
             });
         }
         if let Some(table) = catalog.tables.get(&sink.table).filter(|table| table.connector() == Guard::CONNECTOR) {
-            let is_held = labels::awaits_horizon(graph);
-            let guard = guard(table, with_op, ports.iter().any(|port| is_held[port.node.0]))?;
-            ports = vec![graph.add(OperatorKind::Guard(guard), vec![ports], schema.clone(), with_op)];
+            let awaits_labels = labels::awaits_horizon(graph);
+            let guard = guard(table, takes_row_kind, ports.iter().any(|port| awaits_labels[port.node.0]))?;
+            ports = vec![graph.add(OperatorKind::Guard(guard), vec![ports], schema.clone(), takes_row_kind)];
         }
-        let schema = if with_op { schema.with_op() } else { schema };
-        let port = graph.add(OperatorKind::Sink(sink), vec![ports], schema, with_op);
-        if let Some(given) = given {
-            graph.give(port, given);
+
+        let schema = if takes_row_kind { schema.with_op() } else { schema };
+        let port = graph.add(OperatorKind::Sink(sink), vec![ports], schema, takes_row_kind);
+        if let Some(deferred) = deferred {
+            graph.give(port, deferred);
         }
         Ok((port.node, common))
     }
 
     /// Resolves the target's connector and format. `changelog` is whether the input may retract rows.
+    #[deprecated(note = "RENAME resolve resolve_connector")]
     fn resolve(
         &self,
         changelog: bool,
@@ -261,8 +309,15 @@ impl PendingSink {
                 let connector = SinkConnector::Stdout;
                 let sink = Sink { table: "stdout".into(), connector, format: None, changelog, keys: vec![] };
                 let common = CommonTableOptions::default();
-                let kept = vec![false; self.inputs.len()];
-                return Ok(ResolvedSink { sink, schema, with_op: changelog, common, kept, given: None });
+                let deduplicated_inputs = vec![false; self.inputs.len()];
+                return Ok(ResolvedSink {
+                    sink,
+                    schema,
+                    takes_row_kind: changelog,
+                    common,
+                    deduplicated_inputs,
+                    deferred: None,
+                });
             }
             InsertTarget::Table(name) => name,
         };
@@ -281,19 +336,11 @@ impl PendingSink {
         }
 
         let schema = table.sink_schema();
-        let mut given = DeferredOptions::new(name, &table.options, &schema, &table.primary_key);
-        given.changelog = changelog;
-        let partition_keys = table.partitioned_by.iter().enumerate().filter(|_| table.is_parquet());
-        given.options.extend(
-            partition_keys.map(|(at, column)| (format!("{}{at}", ef_proto::connector::PARTITION_KEYS), column.clone())),
-        );
-
-        if let Some((option, zone)) = ef_connectors::time_zone_option(table.connector()).zip(catalog.zone.as_ref()) {
-            given.options.entry(option.into()).or_insert_with(|| zone.clone());
-        }
+        let mut deferred = collect_sink_options(name, table, catalog);
+        deferred.changelog = changelog;
 
         // A format that cannot take a changelog is reported at the query, not at the table.
-        let ((connector, format), mut options) = given.sample(ef_connectors::parse_sink).map_err(|error| {
+        let ((connector, format), mut options) = deferred.sample(ef_connectors::parse_sink).map_err(|error| {
             if changelog && error.key == "format" {
                 PlannerError::new(error.message, self.span)
             } else {
@@ -304,21 +351,22 @@ impl PendingSink {
         let common = CommonTableOptions::parse(&mut options).map_err(|error| table.option_error(error))?;
         options.finish().map_err(|error| table.option_error(error))?;
         // A sink with a changelog format needs the row kind column even if its input is insert-only.
-        let with_op = changelog || format.as_ref().is_some_and(TableFormat::writes_changelog);
+        let takes_row_kind = changelog || format.as_ref().is_some_and(TableFormat::writes_changelog);
         let keys = match connector.takes_changelog() {
             SinkChangelogMode::Refused if changelog => return Err(self.refused(name)),
             SinkChangelogMode::Refused | SinkChangelogMode::Raw => Vec::new(),
             SinkChangelogMode::Upsert => table.primary_key.iter().filter_map(|key| schema.index_of(key)).collect(),
         };
-        let kept = if changelog {
+        let deduplicated_inputs = if changelog {
             self.check_updates(name, &keys, &schema, catalog, graph)?
         } else {
             vec![false; self.inputs.len()]
         };
-        let sink = Sink { table: name.clone(), connector, format, changelog: with_op, keys };
-        Ok(ResolvedSink { sink, schema, with_op, common, kept, given: Some(given) })
+        let sink = Sink { table: name.clone(), connector, format, changelog: takes_row_kind, keys };
+        Ok(ResolvedSink { sink, schema, takes_row_kind, common, deduplicated_inputs, deferred: Some(deferred) })
     }
 
+    #[deprecated(note = "RENAME refused append_only_table_error")]
     fn refused(&self, table: &str) -> PlannerError {
         let message = format!("table `{table}` takes only inserted rows, but this query updates rows");
         PlannerError::new(message, self.span).hint(
@@ -329,6 +377,7 @@ impl PendingSink {
 
     /// Checks that the sink's primary key identifies one row of the query. Returns, for each input, whether it must be
     /// deduplicated first, which is the case for a Top-N whose row number is not part of the key.
+    #[deprecated(note = "RENAME check_updates mark_inputs_needing_deduplication")]
     fn check_updates(
         &self,
         table: &str,
@@ -337,37 +386,46 @@ impl PendingSink {
         catalog: &SqlCatalog,
         graph: &OperatorGraph,
     ) -> Result<Vec<bool>, PlannerError> {
-        let primary_key = |table: &str| catalog.tables.get(table).map_or(Vec::new(), |table| table.primary_key.clone());
-        let mut kept = vec![false; self.inputs.len()];
-        for (input, kept) in self.inputs.iter().zip(&mut kept).filter(|(input, _)| input.changelog && !keys.is_empty())
-        {
-            for keyed in input.ports.iter().flat_map(|port| upsert::updated_by(graph, *port, &primary_key)) {
-                let lost = keyed.lost(keys);
-                if lost.is_empty() {
-                    continue;
-                }
-                if keyed.loses_only_row_number(keys) {
-                    *kept = true;
+        let mut deduplicated_inputs = vec![false; self.inputs.len()];
+        if keys.is_empty() {
+            return Ok(deduplicated_inputs);
+        }
+
+        let primary_key_of_table =
+            |name: &str| catalog.tables.get(name).map(|table| table.primary_key.clone()).unwrap_or_default();
+        for (index, input) in self.inputs.iter().enumerate().filter(|(_, input)| input.changelog) {
+            for origin in input.ports.iter().flat_map(|port| upsert::updated_by(graph, *port, &primary_key_of_table)) {
+                if origin.loses_only_row_number(keys) {
+                    deduplicated_inputs[index] = true;
                     continue;
                 }
 
                 // An insert-only branch of a union updates no rows.
-                if !graph.nodes[keyed.path[0].0].changelog {
-                    continue;
+                let updates_rows = graph.nodes[origin.path[0].0].changelog;
+                let uncovered_keys = origin.lost(keys);
+                if updates_rows && !uncovered_keys.is_empty() {
+                    let primary_key: Vec<&str> = keys.iter().map(|key| schema.fields[*key].name.as_str()).collect();
+                    return Err(self.insufficient_primary_key_error(table, &primary_key, &uncovered_keys));
                 }
-
-                let primary: Vec<&str> = keys.iter().map(|key| schema.fields[*key].name.as_str()).collect();
-                let message = format!(
-                    "the query updates rows by {}, which the PRIMARY KEY ({}) of table `{table}` does not \
-                     tell apart: different rows would overwrite each other",
-                    lost.join(", "),
-                    primary.join(", ")
-                );
-
-                return Err(PlannerError::new(message, self.span)
-                    .hint("accepted: a PRIMARY KEY with all columns of the GROUP BY, or of the key of the changelog that is read"));
             }
         }
-        Ok(kept)
+        Ok(deduplicated_inputs)
+    }
+
+    fn insufficient_primary_key_error(
+        &self,
+        table: &str,
+        primary_key: &[&str],
+        uncovered_keys: &[&str],
+    ) -> PlannerError {
+        let message = format!(
+            "the query updates rows by {}, which the PRIMARY KEY ({}) of table `{table}` does not tell apart: \
+             different rows would overwrite each other",
+            uncovered_keys.join(", "),
+            primary_key.join(", ")
+        );
+        let hint =
+            "accepted: a PRIMARY KEY with all columns of the GROUP BY, or of the key of the changelog that is read";
+        PlannerError::new(message, self.span).hint(hint)
     }
 }

@@ -3,6 +3,7 @@
 use super::expr;
 use super::rel::{LateRowColumns, PendingRelation};
 use super::roles::ColumnTimeRole;
+use super::versions::keeps_versions;
 use crate::bind::bound::BoundInsert;
 use crate::contract::edition::{PlannerEdition, since};
 use crate::contract::options::JobPartSpec;
@@ -18,7 +19,7 @@ use crate::text::diagnose::datafusion;
 use crate::text::error::{PlannerError, SqlSpan, near};
 use datafusion_common::DFSchema;
 use datafusion_common::tree_node::TreeNodeRecursion;
-use datafusion_expr::{LogicalPlan, TableScan};
+use datafusion_expr::{Expr as DfExpr, LogicalPlan, TableScan};
 use ef_connectors::connector::TableUse;
 use ef_proto::connector::kafka_source::ROW_KIND;
 use ef_proto::connector::{
@@ -56,23 +57,28 @@ pub enum ScanUsage {
     Versions,
     /// The same for a broadcast join with a filter, which would hide the change that replaces a row.
     FilteredCopy,
-    /// The same, where an expression reads a STRING or BYTES column before the join. Debezium may leave out such a value,
-    /// which must be restored first.
+    /// The same, where an expression reads a STRING or BYTES column before the join. Debezium may leave out such a
+    /// value, which must be restored first.
     ComputedVersions,
 }
 
+/// What all queries of a job read from one table.
 struct SourceTableUsage {
     table: Arc<CatalogTable>,
     /// Indices of the table's columns that are read.
     columns: BTreeSet<usize>,
     common: CommonTableOptions,
     progress: WatermarkProgress,
+    /// The table's source operator, once a scan has been lowered.
     port: Option<OutputPort>,
     /// The columns that are computed after the normalizer, each with the columns that it reads.
+    #[deprecated(note = "RENAME deferred deferred_columns")]
     deferred: BTreeMap<usize, Vec<usize>>,
     /// Whether the table is the versioned side of a temporal join.
+    #[deprecated(note = "RENAME versioned is_versioned")]
     versioned: bool,
-    /// Whether the source's last column marks deleted rows ([`ROW_KIND`]).
+    /// Whether the source's last column marks deleted rows.
+    #[deprecated(note = "RENAME deletes has_deletion_marker")]
     deletes: bool,
 }
 
@@ -91,107 +97,66 @@ impl SourceLowering {
         inserts: &[BoundInsert],
         catalog: &SqlCatalog,
         settings: &PlannerSettings,
-        cut: Option<&JobPartSpec>,
+        part: Option<&JobPartSpec>,
     ) -> Result<SourceLowering, PlannerError> {
-        let site = cut.map(|cut| cut.site.clone()).unwrap_or_default();
-        let ttl_ms = settings.state_ttl_ms.filter(|ms| *ms > 0);
-        let events_duplicate = settings.events_duplicate && since(PlannerEdition::Second);
-        let mut sources =
-            SourceLowering { tables: BTreeMap::new(), site, ttl_ms, events_duplicate, normalizers: BTreeSet::new() };
-        let mut failed = None;
-        let mut versioned = BTreeSet::new();
+        let mut sources = SourceLowering {
+            tables: BTreeMap::new(),
+            site: part.map(|part| part.site.clone()).unwrap_or_default(),
+            ttl_ms: settings.state_ttl_ms.filter(|ms| *ms > 0),
+            events_duplicate: settings.events_duplicate && since(PlannerEdition::Second),
+            normalizers: BTreeSet::new(),
+        };
+        sources.record_table_scans(inserts)?;
 
-        for insert in inserts {
-            let walked = insert.plan.apply_with_subqueries(|plan| {
-                if let LogicalPlan::TableScan(scan) = plan
-                    && scan.source.downcast_ref::<LookupSource>().is_none()
-                    && let Err(error) = sources.uses(scan)
-                {
-                    failed.get_or_insert(error);
-                    return Ok(TreeNodeRecursion::Stop);
-                }
-                versioned.extend(versioned_table(plan));
-                Ok(TreeNodeRecursion::Continue)
-            });
-            walked.map_err(datafusion)?;
-        }
-
-        if let Some(error) = failed {
-            return Err(error);
-        }
-
-        for used in sources.tables.values_mut() {
-            used.versioned = versioned.contains(&used.table.name);
-            if used.is_upsert() || events_duplicate || used.is_keyed_cdc() {
-                let of_key = |column: &CatalogColumn| used.table.primary_key.contains(&column.field.name);
-                let key = used.table.columns.iter().enumerate().filter(|(_, column)| of_key(column));
-                used.columns.extend(key.map(|(at, _)| at));
+        for usage in sources.tables.values_mut() {
+            if usage.is_upsert() || sources.events_duplicate || usage.is_keyed_cdc() {
+                usage.select_primary_key_columns();
             }
-
-            let mut options = TableOptions::new(&used.table.name, used.table.options.clone());
-            used.common = CommonTableOptions::parse(&mut options).map_err(|error| used.table.option_error(error))?;
-            used.common.idle_timeout_ms = used.common.idle_timeout_ms.or(settings.idle_timeout_ms);
-            let sides = [("late.table", &used.common.late_table), ("error.table", &used.common.error_table)];
-
-            for (key, side) in sides {
-                let Some(side) = side else { continue };
-                if !catalog.tables.contains_key(side) {
-                    let names: Vec<&str> = catalog.tables.keys().map(String::as_str).collect();
-                    let message = format!("table `{}`: side table `{side}` does not exist", used.table.name);
-                    return Err(PlannerError::new(message, used.table.place_of(key)).hint(near(side, names)));
-                }
-            }
-
-            let site_key = used.common.site_key.iter().map(|column| ("site.key", column));
-            let residency = used.common.residency.columns.iter().map(|column| ("residency.columns", column));
-            for (option, column) in site_key.chain(residency) {
-                let fail = |what: &str| {
-                    let message = format!("table `{}`: '{option}': column `{column}` {what}", used.table.name);
-                    PlannerError::new(message, used.table.place_of(option))
-                };
-                if used.table.column(column).is_none() {
-                    let names = used.table.columns.iter().map(|column| column.field.name.as_str());
-                    return Err(fail("does not exist").hint(near(column, names)));
-                }
-                if option == "residency.columns" && used.table.watermark.as_ref().is_some_and(|w| w.reads(column)) {
-                    let what = "is used by the WATERMARK, which is sent wherever rows of the table are sent";
-                    return Err(fail(what).hint("accepted: columns that the WATERMARK does not read"));
-                }
-            }
-
-            // With a `late.table`, advance the watermark row by row. The default mode looks ahead in the input before
-            // advancing the watermark, so no row would ever be late.
-            let usual =
-                if used.common.late_table.is_some() { WatermarkProgress::ByRow } else { WatermarkProgress::LookAhead };
-            used.progress = settings.progress.unwrap_or(usual);
-            if used.common.late_table.is_some() {
-                // Read all columns, because late rows are written to the `late.table` in full.
-                used.columns.extend(0..used.table.columns.len());
-            }
-            if used.is_keyed_cdc() && used.common.late_table.is_none() {
-                used.defer_computed_columns();
-            }
-
-            if used.columns.is_empty() {
-                // Keep at least one column, so that rows can be counted.
-                let physical = used.table.columns.iter().position(|c| matches!(c.kind, ColumnKind::Physical));
-                used.columns.insert(physical.unwrap_or(0));
-            }
+            usage.parse_common_options(catalog, settings)?;
+            usage.finish_column_selection();
         }
         Ok(sources)
     }
 
+    fn record_table_scans(&mut self, inserts: &[BoundInsert]) -> Result<(), PlannerError> {
+        let mut first_error = None;
+        let mut versioned_tables = BTreeSet::new();
+        for insert in inserts {
+            let traversal = insert.plan.apply_with_subqueries(|plan| {
+                if let LogicalPlan::TableScan(scan) = plan
+                    && scan.source.downcast_ref::<LookupSource>().is_none()
+                    && let Err(error) = self.uses(scan)
+                {
+                    first_error.get_or_insert(error);
+                    return Ok(TreeNodeRecursion::Stop);
+                }
+                versioned_tables.extend(versioned_table(plan));
+                Ok(TreeNodeRecursion::Continue)
+            });
+            traversal.map_err(datafusion)?;
+        }
+
+        if let Some(error) = first_error {
+            return Err(error);
+        }
+
+        for usage in self.tables.values_mut() {
+            usage.versioned = versioned_tables.contains(&usage.table.name);
+        }
+        Ok(())
+    }
+
+    #[deprecated(note = "RENAME uses record_scanned_columns")]
     fn uses(&mut self, scan: &TableScan) -> Result<(), PlannerError> {
         let table = table_of(scan)?;
         let connector = table.connector();
-        let is_for = |wanted| ef_connectors::names(wanted).any(|name| name == connector);
-        if is_for(TableUse::LookedUp) && !is_for(TableUse::Read) {
+        if connector_supports(connector, TableUse::LookedUp) && !connector_supports(connector, TableUse::Read) {
             let message = format!("table `{}` with 'connector' = '{connector}' cannot be read as a stream", table.name);
             let hint = "accepted: JOIN it FOR SYSTEM_TIME AS OF o.proc_time ON …, or INSERT INTO it";
             return Err(PlannerError::new(message, table.place_of("connector")).hint(hint));
         }
 
-        let used = self.tables.entry(table.name.clone()).or_insert_with(|| SourceTableUsage {
+        let usage = self.tables.entry(table.name.clone()).or_insert_with(|| SourceTableUsage {
             columns: BTreeSet::new(),
             common: CommonTableOptions::default(),
             progress: WatermarkProgress::default(),
@@ -203,158 +168,110 @@ impl SourceLowering {
         });
 
         match &scan.projection {
-            Some(columns) => used.columns.extend(columns),
-            None => used.columns.extend(0..table.columns.len()),
+            Some(columns) => usage.columns.extend(columns),
+            None => usage.columns.extend(0..table.columns.len()),
         }
         Ok(())
     }
 
     /// Translates a table scan to a selection of columns from the table's one source operator.
+    #[deprecated(note = "RENAME scan lower_scan")]
     pub fn scan(
         &mut self,
         scan: &TableScan,
-        usage: ScanUsage,
+        scan_usage: ScanUsage,
         graph: &mut OperatorGraph,
     ) -> Result<PendingRelation, PlannerError> {
         let name = &table_of(scan)?.name;
         if scan.fetch.is_some() {
             return Err(PlannerError::new("LIMIT is not supported", SqlSpan::UNKNOWN));
         }
-        let used = self.tables.get_mut(name).expect("every scan has been seen");
-        let port = match used.port {
+
+        let usage = self.tables.get_mut(name).expect("every scan has been seen");
+        let source = match usage.port {
             Some(port) => port,
-            None => {
-                let port = used.make(graph, &self.site)?;
-                used.port = Some(port);
-                port
-            }
+            None => usage.add_source_operator(graph, &self.site)?,
         };
-        let source = port;
-        let all: Vec<usize> = (0..used.table.columns.len()).collect();
-        let wanted = scan.projection.as_ref().unwrap_or(&all);
-        let versions = match usage {
-            ScanUsage::Rows => false,
-            ScanUsage::Versions => !wanted.iter().any(|column| used.deferred.contains_key(column)),
-            ScanUsage::ComputedVersions => !used.is_keyed_cdc(),
-            ScanUsage::FilteredCopy => !(used.is_keyed_cdc() || used.is_upsert() && since(PlannerEdition::Fourth)),
-        };
-        let mut available: Vec<usize> = used.columns.iter().copied().collect();
+        usage.port = Some(source);
 
-        let is_changelog = graph.nodes[port.node.0].changelog;
-        let port = if used.is_upsert() && !versions {
-            used.newest(port, self.ttl_ms, graph)
-        } else if !versions && used.is_keyed_cdc() {
+        let all_columns: Vec<usize> = (0..usage.table.columns.len()).collect();
+        let scanned_columns = scan.projection.as_ref().unwrap_or(&all_columns);
+        let reads_raw_changes = usage.can_skip_normalizer(scan_usage, scanned_columns);
+        let primary_key = &usage.table.primary_key;
+
+        let mut available_columns: Vec<usize> = usage.columns.iter().copied().collect();
+        let port = if !reads_raw_changes && usage.is_upsert() {
+            usage.newest(source, self.ttl_ms, graph)
+        } else if !reads_raw_changes && usage.is_keyed_cdc() {
             // The state has only this scan's columns, so that it does not depend on other queries.
-            available.retain(|column| {
-                wanted.contains(column)
-                    || wanted
-                        .iter()
-                        .filter_map(|computed| used.deferred.get(computed))
-                        .flatten()
-                        .any(|read| read == column)
-                    || used.table.primary_key.contains(&used.table.columns[*column].field.name)
-            });
+            available_columns.retain(|column| usage.is_column_needed_by_scan(*column, scanned_columns));
+            let positions: Vec<usize> =
+                available_columns.iter().map(|column| usage.columns.range(..column).count()).collect();
 
-            let positions: Vec<usize> = available.iter().map(|column| used.columns.range(..column).count()).collect();
-            let keeps_delete_time = matches!(usage, ScanUsage::Versions | ScanUsage::ComputedVersions);
-            let time = used.table.watermark.as_ref().map(|watermark| watermark.column.as_str());
+            let keeps_delete_time = matches!(scan_usage, ScanUsage::Versions | ScanUsage::ComputedVersions);
+            let time = usage.table.watermark.as_ref().map(|watermark| watermark.column.as_str());
             let version_time = if keeps_delete_time { time } else { None };
-
-            add_normalizer(
-                graph,
-                port,
-                &positions,
-                &used.table.primary_key,
-                self.ttl_ms,
-                self.events_duplicate,
-                version_time,
-            )
-        } else if self.events_duplicate && is_changelog && !used.table.primary_key.is_empty() {
-            used.once(port, self.ttl_ms, graph)
+            add_normalizer(graph, source, &positions, primary_key, self.ttl_ms, self.events_duplicate, version_time)
+        } else if self.events_duplicate && graph.nodes[source.node.0].changelog && !primary_key.is_empty() {
+            usage.once(source, self.ttl_ms, graph)
         } else {
-            port
+            source
         };
-        self.normalizers.extend((port != source).then_some(port.node));
+        if port != source {
+            self.normalizers.insert(port.node);
+        }
 
-        let node = &graph.nodes[port.node.0];
-        let mut schema = node.schema.clone();
-        let mut changelog = node.changelog;
-        if changelog {
-            schema.fields.pop();
-        }
-        let mut filter = None;
-        if used.deletes && versions {
-            schema.fields.pop();
-            changelog = true;
-        } else if used.deletes {
-            filter = Some(is_there(&schema));
-        }
-        let mut rel = PendingRelation::of(vec![port], schema.clone(), changelog);
-        rel.filter = filter;
-        let in_source: BTreeMap<usize, usize> = available.iter().enumerate().map(|(at, i)| (*i, at)).collect();
-        if let Some(watermark) = &used.table.watermark
-            && let Some(at) = schema.index_of(&watermark.column)
-        {
-            rel.roles[at] = ColumnTimeRole::Rowtime;
-        }
-        // Windows do not accept changelogs, so a changelog has no late rows.
-        if used.common.late_table.is_some() && !changelog {
-            rel.carry = Some(LateRowColumns { table: name.clone(), columns: (0..used.columns.len()).collect() });
-        }
-        let read_column = |column: &usize| match &used.table.columns[*column].kind {
-            ColumnKind::Computed { expr, .. } if used.deferred.contains_key(column) => {
-                let scope = DFSchema::try_from(schema.to_arrow()).map_err(datafusion)?;
-                Ok(expr::to_type(expr::lower(expr, &scope)?, &used.table.columns[*column].field.ty))
-            }
-            _ => Ok(schema.column(in_source[column])),
-        };
-        rel.columns = wanted.iter().map(read_column).collect::<Result<_, PlannerError>>()?;
-        rel.names = wanted.iter().map(|column| used.table.columns[*column].field.clone()).collect();
-        Ok(rel)
+        let mut relation = usage.build_relation(port, reads_raw_changes, graph);
+        relation.columns = usage.lower_scanned_columns(scanned_columns, &available_columns, &relation.base)?;
+        relation.names = scanned_columns.iter().map(|column| usage.table.columns[*column].field.clone()).collect();
+        Ok(relation)
     }
 
     /// The placement constraint of each source created so far.
+    #[deprecated(note = "RENAME constraints placement_constraints")]
     pub fn constraints(&self) -> BTreeMap<NodeId, PlacementConstraint> {
-        self.tables.values().filter_map(|used| Some((used.port?.node, used.common.constraint.clone()))).collect()
+        self.tables.values().filter_map(|usage| Some((usage.port?.node, usage.common.constraint.clone()))).collect()
     }
 
     /// For each source, its `'site.key'` column and the columns that hold the site's name.
+    #[deprecated(note = "RENAME site_keys site_key_columns")]
     pub fn site_keys(&self) -> BTreeMap<NodeId, Vec<String>> {
-        let keys = |used: &SourceTableUsage| {
-            let named = used.table.columns.iter().filter(|column| used.table.names_site(column));
-            named.map(|column| column.field.name.clone()).chain(used.common.site_key.clone()).collect()
-        };
-        self.tables.values().filter_map(|used| Some((used.port?.node, keys(used)))).collect()
+        self.tables.values().filter_map(|usage| Some((usage.port?.node, usage.list_site_key_columns()))).collect()
     }
 
     /// The `'scan.parallelism'` of each source that sets it.
+    #[deprecated(note = "RENAME parallelisms declared_parallelisms")]
     pub fn parallelisms(&self) -> impl Iterator<Item = (NodeId, u32)> {
-        self.tables.values().filter_map(|used| Some((used.port?.node, used.common.parallelism?)))
+        self.tables.values().filter_map(|usage| Some((usage.port?.node, usage.common.parallelism?)))
     }
 
+    #[deprecated(note = "RENAME residency residency_rules")]
     pub fn residency(&self) -> BTreeMap<NodeId, DataResidency> {
-        self.tables.values().filter_map(|used| Some((used.port?.node, used.common.residency.clone()))).collect()
+        self.tables.values().filter_map(|usage| Some((usage.port?.node, usage.common.residency.clone()))).collect()
     }
 
     /// The `'offline.max-hold'` of each source that sets it.
+    #[deprecated(note = "RENAME max_holds_ms offline_max_holds_ms")]
     pub fn max_holds_ms(&self) -> BTreeMap<NodeId, u64> {
-        self.tables.values().filter_map(|used| Some((used.port?.node, used.common.max_hold_ms?))).collect()
+        self.tables.values().filter_map(|usage| Some((usage.port?.node, usage.common.max_hold_ms?))).collect()
     }
 
     /// The `'watermark.max-behind'` of each source table that sets it.
+    #[deprecated(note = "RENAME max_behinds_ms watermark_max_behinds_ms")]
     pub fn max_behinds_ms(&self) -> BTreeMap<NodeId, u64> {
-        self.tables.values().filter_map(|used| Some((used.port?.node, used.common.max_behind_ms?))).collect()
+        self.tables.values().filter_map(|usage| Some((usage.port?.node, usage.common.max_behind_ms?))).collect()
     }
 
     /// The sources created so far.
+    #[deprecated(note = "RENAME made list_side_tables")]
     pub fn made(&self) -> impl Iterator<Item = SourceSideTables<'_>> {
-        self.tables.values().filter_map(|used| {
+        self.tables.values().filter_map(|usage| {
             Some(SourceSideTables {
-                table: &used.table,
-                port: used.port?,
-                late_table: used.common.late_table.as_deref(),
-                error_table: used.common.error_table.as_deref(),
-                diverts_failed_rows: used.common.diverts_failed_rows,
+                table: &usage.table,
+                port: usage.port?,
+                late_table: usage.common.late_table.as_deref(),
+                error_table: usage.common.error_table.as_deref(),
+                diverts_failed_rows: usage.common.diverts_failed_rows,
             })
         })
     }
@@ -368,45 +285,128 @@ impl SourceTableUsage {
 
     /// Whether the table's changes are CDC events that are applied by its PRIMARY KEY.
     fn is_keyed_cdc(&self) -> bool {
-        let is_cdc = |key: &&str| {
-            self.table.options.get(*key).is_some_and(|format| {
-                matches!(format.as_str(), "debezium-json" | "debezium-avro-confluent" | "canal-json")
-            })
-        };
-        ["format", "value.format"].iter().any(is_cdc)
-            && !self.table.primary_key.is_empty()
-            && since(PlannerEdition::Fourth)
+        let has_cdc_format = ["format", "value.format"]
+            .iter()
+            .filter_map(|key| self.table.options.get(*key))
+            .any(|format| matches!(format.as_str(), "debezium-json" | "debezium-avro-confluent" | "canal-json"));
+
+        has_cdc_format && !self.table.primary_key.is_empty() && since(PlannerEdition::Fourth)
     }
 
-    /// Debezium may leave out a STRING or BYTES value, which only the normalizer restores. So the source does not compute the
-    /// columns that read one, unless something else needs them there.
+    fn is_primary_key_column(&self, column: usize) -> bool {
+        self.table.primary_key.contains(&self.table.columns[column].field.name)
+    }
+
+    fn list_site_key_columns(&self) -> Vec<String> {
+        self.table
+            .columns
+            .iter()
+            .filter(|column| self.table.names_site(column))
+            .map(|column| column.field.name.clone())
+            .chain(self.common.site_key.clone())
+            .collect()
+    }
+
+    fn select_primary_key_columns(&mut self) {
+        for column in 0..self.table.columns.len() {
+            if self.is_primary_key_column(column) {
+                self.columns.insert(column);
+            }
+        }
+    }
+
+    fn parse_common_options(&mut self, catalog: &SqlCatalog, settings: &PlannerSettings) -> Result<(), PlannerError> {
+        let mut options = TableOptions::new(&self.table.name, self.table.options.clone());
+        self.common = CommonTableOptions::parse(&mut options).map_err(|error| self.table.option_error(error))?;
+        self.common.idle_timeout_ms = self.common.idle_timeout_ms.or(settings.idle_timeout_ms);
+
+        self.check_side_tables_exist(catalog)?;
+        self.check_columns_named_in_options()?;
+
+        // With a `late.table`, advance the watermark row by row. The default mode looks ahead in the input before
+        // advancing the watermark, so no row would ever be late.
+        let default_progress =
+            if self.common.late_table.is_some() { WatermarkProgress::ByRow } else { WatermarkProgress::LookAhead };
+        self.progress = settings.progress.unwrap_or(default_progress);
+        Ok(())
+    }
+
+    fn check_side_tables_exist(&self, catalog: &SqlCatalog) -> Result<(), PlannerError> {
+        for (option, side_table) in [("late.table", &self.common.late_table), ("error.table", &self.common.error_table)]
+        {
+            if let Some(name) = side_table
+                && !catalog.tables.contains_key(name)
+            {
+                let message = format!("table `{}`: side table `{name}` does not exist", self.table.name);
+                let hint = near(name, catalog.tables.keys().map(String::as_str));
+                return Err(PlannerError::new(message, self.table.place_of(option)).hint(hint));
+            }
+        }
+        Ok(())
+    }
+
+    fn check_columns_named_in_options(&self) -> Result<(), PlannerError> {
+        let site_key = self.common.site_key.iter().map(|column| ("site.key", column));
+        let residency = self.common.residency.columns.iter().map(|column| ("residency.columns", column));
+
+        for (option, column) in site_key.chain(residency) {
+            if self.table.column(column).is_none() {
+                let names = self.table.columns.iter().map(|column| column.field.name.as_str());
+                return Err(self.option_column_error(option, column, "does not exist").hint(near(column, names)));
+            }
+
+            if option == "residency.columns"
+                && self.table.watermark.as_ref().is_some_and(|watermark| watermark.reads(column))
+            {
+                let reason = "is used by the WATERMARK, which is sent wherever rows of the table are sent";
+                return Err(self
+                    .option_column_error(option, column, reason)
+                    .hint("accepted: columns that the WATERMARK does not read"));
+            }
+        }
+        Ok(())
+    }
+
+    fn option_column_error(&self, option: &str, column: &str, reason: &str) -> PlannerError {
+        let message = format!("table `{}`: '{option}': column `{column}` {reason}", self.table.name);
+        PlannerError::new(message, self.table.place_of(option))
+    }
+
+    /// Adapts the columns that the queries read to the table's options.
+    fn finish_column_selection(&mut self) {
+        if self.common.late_table.is_some() {
+            // Read all columns, because late rows are written to the `late.table` in full.
+            self.columns.extend(0..self.table.columns.len());
+        }
+        if self.is_keyed_cdc() && self.common.late_table.is_none() {
+            self.defer_computed_columns();
+        }
+
+        if self.columns.is_empty() {
+            // Keep at least one column, so that rows can be counted.
+            let first_physical =
+                self.table.columns.iter().position(|column| matches!(column.kind, ColumnKind::Physical));
+            self.columns.insert(first_physical.unwrap_or(0));
+        }
+    }
+
+    /// Debezium may leave out a STRING or BYTES value, which only the normalizer restores. So the source does not
+    /// compute the columns that read one, unless something else needs them there.
     fn defer_computed_columns(&mut self) {
         let table = &self.table;
-        let may_be_unavailable = |column: &CatalogColumn| {
-            matches!(column.field.ty, DataType::String | DataType::Bytes)
-                && !table.primary_key.contains(&column.field.name)
-        };
-
         for index in self.columns.clone() {
             let CatalogColumn { field, kind: ColumnKind::Computed { expr, .. }, .. } = &table.columns[index] else {
                 continue;
             };
-            let mut pinned = table
-                .watermark
-                .iter()
-                .map(|watermark| &watermark.column)
-                .chain(&table.primary_key)
-                .chain(&self.common.site_key)
-                .chain(&self.common.residency.columns);
-            if expr.is_volatile() || pinned.any(|name| *name == field.name) {
+            if expr.is_volatile() || self.must_compute_in_source(&field.name) {
                 continue;
             }
 
-            let names = expr.column_refs();
+            let references = expr.column_refs();
             let inputs: Vec<usize> = (0..table.columns.len())
-                .filter(|input| names.iter().any(|read| read.name == table.columns[*input].field.name))
+                .filter(|input| references.iter().any(|reference| reference.name == table.columns[*input].field.name))
                 .collect();
-            if inputs.iter().any(|input| may_be_unavailable(&table.columns[*input])) {
+            if inputs.iter().any(|input| self.may_be_omitted_by_debezium(*input)) {
                 self.columns.remove(&index);
                 self.columns.extend(&inputs);
                 self.deferred.insert(index, inputs);
@@ -414,8 +414,98 @@ impl SourceTableUsage {
         }
     }
 
+    fn must_compute_in_source(&self, column_name: &str) -> bool {
+        let time_column = self.table.watermark.iter().map(|watermark| &watermark.column);
+        time_column
+            .chain(&self.table.primary_key)
+            .chain(&self.common.site_key)
+            .chain(&self.common.residency.columns)
+            .any(|name| name == column_name)
+    }
+
+    fn may_be_omitted_by_debezium(&self, column: usize) -> bool {
+        matches!(self.table.columns[column].field.ty, DataType::String | DataType::Bytes)
+            && !self.is_primary_key_column(column)
+    }
+
+    /// Whether the reader takes the table's changes by key as they are, and needs no retractions of whole rows.
+    fn can_skip_normalizer(&self, scan_usage: ScanUsage, scanned_columns: &[usize]) -> bool {
+        match scan_usage {
+            ScanUsage::Rows => false,
+            ScanUsage::Versions => !scanned_columns.iter().any(|column| self.deferred.contains_key(column)),
+            ScanUsage::ComputedVersions => !self.is_keyed_cdc(),
+            ScanUsage::FilteredCopy => !(self.is_keyed_cdc() || (self.is_upsert() && since(PlannerEdition::Fourth))),
+        }
+    }
+
+    fn is_column_needed_by_scan(&self, column: usize, scanned_columns: &[usize]) -> bool {
+        let feeds_deferred_column = scanned_columns
+            .iter()
+            .filter_map(|scanned| self.deferred.get(scanned))
+            .any(|inputs| inputs.contains(&column));
+        scanned_columns.contains(&column) || feeds_deferred_column || self.is_primary_key_column(column)
+    }
+
+    /// The rows of `port`, which is the table's source or a normalizer after it.
+    fn build_relation(&self, port: OutputPort, reads_raw_changes: bool, graph: &OperatorGraph) -> PendingRelation {
+        let node = &graph.nodes[port.node.0];
+        let mut schema = node.schema.clone();
+        let mut is_changelog = node.changelog;
+        if is_changelog {
+            schema.fields.pop();
+        }
+
+        // The column that marks deleted rows either serves as the row kind, or filters them out.
+        let mut filter = None;
+        if self.deletes && reads_raw_changes {
+            schema.fields.pop();
+            is_changelog = true;
+        } else if self.deletes {
+            filter = Some(is_there(&schema));
+        }
+
+        let mut relation = PendingRelation::of(vec![port], schema, is_changelog);
+        relation.filter = filter;
+        if let Some(watermark) = &self.table.watermark
+            && let Some(time_column) = relation.base.index_of(&watermark.column)
+        {
+            relation.roles[time_column] = ColumnTimeRole::Rowtime;
+        }
+
+        // Windows do not accept changelogs, so a changelog has no late rows.
+        if self.common.late_table.is_some() && !is_changelog {
+            relation.carry =
+                Some(LateRowColumns { table: self.table.name.clone(), columns: (0..self.columns.len()).collect() });
+        }
+        relation
+    }
+
+    /// An expression over `schema` for each scanned column. `available_columns` lists the table's columns in `schema`.
+    fn lower_scanned_columns(
+        &self,
+        scanned_columns: &[usize],
+        available_columns: &[usize],
+        schema: &Schema,
+    ) -> Result<Vec<Expr>, PlannerError> {
+        let positions: BTreeMap<usize, usize> = available_columns.iter().copied().zip(0..).collect();
+
+        let mut exprs = Vec::with_capacity(scanned_columns.len());
+        for index in scanned_columns {
+            let column = &self.table.columns[*index];
+            exprs.push(match &column.kind {
+                ColumnKind::Computed { expr, .. } if self.deferred.contains_key(index) => {
+                    let input_schema = DFSchema::try_from(schema.to_arrow()).map_err(datafusion)?;
+                    expr::to_type(expr::lower(expr, &input_schema)?, &column.field.ty)
+                }
+                _ => schema.column(positions[index]),
+            });
+        }
+        Ok(exprs)
+    }
+
     /// Adds an operator that turns an upsert source into a changelog of the newest row per key. The source's last
     /// column may mark a row as a deletion.
+    #[deprecated(note = "RENAME newest add_upsert_normalizer")]
     fn newest(&self, source: OutputPort, ttl_ms: Option<u64>, graph: &mut OperatorGraph) -> OutputPort {
         let schema = graph.nodes[source.node.0].schema.clone();
         let keys = self.table.primary_key.iter().filter_map(|name| schema.index_of(name)).collect();
@@ -427,6 +517,7 @@ impl SourceTableUsage {
     }
 
     /// Deduplicates the changelog of a table whose events may be delivered more than once.
+    #[deprecated(note = "RENAME once add_event_deduplication")]
     fn once(&self, source: OutputPort, ttl_ms: Option<u64>, graph: &mut OperatorGraph) -> OutputPort {
         let mut schema = graph.nodes[source.node.0].schema.clone();
         schema.fields.pop();
@@ -435,151 +526,112 @@ impl SourceTableUsage {
         graph.add(OperatorKind::TopN(last), vec![vec![source]], schema, true)
     }
 
-    fn make(&mut self, graph: &mut OperatorGraph, site: &str) -> Result<OutputPort, PlannerError> {
+    fn add_source_operator(&mut self, graph: &mut OperatorGraph, site: &str) -> Result<OutputPort, PlannerError> {
         let table = &*self.table;
-        let fail = |error: OptionError| table.option_error(error);
-        let mut given = DeferredOptions::new(&table.name, &table.options, &table.physical(), &table.primary_key);
-        let ((mut connector, mut format), mut options) = given.sample(ef_connectors::parse_source).map_err(fail)?;
-        if let Some(format) = &mut format {
-            format.set_keyed(self.is_keyed_cdc());
-        }
-        CommonTableOptions::parse(&mut options).map_err(fail)?;
-        options.finish().map_err(fail)?;
-        if self.progress == WatermarkProgress::AtEnd && !connector.is_bounded() {
-            let message = format!(
-                "table `{}` is unbounded, but SET '{RUNTIME_MODE}' = 'batch' waits for the end of the input: \
-                 batch mode needs bounded tables",
-                table.name
-            );
-            let hint = "accepted: the runtime mode 'streaming' or 'automatic', or options that make the table bounded";
-            return Err(PlannerError::new(message, table.span).hint(hint));
-        }
-        if let SourceConnector::Kafka(KafkaSourceOptions { topics: KafkaTopics::Pattern(pattern), .. }) = &connector {
-            regex::Regex::new(pattern).map_err(|error| {
-                let key = "topic-pattern".to_owned();
-                let message = format!(
-                    "table `{}`: option '{key}': found '{pattern}', expected a regular expression: {error}",
-                    table.name
-                );
-                fail(OptionError::new(key, message))
-            })?;
-        }
-
-        // The columns that computed columns and the watermark may read: physical columns, then metadata columns.
         let physical = table.physical();
-        let changelog = connector.reads_changelog(format.as_ref());
+        let mut deferred = DeferredOptions::new(&table.name, &table.options, &physical, &table.primary_key);
+        let (mut connector, format) =
+            self.parse_connector_and_format(&mut deferred).map_err(|error| table.option_error(error))?;
+        self.check_bounded_in_batch_mode(&connector)?;
+        check_kafka_topic_pattern(table, &connector)?;
+
+        let is_changelog = connector.reads_changelog(format.as_ref());
         let primary_key: Option<Vec<usize>> = table.primary_key.iter().map(|name| physical.index_of(name)).collect();
-        let wanted = !changelog && (self.versioned || self.is_upsert());
-        self.deletes = connector.deletes(&primary_key.unwrap_or_default(), wanted);
-        given.changelog = wanted;
-        let metadata = table.metadata();
-        let readable: Vec<Field> =
-            physical.fields.iter().cloned().chain(metadata.iter().map(|(field, _)| field.clone())).collect();
-        let readable = Schema::new(readable);
-        let scope = DFSchema::try_from(readable.to_arrow().as_ref().clone()).map_err(datafusion)?;
-        // The value of each readable column: the column itself, or the site's name for a `site` METADATA column.
-        let mut values = identity(&readable);
-        for column in table.columns.iter().filter(|column| table.names_site(column)) {
-            let at = readable.index_of(&column.field.name).expect("declared by the same table");
-            values[at] = text(site);
-        }
-        let mut project = Vec::with_capacity(self.columns.len());
-        let mut fields = Vec::with_capacity(self.columns.len());
-        for index in &self.columns {
-            let column = &table.columns[*index];
-            let ty = column.field.ty.clone();
-            project.push(match &column.kind {
-                ColumnKind::Physical | ColumnKind::Metadata { .. } => {
-                    let at = readable.index_of(&column.field.name).expect("declared by the same table");
-                    Expr::column(at, ty)
-                }
-                ColumnKind::Computed { expr, .. } => {
-                    let lowered = expr::lower(expr, &scope).map_err(|error| error.or_at(table.span))?;
-                    expr::to_type(lowered, &ty)
-                }
-                ColumnKind::Proctime => {
-                    let now = Expr::call(
-                        Builtin::CurrentTimestamp.name(),
-                        vec![],
-                        DataType::TimestampLtz(TimestampUnit::Milli),
-                    );
-                    expr::to_type(now, &ty)
-                }
-            });
-            fields.push(column.field.clone());
-        }
-        let mut project: Vec<Expr> = project.into_iter().map(|expr: Expr| expr.substitute(&values)).collect();
-        let watermark = match &table.watermark {
-            None => None,
-            Some(watermark) => Some(WatermarkSpec {
-                expr: expr::lower(&watermark.expr, &scope)
-                    .map_err(|error| error.or_at(table.span))?
-                    .substitute(&values),
-                idle_timeout_ms: self.common.idle_timeout_ms,
-                max_ahead_ms: self.common.max_ahead_ms,
-                progress: match self.progress {
-                    // Videos are read in the order of their times.
-                    WatermarkProgress::LookAhead if connector.name() == CAMERA => WatermarkProgress::ByRow,
-                    progress if connector.is_bounded() => progress,
-                    _ => WatermarkProgress::ByRow,
-                },
-            }),
-        };
-        // Prune unread columns, unless the format identifies columns by position.
-        let read = project.iter().chain(watermark.as_ref().map(|watermark| &watermark.expr));
-        let mut keep: BTreeSet<usize> = read.flat_map(Expr::columns).collect();
-        keep.extend(connector.own_column().and_then(|name| physical.index_of(name)));
-        let positional = format.as_ref().is_some_and(TableFormat::is_positional) || !connector.prunes_keys();
-        if positional || keep.range(..physical.len()).next().is_none() {
-            let all = if positional { physical.len() } else { physical.len().min(1) };
-            keep.extend(0..all);
-        }
-        let keep: Vec<usize> = keep.into_iter().collect();
-        given.keep = keep.iter().copied().filter(|column| *column < physical.len()).collect();
-        connector.prune(&given.keep);
-        let to = |column: usize| keep.binary_search(&column).expect("kept because it is read");
-        let mut metadata: Vec<(usize, String)> = keep
-            .iter()
-            .enumerate()
-            .filter(|(_, column)| **column >= physical.len())
-            .map(|(at, column)| (at, metadata[*column - physical.len()].1.clone()))
-            .collect();
-        let mut physical = Schema::new(keep.iter().map(|column| readable.fields[*column].clone()).collect());
-        project = project.into_iter().map(|expr| expr.map_columns(&to)).collect();
-        if self.deletes {
-            // A deletion carries the key alone: all other columns may be NULL.
-            let of_key = |field: &Field| table.primary_key.contains(&field.name);
-            fields.iter_mut().filter(|field| !of_key(field)).for_each(|field| field.nullable = true);
-            metadata.push((physical.len(), ROW_KIND.to_owned()));
-            project.push(Expr::column(physical.len(), DataType::Int8));
-            let kind = Field::new(ROW_KIND, DataType::Int8, false);
-            physical.fields.push(kind.clone());
-            fields.push(kind);
-        }
-        if changelog {
-            project.push(Expr::column(physical.len(), DataType::Int8));
-            physical = physical.with_op();
-        }
-        let source = Source {
+        let needs_deletions = !is_changelog && (self.versioned || self.is_upsert());
+        self.deletes = connector.deletes(&primary_key.unwrap_or_default(), needs_deletions);
+        deferred.changelog = needs_deletions;
+
+        let readable = ReadableColumns::new(table, site)?;
+        let project =
+            self.columns.iter().map(|index| readable.lower_column(&table.columns[*index])).collect::<Result<_, _>>()?;
+        let watermark = self.lower_watermark(&readable, &connector)?;
+        let mut source = Source {
             table: table.name.clone(),
             connector,
             format,
-            physical,
-            metadata,
+            physical: readable.schema,
+            metadata: Vec::new(),
             project,
-            watermark: watermark.map(|w| WatermarkSpec { expr: w.expr.map_columns(&to), ..w }),
+            watermark,
         };
-        let port = graph.add(OperatorKind::Source(source), vec![], Schema::new(fields), changelog);
-        graph.give(port, given);
+
+        let read_columns = list_columns_to_read(&source, &physical);
+        deferred.keep = read_columns.iter().copied().filter(|column| *column < physical.len()).collect();
+        source.connector.prune(&deferred.keep);
+        source.metadata = locate_metadata_keys(table, &read_columns);
+        retain_read_columns(&mut source, &read_columns);
+
+        let mut output = Schema::new(self.columns.iter().map(|index| table.columns[*index].field.clone()).collect());
+        if self.deletes {
+            append_deletion_marker_column(&mut source, &mut output, &table.primary_key);
+        }
+        if is_changelog {
+            source.project.push(Expr::column(source.physical.len(), DataType::Int8));
+            source.physical = source.physical.with_op();
+        }
+
+        let port = graph.add(OperatorKind::Source(source), vec![], output, is_changelog);
+        graph.give(port, deferred);
         Ok(port)
+    }
+
+    fn parse_connector_and_format(
+        &self,
+        deferred: &mut DeferredOptions,
+    ) -> Result<(SourceConnector, Option<TableFormat>), OptionError> {
+        let ((connector, mut format), mut remaining) = deferred.sample(ef_connectors::parse_source)?;
+        if let Some(format) = &mut format {
+            format.set_keyed(self.is_keyed_cdc());
+        }
+
+        CommonTableOptions::parse(&mut remaining)?;
+        remaining.finish()?;
+        Ok((connector, format))
+    }
+
+    fn check_bounded_in_batch_mode(&self, connector: &SourceConnector) -> Result<(), PlannerError> {
+        if self.progress != WatermarkProgress::AtEnd || connector.is_bounded() {
+            return Ok(());
+        }
+
+        let message = format!(
+            "table `{}` is unbounded, but SET '{RUNTIME_MODE}' = 'batch' waits for the end of the input: batch mode \
+             needs bounded tables",
+            self.table.name
+        );
+        let hint = "accepted: the runtime mode 'streaming' or 'automatic', or options that make the table bounded";
+        Err(PlannerError::new(message, self.table.span).hint(hint))
+    }
+
+    fn lower_watermark(
+        &self,
+        readable: &ReadableColumns,
+        connector: &SourceConnector,
+    ) -> Result<Option<WatermarkSpec>, PlannerError> {
+        let Some(watermark) = &self.table.watermark else { return Ok(None) };
+
+        let progress = match self.progress {
+            // Videos are read in the order of their times.
+            WatermarkProgress::LookAhead if connector.name() == CAMERA => WatermarkProgress::ByRow,
+            progress if connector.is_bounded() => progress,
+            _ => WatermarkProgress::ByRow,
+        };
+
+        Ok(Some(WatermarkSpec {
+            expr: readable.lower_table_expr(&watermark.expr)?.substitute(&readable.values),
+            idle_timeout_ms: self.common.idle_timeout_ms,
+            max_ahead_ms: self.common.max_ahead_ms,
+            progress,
+        }))
     }
 }
 
 /// If `plan` is a temporal join that reads a table directly, returns the name of that versioned table.
+#[deprecated(note = "RENAME versioned_table find_versioned_table_name")]
 fn versioned_table(plan: &LogicalPlan) -> Option<String> {
     let LogicalPlan::Extension(extension) = plan else { return None };
     let mut plan = extension.node.as_any().downcast_ref::<TemporalNode>()?.right.as_ref();
-    while super::versions::keeps_versions(plan) {
+    while keeps_versions(plan) {
         match plan {
             LogicalPlan::TableScan(scan) => return table_of(scan).ok().map(|table| table.name.clone()),
             _ => plan = plan.inputs().first()?,
@@ -588,6 +640,7 @@ fn versioned_table(plan: &LogicalPlan) -> Option<String> {
     None
 }
 
+#[deprecated(note = "RENAME table_of scanned_catalog_table")]
 fn table_of(scan: &TableScan) -> Result<&Arc<CatalogTable>, PlannerError> {
     match scan.source.downcast_ref::<PlannerTable>() {
         Some(table) => Ok(&table.table),
@@ -595,4 +648,124 @@ fn table_of(scan: &TableScan) -> Result<&Arc<CatalogTable>, PlannerError> {
             Err(PlannerError::new(format!("`{}` is not a table with a connector", scan.table_name), SqlSpan::UNKNOWN))
         }
     }
+}
+
+fn connector_supports(connector: &str, table_use: TableUse) -> bool {
+    ef_connectors::names(table_use).any(|name| name == connector)
+}
+
+/// The columns that a table's computed columns and watermark may read: physical columns, then metadata columns.
+struct ReadableColumns {
+    schema: Schema,
+    df_schema: DFSchema,
+    /// The value of each column: the column itself, or the site's name for a `site` METADATA column.
+    values: Vec<Expr>,
+    table_span: SqlSpan,
+}
+
+impl ReadableColumns {
+    fn new(table: &CatalogTable, site: &str) -> Result<ReadableColumns, PlannerError> {
+        let mut schema = table.physical();
+        schema.fields.extend(table.metadata().into_iter().map(|(field, _)| field));
+        let df_schema = DFSchema::try_from(schema.to_arrow().as_ref().clone()).map_err(datafusion)?;
+
+        let mut values = identity(&schema);
+        for column in table.columns.iter().filter(|column| table.names_site(column)) {
+            let index = schema.index_of(&column.field.name).expect("declared by the same table");
+            values[index] = text(site);
+        }
+        Ok(ReadableColumns { schema, df_schema, values, table_span: table.span })
+    }
+
+    fn lower_column(&self, column: &CatalogColumn) -> Result<Expr, PlannerError> {
+        let ty = &column.field.ty;
+        let lowered = match &column.kind {
+            ColumnKind::Physical | ColumnKind::Metadata { .. } => {
+                let index = self.schema.index_of(&column.field.name).expect("declared by the same table");
+                Expr::column(index, ty.clone())
+            }
+            ColumnKind::Computed { expr, .. } => expr::to_type(self.lower_table_expr(expr)?, ty),
+            ColumnKind::Proctime => {
+                let now =
+                    Expr::call(Builtin::CurrentTimestamp.name(), vec![], DataType::TimestampLtz(TimestampUnit::Milli));
+                expr::to_type(now, ty)
+            }
+        };
+
+        Ok(lowered.substitute(&self.values))
+    }
+
+    fn lower_table_expr(&self, expr: &DfExpr) -> Result<Expr, PlannerError> {
+        expr::lower(expr, &self.df_schema).map_err(|error| error.or_at(self.table_span))
+    }
+}
+
+fn check_kafka_topic_pattern(table: &CatalogTable, connector: &SourceConnector) -> Result<(), PlannerError> {
+    let SourceConnector::Kafka(KafkaSourceOptions { topics: KafkaTopics::Pattern(pattern), .. }) = connector else {
+        return Ok(());
+    };
+    let Err(error) = regex::Regex::new(pattern) else { return Ok(()) };
+
+    let key = "topic-pattern".to_owned();
+    let message =
+        format!("table `{}`: option '{key}': found '{pattern}', expected a regular expression: {error}", table.name);
+    Err(table.option_error(OptionError::new(key, message)))
+}
+
+/// The readable columns that the source needs, in ascending order. They include at least one physical column, and all
+/// of those if the format identifies columns by position.
+fn list_columns_to_read(source: &Source, physical: &Schema) -> Vec<usize> {
+    let watermark = source.watermark.as_ref().map(|watermark| &watermark.expr);
+    let mut columns: BTreeSet<usize> = source.project.iter().chain(watermark).flat_map(Expr::columns).collect();
+    columns.extend(source.connector.own_column().and_then(|name| physical.index_of(name)));
+
+    let is_positional =
+        source.format.as_ref().is_some_and(TableFormat::is_positional) || !source.connector.prunes_keys();
+    let reads_physical_column = columns.iter().any(|column| *column < physical.len());
+    if is_positional {
+        columns.extend(0..physical.len());
+    } else if !reads_physical_column && !physical.is_empty() {
+        columns.insert(0);
+    }
+    columns.into_iter().collect()
+}
+
+/// The position and the key of each METADATA column among `read_columns`.
+fn locate_metadata_keys(table: &CatalogTable, read_columns: &[usize]) -> Vec<(usize, String)> {
+    let physical_count = table.physical().len();
+    let metadata = table.metadata();
+
+    let mut keys = Vec::new();
+    for (position, column) in read_columns.iter().enumerate() {
+        if let Some(index) = column.checked_sub(physical_count) {
+            let (_, key) = &metadata[index];
+            keys.push((position, key.clone()));
+        }
+    }
+    keys
+}
+
+/// Removes the other columns from the source's input, and renumbers those in its expressions.
+fn retain_read_columns(source: &mut Source, read_columns: &[usize]) {
+    source.physical.fields = read_columns.iter().map(|column| source.physical.fields[*column].clone()).collect();
+
+    let watermark = source.watermark.as_mut().map(|watermark| &mut watermark.expr);
+    for expr in source.project.iter_mut().chain(watermark) {
+        *expr =
+            expr.clone().map_columns(&|column| read_columns.binary_search(&column).expect("kept because it is read"));
+    }
+}
+
+fn append_deletion_marker_column(source: &mut Source, output: &mut Schema, primary_key: &[String]) {
+    // A deletion carries the key alone: all other columns may be NULL.
+    for field in output.fields.iter_mut().filter(|field| !primary_key.contains(&field.name)) {
+        field.nullable = true;
+    }
+
+    let position = source.physical.len();
+    let marker = Field::new(ROW_KIND, DataType::Int8, false);
+    source.metadata.push((position, ROW_KIND.to_owned()));
+    source.project.push(Expr::column(position, DataType::Int8));
+    source.physical.fields.push(marker.clone());
+    output.fields.push(marker);
 }

@@ -5,8 +5,8 @@ mod grouping;
 
 use super::aggregate::{LoweredAggregateCall, call_of, condition, fits_session};
 use super::expr::{self, to_type};
-use super::rel::{PendingRelation, PendingWindowAssign};
-use super::roles::ColumnTimeRole;
+use super::rel::{MaterializedInput, PendingRelation, PendingWindowAssign, ProjectionBuilder};
+use super::roles::WINDOW_ROLES;
 use super::{RelationLowering, fields, takes_no_changelog};
 use crate::contract::edition::{PlannerEdition, since};
 use crate::functions::time_series::time_series_call;
@@ -31,162 +31,159 @@ struct LoweredTimeSeriesCall {
     span: SqlSpan,
 }
 
+/// A GROUP BY with time-series aggregates. All expressions are over the upstream operator's columns.
+struct TimeSeriesGroupBy {
+    keys: Vec<(Expr, Field)>,
+    regular_calls: Vec<LoweredAggregateCall>,
+    /// Never empty.
+    series_calls: Vec<LoweredTimeSeriesCall>,
+}
+
 impl RelationLowering<'_> {
-    /// Lowers a GROUP BY with time-series aggregates. `keys` are expressions over the upstream operator's columns. The output
-    /// has the keys, then the aggregate results.
+    /// Lowers a GROUP BY with time-series aggregates. `keys` are expressions over the upstream operator's columns. The
+    /// output has the keys, then the aggregate results.
+    #[deprecated(note = "RENAME figures lower_time_series_aggregate")]
     pub fn figures(
         &mut self,
-        rel: PendingRelation,
+        relation: PendingRelation,
         keys: Vec<(Expr, Field)>,
-        group: &DfAggregate,
+        aggregate: &DfAggregate,
     ) -> Result<PendingRelation, PlannerError> {
-        let schema = group.input.schema();
-        let out = fields(&group.schema);
-        let first = keys.len();
-        let mut wanted = Vec::new();
-        let mut calls = Vec::new();
-        for (call, name) in group.aggr_expr.iter().zip(&out[first..]) {
+        let schema = aggregate.input.schema();
+        let output_fields = fields(&aggregate.schema);
+        let key_count = keys.len();
+
+        let mut group_by = TimeSeriesGroupBy { keys, regular_calls: Vec::new(), series_calls: Vec::new() };
+        for (call, field) in aggregate.aggr_expr.iter().zip(&output_fields[key_count..]) {
             match time_series_call(call) {
-                Some((spec, params)) => wanted.push(wanted_of(spec, params, &rel, schema)?),
-                None => calls.push(call_of(call, name, &rel, schema)?),
+                Some((spec, params)) => group_by.series_calls.push(wanted_of(spec, params, &relation, schema)?),
+                None => group_by.regular_calls.push(call_of(call, field, &relation, schema)?),
             }
         }
 
-        check(&rel, &keys, &calls, &wanted)?;
+        group_by.check_windows_are_supported(&relation)?;
+        group_by.check_time_arguments(&relation)?;
         if since(PlannerEdition::Third) {
-            let is_bound = |key: &Expr| !below(key, rel.delivered());
-            let series: Vec<&(Expr, Field)> = keys.iter().filter(|(key, _)| !is_bound(key)).collect();
-            wanted.iter().try_for_each(|call| grouping::check(&self.graph, &rel.ports, &series, call))?;
+            let series_keys = group_by.list_non_window_keys(&relation);
+            for call in &group_by.series_calls {
+                grouping::check(&self.graph, &relation.ports, &series_keys, call)?;
+            }
         }
 
-        let mut next_sum = first + calls.len();
-        let (parts, keys, calls) = self.parts(rel, keys, calls, &wanted)?;
-        let mut sums = self.grouped(parts, keys, calls)?;
-        let column = |at: usize| Expr::column(at, sums.columns[at].ty.clone());
-        let mut results: Vec<Expr> = (0..first).map(column).collect();
-        let mut next_call = first;
+        // The aggregate's output has the keys, the results of the regular calls, and the sums of the partial values.
+        let mut next_regular = key_count;
+        let mut next_sum = key_count + group_by.regular_calls.len();
+        let partial_values = self.add_time_series_operator(relation, &mut group_by)?;
+        let mut output = self.grouped(partial_values, group_by.keys, group_by.regular_calls)?;
 
-        for call in &group.aggr_expr {
-            let (next, count) = match time_series_call(call) {
-                Some((spec, _)) => (&mut next_sum, spec.measure.parts().len()),
-                None => (&mut next_call, 1),
-            };
-            results.push(result((*next..*next + count).map(column).collect()));
-            *next += count;
+        let columns = ProjectionBuilder::of(&output).exprs;
+        let mut results = columns[..key_count].to_vec();
+        for call in &aggregate.aggr_expr {
+            if let Some((spec, _)) = time_series_call(call) {
+                let sum_count = spec.measure.parts().len();
+                results.push(result(&columns[next_sum..next_sum + sum_count]));
+                next_sum += sum_count;
+            } else {
+                results.push(columns[next_regular].clone());
+                next_regular += 1;
+            }
         }
 
-        sums.project(results, out, &mut self.graph)?;
-        Ok(sums)
+        output.project(results, output_fields, &mut self.graph)?;
+        Ok(output)
     }
 
-    /// Adds the operator that computes the per-row partial values of time-series aggregates. Returns its output, and
-    /// the grouping keys and aggregate calls rewritten to read it, with a SUM call appended for each partial value.
-    fn parts(
+    /// Adds the operator that computes the per-row partial values of time-series aggregates, and returns its output.
+    /// Rewrites the keys and regular calls to read that output, and appends a SUM call for each partial value.
+    fn add_time_series_operator(
         &mut self,
-        rel: PendingRelation,
-        mut keys: Vec<(Expr, Field)>,
-        mut calls: Vec<LoweredAggregateCall>,
-        wanted: &[LoweredTimeSeriesCall],
-    ) -> Result<(PendingRelation, Vec<(Expr, Field)>, Vec<LoweredAggregateCall>), PlannerError> {
-        let delivered = rel.delivered();
-        let assign = rel.assign.clone();
-        let windowing = rel.windowing.clone();
-        let bounds = rel.base.fields[delivered..].to_vec();
-        let hinted_ms = rel.ttl_ms;
-        let ttl_ms = self.ttl_ms(&rel);
-        let mut inputs: Vec<(Expr, Field)> = keys.iter().filter(|(key, _)| below(key, delivered)).cloned().collect();
-        let count = inputs.len();
-        let named = |expr: &Expr, name: &str| (expr.clone(), Field::new(name, expr.ty.clone(), true));
-        inputs.push(named(&wanted[0].time, "time"));
-        inputs.extend(wanted.iter().map(|wanted| named(&wanted.value, "value")));
-        inputs.extend(
-            calls.iter().flat_map(|call| call.arg.iter().chain(&call.filter)).map(|arg| named(arg, "argument")),
-        );
-        let made = rel.make_columns(&inputs, &mut self.graph)?;
-        let mut key_columns = made.at[..count].to_vec();
-        let time = made.at[count];
+        relation: PendingRelation,
+        group_by: &mut TimeSeriesGroupBy,
+    ) -> Result<PendingRelation, PlannerError> {
+        let upstream_count = relation.delivered();
+        let mut input_exprs = group_by.list_non_window_keys(&relation);
+        let key_count = input_exprs.len();
+        input_exprs.extend(group_by.list_call_inputs());
+        let input = relation.clone().make_columns(&input_exprs, &mut self.graph)?;
+
+        let mut key_columns = input.at[..key_count].to_vec();
         key_columns.sort_unstable();
         key_columns.dedup();
-        let figures = wanted.iter().zip(&made.at[count + 1..]);
-        let figures = figures.map(|(wanted, value)| TimeSeriesCall { value: *value, ..wanted.spec.clone() }).collect();
-        let window = assign.as_ref().map(|assign| assign.window.clone());
-        let has_slices = window.as_ref().is_some_and(|window| window.grid().is_some());
-        let passes = !has_slices || !calls.is_empty() || made.carry.is_some();
-        let zone = assign.as_ref().and_then(|assign| assign.zone.clone());
-
-        let mut columns: Vec<Field> =
-            made.schema.fields.iter().map(|field| Field { nullable: true, ..field.clone() }).collect();
-        let is_row = Expr::column(columns.len(), DataType::Boolean);
-        columns.push(Field::new("is_row", DataType::Boolean, true));
-        let moved = |expr: &Expr| {
-            let at = inputs.iter().position(|(input, _)| input == expr).expect("it is among the inputs");
-            Expr::column(made.at[at], expr.ty.clone())
+        let time = input.at[key_count];
+        let value_columns = &input.at[key_count + 1..];
+        let has_slices = relation.assign.as_ref().is_some_and(|assign| assign.window.grid().is_some());
+        let operator = Figures {
+            keys: key_columns.clone(),
+            time,
+            window: relation.assign.as_ref().map(|assign| assign.window.clone()),
+            zone: relation.assign.as_ref().and_then(|assign| assign.zone.clone()),
+            figures: group_by
+                .series_calls
+                .iter()
+                .zip(value_columns)
+                .map(|(call, value)| TimeSeriesCall { value: *value, ..call.spec.clone() })
+                .collect(),
+            passes: !has_slices || !group_by.regular_calls.is_empty() || input.carry.is_some(),
+            ttl_ms: self.ttl_ms(&relation),
         };
-        for call in &mut calls {
-            call.arg = call.arg.as_ref().map(moved);
-            call.filter = Some(call.filter.as_ref().map_or(is_row.clone(), |filter| is_row.clone().and(moved(filter))));
+
+        // The output has the input's columns, a flag that distinguishes input rows, and the partial values.
+        let mut schema = input.schema.clone();
+        schema.fields.iter_mut().for_each(|field| field.nullable = true);
+        let is_input_row = Expr::column(schema.len(), DataType::Boolean);
+        schema.fields.push(Field::new("is_row", DataType::Boolean, true));
+
+        for call in &mut group_by.regular_calls {
+            call.arg = call.arg.as_ref().map(|arg| find_materialized_column(arg, &input_exprs, &input));
+            call.filter = Some(match &call.filter {
+                Some(filter) => is_input_row.clone().and(find_materialized_column(filter, &input_exprs, &input)),
+                None => is_input_row.clone(),
+            });
         }
-        for (measure, part) in
-            wanted.iter().flat_map(|w| w.spec.measure.parts().iter().map(|part| (w.spec.measure, part)))
-        {
-            let function = match part {
-                // A time-series aggregate falls back to the raw value only if all rows of a window have the same time,
-                // so only one window slice holds it. MAX then selects it and, unlike LAST_VALUE, can run in two phases.
-                TimeSeriesPart::Value if has_slices => AggregateFunction::Max,
-                TimeSeriesPart::Value => AggregateFunction::LastValue,
-                TimeSeriesPart::Amount | TimeSeriesPart::Time => AggregateFunction::Sum,
+        group_by.append_partial_value_sums(&mut schema, has_slices);
+
+        let first_window_column = schema.len();
+        for (key, _) in &mut group_by.keys {
+            *key = if below(key, upstream_count) {
+                find_materialized_column(key, &input_exprs, &input)
+            } else {
+                key.clone().map_columns(&|index| index + first_window_column - upstream_count)
             };
-
-            let out = Field::new(
-                format!("{}.{}", measure.sql(), format!("{part:?}").to_lowercase()),
-                DataType::Float64,
-                true,
-            );
-            let arg = Some(Expr::column(columns.len(), DataType::Float64));
-            columns.push(out.clone());
-            calls.push(LoweredAggregateCall { function, own: None, arg, filter: None, distinct: false, out });
         }
-        let width = columns.len();
-        for (key, _) in &mut keys {
-            *key =
-                if below(key, delivered) { moved(key) } else { key.clone().map_columns(&|at| at + width - delivered) };
-        }
-        let operator = Figures { keys: key_columns.clone(), time, window, zone, figures, passes, ttl_ms };
-        let port =
-            self.graph.add(OperatorKind::Figures(operator), vec![made.ports], Schema::new(columns.clone()), false);
-        let mut parts = PendingRelation::of(vec![port], Schema::new([columns, bounds].concat()), false);
-        (parts.carry, parts.ttl_ms) = (made.carry, hinted_ms);
-        if let Some(assign) = assign {
-            parts.roles[width..].copy_from_slice(&[
-                ColumnTimeRole::Start,
-                ColumnTimeRole::End,
-                ColumnTimeRole::WindowTime,
-            ]);
 
-            let time = TimeDomain::Event { column: time };
-            parts.assign = Some(PendingWindowAssign {
-                time,
+        let port = self.graph.add(OperatorKind::Figures(operator), vec![input.ports], schema.clone(), false);
+        schema.fields.extend_from_slice(&relation.base.fields[upstream_count..]);
+        let mut output = PendingRelation::of(vec![port], schema, false);
+        output.carry = input.carry;
+        output.ttl_ms = relation.ttl_ms;
+
+        // The window TVF stays pending, for the aggregate that follows.
+        if let Some(assign) = relation.assign {
+            output.roles[first_window_column..].copy_from_slice(&WINDOW_ROLES);
+            output.windowing = relation.windowing;
+            output.assign = Some(PendingWindowAssign {
+                time: TimeDomain::Event { column: time },
                 partition_by: key_columns,
                 input_filter: None,
                 shared: vec![],
                 ..assign
             });
-            parts.windowing = windowing;
         }
-        Ok((parts, keys, calls))
+        Ok(output)
     }
 }
 
+#[deprecated(note = "RENAME wanted_of lower_time_series_call")]
 fn wanted_of(
     spec: TimeSeriesCall,
     params: &AggregateFunctionParams,
-    rel: &PendingRelation,
+    relation: &PendingRelation,
     schema: &DFSchema,
 ) -> Result<LoweredTimeSeriesCall, PlannerError> {
     let name = spec.measure.sql();
     let span = span_of(&params.args[1]);
-    let value = rel.over_base(expr::lower(&params.args[0], schema)?);
-    let (fits, accepted) = match spec.measure {
+    let value = relation.over_base(expr::lower(&params.args[0], schema)?);
+    let (has_accepted_type, accepted) = match spec.measure {
         TimeSeriesFunction::InState => (value.ty == DataType::Boolean, "a condition"),
         TimeSeriesFunction::Changes => {
             (!value.ty.is_nested() && value.ty != DataType::Null, "a number, string, boolean, date or time")
@@ -194,7 +191,7 @@ fn wanted_of(
         _ => (value.ty.is_numeric(), "a number"),
     };
 
-    if !fits {
+    if !has_accepted_type {
         return Err(PlannerError::new(
             format!("{name} takes {accepted}, found ({})", value.ty),
             span_of(&params.args[0]),
@@ -207,62 +204,123 @@ fn wanted_of(
         _ => to_type(value, &DataType::Float64),
     };
     if let Some(filter) = params.filter.as_deref() {
-        value = Expr::case(vec![(condition(filter, rel, schema)?, value.clone())], None, value.ty);
+        value = Expr::case(vec![(condition(filter, relation, schema)?, value.clone())], None, value.ty);
     }
-    Ok(LoweredTimeSeriesCall { spec, value, time: rel.over_base(expr::lower(&params.args[1], schema)?), span })
+    Ok(LoweredTimeSeriesCall { spec, value, time: relation.over_base(expr::lower(&params.args[1], schema)?), span })
 }
 
-/// Rejects time-series aggregates whose input cannot be ordered by event time, or cannot be divided among the windows.
-fn check(
-    rel: &PendingRelation,
-    keys: &[(Expr, Field)],
-    calls: &[LoweredAggregateCall],
-    wanted: &[LoweredTimeSeriesCall],
-) -> Result<(), PlannerError> {
-    let name = wanted[0].spec.measure.sql();
-    let span = wanted[0].span;
-    if rel.changelog {
-        return Err(takes_no_changelog(name, span));
+/// The column of `input` that holds `expr`, which is one of `input_exprs`.
+fn find_materialized_column(expr: &Expr, input_exprs: &[(Expr, Field)], input: &MaterializedInput) -> Expr {
+    let index = input_exprs.iter().position(|(other, _)| other == expr).expect("it is among the inputs");
+    Expr::column(input.at[index], expr.ty.clone())
+}
+
+impl TimeSeriesGroupBy {
+    /// The keys that identify a series.
+    fn list_non_window_keys(&self, relation: &PendingRelation) -> Vec<(Expr, Field)> {
+        self.keys.iter().filter(|(key, _)| below(key, relation.delivered())).cloned().collect()
     }
 
-    let groups_by = |role: ColumnTimeRole| keys.iter().any(|(key, _)| rel.role_of(key) == role);
-    let is_windowed = groups_by(ColumnTimeRole::Start) && groups_by(ColumnTimeRole::End);
-    let plain: Vec<(Expr, Field)> = keys.iter().filter(|(key, _)| below(key, rel.delivered())).cloned().collect();
-    let computed = keys.iter().map(|(key, _)| key).filter(|key| column_of(key).is_none());
-    let args = calls.iter().flat_map(|call| call.arg.iter().chain(&call.filter));
-    let mut read = computed.chain(args).chain(wanted.iter().map(|wanted| &wanted.value)).chain(&rel.filter);
-    let fits = match &rel.assign {
-        Some(assign) => is_windowed && fits_session(assign, &plain) && read.all(|expr| below(expr, rel.delivered())),
-        None => !is_windowed,
-    };
-    if !fits {
-        let hint = "accepted: GROUP BY window_start, window_end and keys directly over the window function; for a \
-         SESSION, the keys of its PARTITION BY. Joins and conditions belong in the table that the window \
-         function reads";
-        return Err(PlannerError::new(format!("{name} over these windows is not supported"), span).hint(hint));
-    }
-
-    let is_time = |time: &Expr| match &rel.assign {
-        Some(assign) => column_of(time).is_some_and(|column| assign.time == TimeDomain::Event { column }),
-        None => rel.role_of(time).is_time() && *time == wanted[0].time,
-    };
-
-    match wanted.iter().find(|wanted| !is_time(&wanted.time)) {
-        None => Ok(()),
-        Some(LoweredTimeSeriesCall { spec, span, .. }) => {
-            let message = format!("{}: its second argument is not the event time column", spec.measure.sql());
-            Err(PlannerError::new(message, *span)
-                .hint("accepted: the column named in both WATERMARK FOR and the window's DESCRIPTOR"))
+    /// The time, the value of each time-series call, and the arguments and filters of the regular calls.
+    fn list_call_inputs(&self) -> Vec<(Expr, Field)> {
+        let mut inputs = vec![(&self.series_calls[0].time, "time")];
+        inputs.extend(self.series_calls.iter().map(|call| (&call.value, "value")));
+        for call in &self.regular_calls {
+            inputs.extend(call.arg.iter().chain(&call.filter).map(|arg| (arg, "argument")));
         }
+
+        inputs.into_iter().map(|(expr, name)| (expr.clone(), Field::new(name, expr.ty.clone(), true))).collect()
+    }
+
+    /// For each partial value, appends its column to `schema`, and a regular call that aggregates that column.
+    fn append_partial_value_sums(&mut self, schema: &mut Schema, has_slices: bool) {
+        for measure in self.series_calls.iter().map(|call| call.spec.measure) {
+            for part in measure.parts() {
+                let function = match part {
+                    // A time-series aggregate falls back to the raw value only if all rows of a window have the same
+                    // time, so only one window slice holds it. MAX then selects it and, unlike LAST_VALUE, can run in
+                    // two phases.
+                    TimeSeriesPart::Value if has_slices => AggregateFunction::Max,
+                    TimeSeriesPart::Value => AggregateFunction::LastValue,
+                    TimeSeriesPart::Amount | TimeSeriesPart::Time => AggregateFunction::Sum,
+                };
+
+                let part_name = format!("{part:?}").to_lowercase();
+                let field = Field::new(format!("{}.{part_name}", measure.sql()), DataType::Float64, true);
+                let arg = Some(Expr::column(schema.len(), DataType::Float64));
+                schema.fields.push(field.clone());
+                self.regular_calls.push(LoweredAggregateCall {
+                    function,
+                    own: None,
+                    arg,
+                    filter: None,
+                    distinct: false,
+                    out: field,
+                });
+            }
+        }
+    }
+
+    /// Rejects an input that has updates, or that cannot be divided among the windows.
+    fn check_windows_are_supported(&self, relation: &PendingRelation) -> Result<(), PlannerError> {
+        let name = self.series_calls[0].spec.measure.sql();
+        let span = self.series_calls[0].span;
+        if relation.changelog {
+            return Err(takes_no_changelog(name, span));
+        }
+
+        let groups_by_window = relation.keys_include_window_bounds(&self.keys);
+        let is_supported = match &relation.assign {
+            Some(assign) => {
+                groups_by_window
+                    && fits_session(assign, &self.list_non_window_keys(relation))
+                    && !self.computes_from_window_columns(relation)
+            }
+            None => !groups_by_window,
+        };
+        if is_supported {
+            return Ok(());
+        }
+
+        let hint = "accepted: GROUP BY window_start, window_end and keys directly over the window function; for a \
+                    SESSION, the keys of its PARTITION BY. Joins and conditions belong in the table that the window \
+                    function reads";
+        Err(PlannerError::new(format!("{name} over these windows is not supported"), span).hint(hint))
+    }
+
+    fn computes_from_window_columns(&self, relation: &PendingRelation) -> bool {
+        let computed_keys = self.keys.iter().map(|(key, _)| key).filter(|key| column_of(key).is_none());
+        let args = self.regular_calls.iter().flat_map(|call| call.arg.iter().chain(&call.filter));
+        let values = self.series_calls.iter().map(|call| &call.value);
+
+        computed_keys.chain(args).chain(values).chain(&relation.filter).any(|expr| !below(expr, relation.delivered()))
+    }
+
+    /// Checks that all calls are ordered by the same event time column, which is that of the windows if there are any.
+    fn check_time_arguments(&self, relation: &PendingRelation) -> Result<(), PlannerError> {
+        for call in &self.series_calls {
+            let is_event_time = match &relation.assign {
+                Some(assign) => column_of(&call.time).is_some_and(|column| assign.time == TimeDomain::Event { column }),
+                None => relation.role_of(&call.time).is_time() && call.time == self.series_calls[0].time,
+            };
+
+            if !is_event_time {
+                let message = format!("{}: its second argument is not the event time column", call.spec.measure.sql());
+                return Err(PlannerError::new(message, call.span)
+                    .hint("accepted: the column named in both WATERMARK FOR and the window's DESCRIPTOR"));
+            }
+        }
+        Ok(())
     }
 }
 
 /// The result of a time-series aggregate from the sums of its partial values, given in the order of
 /// [`TimeSeriesFunction::parts`].
-fn result(sums: Vec<Expr>) -> Expr {
-    let [amount, time, value @ ..] = sums.as_slice() else { return sums[0].clone() };
+#[deprecated(note = "RENAME result build_result_from_sums")]
+fn result(sums: &[Expr]) -> Expr {
+    let [amount, time, value @ ..] = sums else { return sums[0].clone() };
     let zero = Expr::literal(LiteralValue::Float(0.0), DataType::Float64);
-    let has_passed = Expr::binary(BinaryOp::Gt, time.clone(), zero, DataType::Boolean);
+    let has_duration = Expr::binary(BinaryOp::Gt, time.clone(), zero, DataType::Boolean);
     let quotient = Expr::binary(BinaryOp::Div, amount.clone(), time.clone(), DataType::Float64);
-    Expr::case(vec![(has_passed, quotient)], value.first().cloned(), DataType::Float64)
+    Expr::case(vec![(has_duration, quotient)], value.first().cloned(), DataType::Float64)
 }

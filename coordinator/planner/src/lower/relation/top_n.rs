@@ -1,9 +1,10 @@
-//! Lowers Top-N and deduplication: `ROW_NUMBER() OVER (PARTITION BY … ORDER BY …)` with a condition that bounds the row number.
+//! Lowers Top-N and deduplication: `ROW_NUMBER() OVER (PARTITION BY … ORDER BY …)` with a condition that bounds the row
+//! number.
 
 use super::numbering::PendingRowNumber;
 use super::over::{self, row_number};
 use super::rel::{PendingRelation, ProjectionBuilder};
-use super::roles::ColumnTimeRole;
+use super::roles::{ColumnTimeRole, RelationWindowing};
 use super::{RelationLowering, expr, fields};
 use crate::logical::time::{TimeAttributeKind, attribute};
 use crate::lower::graph::OperatorGraph;
@@ -19,49 +20,50 @@ use ef_proto::schema::{DataType, Field};
 
 impl RelationLowering<'_> {
     /// Lowers ROW_NUMBER(). `is_filtered` is whether a condition follows that may bound the row number.
+    #[deprecated(note = "RENAME numbered lower_row_number")]
     pub fn numbered(&mut self, window: &Window, is_filtered: bool) -> Result<PendingRelation, PlannerError> {
         let span = window.window_expr.first().map_or(SqlSpan::UNKNOWN, span_of);
-        let refuse =
-            |what: &str, hint: &str| Err(PlannerError::new(format!("{what} is not supported"), span).hint(hint));
-        let [call] = window.window_expr.as_slice() else {
-            return refuse("more than one ROW_NUMBER in a SELECT", "accepted: a subquery for each ROW_NUMBER");
+        let usage = "accepted: ROW_NUMBER() OVER (PARTITION BY k ORDER BY v DESC)";
+        let [expr] = window.window_expr.as_slice() else {
+            return Err(PlannerError::new("more than one ROW_NUMBER in a SELECT is not supported", span)
+                .hint("accepted: a subquery for each ROW_NUMBER"));
         };
 
-        let call = if let DfExpr::Alias(alias) = call { alias.expr.as_ref() } else { call };
-        let DfExpr::WindowFunction(call) = call else {
-            return refuse("this OVER window", "accepted: ROW_NUMBER() OVER (PARTITION BY k ORDER BY v DESC)");
+        let unaliased = if let DfExpr::Alias(alias) = expr { alias.expr.as_ref() } else { expr };
+        let DfExpr::WindowFunction(call) = unaliased else {
+            return Err(PlannerError::new("this OVER window is not supported", span).hint(usage));
         };
 
-        let rel = if is_filtered { self.plan(&window.input)? } else { self.rows(&window.input)? };
-        let visible = rel.columns.len();
+        let input = if is_filtered { self.plan(&window.input)? } else { self.rows(&window.input)? };
         if call.params.order_by.is_empty() {
-            return refuse(
-                "ROW_NUMBER without ORDER BY",
-                "accepted: ROW_NUMBER() OVER (PARTITION BY k ORDER BY v DESC)",
-            );
+            return Err(PlannerError::new("ROW_NUMBER without ORDER BY is not supported", span).hint(usage));
         }
 
-        let time = over::time(call, window, &rel, span).ok().filter(|_| !rel.changelog);
-        let newest = newest(call, window, &rel).filter(|_| !rel.changelog);
-        let mut rel =
-            self.first(rel, window.input.schema(), (&call.params.partition_by, &call.params.order_by), span)?;
-        if let Some(numbering) = &mut rel.numbering {
-            (numbering.time, numbering.newest) = (time, newest);
+        let visible_count = input.columns.len();
+        let is_changelog = input.changelog;
+        let ascending_time = over::find_ascending_time_order(call, window, &input).ok();
+        let descending_time = newest(call, window, &input);
+        let mut output =
+            self.first(input, window.input.schema(), &call.params.partition_by, &call.params.order_by, span)?;
+        if !is_changelog && let Some(numbering) = &mut output.numbering {
+            numbering.time = ascending_time;
+            numbering.newest = descending_time;
         }
 
-        let number = rel.base.len() - 1;
-        rel.names = fields(&window.schema);
-        rel.columns = (0..visible).chain([number]).map(|at| rel.base.column(at)).collect();
-        if !is_filtered && rel.numbering.as_ref().is_some_and(PendingRowNumber::is_certain) {
-            rel.make(&mut self.graph)?;
+        let row_number_column = output.base.len() - 1;
+        output.names = fields(&window.schema);
+        output.select_base_columns((0..visible_count).chain([row_number_column]));
+        if !is_filtered && output.numbering.as_ref().is_some_and(PendingRowNumber::is_certain) {
+            output.make(&mut self.graph)?;
         }
-        Ok(rel)
+        Ok(output)
     }
 
     /// Lowers `ORDER BY … LIMIT n OFFSET m`. Without an order, keeps the rows that arrive first.
+    #[deprecated(note = "RENAME limited lower_limit")]
     pub fn limited(&mut self, limit: &Limit) -> Result<PendingRelation, PlannerError> {
-        let skipped = limit.skip.as_deref().map_or(Some(0), expr::literal);
-        let (Some(skipped), Some(Some(rows))) = (skipped, limit.fetch.as_deref().map(expr::literal)) else {
+        let offset = limit.skip.as_deref().map_or(Some(0), expr::literal);
+        let (Some(offset), Some(Some(row_count))) = (offset, limit.fetch.as_deref().map(expr::literal)) else {
             return Err(PlannerError::new("this LIMIT is not supported", SqlSpan::UNKNOWN)
                 .hint("accepted: LIMIT and OFFSET with numbers"));
         };
@@ -70,137 +72,159 @@ impl RelationLowering<'_> {
         if let LogicalPlan::Projection(projection) = limit.input.as_ref()
             && matches!(projection.input.as_ref(), LogicalPlan::Sort(_))
         {
-            let below = Limit { input: projection.input.clone(), ..limit.clone() };
-            let mut rel = self.limited(&below)?;
-            let exprs = self.exprs(&projection.expr, projection.input.schema())?;
-            rel.project(exprs, fields(&projection.schema), &mut self.graph)?;
-            return Ok(rel);
+            let limited = self.limited(&Limit { input: projection.input.clone(), ..limit.clone() })?;
+            return self.apply_projection(limited, projection);
         }
 
         let (input, order) = match limit.input.as_ref() {
             LogicalPlan::Sort(sort) => (sort.input.as_ref(), sort.expr.as_slice()),
             input => (input, &[][..]),
         };
-        let rel = self.plan(input)?;
-        let visible = rel.columns.len();
-        let names = rel.names.clone();
-        let mut rel = self.first(rel, input.schema(), (&[], order), SqlSpan::UNKNOWN)?;
-        rel.columns.truncate(visible);
-        rel.names = names;
-        if let Some(numbering) = &mut rel.numbering {
-            numbering.limit = Some(rows.saturating_add(skipped));
+        let relation = self.plan(input)?;
+        let visible_count = relation.columns.len();
+        let names = relation.names.clone();
+        let mut relation = self.first(relation, input.schema(), &[], order, SqlSpan::UNKNOWN)?;
+        relation.columns.truncate(visible_count);
+        relation.names = names;
+        if let Some(numbering) = &mut relation.numbering {
+            numbering.limit = Some(row_count.saturating_add(offset));
         }
 
-        if skipped > 0 {
-            let number = Expr::column(rel.base.len() - 1, DataType::Int64);
-            let skipped = LiteralValue::Int(i64::try_from(skipped).unwrap_or(i64::MAX));
-            let skipped = Expr::literal(skipped, DataType::Int64);
-            rel.filter = Some(Expr::binary(BinaryOp::Gt, number, skipped, DataType::Boolean));
+        if offset > 0 {
+            let number = Expr::column(relation.base.len() - 1, DataType::Int64);
+            let last_skipped =
+                Expr::literal(LiteralValue::Int(i64::try_from(offset).unwrap_or(i64::MAX)), DataType::Int64);
+            relation.filter = Some(Expr::binary(BinaryOp::Gt, number, last_skipped, DataType::Boolean));
         }
-        Ok(rel)
+        Ok(relation)
     }
 
     /// Records a ROW_NUMBER() over these keys and this order, whose operator is created later. The row number is
     /// appended to the relation's input columns.
+    #[deprecated(note = "RENAME first add_pending_row_number")]
     fn first(
         &mut self,
-        mut rel: PendingRelation,
+        mut relation: PendingRelation,
         schema: &DFSchema,
-        (keys, order): (&[DfExpr], &[Sort]),
+        partition_by: &[DfExpr],
+        order_by: &[Sort],
         span: SqlSpan,
     ) -> Result<PendingRelation, PlannerError> {
-        rel.carry = None;
-        let mut columns = ProjectionBuilder::of(&rel);
-        let mut place = |expr: Expr| columns.place(expr, "order");
-        let keys = keys.iter().map(|key| Ok(place(expr::lower(key, schema)?)));
-        let keys = keys.collect::<Result<Vec<usize>, PlannerError>>()?;
-        let by = |sort: &Sort| {
-            let column = place(expr::lower(&sort.expr, schema)?);
-            Ok(SortColumn { column, descending: !sort.asc, nulls_first: sort.nulls_first })
-        };
-        let mut order = order.iter().map(by).collect::<Result<Vec<_>, PlannerError>>()?;
-        let is_any = order.is_empty();
-        if is_any {
+        let mut projection = ProjectionBuilder::of(&relation);
+        let mut keys = Vec::with_capacity(partition_by.len());
+        for key in partition_by {
+            keys.push(projection.place(expr::lower(key, schema)?, "order"));
+        }
+
+        let mut order = Vec::with_capacity(order_by.len());
+        for sort in order_by {
+            let column = projection.place(expr::lower(&sort.expr, schema)?, "order");
+            order.push(SortColumn { column, descending: !sort.asc, nulls_first: sort.nulls_first });
+        }
+        if order_by.is_empty() {
             // Order by a constant, so that rows keep their arrival order.
-            let column = place(Expr::literal(LiteralValue::Int(0), DataType::Int32));
+            let column = projection.place(Expr::literal(LiteralValue::Int(0), DataType::Int32), "order");
             order.push(SortColumn { column, descending: false, nulls_first: true });
         }
 
-        rel.project(columns.exprs, columns.names, &mut self.graph)?;
-        rel.make(&mut self.graph)?;
-        let retracting = rel.changelog;
-        let ttl_ms = self.ttl_ms(&rel);
-        let any = is_any && (rel.inserts || !rel.changelog);
-        let latest = match order.as_slice() {
-            [by] if by.descending && rel.roles[by.column].is_time() => Some(by.column),
-            _ => None,
-        };
-        let keyed = |role: ColumnTimeRole| rel.with_role(role).filter(|column| keys.contains(column));
-        let window = match (&rel.windowing, keyed(ColumnTimeRole::Start), keyed(ColumnTimeRole::End)) {
-            (Some(windowing), Some(_), Some(end)) if !retracting && !windowing.processing => {
-                Some((end, windowing.clone()))
-            }
-            _ => None,
-        };
+        relation.carry = None;
+        relation.materialize_projection(projection, &mut self.graph)?;
 
         let numbering = PendingRowNumber {
+            window: relation.find_window_among_keys(&keys),
+            latest: match order.as_slice() {
+                [sort] if sort.descending && relation.roles[sort.column].is_time() => Some(sort.column),
+                _ => None,
+            },
             keys,
             order,
-            retracting,
+            retracting: relation.changelog,
             limit: None,
-            ttl_ms,
+            ttl_ms: self.ttl_ms(&relation),
             time: None,
             newest: None,
-            any,
-            window,
-            latest,
+            any: order_by.is_empty() && (relation.inserts || !relation.changelog),
             span,
         };
 
         // In a window Top-N the time attributes are preserved, because rows are emitted when their window closes.
         if numbering.window.is_none() {
-            let has_event_time = rel.windowing.as_ref().is_none_or(|windowing| !windowing.processing);
-            rel.keep_time(|role, _| role == ColumnTimeRole::Rowtime || has_event_time);
+            let has_event_time = relation.windowing.as_ref().is_none_or(|windowing| !windowing.processing);
+            relation.keep_time(|role, _| role == ColumnTimeRole::Rowtime || has_event_time);
         }
 
-        rel.numbering = Some(numbering);
-        (rel.changelog, rel.inserts, rel.windowing) = (true, false, None);
-        rel.base.fields.push(Field::new("number", DataType::Int64, false));
-        rel.roles.push(ColumnTimeRole::Plain);
-        Ok(rel)
+        relation.numbering = Some(numbering);
+        relation.mark_as_updating();
+        relation.base.fields.push(Field::new("number", DataType::Int64, false));
+        relation.roles.push(ColumnTimeRole::Plain);
+        Ok(relation)
     }
 }
 
 /// The time attribute by which rows are ordered, if the order is descending.
-fn newest(call: &WindowFunction, window: &Window, rel: &PendingRelation) -> Option<TimeDomain> {
+#[deprecated(note = "RENAME newest find_descending_time_order")]
+fn newest(call: &WindowFunction, window: &Window, relation: &PendingRelation) -> Option<TimeDomain> {
     let [sort] = call.params.order_by.as_slice() else { return None };
     let DfExpr::Column(column) = &sort.expr else { return None };
-    let at = window.input.schema().maybe_index_of_column(column).filter(|_| !sort.asc)?;
-    match attribute(&window.input, at) {
+    if sort.asc {
+        return None;
+    }
+
+    let index = window.input.schema().maybe_index_of_column(column)?;
+    match attribute(&window.input, index) {
         Ok(TimeAttributeKind::Processing) => Some(TimeDomain::Processing),
         // After a window TVF, rows may also be sorted by their original event time column.
-        _ if rel.role(at).is_time() => Some(TimeDomain::Event { column: at }),
+        _ if relation.role(index).is_time() => Some(TimeDomain::Event { column: index }),
         _ => None,
     }
 }
 
 impl PendingRelation {
     /// Event time columns for which `keeps` holds remain time attributes. All other columns become plain ones.
+    #[deprecated(note = "RENAME keep_time retain_time_attributes")]
     fn keep_time(&mut self, keeps: impl Fn(ColumnTimeRole, usize) -> bool) {
-        for (at, role) in self.roles.iter_mut().enumerate() {
-            *role = if role.is_time() && keeps(*role, at) { ColumnTimeRole::Rowtime } else { ColumnTimeRole::Plain };
+        for (index, role) in self.roles.iter_mut().enumerate() {
+            *role = if role.is_time() && keeps(*role, index) { ColumnTimeRole::Rowtime } else { ColumnTimeRole::Plain };
         }
     }
 
-    /// Materializes the pending ROW_NUMBER() as an operator.
-    pub fn make_numbering(&mut self, graph: &mut OperatorGraph) -> Result<(), PlannerError> {
-        let Some(numbering) = self.numbering.take() else {
-            return Ok(());
-        };
+    fn mark_as_updating(&mut self) {
+        self.changelog = true;
+        self.inserts = false;
+        self.windowing = None;
+    }
 
-        let PendingRowNumber { keys, order, retracting, limit, ttl_ms, time, newest, any, window, span, .. } =
-            numbering;
-        if let (None, Some(time)) = (limit, time) {
+    /// The `window_end` column and the windows, if the keys partition insert-only rows by their event-time window.
+    fn find_window_among_keys(&self, keys: &[usize]) -> Option<(usize, RelationWindowing)> {
+        let windowing = self.windowing.as_ref()?;
+        let start = self.with_role(ColumnTimeRole::Start)?;
+        let end = self.with_role(ColumnTimeRole::End)?;
+
+        if self.changelog || windowing.processing || !keys.contains(&start) || !keys.contains(&end) {
+            return None;
+        }
+        Some((end, windowing.clone()))
+    }
+
+    /// Materializes the pending ROW_NUMBER() as an operator.
+    #[deprecated(note = "RENAME make_numbering materialize_row_number")]
+    pub fn make_numbering(&mut self, graph: &mut OperatorGraph) -> Result<(), PlannerError> {
+        let Some(numbering) = self.numbering.take() else { return Ok(()) };
+
+        match numbering.limit {
+            Some(limit) => self.add_top_n(numbering, limit, graph),
+            None => self.add_unlimited_row_number(numbering, graph),
+        }
+    }
+
+    fn add_unlimited_row_number(
+        &mut self,
+        numbering: PendingRowNumber,
+        graph: &mut OperatorGraph,
+    ) -> Result<(), PlannerError> {
+        let PendingRowNumber { keys, order, retracting, ttl_ms, span, .. } = numbering;
+
+        if let Some(time) = numbering.time {
             let over = Over { keys, time, calls: vec![row_number()], ttl_ms, ties: vec![], sorts: false };
             self.ports = vec![graph.add(OperatorKind::Over(over), vec![self.ports.clone()], self.base.clone(), false)];
             self.changelog = false;
@@ -208,70 +232,77 @@ impl PendingRelation {
             return Ok(());
         }
 
-        // For a ROW_NUMBER() without a limit such as `rn <= 3`, only one ascending sort column is supported, as in Flink.
-        if limit.is_none()
-            && let [by] = order.as_slice()
-            && !by.descending
-            && !self.base.fields[by.column].ty.is_timestamp()
-        {
-            let all =
-                TopN { keys, order, limit: u64::MAX, retracting, ttl_ms, calls: vec![row_number()], ..TopN::default() };
-            self.ports = vec![graph.add(OperatorKind::TopN(all), vec![self.ports.clone()], self.base.clone(), true)];
-            (self.changelog, self.inserts, self.windowing) = (true, false, None);
-            self.keep_time(|_, _| false);
-            return Ok(());
-        }
-
-        let Some(limit) = limit else {
+        // Without a limit such as `rn <= 3`, only one ascending sort column is supported, as in Flink.
+        let is_supported =
+            matches!(&order[..], [sort] if !sort.descending && !self.base.fields[sort.column].ty.is_timestamp());
+        if !is_supported {
             let message = "ROW_NUMBER without a condition that limits the row number is not supported";
             return Err(PlannerError::new(message, span).hint(
-                "accepted: SELECT … FROM (SELECT *, ROW_NUMBER() OVER (PARTITION BY k ORDER BY v DESC) AS n FROM t) WHERE n <= 3",
+                "accepted: SELECT … FROM (SELECT *, ROW_NUMBER() OVER (PARTITION BY k ORDER BY v DESC) AS n FROM t) \
+                 WHERE n <= 3",
             ));
-        };
+        }
 
-        let number = self.base.len() - 1;
-        let numbered = !self.columns.iter().chain(&self.filter).all(|expr| below(expr, number));
-        if !numbered {
+        let ranking =
+            TopN { keys, order, limit: u64::MAX, retracting, ttl_ms, calls: vec![row_number()], ..TopN::default() };
+        self.ports = vec![graph.add(OperatorKind::TopN(ranking), vec![self.ports.clone()], self.base.clone(), true)];
+        self.mark_as_updating();
+        self.keep_time(|_, _| false);
+        Ok(())
+    }
+
+    fn add_top_n(
+        &mut self,
+        numbering: PendingRowNumber,
+        limit: u64,
+        graph: &mut OperatorGraph,
+    ) -> Result<(), PlannerError> {
+        let row_number_column = self.base.len() - 1;
+        let reads_row_number = !self.columns.iter().chain(&self.filter).all(|expr| below(expr, row_number_column));
+        if !reads_row_number {
             self.base.fields.pop();
             self.roles.pop();
         }
 
-        self.changelog = window.is_none();
-        let (window_end, zone) = match &window {
-            Some((end, windowing)) => (Some(*end), windowing.zone.clone()),
-            None => (None, None),
+        // With a limit of 1 and an order by time, the Top-N is a deduplication that keeps the first or the last row.
+        let first_row_time = if limit == 1 && numbering.window.is_none() { numbering.time } else { None };
+        let last_row_time = if limit == 1 { numbering.newest } else { None };
+        let mut top_n = TopN {
+            keys: numbering.keys,
+            order: numbering.order,
+            limit,
+            numbered: reads_row_number,
+            retracting: numbering.retracting,
+            time: first_row_time.or(last_row_time),
+            ..TopN::default()
         };
 
-        // A Top-N's output is insert-only if it has no sort order, or if it keeps only the earliest row by time.
-        let is_final = time.filter(|_| limit == 1 && window.is_none());
-        self.inserts = (any || !retracting && is_final.is_some()) && window.is_none();
-        if window.is_none() {
-            let inserts = self.inserts;
-            self.keep_time(|_, column| match is_final {
-                Some(TimeDomain::Event { column: by }) => column == by,
+        if let Some((window_end, windowing)) = numbering.window {
+            top_n.window_end = Some(window_end);
+            top_n.zone.clone_from(&windowing.zone);
+            self.changelog = false;
+            self.windowing = Some(windowing);
+        } else {
+            // A Top-N's output is insert-only if it has no sort order, or if it keeps only the earliest row by time.
+            top_n.inserts = numbering.any || (!numbering.retracting && first_row_time.is_some());
+            top_n.ttl_ms = numbering.ttl_ms;
+            self.changelog = true;
+            self.windowing = None;
+            self.keep_time(|_, column| match first_row_time {
+                Some(TimeDomain::Event { column: sort_column }) => column == sort_column,
                 // Insert-only rows are emitted on arrival, so their time attributes stay valid.
-                _ => inserts,
+                _ => top_n.inserts,
             });
         }
 
-        self.windowing = window.map(|(_, windowing)| windowing);
-        let ttl_ms = ttl_ms.filter(|_| window_end.is_none());
-        let kind = OperatorKind::TopN(TopN {
-            keys,
-            order,
-            limit,
-            numbered,
-            retracting,
-            ttl_ms,
-            window_end,
-            zone,
-            time: is_final.or(newest).filter(|_| limit == 1),
-            inserts: self.inserts,
-            ..TopN::default()
-        });
+        self.inserts = top_n.inserts;
+        let port = graph.add(OperatorKind::TopN(top_n), vec![self.ports.clone()], self.base.clone(), self.changelog);
+        self.ports = vec![port];
 
-        self.ports = vec![graph.add(kind, vec![self.ports.clone()], self.base.clone(), self.changelog)];
         // Such a deduplication runs at the sites, and only rows without a row kind can be sent from there.
-        if self.inserts && graph.follows_images_or_tracks(self.ports[0].node) { self.plain(graph) } else { Ok(()) }
+        if self.inserts && graph.follows_images_or_tracks(port.node) {
+            self.plain(graph)?;
+        }
+        Ok(())
     }
 }

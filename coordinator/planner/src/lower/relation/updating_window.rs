@@ -7,56 +7,53 @@ use super::RelationLowering;
 use super::aggregate::LoweredAggregateCall;
 use super::rel::PendingRelation;
 use super::roles::ColumnTimeRole;
-use crate::lower::graph::columns::identity;
+use crate::lower::graph::columns::{build_equality, identity, row_kind_literal};
 use crate::text::error::PlannerError;
-use ef_proto::expr::{BinaryOp, Expr, LiteralValue};
+use ef_proto::expr::{Expr, LiteralValue};
 use ef_proto::plan::{AggregateFunction, Calc, OperatorKind, Unnest};
 use ef_proto::schema::{DataType, Field, RowKind, Schema};
 
 impl RelationLowering<'_> {
     /// Replaces the row kind by a column of +1 and -1, after the visible ones.
-    pub fn add_sign(&mut self, rel: &mut PendingRelation) -> Result<(), PlannerError> {
-        rel.carry = None;
-        rel.make(&mut self.graph)?;
+    #[deprecated(note = "RENAME add_sign replace_row_kind_with_sign")]
+    pub fn add_sign(&mut self, relation: &mut PendingRelation) -> Result<(), PlannerError> {
+        relation.carry = None;
+        relation.make(&mut self.graph)?;
 
-        let row_kind = Expr::column(rel.base.len(), DataType::Int8);
-        let has_kind = |kind: RowKind| {
-            Expr::binary(
-                BinaryOp::Eq,
-                row_kind.clone(),
-                Expr::literal(LiteralValue::Int(kind as i64), DataType::Int8),
-                DataType::Boolean,
-            )
-        };
-        let number = |value| Expr::literal(LiteralValue::Int(value), DataType::Int64);
-        let retractions = [RowKind::UpdateBefore, RowKind::Delete].map(|kind| (has_kind(kind), number(-1)));
-        let mut project = identity(&rel.base);
-        project.push(Expr::case(retractions.into(), Some(number(1)), DataType::Int64));
+        let row_kind = Expr::column(relation.base.len(), DataType::Int8);
+        let plus_one = Expr::literal(LiteralValue::Int(1), DataType::Int64);
+        let minus_one = Expr::literal(LiteralValue::Int(-1), DataType::Int64);
+        let retractions = [RowKind::UpdateBefore, RowKind::Delete]
+            .map(|kind| (build_equality(row_kind.clone(), row_kind_literal(kind)), minus_one.clone()));
+        let mut project = identity(&relation.base);
+        project.push(Expr::case(retractions.into(), Some(plus_one), DataType::Int64));
 
-        rel.base.fields.push(Field::new("sign", DataType::Int64, false));
-        rel.roles.push(ColumnTimeRole::Plain);
-        rel.changelog = false;
-        rel.ports = vec![self.graph.add(
+        relation.base.fields.push(Field::new("sign", DataType::Int64, false));
+        relation.roles.push(ColumnTimeRole::Plain);
+        relation.changelog = false;
+        relation.ports = vec![self.graph.add(
             OperatorKind::Calc(Calc { filter: None, project }),
-            vec![rel.ports.clone()],
-            rel.base.clone(),
+            vec![relation.ports.clone()],
+            relation.base.clone(),
             false,
         )];
         Ok(())
     }
 
-    /// Keeps the rows that are not retracted when their window closes. `rel` is a window TVF after [`Self::add_sign`].
-    pub fn cancel_retractions(&mut self, rel: PendingRelation) -> Result<PendingRelation, PlannerError> {
+    /// Keeps the rows that are not retracted when their window closes. `relation` is a window TVF after
+    /// [`Self::replace_row_kind_with_sign`].
+    #[deprecated(note = "RENAME cancel_retractions drop_retracted_rows_per_window")]
+    pub fn cancel_retractions(&mut self, relation: PendingRelation) -> Result<PendingRelation, PlannerError> {
         let sum = LoweredAggregateCall {
             function: AggregateFunction::Sum,
             own: None,
-            arg: Some(rel.base.column(rel.delivered() - 1)),
+            arg: Some(relation.base.column(relation.delivered() - 1)),
             filter: None,
             distinct: false,
             out: Field::new("copies", DataType::Int64, true),
         };
-        let keys = rel.columns.iter().cloned().zip(rel.names.clone()).collect();
-        let mut counted = self.grouped(rel, keys, vec![sum])?;
+        let keys = relation.named_columns();
+        let mut counted = self.grouped(relation, keys, vec![sum])?;
         counted.make(&mut self.graph)?;
 
         let column = counted.base.len() - 1;

@@ -4,6 +4,7 @@
 use super::rel::PendingRelation;
 use super::{RelationLowering, expr, fields};
 use crate::lower::graph::VALUES_TABLE;
+use crate::lower::graph::columns::build_equality;
 use crate::text::error::PlannerError;
 use datafusion_common::DFSchema;
 use datafusion_expr::Values;
@@ -16,60 +17,67 @@ use ef_proto::schema::{DataType, Field, Schema};
 const INT: DataType = DataType::Int64;
 
 impl RelationLowering<'_> {
-    /// A source that generates `rows` rows, numbered from 0. The query cannot see the number column.
-    pub fn numbered_rows(&mut self, rows: u64) -> PendingRelation {
-        let number = Schema::new(vec![Field::new("number", INT, false)]);
+    /// A source that generates `row_count` rows, numbered from 0. The query cannot see the number column.
+    #[deprecated(note = "RENAME numbered_rows add_sequence_source")]
+    pub fn numbered_rows(&mut self, row_count: u64) -> PendingRelation {
+        let schema = Schema::new(vec![Field::new("number", INT, false)]);
         let source = Source {
             table: VALUES_TABLE.into(),
             connector: SourceConnector::Datagen(DatagenOptions {
                 rows_per_second: None,
-                number_of_rows: Some(rows),
+                number_of_rows: Some(row_count),
                 seed: 0,
                 fields: vec![DatagenField::Sequence { start: 0, end: i64::MAX }],
             }),
             format: None,
-            physical: number.clone(),
+            physical: schema.clone(),
             metadata: vec![],
             project: vec![Expr::column(0, INT)],
             watermark: None,
         };
 
-        let port = self.graph.add(OperatorKind::Source(source), vec![], number.clone(), false);
-        let mut rel = PendingRelation::of(vec![port], number, false);
-        rel.columns.clear();
-        rel.names.clear();
-        rel
+        let port = self.graph.add(OperatorKind::Source(source), vec![], schema.clone(), false);
+        let mut relation = PendingRelation::of(vec![port], schema, false);
+        relation.columns.clear();
+        relation.names.clear();
+        relation
     }
 
+    #[deprecated(note = "RENAME values lower_values")]
     pub fn values(&mut self, values: &Values) -> Result<PendingRelation, PlannerError> {
-        let names = fields(&values.schema);
-        let nothing = DFSchema::empty();
-        let mut rel = self.numbered_rows(values.values.len() as u64);
-        for (column, field) in names.iter().enumerate() {
-            let value =
-                |row: &Vec<datafusion_expr::Expr>| Ok(expr::to_type(expr::lower(&row[column], &nothing)?, &field.ty));
-            let mut rows = values.values.iter().map(value).collect::<Result<Vec<Expr>, PlannerError>>()?;
-            let made = match (rows.len(), &field.ty) {
-                (1, _) => rows.remove(0),
-                (_, ty) if ty.is_nested() || *ty == DataType::Null => {
-                    let is_row = |number: usize| {
-                        let number = Expr::literal(LiteralValue::Int(number as i64), INT);
-                        Expr::binary(BinaryOp::Eq, Expr::column(0, INT), number, DataType::Boolean)
-                    };
-                    let branches = rows.into_iter().enumerate().map(|(row, value)| (is_row(row), value)).collect();
-                    Expr::case(branches, None, ty.clone())
-                }
-                (_, ty) => {
-                    let all = Expr::call(Builtin::MakeArray.name(), rows, DataType::Array(Box::new(ty.clone())));
-                    let one = Expr::literal(LiteralValue::Int(1), INT);
-                    let place = Expr::binary(BinaryOp::Add, Expr::column(0, INT), one, INT);
-                    Expr::call(Builtin::ElementAt.name(), vec![all, place], ty.clone())
-                }
-            };
-            rel.columns.push(made);
-        }
+        let no_columns = DFSchema::empty();
+        let mut relation = self.numbered_rows(values.values.len() as u64);
+        relation.names = fields(&values.schema);
 
-        rel.names = names;
-        Ok(rel)
+        for (column, field) in relation.names.iter().enumerate() {
+            let mut column_values = Vec::with_capacity(values.values.len());
+            for row in &values.values {
+                column_values.push(expr::to_type(expr::lower(&row[column], &no_columns)?, &field.ty));
+            }
+            relation.columns.push(select_value_by_row_number(column_values, &field.ty));
+        }
+        Ok(relation)
     }
+}
+
+/// An expression whose result in row `n` is `values[n]`.
+fn select_value_by_row_number(mut values: Vec<Expr>, ty: &DataType) -> Expr {
+    if values.len() == 1 {
+        return values.remove(0);
+    }
+
+    let row_number = Expr::column(0, INT);
+    if ty.is_nested() || *ty == DataType::Null {
+        let mut branches = Vec::with_capacity(values.len());
+        for (row, value) in values.into_iter().enumerate() {
+            let is_row = build_equality(row_number.clone(), Expr::literal(LiteralValue::Int(row as i64), INT));
+            branches.push((is_row, value));
+        }
+        return Expr::case(branches, None, ty.clone());
+    }
+
+    // SQL arrays start at 1.
+    let array = Expr::call(Builtin::MakeArray.name(), values, DataType::Array(Box::new(ty.clone())));
+    let index = Expr::binary(BinaryOp::Add, row_number, Expr::literal(LiteralValue::Int(1), INT), INT);
+    Expr::call(Builtin::ElementAt.name(), vec![array, index], ty.clone())
 }

@@ -1,26 +1,29 @@
 //! Classifies the nodes between a versioned table and its temporal join.
 
-use datafusion_common::Column;
 use datafusion_expr::{Filter, LogicalPlan, Projection};
 use ef_proto::schema::DataType;
 
 /// Whether the node passes changes of its input rows through as changes of its output rows.
+#[deprecated(note = "RENAME keeps_versions passes_row_versions_through")]
 pub fn keeps_versions(plan: &LogicalPlan) -> bool {
     use LogicalPlan::{Filter, Projection, SubqueryAlias, TableScan};
     matches!(plan, Filter(_) | Projection(_) | SubqueryAlias(_) | TableScan(_))
 }
 
 /// Whether a filter or projection has an expression over a STRING or BYTES column.
+#[deprecated(note = "RENAME computes_from_text computes_from_string_or_bytes")]
 pub fn computes_from_text(plan: &LogicalPlan) -> bool {
     let (LogicalPlan::Filter(Filter { input, .. }) | LogicalPlan::Projection(Projection { input, .. })) = plan else {
         return false;
     };
-    let columns = super::fields(input.schema());
-    let is_text = |column: &&Column| {
-        let index = input.schema().maybe_index_of_column(column);
-        index.is_some_and(|index| matches!(columns[index].ty, DataType::String | DataType::Bytes))
-    };
 
-    let mut expressions = plan.expressions().into_iter().map(|expr| expr.unalias());
-    expressions.any(|expr| expr.try_as_col().is_none() && expr.column_refs().iter().any(is_text))
+    let input_fields = super::fields(input.schema());
+    let computed_exprs: Vec<_> =
+        plan.expressions().into_iter().map(|expr| expr.unalias()).filter(|expr| expr.try_as_col().is_none()).collect();
+
+    computed_exprs
+        .iter()
+        .flat_map(|expr| expr.column_refs())
+        .filter_map(|column| input.schema().maybe_index_of_column(column))
+        .any(|index| matches!(input_fields[index].ty, DataType::String | DataType::Bytes))
 }

@@ -1,7 +1,7 @@
 //! Lowers window TVFs. No operator is created yet, because a following GROUP BY may assign rows to windows itself.
 
 use super::rel::{PendingRelation, PendingWindowAssign};
-use super::roles::{ColumnTimeRole, RelationWindowing, UpdatingWindow};
+use super::roles::{ColumnTimeRole, RelationWindowing, UpdatingWindow, WINDOW_ROLES};
 use super::{RelationLowering, fields, takes_no_changelog};
 use crate::logical::nodes::{TimeAttribute, WindowTvf};
 use crate::lower::graph::columns::column_of;
@@ -11,76 +11,92 @@ use ef_proto::expr::Expr;
 use ef_proto::plan::{TimeDomain, WindowKind};
 
 impl RelationLowering<'_> {
+    #[deprecated(note = "RENAME window lower_window_tvf")]
     pub fn window(&mut self, tvf: &WindowTvf) -> Result<PendingRelation, PlannerError> {
         let name = tvf.window.name();
         let accepts_updates = std::mem::take(&mut self.updating_window) == UpdatingWindow::Accepted;
-        let mut rel = self.rows(&tvf.input)?;
-        let column = tvf.time_index().map_err(datafusion)?;
-        let role = rel.role(column);
+        let mut relation = self.rows(&tvf.input)?;
+        let time_column = tvf.time_index().map_err(datafusion)?;
+        let role = relation.role(time_column);
 
-        // A window uses processing time if its time column does, or if its input rows come from processing-time windows.
-        let processing = matches!(tvf.time, TimeAttribute::Processing(_))
-            || role == ColumnTimeRole::WindowTime
-                && rel.windowing.as_ref().is_some_and(|windowing| windowing.processing);
-        let is_updating = rel.changelog;
+        // A window uses processing time if its time column does, or if its input rows come from processing-time
+        // windows.
+        let uses_processing_time = matches!(tvf.time, TimeAttribute::Processing(_))
+            || (role == ColumnTimeRole::WindowTime
+                && relation.windowing.as_ref().is_some_and(|windowing| windowing.processing));
+
+        let is_updating = relation.changelog;
         if is_updating {
             // Only by event time does a retraction reach the window of its row. It cannot split a session again.
-            if !accepts_updates || processing || !role.is_time() || matches!(tvf.window, WindowKind::Session { .. }) {
+            let is_session = matches!(tvf.window, WindowKind::Session { .. });
+            if !accepts_updates || uses_processing_time || !role.is_time() || is_session {
                 return Err(takes_no_changelog(name, tvf.span));
             }
-            self.add_sign(&mut rel)?;
+            self.add_sign(&mut relation)?;
         }
 
-        if !processing && !role.is_time() {
-            let time = tvf.time.column();
-            return Err(PlannerError::new(format!("{name}: `{}` is not a time attribute here", time.name), tvf.span).hint(
-                "accepted: the column that WATERMARK FOR names, or window_time, passed on unchanged from the table or window",
-            ));
+        if !uses_processing_time && !role.is_time() {
+            let message = format!("{name}: `{}` is not a time attribute here", tvf.time.column().name);
+            let hint = "accepted: the column that WATERMARK FOR names, or window_time, passed on unchanged from the \
+                        table or window";
+            return Err(PlannerError::new(message, tvf.span).hint(hint));
         }
 
         // Compute the window's time column and PARTITION BY keys now if they are still expressions, because the window
-        // operator needs column indices. The window columns of an earlier TVF become ordinary columns.
-        let partition_by = tvf.partition_indices().map_err(datafusion)?;
-        let plain = |rel: &PendingRelation, column: &usize| column_of(&rel.columns[*column]).is_some();
-        if rel.assign.is_some() || !plain(&rel, &column) || !partition_by.iter().all(|key| plain(&rel, key)) {
-            rel.make(&mut self.graph)?;
+        // operator needs column indices.
+        let keys = tvf.partition_indices().map_err(datafusion)?;
+        let reads_computed_column =
+            keys.iter().chain([&time_column]).any(|column| column_of(&relation.columns[*column]).is_none());
+        if relation.assign.is_some() || reads_computed_column {
+            relation.make(&mut self.graph)?;
         }
 
-        let in_base = |column: usize| column_of(&rel.columns[column]).expect("made a column above");
-        let time = if processing { TimeDomain::Processing } else { TimeDomain::Event { column: in_base(column) } };
-        let partition_by = partition_by.into_iter().map(in_base).collect();
-        for role in &mut rel.roles {
-            if matches!(role, ColumnTimeRole::Start | ColumnTimeRole::End | ColumnTimeRole::WindowTime) {
-                *role = ColumnTimeRole::Plain;
-            }
-        }
-
-        let names = fields(&tvf.schema);
-        for (field, role) in names[names.len() - 3..].iter().zip([
-            ColumnTimeRole::Start,
-            ColumnTimeRole::End,
-            ColumnTimeRole::WindowTime,
-        ]) {
-            rel.columns.push(Expr::column(rel.base.len(), field.ty.clone()));
-            rel.base.fields.push(field.clone());
-            rel.roles.push(role);
-        }
-
-        rel.names = names;
-        rel.windowing = Some(RelationWindowing { window: tvf.window.clone(), processing, zone: tvf.zone.clone() });
-        rel.assign = Some(PendingWindowAssign {
-            window: tvf.window.clone(),
-            time,
-            zone: tvf.zone.clone(),
-            partition_by,
-            input_filter: rel.filter.clone(),
-            shared: vec![],
-        });
+        let time = if uses_processing_time {
+            TimeDomain::Processing
+        } else {
+            TimeDomain::Event { column: base_column_index(&relation, time_column) }
+        };
+        let partition_by = keys.into_iter().map(|key| base_column_index(&relation, key)).collect();
+        attach_pending_window(&mut relation, tvf, time, partition_by);
 
         if is_updating {
             self.updating_window = UpdatingWindow::Found;
-            return self.cancel_retractions(rel);
+            return self.cancel_retractions(relation);
         }
-        Ok(rel)
+        Ok(relation)
     }
+}
+
+fn base_column_index(relation: &PendingRelation, output_column: usize) -> usize {
+    column_of(&relation.columns[output_column]).expect("made a column above")
+}
+
+/// Appends the window columns, and records how they will be computed.
+fn attach_pending_window(relation: &mut PendingRelation, tvf: &WindowTvf, time: TimeDomain, partition_by: Vec<usize>) {
+    // The window columns of an earlier TVF become ordinary columns.
+    for role in relation.roles.iter_mut().filter(|role| role.is_window_column()) {
+        *role = ColumnTimeRole::Plain;
+    }
+
+    relation.names = fields(&tvf.schema);
+    let window_fields = &relation.names[relation.names.len() - WINDOW_ROLES.len()..];
+    for (field, role) in window_fields.iter().zip(WINDOW_ROLES) {
+        relation.columns.push(Expr::column(relation.base.len(), field.ty.clone()));
+        relation.base.fields.push(field.clone());
+        relation.roles.push(role);
+    }
+
+    relation.windowing = Some(RelationWindowing {
+        window: tvf.window.clone(),
+        processing: time == TimeDomain::Processing,
+        zone: tvf.zone.clone(),
+    });
+    relation.assign = Some(PendingWindowAssign {
+        window: tvf.window.clone(),
+        time,
+        zone: tvf.zone.clone(),
+        partition_by,
+        input_filter: relation.filter.clone(),
+        shared: vec![],
+    });
 }

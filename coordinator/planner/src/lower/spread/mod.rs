@@ -6,23 +6,22 @@
 //! never distributed round robin, so that the updates of a key keep their order.
 
 use super::config::PlannerSettings;
-use super::graph::{GraphNode, NodeId, OperatorGraph, OutputPort, id, phases, upsert};
+use super::graph::materialize::ChangeAnalysis;
+use super::graph::{GraphNode, NodeId, OperatorGraph, OutputPort, VALUES_TABLE, id, phases, upsert};
 use crate::contract::edition::{PlannerEdition, since};
-use crate::lower::graph::VALUES_TABLE;
-use crate::lower::graph::materialize::ChangeAnalysis;
 use crate::text::error::{PlannerError, SqlSpan};
 use ef_proto::connector::{SinkConnector, SourceConnector};
 use ef_proto::ids::OperatorId;
 use ef_proto::placement::PlacementConstraint;
 use ef_proto::plan::{
-    AggregationPhase, EdgeOutput, ExchangeStrategy, InputDistribution, OperatorKind, PlanEdge, PlanOperator,
+    AggregationPhase, EdgeOutput, ExchangeStrategy, InputDistribution, OperatorKind, PlanEdge, PlanOperator, TopN,
     WindowAggregate,
 };
-use ef_proto::plan::{Source, TopN};
 use std::collections::BTreeMap;
 
 /// Returns the operators in topological order, and the edges between them. `ids` and `constraints` have one entry per
 /// node. `overrides` sets the parallelism of individual operators; an impossible override is an error.
+#[deprecated(note = "RENAME spread parallelize_graph")]
 pub fn spread(
     graph: &OperatorGraph,
     ids: &[OperatorId],
@@ -30,29 +29,24 @@ pub fn spread(
     settings: &PlannerSettings,
     overrides: &BTreeMap<OperatorId, u32>,
 ) -> Result<(Vec<PlanOperator>, Vec<PlanEdge>), PlannerError> {
-    let operators = vec![];
-    let edges = vec![];
-    let subtasks = vec![];
-    let shared = shared(graph);
-
-    let mut spread = ParallelPlanBuilder {
+    let mut builder = ParallelPlanBuilder {
         graph,
         ids,
         constraints,
         settings,
         overrides,
-        operators,
-        edges,
-        subtasks,
-        shared,
+        operators: Vec::new(),
+        edges: Vec::new(),
+        subtasks: Vec::new(),
+        shared: mark_broadcast_only_nodes(graph),
         changes: ChangeAnalysis::new(graph),
     };
 
-    spread.check_known()?;
-    for node in 0..graph.nodes.len() {
-        spread.node(NodeId(node))?;
+    builder.check_overridden_operators_exist()?;
+    for index in 0..graph.nodes.len() {
+        builder.add_node(NodeId(index))?;
     }
-    Ok((spread.operators, spread.edges))
+    Ok((builder.operators, builder.edges))
 }
 
 struct ParallelPlanBuilder<'a> {
@@ -64,46 +58,51 @@ struct ParallelPlanBuilder<'a> {
     operators: Vec<PlanOperator>,
     edges: Vec<PlanEdge>,
     /// The parallelism of each operator visited so far.
+    #[deprecated(note = "RENAME subtasks parallelisms")]
     subtasks: Vec<u32>,
     /// For each node, whether it only feeds the broadcast side of a join, and so runs as a single subtask.
+    #[deprecated(note = "RENAME shared is_broadcast_only")]
     shared: Vec<bool>,
     changes: ChangeAnalysis,
 }
 
 /// Finds the nodes that only feed the broadcast side of a join. They run as one subtask each, which keeps the rows in
 /// order, so that the last row of a key wins.
-fn shared(graph: &OperatorGraph) -> Vec<bool> {
-    let mut found = vec![None; graph.nodes.len()];
+fn mark_broadcast_only_nodes(graph: &OperatorGraph) -> Vec<bool> {
+    // None until a reader of the node has been visited.
+    let mut marks = vec![None; graph.nodes.len()];
+
     for (index, node) in graph.nodes.iter().enumerate().rev() {
-        let is_shared = found[index] == Some(true) || node.kind.published_stream().is_some();
+        let is_broadcast_only = marks[index] == Some(true) || node.kind.published_stream().is_some();
         for (input, ports) in node.inputs.iter().enumerate() {
+            let is_broadcast_input = is_broadcast_only || node.kind.shared_input() == Some(input);
             for port in ports {
-                let before = found[port.node.0].unwrap_or(true);
-                found[port.node.0] = Some(before && (is_shared || node.kind.shared_input() == Some(input)));
+                *marks[port.node.0].get_or_insert(true) &= is_broadcast_input;
             }
         }
     }
-    found.into_iter().map(|shared| shared == Some(true)).collect()
+
+    marks.into_iter().map(|mark| mark == Some(true)).collect()
 }
 
 impl ParallelPlanBuilder<'_> {
-    fn node(&mut self, NodeId(index): NodeId) -> Result<(), PlannerError> {
+    fn add_node(&mut self, NodeId(index): NodeId) -> Result<(), PlannerError> {
         let graph = self.graph;
         let node = &graph.nodes[index];
-        let fed = node.inputs.iter().flatten().map(|port| self.subtasks[port.node.0]).max().unwrap_or(1);
-        let parallelism = self.parallelism(index, fed)?;
+        let input_parallelism = node.inputs.iter().flatten().map(|port| self.subtasks[port.node.0]).max().unwrap_or(1);
+        let parallelism = self.parallelism(index, input_parallelism)?;
         self.subtasks.push(parallelism);
 
         let id = self.ids[index];
         if let OperatorKind::WindowAggregate(aggregate) = &node.kind
-            && fed > 1
+            && input_parallelism > 1
             && phases::splits(aggregate)
         {
-            self.two_phases(index, aggregate, fed, parallelism);
+            self.two_phases(index, aggregate, input_parallelism, parallelism);
             return Ok(());
         }
 
-        let materialized = self.add_materializer(index, parallelism);
+        let materialized_ports = self.add_materializer(index, parallelism);
         let constraint = self.constraints[index].clone();
         self.operators.push(PlanOperator {
             id,
@@ -114,31 +113,33 @@ impl ParallelPlanBuilder<'_> {
             constraint,
         });
 
-        for (input, needs) in node.kind.about().facts().inputs.into_iter().enumerate() {
-            let rows = match &node.kind {
+        for (input, requirement) in node.kind.about().facts().inputs.into_iter().enumerate() {
+            let distribution = match &node.kind {
                 OperatorKind::Sink(sink) if !sink.keys.is_empty() && !self.stays(node, &sink.keys, parallelism) => {
                     InputDistribution::ByKey(sink.keys.clone())
                 }
-                _ => needs.rows,
+                _ => requirement.rows,
             };
-            for port in node.inputs[input].iter().filter(|port| !materialized.contains(port)) {
-                self.connect(*port, id, input, parallelism, &rows);
+            for port in node.inputs[input].iter().filter(|port| !materialized_ports.contains(port)) {
+                self.connect(*port, id, input, parallelism, &distribution);
             }
         }
         Ok(())
     }
 
-    /// Puts a materializer before an upsert sink that needs one, and returns the inputs that pass through it. It is added only
-    /// now, so that it changes neither operator ids nor the division among tiers.
+    /// Puts a materializer before an upsert sink that needs one, and returns the inputs that pass through it. It is
+    /// added only now, so that it changes neither operator ids nor the division among tiers.
+    #[deprecated(note = "RENAME add_materializer add_upsert_materializer")]
     fn add_materializer(&mut self, index: usize, parallelism: u32) -> Vec<OutputPort> {
         let node = &self.graph.nodes[index];
         let OperatorKind::Sink(sink) = &node.kind else { return Vec::new() };
-        let selected =
-            self.changes.select_inputs(self.graph, &node.inputs[0], &sink.keys, self.settings.upsert_materialize);
-        let Some((ports, volatile)) = selected.filter(|_| !node.kind.is_bridge() && since(PlannerEdition::Fourth))
-        else {
+        let mode = self.settings.upsert_materialize;
+        let Some((ports, volatile)) = self.changes.select_inputs(self.graph, &node.inputs[0], &sink.keys, mode) else {
             return Vec::new();
         };
+        if node.kind.is_bridge() || !since(PlannerEdition::Fourth) {
+            return Vec::new();
+        }
 
         // Without the old row, a retraction that follows an equal new row would delete the key.
         let lifetime_ms = self.changes.find_lifetime_ms(&ports);
@@ -161,9 +162,9 @@ impl ParallelPlanBuilder<'_> {
             constraint,
         });
 
-        ports
-            .iter()
-            .for_each(|port| self.connect(*port, id, 0, parallelism, &InputDistribution::ByKey(sink.keys.clone())));
+        for port in &ports {
+            self.connect(*port, id, 0, parallelism, &InputDistribution::ByKey(sink.keys.clone()));
+        }
         self.edges.push(PlanEdge {
             from: id,
             output: EdgeOutput::Main,
@@ -176,100 +177,123 @@ impl ParallelPlanBuilder<'_> {
     }
 
     /// Whether the sink's only input is already partitioned by the sink's keys, so that no exchange is needed.
+    #[deprecated(note = "RENAME stays is_input_partitioned_by")]
     fn stays(&self, sink: &GraphNode, keys: &[usize], parallelism: u32) -> bool {
         let [port] = sink.inputs[0].as_slice() else { return false };
-        let unmoved = |node: &NodeId| self.subtasks[node.0] == parallelism;
-        match upsert::origins(self.graph, *port).unwrap_or_default().as_slice() {
-            [keyed] => keyed.is_partitioned_by(keys) && keyed.path.iter().all(unmoved),
-            _ => false,
+        let origins = upsert::origins(self.graph, *port).unwrap_or_default();
+        let [origin] = origins.as_slice() else { return false };
+
+        origin.is_partitioned_by(keys) && origin.path.iter().all(|node| self.subtasks[node.0] == parallelism)
+    }
+
+    #[deprecated(note = "RENAME parallelism choose_parallelism")]
+    fn parallelism(&self, index: usize, input_parallelism: u32) -> Result<u32, PlannerError> {
+        if let Some(&requested) = self.overrides.get(&self.ids[index]) {
+            self.check_parallelism_override(index, requested, input_parallelism)?;
+            return Ok(requested);
+        }
+
+        let kind = &self.graph.nodes[index].kind;
+        if lone(kind).is_some() || self.shared[index] || reads_files_in_order(kind) {
+            Ok(1)
+        } else if follows(kind) {
+            Ok(input_parallelism)
+        } else {
+            Ok(self.settings.parallelism)
         }
     }
 
-    fn parallelism(&self, index: usize, fed: u32) -> Result<u32, PlannerError> {
+    fn check_parallelism_override(
+        &self,
+        index: usize,
+        requested: u32,
+        input_parallelism: u32,
+    ) -> Result<(), PlannerError> {
         let node = &self.graph.nodes[index];
-        let id = self.ids[index];
-        let lone = lone(&node.kind);
-        let usual = match &node.kind {
-            _ if lone.is_some() || self.shared[index] => 1,
-            OperatorKind::Source(Source {
-                connector: SourceConnector::Filesystem(_), format: Some(format), ..
-            }) if format.is_ordered() => 1,
-            kind if follows(kind) => fed,
-            _ => self.settings.parallelism,
-        };
-
-        let Some(&wanted) = self.overrides.get(&id) else { return Ok(usual) };
         let max = u32::from(self.settings.max_parallelism);
-        let splits_updates = wanted != 1
-            && wanted != fed
+        let would_reorder_updates = requested != input_parallelism
             && follows(&node.kind)
             && !matches!(&node.kind, OperatorKind::Sink(sink) if !sink.keys.is_empty())
             && node.inputs.iter().flatten().any(|port| self.is_changelog(*port));
 
-        let (why, accepted) = match lone {
-            _ if !(1..=max).contains(&wanted) => {
-                (format!("there are {max} key groups, which is the maximum parallelism"), format!("1 to {max}"))
-            }
-            Some(why) if wanted != 1 => (why.to_string(), "1".to_string()),
-            None if splits_updates => {
-                let why = format!(
-                    "the operator reads updates, which keep their order only in the {fed} subtasks of its input"
-                );
-                (why, format!("1 or {fed}"))
-            }
-            _ => return Ok(wanted),
+        let (reason, accepted) = if !(1..=max).contains(&requested) {
+            (format!("there are {max} key groups, which is the maximum parallelism"), format!("1 to {max}"))
+        } else if requested == 1 {
+            return Ok(());
+        } else if let Some(reason) = lone(&node.kind) {
+            (reason.to_string(), "1".to_string())
+        } else if would_reorder_updates {
+            let reason = format!(
+                "the operator reads updates, which keep their order only in the {input_parallelism} subtasks of its \
+                 input"
+            );
+            (reason, format!("1 or {input_parallelism}"))
+        } else {
+            return Ok(());
         };
 
         let name = node.label();
-        let message = format!("operator {name} ({id}) cannot have a parallelism of {wanted}: {why}");
+        let id = self.ids[index];
+        let message = format!("operator {name} ({id}) cannot have a parallelism of {requested}: {reason}");
         Err(PlannerError::new(message, SqlSpan::UNKNOWN).hint(format!("accepted: {accepted}")))
     }
 
     /// Checks that each parallelism override refers to an operator whose parallelism can be set.
-    fn check_known(&self) -> Result<(), PlannerError> {
+    fn check_overridden_operators_exist(&self) -> Result<(), PlannerError> {
         let Some(id) = self.overrides.keys().find(|id| !self.ids.contains(id)) else { return Ok(()) };
-        let nodes = || self.graph.nodes.iter().zip(self.ids);
-        let local = nodes().find(|(_, owner)| local_phase(**owner) == *id);
-        if let Some((node, owner)) = local {
+
+        let nodes = self.graph.nodes.iter().zip(self.ids);
+        if let Some((node, owner)) = nodes.clone().find(|(_, owner)| local_phase(**owner) == *id) {
             let name = node.label();
             let message = format!("operator {id} is the local phase of {name}, and has as many subtasks as its input");
             return Err(PlannerError::new(message, SqlSpan::UNKNOWN)
                 .hint(format!("accepted: set the parallelism of operator {owner} itself, or of its input")));
         }
-        let known: Vec<String> = nodes().map(|(node, id)| format!("{id} {}", node.label())).collect();
+
+        let existing: Vec<String> = nodes.map(|(node, id)| format!("{id} {}", node.label())).collect();
         Err(PlannerError::new(format!("operator {id} does not exist"), SqlSpan::UNKNOWN)
-            .hint(format!("there are: {}", known.join(", "))))
+            .hint(format!("there are: {}", existing.join(", "))))
     }
 
     fn is_changelog(&self, port: OutputPort) -> bool {
         self.graph.nodes[port.node.0].changelog && port.output == EdgeOutput::Main
     }
 
-    fn connect(&mut self, port: OutputPort, to: OperatorId, input: usize, parallelism: u32, rows: &InputDistribution) {
+    #[deprecated(note = "RENAME connect add_edge")]
+    fn connect(
+        &mut self,
+        port: OutputPort,
+        to: OperatorId,
+        input: usize,
+        parallelism: u32,
+        distribution: &InputDistribution,
+    ) {
         let changelog = self.is_changelog(port);
-        let exchange = exchange(self.subtasks[port.node.0], parallelism, rows, changelog);
+        let exchange = exchange(self.subtasks[port.node.0], parallelism, distribution, changelog);
         self.edges.push(PlanEdge { from: self.ids[port.node.0], output: port.output, to, input, exchange, changelog });
     }
 
     /// Splits a window aggregate into a local phase in the input's subtasks and a global phase partitioned by key.
-    fn two_phases(&mut self, index: usize, aggregate: &WindowAggregate, fed: u32, parallelism: u32) {
+    #[deprecated(note = "RENAME two_phases add_two_phase_aggregate")]
+    fn two_phases(&mut self, index: usize, aggregate: &WindowAggregate, input_parallelism: u32, parallelism: u32) {
         let id: OperatorId = self.ids[index];
         let node: &GraphNode = &self.graph.nodes[index];
-        let (kind, schema, global) = phases::split(aggregate, &node.schema, AggregationPhase::Local);
-        let local = local_phase(id);
+        let phases::SplitAggregate { partial: kind, partial_schema: schema, global } =
+            phases::split(aggregate, &node.schema, AggregationPhase::Local);
+        let local_id = local_phase(id);
         let constraint = self.constraints[index].clone();
 
         self.operators.push(PlanOperator {
-            id: local,
+            id: local_id,
             name: kind.about().label(&schema),
             kind,
-            parallelism: fed,
+            parallelism: input_parallelism,
             schema,
             constraint: constraint.clone(),
         });
 
         for port in &node.inputs[0] {
-            self.connect(*port, local, 0, fed, &InputDistribution::Any);
+            self.connect(*port, local_id, 0, input_parallelism, &InputDistribution::Any);
         }
 
         let name = global.about().label(&node.schema);
@@ -283,9 +307,9 @@ impl ParallelPlanBuilder<'_> {
         });
 
         let keys = InputDistribution::ByKey((0..aggregate.keys.len()).collect());
-        let exchange = exchange(fed, parallelism, &keys, false);
+        let exchange = exchange(input_parallelism, parallelism, &keys, false);
         self.edges.push(PlanEdge {
-            from: local,
+            from: local_id,
             output: EdgeOutput::Main,
             to: id,
             input: 0,
@@ -295,11 +319,13 @@ impl ParallelPlanBuilder<'_> {
     }
 }
 
-fn local_phase(of: OperatorId) -> OperatorId {
-    id::derived(of, "local phase")
+#[deprecated(note = "RENAME local_phase derive_local_phase_id")]
+fn local_phase(aggregate_id: OperatorId) -> OperatorId {
+    id::derived(aggregate_id, "local phase")
 }
 
 /// The reason why an operator must have exactly one subtask, if it must.
+#[deprecated(note = "RENAME lone reason_for_single_subtask")]
 fn lone(kind: &OperatorKind) -> Option<&'static str> {
     match kind {
         OperatorKind::Sink(sink) if sink.connector == SinkConnector::Stdout => {
@@ -322,19 +348,32 @@ fn lone(kind: &OperatorKind) -> Option<&'static str> {
     }
 }
 
+fn reads_files_in_order(kind: &OperatorKind) -> bool {
+    let OperatorKind::Source(source) = kind else { return false };
+    matches!(source.connector, SourceConnector::Filesystem(_))
+        && source.format.as_ref().is_some_and(|format| format.is_ordered())
+}
+
 /// Whether the operator inherits the parallelism of its input.
+#[deprecated(note = "RENAME follows inherits_input_parallelism")]
 fn follows(kind: &OperatorKind) -> bool {
     let inputs = kind.about().facts().inputs;
     !inputs.is_empty() && !inputs.iter().any(|input| matches!(input.rows, InputDistribution::ByKey(_)))
 }
 
-fn exchange(from: u32, to: u32, rows: &InputDistribution, changelog: bool) -> ExchangeStrategy {
-    match rows {
+#[deprecated(note = "RENAME exchange choose_exchange_strategy")]
+fn exchange(
+    sender_count: u32,
+    receiver_count: u32,
+    distribution: &InputDistribution,
+    is_changelog: bool,
+) -> ExchangeStrategy {
+    match distribution {
         InputDistribution::All => ExchangeStrategy::Broadcast,
-        InputDistribution::ByKey(keys) if to > 1 => ExchangeStrategy::Hash(keys.clone()),
-        InputDistribution::Any if from == to => ExchangeStrategy::Forward,
-        _ if from == 1 && to == 1 => ExchangeStrategy::Forward,
-        _ if to == 1 || changelog => ExchangeStrategy::Gather,
+        InputDistribution::ByKey(keys) if receiver_count > 1 => ExchangeStrategy::Hash(keys.clone()),
+        InputDistribution::Any if sender_count == receiver_count => ExchangeStrategy::Forward,
+        _ if sender_count == 1 && receiver_count == 1 => ExchangeStrategy::Forward,
+        _ if receiver_count == 1 || is_changelog => ExchangeStrategy::Gather,
         _ => ExchangeStrategy::Rebalance,
     }
 }

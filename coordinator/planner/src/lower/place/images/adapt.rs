@@ -1,5 +1,5 @@
-//! Adapts a job to images that must stay: a patch memory learns at the sites, a broadcast join runs where the images are, and
-//! workers withhold the samples and error messages that could show one.
+//! Adapts a job to images that must stay in their tier: an image model (a patch memory) learns at the sites, a
+//! broadcast join runs where the images are, and workers withhold the samples and error messages that could show one.
 
 use super::operators::{list_key_columns, list_stored_columns};
 use super::tables::{JobImages, name_table};
@@ -9,7 +9,7 @@ use crate::contract::options::PlanOptions;
 use crate::logical::catalog::SqlCatalog;
 use crate::lower::graph::columns::column_of;
 use crate::lower::graph::{NodeId, OperatorGraph, find_image_argument};
-use crate::lower::place::{PlacementInput, tiers};
+use crate::lower::place::{PlacementRules, tiers};
 use crate::lower::relation::federated;
 use crate::text::error::PlannerError;
 use ef_proto::expr::Expr;
@@ -19,6 +19,7 @@ use ef_proto::plan::{Federation, Learn, OperatorKind, Plan, Score};
 use std::collections::BTreeMap;
 
 /// Moves the work on images to their tier. `constraints` has the placement of the job's tables.
+#[deprecated(note = "RENAME move_operators move_image_operators_to_sites")]
 pub fn move_operators(
     graph: &mut OperatorGraph,
     constraints: &mut BTreeMap<NodeId, PlacementConstraint>,
@@ -77,6 +78,7 @@ pub struct WithheldReports {
 }
 
 impl WithheldReports {
+    #[deprecated(note = "RENAME add_to add_to_plan")]
     pub fn add_to(&self, plan: &mut Plan) {
         if plan.operator(self.operator).is_none() {
             return;
@@ -94,10 +96,10 @@ impl WithheldReports {
 pub fn list_withheld_reports(
     graph: &OperatorGraph,
     ids: &[OperatorId],
-    placement: &PlacementInput,
+    rules: &PlacementRules,
 ) -> Result<Vec<WithheldReports>, PlannerError> {
-    let options = placement.options;
-    let Some(images) = JobImages::find(graph, placement.catalog, placement.job)? else { return Ok(Vec::new()) };
+    let options = rules.options;
+    let Some(images) = JobImages::find(graph, rules.catalog, rules.job)? else { return Ok(Vec::new()) };
 
     let mut reports = Vec::new();
     for (index, node) in graph.nodes.iter().enumerate() {
@@ -119,6 +121,7 @@ pub fn list_withheld_reports(
 }
 
 /// The values that an operator's error messages may quote.
+#[deprecated(note = "RENAME list_quoted_values list_values_quoted_in_errors")]
 fn list_quoted_values(images: &JobImages, index: usize) -> Vec<Dependency> {
     let node = &images.lineage.graph.nodes[index];
     let inputs = images.lineage.read_inputs(node);
@@ -150,6 +153,7 @@ fn list_quoted_values(images: &JobImages, index: usize) -> Vec<Dependency> {
 }
 
 /// The columns that expressions compute with, rather than pass on.
+#[deprecated(note = "RENAME list_operands list_operand_columns")]
 fn list_operands<'a>(exprs: impl Iterator<Item = &'a Expr>) -> impl Iterator<Item = usize> {
     exprs.filter(|expr| column_of(expr).is_none()).flat_map(Expr::columns)
 }

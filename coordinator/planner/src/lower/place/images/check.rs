@@ -6,7 +6,7 @@ use super::value::{Blurring, Dependency, Derivation, ValueLineage};
 use crate::contract::edition::{PlannerEdition, since};
 use crate::contract::options::JobPartSpec;
 use crate::lower::graph::{GraphNode, NodeId, OperatorGraph, OutputPort, phases};
-use crate::lower::place::{OperatorPlacement, PlacementInput, feeds, tiers};
+use crate::lower::place::{OperatorPlacement, PlacementRules, feeds, tiers};
 use crate::text::error::PlannerError;
 use ef_proto::connector::{ImageResidency, SinkConnector};
 use ef_proto::placement::{PlacementConstraint, Tier};
@@ -14,30 +14,31 @@ use ef_proto::plan::{EdgeOutput, OperatorKind, TimeDomain};
 use ef_proto::schema::DataType;
 use std::collections::BTreeMap;
 
-/// For each aggregate in a higher tier, the input columns with images that it only counts. They must be emptied before they
-/// are sent.
+/// For each aggregate in a higher tier, the input columns with images that it only counts. They must be emptied before
+/// they are sent.
 pub type CountedImages = BTreeMap<NodeId, Vec<usize>>;
 
 /// `divided` holds the placement of the operators if sites run parts of the job.
+#[deprecated(note = "RENAME check_job check_image_residency")]
 pub fn check_job(
     graph: &OperatorGraph,
-    placement: &PlacementInput,
+    rules: &PlacementRules,
     divided: Option<(&[OperatorPlacement], &JobPartSpec)>,
 ) -> Result<CountedImages, PlannerError> {
     let mut counted = CountedImages::new();
-    let Some(images) = JobImages::find(graph, placement.catalog, placement.job)? else { return Ok(counted) };
-    let constraints = tiers::constraints(graph, placement.tables, placement.job);
-    let checker = ImageChecker { graph, placement, divided, images, constraints };
+    let Some(images) = JobImages::find(graph, rules.catalog, rules.job)? else { return Ok(counted) };
+    let constraints = tiers::constraints(graph, rules.tables, rules.job);
+    let checker = ImageChecker { graph, rules, divided, images, constraints };
 
     for (index, node) in graph.nodes.iter().enumerate() {
         checker.check_state(index, node)?;
 
-        let emptied = checker.list_counted_images(index, node);
+        let emptied_columns = checker.list_counted_images(index, node);
         for port in feeds(graph, node) {
-            checker.check_edge(port, index, &emptied)?;
+            checker.check_edge(port, index, &emptied_columns)?;
         }
-        if !emptied.is_empty() {
-            counted.insert(NodeId(index), emptied);
+        if !emptied_columns.is_empty() {
+            counted.insert(NodeId(index), emptied_columns);
         }
     }
 
@@ -49,7 +50,7 @@ pub fn check_job(
 
 struct ImageChecker<'a> {
     graph: &'a OperatorGraph,
-    placement: &'a PlacementInput<'a>,
+    rules: &'a PlacementRules<'a>,
     divided: Option<(&'a [OperatorPlacement], &'a JobPartSpec)>,
     images: JobImages<'a>,
     /// The workers that run each operator, unless sites do.
@@ -58,24 +59,27 @@ struct ImageChecker<'a> {
 
 impl ImageChecker<'_> {
     /// The tiers at both ends of an edge that leaves a site.
+    #[deprecated(note = "RENAME find_crossing find_tier_crossing")]
     fn find_crossing(&self, port: OutputPort, reader: usize) -> Option<(Tier, Tier)> {
-        let (places, cut) = self.divided?;
-        let from = &places[port.node.0];
-        (*from != places[reader]).then(|| (cut.tiers[from.level], cut.tiers[places[reader].level]))
+        let (placements, spec) = self.divided?;
+        let from = &placements[port.node.0];
+        (*from != placements[reader]).then(|| (spec.tiers[from.level], spec.tiers[placements[reader].level]))
     }
 
     /// Whether sites send only the partial results of this operator.
+    #[deprecated(note = "RENAME is_split is_pre_aggregated_at_sites")]
     fn is_split(&self, node: &GraphNode) -> bool {
-        self.divided.is_some_and(|(_, cut)| cut.slices)
+        self.divided.is_some_and(|(_, spec)| spec.slices)
             && matches!(&node.kind, OperatorKind::WindowAggregate(window) if phases::splits(window))
     }
 
+    #[deprecated(note = "RENAME list_counted_images list_only_counted_image_columns")]
     fn list_counted_images(&self, index: usize, node: &GraphNode) -> Vec<usize> {
         let Some((keys, calls)) = node.kind.grouped() else { return Vec::new() };
         let has_late_rows = matches!(&node.kind, OperatorKind::WindowAggregate(window) if window.late_output);
         let ports = &node.inputs[0];
-        let crosses = ports.iter().any(|port| self.find_crossing(*port, index).is_some());
-        if !crosses || has_late_rows || self.is_split(node) || self.graph.nodes[ports[0].node.0].changelog {
+        let crosses_tiers = ports.iter().any(|port| self.find_crossing(*port, index).is_some());
+        if !crosses_tiers || has_late_rows || self.is_split(node) || self.graph.nodes[ports[0].node.0].changelog {
             return Vec::new();
         }
 
@@ -94,7 +98,7 @@ impl ImageChecker<'_> {
         counted
     }
 
-    fn trace_sent_rows(&self, port: OutputPort, reader: usize, emptied: &[usize]) -> RowLineage {
+    fn trace_sent_rows(&self, port: OutputPort, reader: usize, emptied_columns: &[usize]) -> RowLineage {
         let node = &self.graph.nodes[reader];
         let mut rows = self.images.lineage.read_port(port);
 
@@ -103,7 +107,7 @@ impl ImageChecker<'_> {
                 let stored = list_stored_columns(keys, calls);
                 (0..rows.columns.len()).filter(|column| !stored.contains(column)).collect()
             }
-            _ => emptied.to_vec(),
+            _ => emptied_columns.to_vec(),
         };
         for column in counted {
             let value = &mut rows.columns[column];
@@ -112,9 +116,10 @@ impl ImageChecker<'_> {
         rows
     }
 
-    fn check_edge(&self, port: OutputPort, reader: usize, emptied: &[usize]) -> Result<(), PlannerError> {
+    #[deprecated(note = "RENAME check_edge check_edge_leaks_no_image")]
+    fn check_edge(&self, port: OutputPort, reader: usize, emptied_columns: &[usize]) -> Result<(), PlannerError> {
         let kind = &self.graph.nodes[reader].kind;
-        let rows = self.trace_sent_rows(port, reader, emptied);
+        let rows = self.trace_sent_rows(port, reader, emptied_columns);
         let table_tier = name_table(kind).and_then(|name| self.images.tables.get(name)).and_then(|table| table.tier);
 
         for dependency in rows.list_values().chain(&rows.conditions) {
@@ -128,18 +133,18 @@ impl ImageChecker<'_> {
             let reader_tier = if self.is_read_by_remote_workers(table) {
                 self.constraints[reader].tier
             } else if reaches_table {
-                table_tier.or(self.placement.job)
+                table_tier.or(self.rules.job)
             } else {
                 None
             };
 
             let crossing = self.find_crossing(port, reader);
-            let what =
+            let target =
                 name_table(kind).map_or_else(|| kind.about().facts().sql.into(), |name| format!("table `{name}`"));
             let route = match crossing.or(table.tier.zip(reader_tier).filter(|(from, to)| to > from)) {
-                Some((from, to)) => format!("tier {from} for {what} at tier {to}"),
+                Some((from, to)) => format!("tier {from} for {target} at tier {to}"),
                 None if is_bridge_sink(kind) && (table.has_explicit_rule() || table.tier.is_some()) => {
-                    format!("their site through the bridge of {what}")
+                    format!("their site through the bridge of {target}")
                 }
                 None => continue,
             };
@@ -156,9 +161,10 @@ impl ImageChecker<'_> {
     }
 
     fn is_read_by_remote_workers(&self, table: &ImageTable) -> bool {
-        table.tier.is_some_and(|tier| self.placement.options.has_remote_workers(tier))
+        table.tier.is_some_and(|tier| self.rules.options.has_remote_workers(tier))
     }
 
+    #[deprecated(note = "RENAME describe_leak image_leak_error")]
     fn describe_leak(
         &self,
         table: &ImageTable,
@@ -204,12 +210,13 @@ impl ImageChecker<'_> {
         let option = if is_error_row { "error.table" } else { OPTION };
         PlannerError::new(
             format!("images of table `{name}` would leave {route}: {cause}"),
-            self.placement.statements[reader],
+            self.rules.statements[reader],
         )
         .or_at(table.declared.place_of(option))
         .hint(format!("accepted: {remedy}; '{OPTION}' = 'any' in table `{name}` lets all images leave"))
     }
 
+    #[deprecated(note = "RENAME check_state check_state_holds_no_image")]
     fn check_state(&self, index: usize, node: &GraphNode) -> Result<(), PlannerError> {
         for dependency in self.list_stored_values(node).iter().flat_map(|value| &value.dependencies) {
             let Some(table) = self.images.find_table(dependency) else { continue };
@@ -234,7 +241,7 @@ impl ImageChecker<'_> {
             };
 
             let message = format!("{} would keep images of table `{name}` in its state", node.kind.about().facts().sql);
-            return Err(PlannerError::new(message, self.placement.statements[index]).hint(hint));
+            return Err(PlannerError::new(message, self.rules.statements[index]).hint(hint));
         }
         Ok(())
     }
@@ -257,9 +264,10 @@ impl ImageChecker<'_> {
         columns.into_iter().map(|column| inputs[0].columns[column].clone()).collect()
     }
 
+    #[deprecated(note = "RENAME check_effect check_residency_option_has_effect")]
     fn check_effect(&self, table: &ImageTable) -> Result<(), PlannerError> {
         // Without tiers, all of a job runs where its images are.
-        let has_tiers = self.divided.is_some_and(|(_, cut)| cut.tiers.len() > 1)
+        let has_tiers = self.divided.is_some_and(|(_, spec)| spec.tiers.len() > 1)
             || self.images.tables.values().any(|table| table.tier.is_some());
         let has_bridge = self.graph.nodes.iter().any(|node| is_bridge_sink(&node.kind));
 

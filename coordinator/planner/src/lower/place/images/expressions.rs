@@ -1,8 +1,9 @@
-//! Follows values through expressions. A function that is not listed here, such as a user's own, may reveal any piece of its
-//! arguments.
+//! Follows values through expressions. A function that is not listed here, such as a user's own, may reveal any piece
+//! of its arguments.
 
 use super::value::Derivation::{Cropped, Exact, Influence, Piece, Whole};
 use super::value::{Blurring, Dependency, Derivation, RecordPart, ValueId, ValueLineage};
+use crate::lower::graph::columns::as_string_literal;
 use ef_proto::expr::{BinaryOp, Expr, ExprKind, LiteralValue, UnaryOp};
 use ef_proto::function::{Builtin, Family, module};
 use ef_proto::schema::DataType;
@@ -29,10 +30,12 @@ impl ExpressionTracer {
         ValueId::new(self.unique_ids)
     }
 
+    #[deprecated(note = "RENAME trace_all trace_exprs")]
     pub fn trace_all(&mut self, exprs: &[Expr], columns: &[ValueLineage]) -> Vec<ValueLineage> {
         exprs.iter().map(|expr| self.trace(expr, columns)).collect()
     }
 
+    #[deprecated(note = "RENAME trace trace_expr")]
     pub fn trace(&mut self, expr: &Expr, columns: &[ValueLineage]) -> ValueLineage {
         let values: Vec<ValueLineage> = expr.children().into_iter().map(|child| self.trace(child, columns)).collect();
         let id = self.identify_result(expr, &values);
@@ -56,6 +59,7 @@ impl ExpressionTracer {
         result.with_type(&expr.ty)
     }
 
+    #[deprecated(note = "RENAME identify_result derive_result_id")]
     fn identify_result(&mut self, expr: &Expr, operands: &[ValueLineage]) -> ValueId {
         let operation = match &expr.kind {
             ExprKind::Call { function, args } => {
@@ -118,6 +122,7 @@ pub fn calls_image_function(expr: &Expr) -> bool {
         || expr.children().into_iter().any(calls_image_function)
 }
 
+#[deprecated(note = "RENAME derive_all derive_all_dependencies")]
 fn derive_all(values: &[ValueLineage], derivation: Derivation) -> Vec<Dependency> {
     values.iter().flat_map(|value| value.derive(derivation)).collect()
 }
@@ -134,7 +139,7 @@ fn trace_operation(expr: &Expr, operands: &[ValueLineage]) -> Vec<Dependency> {
         {
             operands[0].measure(Whole)
         }
-        ExprKind::Like { pattern, .. } if read_string(pattern).is_some_and(is_prefix_pattern) => {
+        ExprKind::Like { pattern, .. } if as_string_literal(pattern).is_some_and(is_prefix_pattern) => {
             operands[0].measure(Whole)
         }
         _ => derive_all(operands, Piece),
@@ -145,7 +150,7 @@ fn trace_call(function: &str, args: &[Expr], values: &[ValueLineage]) -> Vec<Dep
     use Builtin::*;
 
     let Some((first, others)) = values.split_first() else { return Vec::new() };
-    let constant = args.get(1).and_then(read_string);
+    let constant = args.get(1).and_then(as_string_literal);
 
     let mut dependencies = match Builtin::by_name(function) {
         _ if DIGESTS.contains(&function) => first.measure(Whole),
@@ -175,27 +180,24 @@ fn trace_call(function: &str, args: &[Expr], values: &[ValueLineage]) -> Vec<Dep
     dependencies
 }
 
-fn read_string(expr: &Expr) -> Option<&str> {
-    match &expr.kind {
-        ExprKind::Literal(LiteralValue::String(string)) => Some(string),
-        _ => None,
-    }
-}
-
 fn is_prefix_pattern(pattern: &str) -> bool {
     !pattern.trim_end_matches('%').contains(['%', '_'])
 }
 
+#[deprecated(note = "RENAME is_header_end is_data_url_header_end")]
 fn is_header_end(string: &str) -> bool {
     string == "," || string.ends_with("base64,")
 }
 
+#[deprecated(note = "RENAME is_header_length is_data_url_header_length")]
 fn is_header_length(expr: &Expr) -> bool {
     match &expr.kind {
         ExprKind::Literal(LiteralValue::Int(length)) => (0..=HEADER_CHARS_MAX).contains(length),
         ExprKind::Cast { input, .. } => is_header_length(input),
         ExprKind::Binary { op: BinaryOp::Add, left, right } => is_header_length(left) && is_header_length(right),
-        ExprKind::Call { function, args } => function == "strpos" && read_string(&args[1]).is_some_and(is_header_end),
+        ExprKind::Call { function, args } => {
+            function == "strpos" && as_string_literal(&args[1]).is_some_and(is_header_end)
+        }
         _ => false,
     }
 }

@@ -21,6 +21,7 @@ pub struct RowLineage {
 }
 
 impl RowLineage {
+    #[deprecated(note = "RENAME list_values list_column_dependencies")]
     pub fn list_values(&self) -> impl Iterator<Item = &Dependency> {
         self.columns.iter().flat_map(|column| &column.dependencies)
     }
@@ -34,6 +35,7 @@ pub struct JobLineage<'a> {
 }
 
 impl<'a> JobLineage<'a> {
+    #[deprecated(note = "RENAME trace trace_graph")]
     pub fn trace(graph: &'a OperatorGraph) -> Result<JobLineage<'a>, PlannerError> {
         let mut lineage = JobLineage { graph, tracer: ExpressionTracer::default(), outputs: Vec::new() };
         for node in &graph.nodes {
@@ -43,6 +45,7 @@ impl<'a> JobLineage<'a> {
         Ok(lineage)
     }
 
+    #[deprecated(note = "RENAME read_port port_lineage")]
     pub fn read_port(&self, port: OutputPort) -> RowLineage {
         let node = &self.graph.nodes[port.node.0];
         match port.output {
@@ -52,6 +55,7 @@ impl<'a> JobLineage<'a> {
         }
     }
 
+    #[deprecated(note = "RENAME read_input input_lineage")]
     pub fn read_input(&self, node: &GraphNode, input: usize) -> RowLineage {
         let mut branches: Vec<RowLineage> = node.inputs[input].iter().map(|port| self.read_port(*port)).collect();
         if branches.len() == 1 {
@@ -67,11 +71,13 @@ impl<'a> JobLineage<'a> {
         merged
     }
 
+    #[deprecated(note = "RENAME read_inputs input_lineages")]
     pub fn read_inputs(&self, node: &GraphNode) -> Vec<RowLineage> {
         (0..node.inputs.len()).map(|input| self.read_input(node, input)).collect()
     }
 
     /// A bad row and its error may quote all of the record, including columns that the job does not read.
+    #[deprecated(note = "RENAME trace_errors trace_error_output")]
     fn trace_errors(&self, node: &GraphNode) -> RowLineage {
         let inputs = self.read_inputs(node);
         let quoted = match &node.kind {
@@ -138,9 +144,9 @@ impl<'a> JobLineage<'a> {
     fn trace_lookup(&mut self, join: &LookupJoin, input: &[ValueLineage]) -> RowLineage {
         let mut columns = input[..input.len() - usize::from(join.takes_changelog())].to_vec();
         let row = self.tracer.create_id();
-        for mut found in read_columns(&join.table, &join.right) {
-            found.move_to_row(row);
-            columns.push(found);
+        for mut table_column in read_columns(&join.table, &join.right) {
+            table_column.move_to_row(row);
+            columns.push(table_column);
         }
 
         let filter = join.filter.as_ref().map(|filter| self.tracer.trace(filter, &columns));
@@ -150,14 +156,14 @@ impl<'a> JobLineage<'a> {
     }
 
     /// The columns of the items of `array`, which is the input column `column`.
+    #[deprecated(note = "RENAME trace_items trace_array_items")]
     fn trace_items(&mut self, node: &GraphNode, array: &ValueLineage, column: usize) -> Vec<ValueLineage> {
         let items = match &self.graph.schema(node.inputs[0][0]).fields[column].ty {
-            DataType::Array(item) if let DataType::Row(fields) = item.as_ref() => {
-                let fields = fields.iter().enumerate();
-                fields
-                    .map(|(index, field)| (array.select_path(&[index.to_string()], Whole), field.ty.clone()))
-                    .collect()
-            }
+            DataType::Array(item) if let DataType::Row(fields) = item.as_ref() => fields
+                .iter()
+                .enumerate()
+                .map(|(index, field)| (array.select_path(&[index.to_string()], Whole), field.ty.clone()))
+                .collect(),
             DataType::Array(item) => vec![(array.derive(Exact), (**item).clone())],
             DataType::Map(key, value) => [key, value].map(|ty| (array.derive(Whole), (**ty).clone())).into(),
             _ => Vec::new(),
@@ -199,26 +205,26 @@ impl<'a> JobLineage<'a> {
 
     /// The output of an operator that describes the origins of its columns itself.
     fn trace_columns(&mut self, node: &GraphNode, inputs: &[RowLineage]) -> Result<Vec<ValueLineage>, PlannerError> {
-        let first = &inputs[0].columns;
-        let image = find_image_argument(&node.kind).map(|column| &first[column]);
+        let first_input = &inputs[0].columns;
+        let image = find_image_argument(&node.kind).map(|column| &first_input[column]);
         self.tracer.images.extend(image.into_iter().flat_map(ValueLineage::list_contents));
 
         let mut columns = Vec::new();
         for column in self.graph.columns(node)? {
             let id = self.tracer.create_id();
             columns.push(match (column.origin, image) {
-                (ColumnOrigin::Input(input, at) | ColumnOrigin::Outer(input, at), _) => {
-                    inputs[input].columns[at].clone()
+                (ColumnOrigin::Input(input, index) | ColumnOrigin::Outer(input, index), _) => {
+                    inputs[input].columns[index].clone()
                 }
                 (ColumnOrigin::Made(..), Some(image)) => {
                     ValueLineage { detected_in: Some(image.id), ..ValueLineage::new(id, []) }
                 }
-                (ColumnOrigin::Made(from, _), None) => {
+                (ColumnOrigin::Made(operands, _), None) => {
                     let derivation = match node.kind {
                         OperatorKind::Predict(_) | OperatorKind::Score(_) | OperatorKind::Learn(_) => Influence,
                         _ => Piece,
                     };
-                    ValueLineage::new(id, from.iter().flat_map(|at| first[*at].derive(derivation)))
+                    ValueLineage::new(id, operands.iter().flat_map(|index| first_input[*index].derive(derivation)))
                         .with_type(&column.ty)
                 }
             });
@@ -226,9 +232,10 @@ impl<'a> JobLineage<'a> {
 
         if let Some((keys, calls)) = node.kind.grouped() {
             for (column, call) in columns[keys.len()..].iter_mut().zip(calls) {
-                *column = self.trace_aggregate(call, first);
+                *column = self.trace_aggregate(call, first_input);
             }
         }
+
         // A generated row may combine the values of several input rows.
         if node.kind.fills_gaps() {
             columns.iter_mut().for_each(|column| column.move_to_row(self.tracer.create_id()));
@@ -278,6 +285,7 @@ impl<'a> JobLineage<'a> {
     }
 }
 
+#[deprecated(note = "RENAME read_columns trace_table_columns")]
 pub fn read_columns(table: &str, schema: &Schema) -> Vec<ValueLineage> {
     schema.fields.iter().map(|field| ValueLineage::read_part(table, vec![field.name.clone()])).collect()
 }

@@ -1,5 +1,5 @@
-//! Finds the images in a job's tables: those of a camera or of the format `image`, whatever reaches an image function or
-//! model, and all BYTES of a table that sets `'residency.images'`.
+//! Finds the images in a job's tables: those of a camera or of the format `image`, whatever reaches an image function
+//! or model, and all BYTES of a table that sets `'residency.images'`.
 
 use super::expressions::calls_image_function;
 use super::operators::{JobLineage, read_columns};
@@ -31,6 +31,7 @@ pub struct ImageTable<'a> {
 
 impl ImageTable<'_> {
     /// Whether the SQL itself demands that the images stay.
+    #[deprecated(note = "RENAME has_explicit_rule has_explicit_residency_rule")]
     pub fn has_explicit_rule(&self) -> bool {
         self.rule != ImageResidency::Any && self.declared.options.contains_key(OPTION)
     }
@@ -44,6 +45,7 @@ pub struct JobImages<'a> {
 
 impl<'a> JobImages<'a> {
     /// None: the job has nothing to do with images. `job_tier` is `SET 'tier'`.
+    #[deprecated(note = "RENAME find find_in_job")]
     pub fn find(
         graph: &'a OperatorGraph,
         catalog: &'a SqlCatalog,
@@ -81,6 +83,7 @@ impl<'a> JobImages<'a> {
     }
 
     /// The table of a dependency, if that is on an image.
+    #[deprecated(note = "RENAME find_table find_image_table")]
     pub fn find_table(&self, dependency: &Dependency) -> Option<&ImageTable<'a>> {
         let part = &dependency.part;
         let table = self.tables.get(part.table.as_str())?;
@@ -88,6 +91,7 @@ impl<'a> JobImages<'a> {
     }
 
     /// The table of a dependency, if that is on an image that must not leave its tier in this form.
+    #[deprecated(note = "RENAME find_private_table find_restricted_image_table")]
     pub fn find_private_table(&self, dependency: &Dependency) -> Option<&ImageTable<'a>> {
         self.find_table(dependency).filter(|table| match table.rule {
             ImageResidency::Stay => true,
@@ -97,12 +101,14 @@ impl<'a> JobImages<'a> {
     }
 
     /// The lowest tier in which one of the dependencies must stay.
+    #[deprecated(note = "RENAME find_private_tier find_lowest_restricted_tier")]
     pub fn find_private_tier<'b>(&self, dependencies: impl IntoIterator<Item = &'b Dependency>) -> Option<Tier> {
         dependencies.into_iter().filter_map(|dependency| self.find_private_table(dependency)?.tier).min()
     }
 }
 
 /// The table that an operator reads, looks up or writes.
+#[deprecated(note = "RENAME name_table table_name")]
 pub fn name_table(kind: &OperatorKind) -> Option<&str> {
     match kind {
         OperatorKind::Source(source) => Some(&source.table),
@@ -123,6 +129,7 @@ fn list_images(table: &ImageTable, lineage: &mut JobLineage) -> Result<Vec<Recor
     if table.has_explicit_rule() {
         mark_computed_bytes(table.declared, lineage)?;
     }
+
     let mut images: Vec<RecordPart> =
         lineage.tracer.images.iter().filter(|part| part.table == *name).cloned().collect();
 
@@ -141,6 +148,7 @@ fn list_images(table: &ImageTable, lineage: &mut JobLineage) -> Result<Vec<Recor
 }
 
 /// Treats the origin of each computed BYTES column as an image, even if no query reads that column.
+#[deprecated(note = "RENAME mark_computed_bytes mark_computed_bytes_as_images")]
 fn mark_computed_bytes(table: &CatalogTable, lineage: &mut JobLineage) -> Result<(), PlannerError> {
     let mut readable = table.physical();
     readable.fields.extend(table.metadata().into_iter().map(|(field, _)| field));
@@ -163,12 +171,11 @@ fn list_bytes_paths(ty: &DataType, path: Vec<String>) -> Vec<Vec<String>> {
         DataType::Map(key, value) if [key, value].iter().any(|ty| !list_bytes_paths(ty, Vec::new()).is_empty()) => {
             vec![path]
         }
-        DataType::Row(fields) => {
-            let fields = fields.iter().enumerate();
-            fields
-                .flat_map(|(index, field)| list_bytes_paths(&field.ty, [&path[..], &[index.to_string()]].concat()))
-                .collect()
-        }
+        DataType::Row(fields) => fields
+            .iter()
+            .enumerate()
+            .flat_map(|(index, field)| list_bytes_paths(&field.ty, [&path[..], &[index.to_string()]].concat()))
+            .collect(),
         _ => Vec::new(),
     }
 }

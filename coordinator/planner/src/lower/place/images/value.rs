@@ -9,7 +9,8 @@ use std::fmt::Debug;
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct RecordPart {
     pub table: String,
-    /// A column, followed by the fields or keys within it. The items of an array share its path. Empty: the whole record.
+    /// A column, followed by the fields or keys within it. The items of an array share its path. Empty: the whole
+    /// record.
     pub path: Vec<String>,
 }
 
@@ -19,15 +20,17 @@ impl RecordPart {
     }
 }
 
-/// How far a value is from the part that it was computed from. The length or digest of a whole image does not reveal it, but
-/// those of its pieces do.
+/// How far a value is from the part that it was computed from. The length or digest of a whole image does not reveal
+/// it, but those of its pieces do.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Derivation {
     /// The part itself, so selecting a field narrows it.
     Exact,
     /// All of the part, in another encoding or beside other data.
     Whole,
+    /// A rectangle from an image.
     Cropped,
+    /// Any piece of the part, such as a substring.
     Piece,
     /// A number, or a choice, that depends on the part.
     Influence,
@@ -78,6 +81,7 @@ impl ValueLineage {
         ValueLineage { id, original: id, dependencies: dependencies.into_iter().collect(), ..ValueLineage::default() }
     }
 
+    #[deprecated(note = "RENAME read_part from_table_path")]
     pub fn read_part(table: &str, path: Vec<String>) -> ValueLineage {
         let part = RecordPart { table: table.into(), path };
         let id = ValueId::new(&part);
@@ -86,8 +90,6 @@ impl ValueLineage {
 
     /// The value of a column of a UNION.
     pub fn merge_branches(branches: &[&ValueLineage]) -> ValueLineage {
-        let merge_ids = |ids: Vec<ValueId>| if ids.iter().all(|id| *id == ids[0]) { ids[0] } else { ValueId::new(ids) };
-
         ValueLineage {
             id: merge_ids(branches.iter().map(|value| value.id).collect()),
             original: merge_ids(branches.iter().map(|value| value.original).collect()),
@@ -98,6 +100,7 @@ impl ValueLineage {
     }
 
     /// Gives the value new ids, because it is now beside the values of another row.
+    #[deprecated(note = "RENAME move_to_row rederive_ids_for_row")]
     pub fn move_to_row(&mut self, row: ValueId) {
         for id in [&mut self.id, &mut self.original].into_iter().chain(&mut self.detected_in) {
             *id = ValueId::new((row, *id));
@@ -106,18 +109,21 @@ impl ValueLineage {
     }
 
     /// The dependencies of a result that is derived from this value.
+    #[deprecated(note = "RENAME derive derive_dependencies")]
     pub fn derive(&self, derivation: Derivation) -> Vec<Dependency> {
         let dependencies = self.dependencies.iter().cloned();
         dependencies.map(|old| Dependency { derivation: old.derivation.max(derivation), ..old }).collect()
     }
 
     /// The dependencies of a measure, such as a length, that reveals nothing up to the derivation `harmless`.
+    #[deprecated(note = "RENAME measure dependencies_beyond")]
     pub fn measure(&self, harmless: Derivation) -> Vec<Dependency> {
         let revealed = self.dependencies.iter().filter(|dependency| dependency.derivation > harmless).cloned();
         revealed.map(|old| Dependency { derivation: Derivation::Influence, ..old }).collect()
     }
 
     /// The dependencies of the field or key at `path`. Those that cannot be narrowed get the derivation `otherwise`.
+    #[deprecated(note = "RENAME select_path dependencies_at_path")]
     pub fn select_path(&self, path: &[String], otherwise: Derivation) -> Vec<Dependency> {
         let mut selected = self.derive(Derivation::Exact);
         for dependency in &mut selected {
@@ -131,12 +137,14 @@ impl ValueLineage {
     }
 
     /// The parts whose content the value may hold.
+    #[deprecated(note = "RENAME list_contents list_contained_parts")]
     pub fn list_contents(&self) -> impl Iterator<Item = RecordPart> {
         let held = self.dependencies.iter().filter(|dependency| dependency.derivation < Derivation::Influence);
         held.map(|dependency| dependency.part.clone())
     }
 
     /// Records that a value of a type such as INT holds no part.
+    #[deprecated(note = "RENAME with_type limit_to_what_type_can_hold")]
     pub fn with_type(self, ty: &DataType) -> ValueLineage {
         if may_hold_image(ty) { self } else { ValueLineage::new(self.id, self.derive(Derivation::Influence)) }
     }
@@ -144,4 +152,8 @@ impl ValueLineage {
 
 pub fn may_hold_image(ty: &DataType) -> bool {
     matches!(ty, DataType::Bytes | DataType::String) || ty.is_nested()
+}
+
+fn merge_ids(ids: Vec<ValueId>) -> ValueId {
+    if ids.iter().all(|id| *id == ids[0]) { ids[0] } else { ValueId::new(ids) }
 }

@@ -1,6 +1,8 @@
 //! Checks constant arguments that must have a certain form: units of time, regular expressions, date patterns. A worker
 //! would reject an invalid one only when the job starts; here the error has a position in the SQL.
 
+use crate::lower::graph::columns::as_string_literal;
+use crate::text::error::{PlannerError, SqlSpan};
 use ef_connectors::time_pattern::{DateTimePattern, PatternDialect};
 use ef_proto::expr::{Expr, ExprKind, LiteralValue};
 use ef_proto::function::bit_field::{BitOrder, check_width};
@@ -9,6 +11,7 @@ use ef_proto::function::{Builtin, kinds};
 use ef_proto::schema::DataType;
 
 /// Units in which a difference of times is counted.
+#[deprecated(note = "RENAME LENGTHS DURATION_UNITS")]
 const LENGTHS: &[&str] = &[
     "NANOSECOND",
     "MICROSECOND",
@@ -24,62 +27,68 @@ const LENGTHS: &[&str] = &[
     "DECADE",
     "CENTURY",
 ];
-/// Units to which a time can be rounded, in addition to [`LENGTHS`].
+/// Units to which a time can be rounded, in addition to [`DURATION_UNITS`].
+#[deprecated(note = "RENAME ROUNDED ROUNDING_UNITS")]
 const ROUNDED: &[&str] = &["MILLENNIUM"];
 /// Fields that EXTRACT accepts in addition to the units of time.
+#[deprecated(note = "RENAME FIELDS EXTRACT_FIELDS")]
 const FIELDS: &[&str] = &["ISOYEAR", "DOY", "DOW", "ISODOW", "EPOCH"];
 
 /// The fields that EXTRACT accepts for an INTERVAL value.
+#[deprecated(note = "RENAME OF_INTERVALS INTERVAL_FIELDS")]
 const OF_INTERVALS: &[&str] = &["YEAR", "QUARTER", "MONTH", "DAY", "HOUR", "MINUTE", "SECOND", "MILLISECOND"];
 
-/// Checks the constant arguments of a call. The error is a message and a hint on what is accepted.
-pub fn check(builtin: Builtin, args: &[Expr]) -> Result<(), (String, String)> {
-    let text = |at: usize| match args.get(at).map(|arg| &arg.kind) {
-        Some(ExprKind::Literal(LiteralValue::String(text))) => Some(text.as_str()),
-        _ => None,
-    };
-
-    let unit = |known: &[&[&str]]| {
-        let Some(found) = text(0) else { return Ok(()) };
-        // Accept units like `SECOND(2)`, which the planner itself generates for a cast to TIMESTAMP(2).
-        let is_cast = found.starts_with("SECOND(");
-        if is_cast || known.iter().copied().flatten().any(|unit| unit.eq_ignore_ascii_case(found)) {
-            return Ok(());
-        }
-        Err((
-            format!("unit of time `{found}` is not supported here"),
-            format!("accepted: {}", known.concat().join(", ")),
-        ))
-    };
-
-    for place in 0..args.len() {
-        let Some(pattern) = text(place) else { continue };
-        match builtin.kind(place) {
-            kind if kind & kinds::REGEX != 0 => regular(pattern)?,
-            kind if kind & kinds::DATES != 0 => date_pattern(builtin, &args[0].ty, pattern)?,
-            _ => {}
+/// Checks the constant arguments of a call at `span`.
+#[deprecated(note = "RENAME check check_constant_args")]
+pub fn check(builtin: Builtin, args: &[Expr], span: SqlSpan) -> Result<(), PlannerError> {
+    for (position, arg) in args.iter().enumerate() {
+        let Some(pattern) = as_string_literal(arg) else { continue };
+        let kind = builtin.kind(position);
+        if kind & kinds::REGEX != 0 {
+            regular(pattern, span)?;
+        } else if kind & kinds::DATES != 0 {
+            date_pattern(builtin, &args[0].ty, pattern, span)?;
         }
     }
 
     match builtin {
-        Builtin::TimestampDiff => unit(&[LENGTHS]),
-        Builtin::FloorTime | Builtin::CeilTime => unit(&[LENGTHS, ROUNDED]),
-        Builtin::Extract if args[1].ty == DataType::Interval => unit(&[OF_INTERVALS]),
-        Builtin::Extract => unit(&[LENGTHS, ROUNDED, FIELDS]),
-        Builtin::ReadInt | Builtin::ReadUint | Builtin::ReadFloat => check_bit_field(builtin, &args[2], text(3))
-            .map_err(|message| {
-                (message, "the arguments are the bytes, the offset in bits, the width in bits and the bit order".into())
-            }),
-        Builtin::Percentile => match args.get(1).map(|arg| &arg.kind) {
-            Some(ExprKind::Literal(LiteralValue::Float(share))) if (0.0..=1.0).contains(share) => Ok(()),
-            Some(ExprKind::Literal(share)) => Err((
-                format!("PERCENTILE with the fraction {share} is out of range"),
-                "accepted: a number from 0 to 1, such as 0.9".into(),
-            )),
-            _ => Ok(()),
-        },
+        Builtin::TimestampDiff => check_time_unit(args, &[LENGTHS], span),
+        Builtin::FloorTime | Builtin::CeilTime => check_time_unit(args, &[LENGTHS, ROUNDED], span),
+        Builtin::Extract if args[1].ty == DataType::Interval => check_time_unit(args, &[OF_INTERVALS], span),
+        Builtin::Extract => check_time_unit(args, &[LENGTHS, ROUNDED, FIELDS], span),
+        Builtin::ReadInt | Builtin::ReadUint | Builtin::ReadFloat => {
+            let hint = "the arguments are the bytes, the offset in bits, the width in bits and the bit order";
+            check_bit_field(builtin, &args[2], args.get(3).and_then(as_string_literal))
+                .map_err(|message| PlannerError::new(message, span).hint(hint))
+        }
+        Builtin::Percentile => check_percentile_fraction(args, span),
         _ => Ok(()),
     }
+}
+
+/// The unit is the first argument.
+fn check_time_unit(args: &[Expr], accepted_lists: &[&[&str]], span: SqlSpan) -> Result<(), PlannerError> {
+    let Some(unit) = args.first().and_then(as_string_literal) else { return Ok(()) };
+    let accepted = accepted_lists.concat();
+
+    // Accept units like `SECOND(2)`, which the planner itself generates for a cast to TIMESTAMP(2).
+    let is_cast = unit.starts_with("SECOND(");
+    if is_cast || accepted.iter().any(|name| name.eq_ignore_ascii_case(unit)) {
+        return Ok(());
+    }
+
+    Err(PlannerError::new(format!("unit of time `{unit}` is not supported here"), span)
+        .hint(format!("accepted: {}", accepted.join(", "))))
+}
+
+fn check_percentile_fraction(args: &[Expr], span: SqlSpan) -> Result<(), PlannerError> {
+    let Some(ExprKind::Literal(fraction)) = args.get(1).map(|arg| &arg.kind) else { return Ok(()) };
+    if matches!(fraction, LiteralValue::Float(value) if (0.0..=1.0).contains(value)) {
+        return Ok(());
+    }
+
+    Err(PlannerError::new(format!("PERCENTILE with the fraction {fraction} is out of range"), span)
+        .hint("accepted: a number from 0 to 1, such as 0.9"))
 }
 
 fn check_bit_field(builtin: Builtin, width: &Expr, order: Option<&str>) -> Result<(), String> {
@@ -92,26 +101,30 @@ fn check_bit_field(builtin: Builtin, width: &Expr, order: Option<&str>) -> Resul
     }
 }
 
-pub fn regular(pattern: &str) -> Result<(), (String, String)> {
-    let hint = || "accepted: a regular expression, as in '([a-z]+)-[0-9]{2}'".to_string();
+#[deprecated(note = "RENAME regular check_regex")]
+pub fn regular(pattern: &str, span: SqlSpan) -> Result<(), PlannerError> {
+    let hint = "accepted: a regular expression, as in '([a-z]+)-[0-9]{2}'";
+
     // The regex crate accepts all patterns that the worker does, except look-around and backreferences.
-    let translated = translated(pattern).map_err(|error| (error, hint()))?.replace(END, "$");
-    let Err(error) = regex::Regex::new(&translated) else { return Ok(()) };
+    let translated = translated(pattern).map_err(|message| PlannerError::new(message, span).hint(hint))?;
+    let Err(error) = regex::Regex::new(&translated.replace(END, "$")) else { return Ok(()) };
+
     // Keep only the last line of the regex syntax error, which names the mistake; the lines before show its position.
-    let why = error.to_string();
-    let why = why.lines().last().unwrap_or_default().trim_start_matches("error: ");
-    if ["look-around", "backreference", "unrecognized flag"].iter().any(|more| why.contains(more)) {
+    let report = error.to_string();
+    let mistake = report.lines().last().unwrap_or_default().trim_start_matches("error: ");
+    if ["look-around", "backreference", "unrecognized flag"].iter().any(|feature| mistake.contains(feature)) {
         return Ok(());
     }
-    Err((format!("regular expression '{pattern}': {why}"), hint()))
+    Err(PlannerError::new(format!("regular expression '{pattern}': {mistake}"), span).hint(hint))
 }
 
-fn date_pattern(builtin: Builtin, first: &DataType, pattern: &str) -> Result<(), (String, String)> {
-    let dialect = PatternDialect::of(builtin, first);
+#[deprecated(note = "RENAME date_pattern check_date_pattern")]
+fn date_pattern(builtin: Builtin, first_arg_type: &DataType, pattern: &str, span: SqlSpan) -> Result<(), PlannerError> {
+    let dialect = PatternDialect::of(builtin, first_arg_type);
     let compiled = match builtin {
         Builtin::DateFormat | Builtin::FromUnixtime => DateTimePattern::for_formatting(pattern, dialect),
         _ => DateTimePattern::for_parsing(pattern, dialect),
     };
     let hint = "accepted: Java's pattern letters, and other text in quotes, as in 'yyyy-MM-dd''T''HH:mm:ssXXX'";
-    compiled.map(drop).map_err(|what| (what, hint.into()))
+    compiled.map(drop).map_err(|message| PlannerError::new(message, span).hint(hint))
 }

@@ -13,6 +13,7 @@ pub mod scope;
 use crate::contract::edition::{PlannerEdition, since};
 use crate::logical::opaque::{self, OpaqueOperation, OpaqueUdf};
 use crate::logical::{size, udf};
+use crate::lower::graph::columns::as_string_literal;
 use crate::text::diagnose::span_of;
 use crate::text::error::{PlannerError, SqlSpan};
 use crate::text::limits;
@@ -27,6 +28,7 @@ use ef_proto::schema::DataType;
 use scope::{ExprLowering, LoweredExprResult};
 
 /// Lowers `expr` over a plan node's output `schema`; columns become positions in it.
+#[deprecated(note = "RENAME lower lower_expr")]
 pub fn lower(expr: &DfExpr, schema: &DFSchema) -> LoweredExprResult {
     // Lowering is recursive, so do not start on an expression that is far too deep.
     if size::depth(expr, 4 * DEPTH_MAX) > 4 * DEPTH_MAX {
@@ -34,17 +36,17 @@ pub fn lower(expr: &DfExpr, schema: &DFSchema) -> LoweredExprResult {
     }
 
     let lowered = ExprLowering { schema }.expr(expr)?;
-    match lowered.depth() {
-        depth if depth > DEPTH_MAX => {
-            let what = format!("the expression is nested {depth} levels deep, expected at most {DEPTH_MAX}");
-            Err(PlannerError::new(what, span_of(expr))
-                .hint("split a long chain of operators into groups with parentheses"))
-        }
-        _ => Ok(lowered),
+    let depth = lowered.depth();
+    if depth > DEPTH_MAX {
+        let message = format!("the expression is nested {depth} levels deep, expected at most {DEPTH_MAX}");
+        return Err(PlannerError::new(message, span_of(expr))
+            .hint("split a long chain of operators into groups with parentheses"));
     }
+    Ok(lowered)
 }
 
 /// Casts an expression. A NULL literal just changes its type.
+#[deprecated(note = "RENAME to_type cast_to")]
 pub fn to_type(expr: Expr, ty: &DataType) -> Expr {
     match expr.kind {
         ExprKind::Literal(LiteralValue::Null) => Expr::literal(LiteralValue::Null, ty.clone()),
@@ -53,6 +55,7 @@ pub fn to_type(expr: Expr, ty: &DataType) -> Expr {
 }
 
 /// The value of an unsigned integer literal, perhaps inside a cast.
+#[deprecated(note = "RENAME literal as_unsigned_literal")]
 pub fn literal(expr: &DfExpr) -> Option<u64> {
     match expr {
         DfExpr::Cast(cast) => literal(&cast.expr),
@@ -61,6 +64,7 @@ pub fn literal(expr: &DfExpr) -> Option<u64> {
     }
 }
 
+#[deprecated(note = "RENAME is_cheap is_cheap_to_evaluate")]
 pub fn is_cheap(expr: &Expr) -> bool {
     match &expr.kind {
         ExprKind::Column(_) | ExprKind::Literal(_) => true,
@@ -70,6 +74,7 @@ pub fn is_cheap(expr: &Expr) -> bool {
 }
 
 impl ExprLowering<'_> {
+    #[deprecated(note = "RENAME expr lower_expr")]
     fn expr(&self, expr: &DfExpr) -> LoweredExprResult {
         match expr {
             DfExpr::Alias(Alias { expr, .. }) => self.expr(expr),
@@ -107,6 +112,7 @@ impl ExprLowering<'_> {
         }
     }
 
+    #[deprecated(note = "RENAME column lower_column")]
     fn column(&self, column: &Column) -> LoweredExprResult {
         let index = self.schema.index_of_column(column).map_err(|_| {
             PlannerError::new(format!("column `{}` does not exist", column.flat_name()), SqlSpan::UNKNOWN)
@@ -116,6 +122,7 @@ impl ExprLowering<'_> {
     }
 
     /// The expression's type from DataFusion as a [`DataType`].
+    #[deprecated(note = "RENAME ty infer_type")]
     fn ty(&self, expr: &DfExpr) -> Result<DataType, PlannerError> {
         let arrow = expr
             .get_type(self.schema)
@@ -123,30 +130,34 @@ impl ExprLowering<'_> {
         closed(&arrow, &expr.to_string(), span_of(expr))
     }
 
+    #[deprecated(note = "RENAME unary lower_unary")]
     fn unary(&self, op: UnaryOp, input: &DfExpr) -> LoweredExprResult {
         let input = self.expr(input)?;
-        let boolean = !matches!(op, UnaryOp::IsNull | UnaryOp::IsNotNull);
-        let input = if boolean { to_type(input, &DataType::Boolean) } else { input };
+        let takes_boolean = !matches!(op, UnaryOp::IsNull | UnaryOp::IsNotNull);
+        let input = if takes_boolean { to_type(input, &DataType::Boolean) } else { input };
         Ok(Expr::unary(op, input, DataType::Boolean))
     }
 
+    #[deprecated(note = "RENAME coerced lower_implicit_cast")]
     fn coerced(&self, input: &DfExpr, arrow: &Arrow, safe: bool) -> LoweredExprResult {
         let ty = closed(arrow, &input.to_string(), span_of(input))?;
         self.cast(input, ty, safe, span_of(input))
     }
 
-    fn cast(&self, input: &DfExpr, ty: DataType, safe: bool, at: SqlSpan) -> LoweredExprResult {
+    #[deprecated(note = "RENAME cast lower_cast")]
+    fn cast(&self, input: &DfExpr, ty: DataType, safe: bool, span: SqlSpan) -> LoweredExprResult {
         let input = self.expr(input)?;
-        if input.ty == ty || matches!(input.kind, ExprKind::Literal(LiteralValue::Null)) {
+        if input.ty == ty || is_null_literal(&input) {
             return Ok(to_type(input, &ty));
         }
         if !input.ty.casts_to(&ty) {
-            return Err(PlannerError::new(format!("there is no cast from {} to {ty}", input.ty), at));
+            return Err(PlannerError::new(format!("there is no cast from {} to {ty}", input.ty), span));
         }
         Ok(Expr { kind: ExprKind::Cast { input: Box::new(input), safe }, ty })
     }
 
-    fn binary(&self, whole: &DfExpr, binary: &df::BinaryExpr) -> LoweredExprResult {
+    #[deprecated(note = "RENAME binary lower_binary")]
+    fn binary(&self, expr: &DfExpr, binary: &df::BinaryExpr) -> LoweredExprResult {
         let left = self.expr(&binary.left)?;
         let right = self.expr(&binary.right)?;
         let op = match binary.op {
@@ -177,7 +188,7 @@ impl ExprLowering<'_> {
                 return Ok(if binary.op == Operator::RegexMatch { matches } else { not(matches) });
             }
             other => {
-                return Err(PlannerError::new(format!("operator `{other}` is not supported"), span_of(whole)));
+                return Err(PlannerError::new(format!("operator `{other}` is not supported"), span_of(expr)));
             }
         };
 
@@ -187,11 +198,12 @@ impl ExprLowering<'_> {
             }
             BinaryOp::Concat => (to_type(left, &DataType::String), to_type(right, &DataType::String), DataType::String),
             op if op.is_comparison() || matches!(op, BinaryOp::IsDistinctFrom | BinaryOp::IsNotDistinctFrom) => {
-                let (left, right) = alike(left, right, &binary.op).map_err(|e| PlannerError::new(e, span_of(whole)))?;
+                let (left, right) =
+                    alike(left, right, &binary.op).map_err(|error| PlannerError::new(error, span_of(expr)))?;
                 (left, right, DataType::Boolean)
             }
             _ => {
-                let ty = self.ty(whole)?;
+                let ty = self.ty(expr)?;
                 let (left, right) = operands(left, right, &ty);
                 (left, right, ty)
             }
@@ -199,48 +211,54 @@ impl ExprLowering<'_> {
         Ok(Expr::binary(op, left, right, ty))
     }
 
+    #[deprecated(note = "RENAME like lower_like")]
     fn like(&self, function: &OpaqueUdf, input: &DfExpr, pattern: &DfExpr) -> LoweredExprResult {
         let OpaqueOperation::Like { escape, case_insensitive } = function.form else { return Err(unsupported(input)) };
-        let mut sides = [self.expr(input)?, self.expr(pattern)?];
+        let sides = [self.expr(input)?, self.expr(pattern)?];
         if sides.iter().any(|side| !matches!(side.ty, DataType::String | DataType::Null)) {
-            let what = format!("LIKE takes (string, pattern), found ({}, {})", sides[0].ty, sides[1].ty);
-            return Err(PlannerError::new(what, function.span).hint("accepted: CAST(… AS STRING) LIKE 'a%'"));
+            let message = format!("LIKE takes (string, pattern), found ({}, {})", sides[0].ty, sides[1].ty);
+            return Err(PlannerError::new(message, function.span).hint("accepted: CAST(… AS STRING) LIKE 'a%'"));
         }
-        sides = sides.map(|side| to_type(side, &DataType::String));
-        let [input, pattern] = sides.map(Box::new);
+        let [input, pattern] = sides.map(|side| Box::new(to_type(side, &DataType::String)));
         let kind = ExprKind::Like { input, pattern, escape, negated: false, case_insensitive };
         Ok(Expr { kind, ty: DataType::Boolean })
     }
 
-    fn starts_with(&self, text: &DfExpr, start: &DfExpr) -> LoweredExprResult {
-        let args = [self.expr(text)?, self.expr(start)?];
+    #[deprecated(note = "RENAME starts_with lower_starts_with")]
+    fn starts_with(&self, input: &DfExpr, prefix: &DfExpr) -> LoweredExprResult {
+        let args = [self.expr(input)?, self.expr(prefix)?];
         if let Some(other) = args.iter().find(|arg| !matches!(arg.ty, DataType::String | DataType::Null)) {
-            let what = format!("STARTSWITH takes (string, prefix), found {}", other.ty);
-            return Err(PlannerError::new(what, span_of(text)).hint("accepted: CAST(… AS STRING)"));
+            let message = format!("STARTSWITH takes (string, prefix), found {}", other.ty);
+            return Err(PlannerError::new(message, span_of(input)).hint("accepted: CAST(… AS STRING)"));
         }
         let args = args.into_iter().map(|arg| to_type(arg, &DataType::String)).collect();
         Ok(Expr::call("starts_with", args, DataType::Boolean))
     }
 
     /// Lowers NULLIF. `ty` is the type of `value` and of the result.
+    #[deprecated(note = "RENAME null_if lower_null_if")]
     fn null_if(&self, value: &DfExpr, other: &DfExpr, ty: DataType) -> LoweredExprResult {
         null_if(self.expr(value)?, self.expr(other)?, ty).map_err(|error| PlannerError::new(error, SqlSpan::UNKNOWN))
     }
 
+    #[deprecated(note = "RENAME between lower_between")]
     fn between(&self, between: &df::Between) -> LoweredExprResult {
-        let bound = |bound: &DfExpr, op, df_op| {
-            let (left, right) = alike(self.expr(&between.expr)?, self.expr(bound)?, &df_op)
-                .map_err(|error| PlannerError::new(error, span_of(bound)))?;
-            Ok::<_, PlannerError>(Expr::binary(op, left, right, DataType::Boolean))
-        };
-        let low = bound(&between.low, BinaryOp::GtEq, Operator::GtEq)?;
-        let high = bound(&between.high, BinaryOp::LtEq, Operator::LtEq)?;
+        let low = self.lower_comparison(&between.expr, &between.low, BinaryOp::GtEq, Operator::GtEq)?;
+        let high = self.lower_comparison(&between.expr, &between.high, BinaryOp::LtEq, Operator::LtEq)?;
+
         let inside = low.and(high);
         Ok(if between.negated { not(inside) } else { inside })
     }
 
-    fn case(&self, whole: &DfExpr, case: &df::Case) -> LoweredExprResult {
-        let ty = self.ty(whole)?;
+    fn lower_comparison(&self, value: &DfExpr, bound: &DfExpr, op: BinaryOp, df_op: Operator) -> LoweredExprResult {
+        let (left, right) = alike(self.expr(value)?, self.expr(bound)?, &df_op)
+            .map_err(|error| PlannerError::new(error, span_of(bound)))?;
+        Ok(Expr::binary(op, left, right, DataType::Boolean))
+    }
+
+    #[deprecated(note = "RENAME case lower_case")]
+    fn case(&self, expr: &DfExpr, case: &df::Case) -> LoweredExprResult {
+        let ty = self.ty(expr)?;
         let operand = case.expr.as_ref().map(|operand| self.expr(operand)).transpose()?;
         let mut branches = Vec::with_capacity(case.when_then_expr.len());
         for (when, then) in &case.when_then_expr {
@@ -256,10 +274,14 @@ impl ExprLowering<'_> {
             branches.push((condition, to_type(self.expr(then)?, &ty)));
         }
 
-        let otherwise = case.else_expr.as_ref().map(|other| Ok::<_, PlannerError>(to_type(self.expr(other)?, &ty)));
-        Ok(Expr::case(branches, otherwise.transpose()?, ty))
+        let otherwise = match &case.else_expr {
+            Some(value) => Some(to_type(self.expr(value)?, &ty)),
+            None => None,
+        };
+        Ok(Expr::case(branches, otherwise, ty))
     }
 
+    #[deprecated(note = "RENAME in_list lower_in_list")]
     fn in_list(&self, list: &df::InList) -> LoweredExprResult {
         let input = self.expr(&list.expr)?;
         let mut items = Vec::with_capacity(list.list.len());
@@ -270,44 +292,28 @@ impl ExprLowering<'_> {
         Ok(Expr { kind, ty: DataType::Boolean })
     }
 
-    fn call(&self, whole: &DfExpr, call: &df::ScalarFunction) -> LoweredExprResult {
-        let name = call.func.name();
-        let fail = |message: String| PlannerError::new(message, span_of(whole));
+    #[deprecated(note = "RENAME call lower_function_call")]
+    fn call(&self, expr: &DfExpr, call: &df::ScalarFunction) -> LoweredExprResult {
         if let Some(opaque) = opaque::of(&call.func) {
-            let located = |error: PlannerError| error.or_at(opaque.span);
-            return match (&opaque.form, call.args.as_slice()) {
-                (OpaqueOperation::CastDigits { to: DataType::Time, safe, digits }, [input]) => {
-                    self.time_with_fraction(input, *digits, *safe, opaque.span).map_err(located)
-                }
-                (OpaqueOperation::Cast { to, safe } | OpaqueOperation::CastDigits { to, safe, .. }, [input]) => {
-                    let cast = self.cast(input, to.clone(), *safe, opaque.span).map_err(located)?;
-                    let Some(digits) = self.digits(input) else { return Ok(cast) };
-                    Ok(match (self.ty(input)?, to) {
-                        (from, DataType::String) if from.is_timestamp() => digits::shown(cast, digits),
-                        (DataType::Time, DataType::Time) if digits > 0 => digits::whole_second(cast),
-                        _ => cast,
-                    })
-                }
-                (OpaqueOperation::Like { .. }, [input, pattern]) => self.like(opaque, input, pattern).map_err(located),
-                (OpaqueOperation::StartsWith, [text, start]) => self.starts_with(text, start).map_err(located),
-                (OpaqueOperation::Overlaps, [a, b, c, d]) => self.overlaps([a, b, c, d]).map_err(located),
-                (OpaqueOperation::NullIf, [value, other]) => {
-                    self.null_if(value, other, self.ty(whole)?).map_err(located)
-                }
-                _ => Err(fail(format!("{name} with {} arguments is not supported", call.args.len()))),
-            };
+            return self.lower_placeholder_call(expr, call, opaque);
+        }
+        if let Some(function) = udf::of_scalar(&call.func) {
+            let args = call.args.iter().zip(&function.arguments).map(|(arg, ty)| Ok(to_type(self.expr(arg)?, ty)));
+            return Ok(Expr::call(
+                &function.reference,
+                args.collect::<Result<_, PlannerError>>()?,
+                function.result.clone(),
+            ));
         }
 
-        if let Some(own) = udf::of_scalar(&call.func) {
-            let args = call.args.iter().zip(&own.arguments).map(|(arg, ty)| Ok(to_type(self.expr(arg)?, ty)));
-            return Ok(Expr::call(&own.reference, args.collect::<Result<_, PlannerError>>()?, own.result.clone()));
-        }
+        let name = call.func.name();
+        let span = span_of(expr);
         if name == "get_field" {
-            return self.get_field(&call.args).map_err(|error| error.or_at(span_of(whole)));
+            return self.get_field(&call.args).map_err(|error| error.or_at(span));
         }
 
         let mut args = call.args.iter().map(|arg| self.expr(arg)).collect::<Result<Vec<_>, _>>()?;
-        let ty = self.ty(whole)?;
+        let ty = self.ty(expr)?;
         let builtin = match name {
             "make_array" => Some(Builtin::MakeArray),
             "array_element" => Some(Builtin::ElementAt),
@@ -321,45 +327,54 @@ impl ExprLowering<'_> {
             name => Builtin::by_name(name),
         };
 
-        if let Some(op) = builtin.and_then(operator) {
-            let [left, right] = two(args);
-            return Ok(Expr::binary(op, left, right, ty));
-        }
-
-        match (builtin, name, args.len()) {
-            (Some(builtin), ..) => {
-                let args = untyped_nulls(builtin, args, &ty);
-                let types: Vec<DataType> = args.iter().map(|arg| arg.ty.clone()).collect();
-                builtin.result(&types).map_err(|accepted| {
-                    let found = types.iter().map(DataType::to_string).collect::<Vec<_>>().join(", ");
-                    fail(format!("{} takes {accepted}, not ({found})", builtin.shown()))
-                })?;
-                constant::check(builtin, &args).map_err(|(what, accepted)| fail(what).hint(accepted))?;
-                Ok(Expr::call(builtin.name(), args, ty))
-            }
-            (None, "coalesce" | "nvl" | "ifnull", n) if n > 0 => Ok(coalesce(args, &ty)),
-            // Only jobs planned with the first version of the planner's rules reach DataFusion's `nullif`; later
-            // versions translate NULLIF themselves.
-            (None, "nullif", 2) => {
-                let [value, other] = two(args);
-                null_if(value, other, ty).map_err(fail)
-            }
-            (None, "nvl2", 3) => {
-                let otherwise = to_type(args.remove(2), &ty);
-                let [value, then] = two(args);
-                Ok(Expr::case(vec![(is_not_null(value), to_type(then, &ty))], Some(otherwise), ty))
-            }
-            (None, "regexp_replace", 3 | 4) if matches!(args[1].kind, ExprKind::Literal(LiteralValue::String(_))) => {
-                if let ExprKind::Literal(LiteralValue::String(pattern)) = &args[1].kind {
-                    constant::regular(pattern).map_err(|(what, accepted)| fail(what).hint(accepted))?;
-                }
-                Ok(Expr::call(name, args, ty))
-            }
-            (None, name, _) => Ok(Expr::call(name, args, ty)),
+        match builtin {
+            Some(builtin) => build_builtin_call(builtin, args, ty, span),
+            None => build_datafusion_call(name, args, ty, span),
         }
     }
 
+    /// Lowers a call that stands for syntax which the planner hides from DataFusion, such as CAST or LIKE.
+    fn lower_placeholder_call(
+        &self,
+        expr: &DfExpr,
+        call: &df::ScalarFunction,
+        opaque: &OpaqueUdf,
+    ) -> LoweredExprResult {
+        let lowered = match (&opaque.form, call.args.as_slice()) {
+            (OpaqueOperation::CastDigits { to: DataType::Time, safe, digits }, [input]) => {
+                self.time_with_fraction(input, *digits, *safe, opaque.span)
+            }
+            (OpaqueOperation::Cast { to, safe } | OpaqueOperation::CastDigits { to, safe, .. }, [input]) => {
+                return self.lower_explicit_cast(input, to, *safe, opaque.span);
+            }
+            (OpaqueOperation::Like { .. }, [input, pattern]) => self.like(opaque, input, pattern),
+            (OpaqueOperation::StartsWith, [input, prefix]) => self.starts_with(input, prefix),
+            (OpaqueOperation::Overlaps, [start, end, other_start, other_end]) => {
+                self.overlaps([start, end, other_start, other_end])
+            }
+            (OpaqueOperation::NullIf, [value, other]) => self.null_if(value, other, self.ty(expr)?),
+            _ => {
+                let message = format!("{} with {} arguments is not supported", call.func.name(), call.args.len());
+                return Err(PlannerError::new(message, span_of(expr)));
+            }
+        };
+
+        lowered.map_err(|error| error.or_at(opaque.span))
+    }
+
+    fn lower_explicit_cast(&self, input: &DfExpr, to: &DataType, safe: bool, span: SqlSpan) -> LoweredExprResult {
+        let cast = self.cast(input, to.clone(), safe, span).map_err(|error| error.or_at(span))?;
+        let Some(digits) = self.digits(input) else { return Ok(cast) };
+
+        Ok(match (self.ty(input)?, to) {
+            (from, DataType::String) if from.is_timestamp() => digits::shown(cast, digits),
+            (DataType::Time, DataType::Time) if digits > 0 => digits::whole_second(cast),
+            _ => cast,
+        })
+    }
+
     /// Lowers a field access: `row.field`, `row.field.field` or `map['key']`.
+    #[deprecated(note = "RENAME get_field lower_field_access")]
     fn get_field(&self, args: &[DfExpr]) -> LoweredExprResult {
         let Some((input, path)) = args.split_first() else {
             return Err(PlannerError::new("a field access has no ROW value to read the field from", SqlSpan::UNKNOWN));
@@ -392,11 +407,56 @@ impl ExprLowering<'_> {
     }
 }
 
-fn closed(arrow: &Arrow, what: &str, span: SqlSpan) -> Result<DataType, PlannerError> {
+#[deprecated(note = "RENAME closed convert_arrow_type")]
+fn closed(arrow: &Arrow, expr_name: &str, span: SqlSpan) -> Result<DataType, PlannerError> {
     DataType::from_arrow(arrow)
-        .ok_or_else(|| PlannerError::new(format!("`{what}` has type {arrow}, which is not supported"), span))
+        .ok_or_else(|| PlannerError::new(format!("`{expr_name}` has type {arrow}, which is not supported"), span))
 }
 
+fn build_builtin_call(builtin: Builtin, args: Vec<Expr>, ty: DataType, span: SqlSpan) -> LoweredExprResult {
+    if let Some(op) = operator(builtin) {
+        let [left, right] = two(args);
+        return Ok(Expr::binary(op, left, right, ty));
+    }
+
+    let args = untyped_nulls(builtin, args, &ty);
+    let arg_types: Vec<DataType> = args.iter().map(|arg| arg.ty.clone()).collect();
+    if let Err(accepted) = builtin.result(&arg_types) {
+        let found = arg_types.iter().map(DataType::to_string).collect::<Vec<_>>().join(", ");
+        return Err(PlannerError::new(format!("{} takes {accepted}, not ({found})", builtin.shown()), span));
+    }
+
+    constant::check(builtin, &args, span)?;
+    Ok(Expr::call(builtin.name(), args, ty))
+}
+
+/// Builds a call of one of DataFusion's functions, or the equivalent CASE.
+fn build_datafusion_call(name: &str, mut args: Vec<Expr>, ty: DataType, span: SqlSpan) -> LoweredExprResult {
+    match (name, args.len()) {
+        ("coalesce" | "nvl" | "ifnull", 1..) => Ok(coalesce(args, &ty)),
+        // Only jobs planned with the first version of the planner's rules reach DataFusion's `nullif`; later versions
+        // translate NULLIF themselves.
+        ("nullif", 2) => {
+            let [value, other] = two(args);
+            null_if(value, other, ty).map_err(|message| PlannerError::new(message, span))
+        }
+        ("nvl2", 3) => {
+            let otherwise = to_type(args.remove(2), &ty);
+            let [value, then] = two(args);
+            Ok(Expr::case(vec![(is_not_null(value), to_type(then, &ty))], Some(otherwise), ty))
+        }
+
+        ("regexp_replace", 3 | 4) => {
+            if let Some(pattern) = as_string_literal(&args[1]) {
+                constant::regular(pattern, span)?;
+            }
+            Ok(Expr::call(name, args, ty))
+        }
+        _ => Ok(Expr::call(name, args, ty)),
+    }
+}
+
+#[deprecated(note = "RENAME unsupported unsupported_expr_error")]
 fn unsupported(expr: &DfExpr) -> PlannerError {
     if let DfExpr::ScalarSubquery(_) | DfExpr::OuterReferenceColumn(..) = expr {
         let hint = "accepted: (SELECT MAX(v) FROM u WHERE u.k = t.k) in SELECT, WHERE and HAVING; inside ORDER BY, \
@@ -404,7 +464,7 @@ fn unsupported(expr: &DfExpr) -> PlannerError {
         return PlannerError::new("this subquery is not supported", span_of(expr)).hint(hint);
     }
 
-    let what = match expr {
+    let feature = match expr {
         DfExpr::SimilarTo(_) => "SIMILAR TO",
         DfExpr::AggregateFunction(_) => "an aggregate function outside of SELECT, HAVING and ORDER BY of a GROUP BY",
         DfExpr::WindowFunction(_) => "an OVER window",
@@ -417,20 +477,20 @@ fn unsupported(expr: &DfExpr) -> PlannerError {
         DfExpr::HigherOrderFunction(_) | DfExpr::Lambda(_) | DfExpr::LambdaVariable(_) => "a lambda function",
         other => return PlannerError::new(format!("`{other}` is not supported"), span_of(other)),
     };
-    PlannerError::new(format!("{what} is not supported"), span_of(expr))
+    PlannerError::new(format!("{feature} is not supported"), span_of(expr))
 }
 
 /// Casts both sides to a common type.
+#[deprecated(note = "RENAME alike cast_to_common_type")]
 fn alike(left: Expr, right: Expr, op: &Operator) -> Result<(Expr, Expr), String> {
     if left.ty == right.ty {
         return Ok((left, right));
     }
 
-    let is_null = |expr: &Expr| matches!(expr.kind, ExprKind::Literal(LiteralValue::Null));
-    if is_null(&left) {
+    if is_null_literal(&left) {
         return Ok((to_type(left, &right.ty), right));
     }
-    if is_null(&right) {
+    if is_null_literal(&right) {
         let right = to_type(right, &left.ty);
         return Ok((left, right));
     }
@@ -443,16 +503,25 @@ fn alike(left: Expr, right: Expr, op: &Operator) -> Result<(Expr, Expr), String>
         return Ok((to_type(left, &DataType::Float64), to_type(right, &DataType::Float64)));
     }
 
-    let l = left.ty.to_arrow();
-    let r = right.ty.to_arrow();
-    let common = BinaryTypeCoercer::new(&l, op, &r).get_input_types();
-    let common = common.ok().and_then(|(l, r)| Some((DataType::from_arrow(&l)?, DataType::from_arrow(&r)?)));
-    match common {
-        Some((l, r)) if l == r => Ok((to_type(left, &l), to_type(right, &r))),
-        _ => Err(format!("{} and {} cannot be compared (`{left} {op} {right}`)", left.ty, right.ty)),
+    match find_common_type(&left.ty, op, &right.ty) {
+        Some(common) => Ok((to_type(left, &common), to_type(right, &common))),
+        None => Err(format!("{} and {} cannot be compared (`{left} {op} {right}`)", left.ty, right.ty)),
     }
 }
 
+fn find_common_type(left: &DataType, op: &Operator, right: &DataType) -> Option<DataType> {
+    let (coerced_left, coerced_right) =
+        BinaryTypeCoercer::new(&left.to_arrow(), op, &right.to_arrow()).get_input_types().ok()?;
+
+    let common = DataType::from_arrow(&coerced_left)?;
+    (DataType::from_arrow(&coerced_right)? == common).then_some(common)
+}
+
+fn is_null_literal(expr: &Expr) -> bool {
+    matches!(expr.kind, ExprKind::Literal(LiteralValue::Null))
+}
+
+#[deprecated(note = "RENAME null_if build_null_if")]
 fn null_if(value: Expr, other: Expr, ty: DataType) -> Result<Expr, String> {
     let (left, right) = alike(value.clone(), other, &Operator::Eq)?;
     let equal = Expr::binary(BinaryOp::Eq, left, right, DataType::Boolean);
@@ -461,20 +530,24 @@ fn null_if(value: Expr, other: Expr, ty: DataType) -> Result<Expr, String> {
 }
 
 /// Casts the operands of arithmetic to the result type. Decimals keep their own scales, and times keep their types.
-fn operands(left: Expr, right: Expr, ty: &DataType) -> (Expr, Expr) {
-    let plain = |ty: &DataType| ty.is_numeric() && !matches!(ty, DataType::Decimal { .. });
-    match ty {
-        DataType::Decimal { .. } => {
-            let null = |expr: Expr| if expr.ty == DataType::Null { to_type(expr, ty) } else { expr };
-            (null(left), null(right))
-        }
-        ty if plain(ty) && left.ty != DataType::Date => (to_type(left, ty), to_type(right, ty)),
-        _ => (left, right),
+#[deprecated(note = "RENAME operands cast_arithmetic_operands")]
+fn operands(left: Expr, right: Expr, result_type: &DataType) -> (Expr, Expr) {
+    if matches!(result_type, DataType::Decimal { .. }) {
+        (cast_if_untyped(left, result_type), cast_if_untyped(right, result_type))
+    } else if result_type.is_numeric() && left.ty != DataType::Date {
+        (to_type(left, result_type), to_type(right, result_type))
+    } else {
+        (left, right)
     }
+}
+
+fn cast_if_untyped(expr: Expr, ty: &DataType) -> Expr {
+    if expr.ty == DataType::Null { to_type(expr, ty) } else { expr }
 }
 
 /// Maps a built-in function back to the arithmetic operator that it replaced. The planner substitutes these functions
 /// only to get Flink's result types.
+#[deprecated(note = "RENAME operator as_arithmetic_operator")]
 fn operator(builtin: Builtin) -> Option<BinaryOp> {
     Some(match builtin {
         Builtin::Plus => BinaryOp::Add,
@@ -486,14 +559,17 @@ fn operator(builtin: Builtin) -> Option<BinaryOp> {
     })
 }
 
+#[deprecated(note = "RENAME not build_not")]
 fn not(input: Expr) -> Expr {
     Expr::unary(UnaryOp::Not, input, DataType::Boolean)
 }
 
+#[deprecated(note = "RENAME is_not_null build_is_not_null")]
 fn is_not_null(input: Expr) -> Expr {
     Expr::unary(UnaryOp::IsNotNull, input, DataType::Boolean)
 }
 
+#[deprecated(note = "RENAME coalesce build_coalesce")]
 fn coalesce(mut args: Vec<Expr>, ty: &DataType) -> Expr {
     let last = args.pop().map(|last| to_type(last, ty));
     if args.is_empty() {
@@ -503,11 +579,13 @@ fn coalesce(mut args: Vec<Expr>, ty: &DataType) -> Expr {
     Expr::case(branches, last, ty.clone())
 }
 
+#[deprecated(note = "RENAME two expect_two_args")]
 fn two(args: Vec<Expr>) -> [Expr; 2] {
     args.try_into().expect("the caller has counted the arguments")
 }
 
 /// Gives untyped NULL arguments the type `ty`, in functions whose arguments must all have the same type.
+#[deprecated(note = "RENAME untyped_nulls unify_argument_types")]
 fn untyped_nulls(builtin: Builtin, args: Vec<Expr>, ty: &DataType) -> Vec<Expr> {
     let item = match (builtin, ty) {
         (Builtin::Greatest | Builtin::Least, ty) => ty,

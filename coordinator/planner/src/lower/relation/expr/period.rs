@@ -8,48 +8,62 @@ use datafusion_expr::{Expr as DfExpr, Operator};
 use ef_proto::expr::{BinaryOp, Expr};
 use ef_proto::schema::DataType;
 
+#[deprecated(note = "RENAME same_type cast_bounds_to_common_type")]
 fn same_type(left: Expr, right: Expr, op: &Operator) -> Result<(Expr, Expr), PlannerError> {
     alike(left, right, op).map_err(|error| PlannerError::new(error, SqlSpan::UNKNOWN))
 }
 
-fn compared(op: BinaryOp, df_op: Operator, left: Expr, right: Expr) -> LoweredExprResult {
-    let (left, right) = same_type(left, right, &df_op)?;
-    Ok(Expr::binary(op, left, right, DataType::Boolean))
+fn build_at_or_after(left: Expr, right: Expr) -> LoweredExprResult {
+    let (left, right) = same_type(left, right, &Operator::GtEq)?;
+    Ok(Expr::binary(BinaryOp::GtEq, left, right, DataType::Boolean))
+}
+
+fn is_point_in_time(ty: &DataType) -> bool {
+    ty.is_timestamp() || matches!(ty, DataType::Date | DataType::Time | DataType::Null)
+}
+
+struct Period {
+    start: Expr,
+    end: Expr,
 }
 
 impl ExprLowering<'_> {
+    #[deprecated(note = "RENAME overlaps lower_overlaps")]
     pub fn overlaps(&self, args: [&DfExpr; 4]) -> LoweredExprResult {
         let first = self.period(args[0], args[1])?;
         let second = self.period(args[2], args[3])?;
-        let one = compared(BinaryOp::GtEq, Operator::GtEq, first.1, second.0)?;
-        let other = compared(BinaryOp::GtEq, Operator::GtEq, second.1, first.0)?;
-        Ok(one.and(other))
+
+        let first_reaches_second = build_at_or_after(first.end, second.start)?;
+        let second_reaches_first = build_at_or_after(second.end, first.start)?;
+        Ok(first_reaches_second.and(second_reaches_first))
     }
 
     /// The earlier and the later bound of a period. If one is NULL, Flink treats the second as the earlier one.
-    fn period(&self, one: &DfExpr, other: &DfExpr) -> Result<(Expr, Expr), PlannerError> {
-        let one = self.expr(one)?;
-        let mut other = self.expr(other)?;
-        let moment =
-            |ty: &DataType| ty.is_timestamp() || matches!(ty, DataType::Date | DataType::Time | DataType::Null);
-        if !moment(&one.ty) || !moment(&other.ty) && other.ty != DataType::Interval {
+    #[deprecated(note = "RENAME period lower_period")]
+    fn period(&self, first: &DfExpr, second: &DfExpr) -> Result<Period, PlannerError> {
+        let first = self.expr(first)?;
+        let mut second = self.expr(second)?;
+        let is_supported =
+            is_point_in_time(&first.ty) && (is_point_in_time(&second.ty) || second.ty == DataType::Interval);
+        if !is_supported {
             let error = PlannerError::new(
-                format!("a period from {} to {} is not supported", one.ty, other.ty),
+                format!("a period from {} to {} is not supported", first.ty, second.ty),
                 SqlSpan::UNKNOWN,
             );
             return Err(error.hint("accepted: (time, time), (time, INTERVAL '1' HOUR)"));
         }
 
-        if other.ty == DataType::Interval {
-            let ty = one.ty.clone();
-            other = Expr::binary(BinaryOp::Add, one.clone(), other, ty);
+        if second.ty == DataType::Interval {
+            let ty = first.ty.clone();
+            second = Expr::binary(BinaryOp::Add, first.clone(), second, ty);
         }
 
         // Cast both bounds to the more precise type, so that neither is truncated.
-        let (one, other) = same_type(one, other, &Operator::LtEq)?;
-        let in_order = Expr::binary(BinaryOp::LtEq, one.clone(), other.clone(), DataType::Boolean);
-        let either =
-            |yes: &Expr, no: &Expr| Expr::case(vec![(in_order.clone(), yes.clone())], Some(no.clone()), yes.ty.clone());
-        Ok((either(&one, &other), either(&other, &one)))
+        let (first, second) = same_type(first, second, &Operator::LtEq)?;
+        let in_order = Expr::binary(BinaryOp::LtEq, first.clone(), second.clone(), DataType::Boolean);
+        Ok(Period {
+            start: Expr::case(vec![(in_order.clone(), first.clone())], Some(second.clone()), first.ty.clone()),
+            end: Expr::case(vec![(in_order, second.clone())], Some(first), second.ty),
+        })
     }
 }

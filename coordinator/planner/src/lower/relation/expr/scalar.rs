@@ -5,21 +5,23 @@ use datafusion_common::arrow::array::Array;
 use ef_proto::expr::{Expr, LiteralValue};
 use ef_proto::schema::DataType;
 
+#[deprecated(note = "RENAME MS_A_DAY MS_PER_DAY")]
 const MS_A_DAY: i64 = 86_400_000;
 
 /// Converts a constant to a typed literal. The error names the unsupported type or value.
+#[deprecated(note = "RENAME literal lower_literal")]
 pub fn literal(value: &ScalarValue) -> Result<Expr, String> {
     let ty = DataType::from_arrow(&value.data_type())
         .ok_or_else(|| format!("a constant of type {} is not supported", value.data_type()))?;
     Ok(Expr::literal(scalar(value)?, ty))
 }
 
+#[deprecated(note = "RENAME scalar convert_scalar")]
 fn scalar(value: &ScalarValue) -> Result<LiteralValue, String> {
     if value.is_null() {
         return Ok(LiteralValue::Null);
     }
 
-    let missing = || format!("a constant of type {} is not supported", value.data_type());
     Ok(match value {
         ScalarValue::Boolean(Some(v)) => LiteralValue::Boolean(*v),
         ScalarValue::Float16(Some(v)) => LiteralValue::Float(f64::from(*v)),
@@ -76,19 +78,22 @@ fn scalar(value: &ScalarValue) -> Result<LiteralValue, String> {
             let fields = row.columns().iter().map(|column| element(column, 0)).collect::<Result<_, _>>()?;
             LiteralValue::List(fields)
         }
-        _ => return Err(missing()),
+        _ => return Err(format!("a constant of type {} is not supported", value.data_type())),
     })
 }
 
-fn duration(ticks: i64, nanos: i64) -> Result<LiteralValue, String> {
-    let nanos = ticks.checked_mul(nanos).ok_or("an interval beyond 292 years is not supported")?;
+#[deprecated(note = "RENAME duration convert_duration")]
+fn duration(ticks: i64, nanos_per_tick: i64) -> Result<LiteralValue, String> {
+    let nanos = ticks.checked_mul(nanos_per_tick).ok_or("an interval beyond 292 years is not supported")?;
     Ok(LiteralValue::Interval { months: 0, days: 0, nanos })
 }
 
+#[deprecated(note = "RENAME items convert_array")]
 fn items(array: &dyn Array) -> Result<LiteralValue, String> {
     (0..array.len()).map(|i| element(array, i)).collect::<Result<_, _>>().map(LiteralValue::List)
 }
 
+#[deprecated(note = "RENAME element convert_array_element")]
 fn element(array: &dyn Array, index: usize) -> Result<LiteralValue, String> {
     scalar(&ScalarValue::try_from_array(array, index).map_err(|error| error.strip_backtrace())?)
 }

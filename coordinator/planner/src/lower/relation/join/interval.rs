@@ -4,69 +4,103 @@ use ef_proto::expr::{BinaryOp, Expr, ExprKind, LiteralValue};
 use ef_proto::plan::JoinInterval;
 use ef_proto::schema::DataType;
 
+#[deprecated(note = "RENAME NANOS NANOS_PER_MS")]
 const NANOS: i128 = 1_000_000;
+#[deprecated(note = "RENAME DAY_NANOS NANOS_PER_DAY")]
 const DAY_NANOS: i128 = 86_400_000 * NANOS;
 
 /// The bounds that an interval join's condition puts on the left row's time minus the right row's time, in ns.
-#[derive(Default)]
 struct TimeDifferenceBounds {
-    least: Option<i128>,
-    most: Option<i128>,
+    left_column: usize,
+    right_column: usize,
+    min_ns: Option<i128>,
+    max_ns: Option<i128>,
 }
 
-/// The range of the left row's time minus the right row's time that the join conditions allow. `times` lists the event
-/// time columns; the right side's columns begin at index `width`.
-pub fn interval(conditions: &[Expr], times: &[usize], width: usize) -> Option<JoinInterval> {
-    let mut all: Vec<((usize, usize), TimeDifferenceBounds)> = Vec::new();
-    conditions.iter().for_each(|condition| read(condition, times, width, &mut all));
-    let found = all.into_iter().find_map(|(columns, bounds)| Some((columns, bounds.least?, bounds.most?)));
-    let ((left, right), least, most) = found.filter(|(_, least, most)| least <= most)?;
+/// The range of the left row's time minus the right row's time that the join conditions allow. The right side's columns
+/// begin at index `left_width`.
+#[deprecated(note = "RENAME interval derive_join_interval")]
+pub fn interval(conditions: &[Expr], time_columns: &[usize], left_width: usize) -> Option<JoinInterval> {
+    let mut all_bounds = Vec::new();
+    for condition in conditions {
+        collect_time_bounds(condition, time_columns, left_width, &mut all_bounds);
+    }
+
+    let (bounds, min_ns, max_ns) =
+        all_bounds.iter().find_map(|bounds| Some((bounds, bounds.min_ns?, bounds.max_ns?)))?;
+    if min_ns > max_ns {
+        return None;
+    }
 
     // Event time has millisecond precision, so round the bounds outwards.
-    let least_ms = least.div_euclid(NANOS);
-    let most_ms = -(-most).div_euclid(NANOS);
+    let min_ms = min_ns.div_euclid(NANOS);
+    let max_ms = -(-max_ns).div_euclid(NANOS);
     Some(JoinInterval {
-        left_time: left,
-        right_time: right - width,
-        least_ms: i64::try_from(least_ms).ok()?,
-        most_ms: i64::try_from(most_ms).ok()?,
+        left_time: bounds.left_column,
+        right_time: bounds.right_column - left_width,
+        least_ms: i64::try_from(min_ms).ok()?,
+        most_ms: i64::try_from(max_ms).ok()?,
         awaits_horizon: false,
     })
 }
 
-fn read(condition: &Expr, times: &[usize], width: usize, into: &mut Vec<((usize, usize), TimeDifferenceBounds)>) {
-    let ExprKind::Binary { op, left, right } = &condition.kind else { return };
-    if *op == BinaryOp::And {
-        read(left, times, width, into);
-        read(right, times, width, into);
+/// Keeps in `all_bounds` the tightest bounds for each pair of time columns.
+fn collect_time_bounds(
+    condition: &Expr,
+    time_columns: &[usize],
+    left_width: usize,
+    all_bounds: &mut Vec<TimeDifferenceBounds>,
+) {
+    if let ExprKind::Binary { op: BinaryOp::And, left, right } = &condition.kind {
+        collect_time_bounds(left, time_columns, left_width, all_bounds);
+        collect_time_bounds(right, time_columns, left_width, all_bounds);
         return;
     }
 
-    let time = |expr| shifted(expr).filter(|(column, _)| times.contains(column));
-    let (Some((a, a_ns)), Some((b, b_ns))) = (time(left), time(right)) else { return };
-    // Turn the comparison into a bound on the time difference: a + a_ns ≤ b + b_ns means that a - b is at most b_ns - a_ns.
-    let (below, above) = match op {
-        BinaryOp::Lt | BinaryOp::LtEq => (true, false),
-        BinaryOp::Gt | BinaryOp::GtEq => (false, true),
-        BinaryOp::Eq => (true, true),
-        _ => return,
+    let Some(new) = parse_time_comparison(condition, time_columns, left_width) else { return };
+    match all_bounds.iter_mut().find(|old| old.left_column == new.left_column && old.right_column == new.right_column) {
+        Some(old) => {
+            old.min_ns = old.min_ns.max(new.min_ns);
+            old.max_ns = old.max_ns.into_iter().chain(new.max_ns).min();
+        }
+        None => all_bounds.push(new),
+    }
+}
+
+/// None unless the condition compares a time column of one side with one of the other.
+fn parse_time_comparison(condition: &Expr, time_columns: &[usize], left_width: usize) -> Option<TimeDifferenceBounds> {
+    let ExprKind::Binary { op, left, right } = &condition.kind else { return None };
+    let (first, first_offset_ns) = shifted(left)?;
+    let (second, second_offset_ns) = shifted(right)?;
+    if !time_columns.contains(&first) || !time_columns.contains(&second) {
+        return None;
+    }
+
+    // `first + a <= second + b` means that `first - second` is at most `b - a`.
+    let difference_ns = second_offset_ns - first_offset_ns;
+    let (min_ns, max_ns) = match op {
+        BinaryOp::Lt | BinaryOp::LtEq => (None, Some(difference_ns)),
+        BinaryOp::Gt | BinaryOp::GtEq => (Some(difference_ns), None),
+        BinaryOp::Eq => (Some(difference_ns), Some(difference_ns)),
+        _ => return None,
     };
 
-    let (columns, most, least) = match (a < width, b < width) {
-        (true, false) => ((a, b), below.then_some(b_ns - a_ns), above.then_some(b_ns - a_ns)),
-        (false, true) => ((b, a), above.then_some(a_ns - b_ns), below.then_some(a_ns - b_ns)),
-        _ => return,
-    };
-    let at = into.iter().position(|(known, _)| *known == columns).unwrap_or_else(|| {
-        into.push((columns, TimeDifferenceBounds::default()));
-        into.len() - 1
-    });
-    let bounds = &mut into[at].1;
-    bounds.least = bounds.least.max(least);
-    bounds.most = bounds.most.into_iter().chain(most).min();
+    if first < left_width && second >= left_width {
+        Some(TimeDifferenceBounds { left_column: first, right_column: second, min_ns, max_ns })
+    } else if second < left_width && first >= left_width {
+        Some(TimeDifferenceBounds {
+            left_column: second,
+            right_column: first,
+            min_ns: max_ns.map(|ns| -ns),
+            max_ns: min_ns.map(|ns| -ns),
+        })
+    } else {
+        None
+    }
 }
 
 /// Matches `column ± interval`, and returns the column and the offset in ns.
+#[deprecated(note = "RENAME shifted as_column_with_offset_ns")]
 fn shifted(expr: &Expr) -> Option<(usize, i128)> {
     match &expr.kind {
         ExprKind::Column(column) => Some((*column, 0)),
@@ -74,26 +108,27 @@ fn shifted(expr: &Expr) -> Option<(usize, i128)> {
         ExprKind::Cast { input, .. } => {
             let from = &input.ty;
             let to = &expr.ty;
-            let same = matches!(
+            let changes_only_precision = matches!(
                 (from, to),
                 (DataType::Timestamp(_), DataType::Timestamp(_))
                     | (DataType::TimestampLtz(_), DataType::TimestampLtz(_))
             );
-            if same { shifted(input) } else { None }
+            if changes_only_precision { shifted(input) } else { None }
         }
         ExprKind::Binary { op: op @ (BinaryOp::Add | BinaryOp::Sub), left, right } => {
-            let (time, by) = match (nanos(left), nanos(right)) {
-                (None, Some(by)) => (left, by),
-                (Some(by), None) if *op == BinaryOp::Add => (right, by),
+            let (time, interval_ns) = match (nanos(left), nanos(right)) {
+                (None, Some(interval_ns)) => (left, interval_ns),
+                (Some(interval_ns), None) if *op == BinaryOp::Add => (right, interval_ns),
                 _ => return None,
             };
-            let (column, before) = shifted(time)?;
-            Some((column, if *op == BinaryOp::Add { before + by } else { before - by }))
+            let (column, offset_ns) = shifted(time)?;
+            Some((column, if *op == BinaryOp::Add { offset_ns + interval_ns } else { offset_ns - interval_ns }))
         }
         _ => None,
     }
 }
 
+#[deprecated(note = "RENAME nanos interval_literal_ns")]
 fn nanos(expr: &Expr) -> Option<i128> {
     match expr.kind {
         ExprKind::Literal(LiteralValue::Interval { months: 0, days, nanos }) => {

@@ -7,7 +7,7 @@
 use super::side;
 use crate::logical::catalog::{CatalogTable, ColumnKind};
 use crate::logical::lookup::LookupSource;
-use crate::lower::graph::columns::{below, column_of};
+use crate::lower::graph::columns::{below, build_equality, column_of};
 use crate::lower::relation::expr::{self, to_type};
 use crate::lower::relation::rel::{PendingRelation, ProjectionBuilder};
 use crate::lower::relation::{RelationLowering, fields};
@@ -16,7 +16,7 @@ use crate::text::error::{PlannerError, SqlSpan};
 use datafusion_common::{DFSchema, JoinType, NullEquality};
 use datafusion_expr::{Join, LogicalPlan, TableScan};
 use ef_proto::connector::lookup::{LookupConnector, LookupOptions};
-use ef_proto::connector::{CommonTableOptions, DeferredOptions, OptionError};
+use ef_proto::connector::{CommonTableOptions, DeferredOptions, OptionError, TableFormat};
 use ef_proto::expr::{BinaryOp, Expr, ExprKind, LiteralValue, UnaryOp};
 use ef_proto::plan::{JoinKind, LookupJoin, LookupKey, LookupKeyValue, OperatorKind};
 use ef_proto::schema::{DataType, Field, Schema};
@@ -33,7 +33,9 @@ pub struct LookupSide {
     filters: Vec<Expr>,
 }
 
-/// The right side of a join if it is a lookup table, including filters and projections that the optimizer has put on top of it.
+/// The right side of a join if it is a lookup table, including filters and projections that the optimizer has put on
+/// top of it.
+#[deprecated(note = "RENAME right find_lookup_side")]
 pub fn right(plan: &LogicalPlan) -> Result<Option<LookupSide>, PlannerError> {
     match plan {
         LogicalPlan::TableScan(scan) => match scan.source.downcast_ref::<LookupSource>() {
@@ -49,9 +51,11 @@ pub fn right(plan: &LogicalPlan) -> Result<Option<LookupSide>, PlannerError> {
         }
         LogicalPlan::Projection(projection) => {
             let Some(mut side) = right(&projection.input)? else { return Ok(None) };
-            let lowered = projection.expr.iter().map(|expr| expr::lower(expr, projection.input.schema()));
-            let lowered = lowered.map(|expr| Ok(expr?.substitute(&side.columns)));
-            side.columns = lowered.collect::<Result<_, PlannerError>>()?;
+            side.columns = projection
+                .expr
+                .iter()
+                .map(|expr| Ok(expr::lower(expr, projection.input.schema())?.substitute(&side.columns)))
+                .collect::<Result<_, PlannerError>>()?;
             side.names = fields(&projection.schema);
             Ok(Some(side))
         }
@@ -59,40 +63,40 @@ pub fn right(plan: &LogicalPlan) -> Result<Option<LookupSide>, PlannerError> {
     }
 }
 
+fn unreadable_column_error(table: &CatalogTable, field: &Field, column_kind: &str) -> PlannerError {
+    let message = format!("column `{}` of table `{}`, which is looked up, is {column_kind}", field.name, table.name);
+    PlannerError::new(message, table.span)
+        .hint("accepted: physical columns, and columns computed from physical columns")
+}
+
 impl LookupSide {
+    #[deprecated(note = "RENAME scan from_scan")]
     fn scan(scan: &TableScan, table: &Arc<CatalogTable>) -> Result<LookupSide, PlannerError> {
         let physical = table.physical();
         let metadata = table.metadata().into_iter().map(|(field, _)| field);
         let readable = Schema::new(physical.fields.iter().cloned().chain(metadata).collect());
-        let scope = DFSchema::try_from(readable.to_arrow().as_ref().clone()).map_err(datafusion)?;
-        let all: Vec<usize> = (0..table.columns.len()).collect();
+        let readable_schema = DFSchema::try_from(readable.to_arrow().as_ref().clone()).map_err(datafusion)?;
+        let all_columns: Vec<usize> = (0..table.columns.len()).collect();
         let mut columns = Vec::new();
         let mut names = Vec::new();
 
-        for at in scan.projection.as_ref().unwrap_or(&all) {
-            let column = &table.columns[*at];
+        for column_index in scan.projection.as_ref().unwrap_or(&all_columns) {
+            let column = &table.columns[*column_index];
             let field = &column.field;
-            let wrong = |what: &str| {
-                let message =
-                    format!("column `{}` of table `{}`, which is looked up, is {what}", field.name, table.name);
-                PlannerError::new(message, table.span)
-                    .hint("accepted: physical columns, and columns computed from physical columns")
-            };
-
             columns.push(match &column.kind {
                 ColumnKind::Physical => {
                     let index = physical.index_of(&field.name).expect("declared by the same table");
                     Expr::column(index, field.ty.clone())
                 }
                 ColumnKind::Computed { expr, .. } => {
-                    let computed = expr::lower(expr, &scope).map_err(|error| error.or_at(table.span))?;
+                    let computed = expr::lower(expr, &readable_schema).map_err(|error| error.or_at(table.span))?;
                     if !below(&computed, physical.len()) {
-                        return Err(wrong("computed from METADATA"));
+                        return Err(unreadable_column_error(table, field, "computed from METADATA"));
                     }
                     to_type(computed, &field.ty)
                 }
-                ColumnKind::Metadata { .. } => return Err(wrong("METADATA")),
-                ColumnKind::Proctime => return Err(wrong("PROCTIME()")),
+                ColumnKind::Metadata { .. } => return Err(unreadable_column_error(table, field, "METADATA")),
+                ColumnKind::Proctime => return Err(unreadable_column_error(table, field, "PROCTIME()")),
             });
             names.push(field.clone());
         }
@@ -100,7 +104,27 @@ impl LookupSide {
     }
 }
 
+/// The condition of a lookup join.
+struct LookupCondition {
+    /// The equalities on the table's columns.
+    keys: Vec<KeyComparison>,
+    /// The other conditions, over the combined row.
+    residual: Vec<Expr>,
+    /// The number of the left side's columns in the combined row.
+    left_width: usize,
+}
+
+/// The parsed options of a lookup table.
+struct LookupTableOptions {
+    connector: LookupConnector,
+    format: Option<TableFormat>,
+    lookup: LookupOptions,
+    common: CommonTableOptions,
+    deferred: DeferredOptions,
+}
+
 /// An equality condition on a column of a lookup join's table, which can become part of the lookup key.
+#[derive(Clone)]
 struct KeyComparison {
     /// The index of the compared column among the lookup table's physical columns.
     column: usize,
@@ -109,259 +133,328 @@ struct KeyComparison {
 }
 
 impl RelationLowering<'_> {
+    #[deprecated(note = "RENAME lookup_join lower_lookup_join")]
     pub fn lookup_join(&mut self, join: &Join, right: LookupSide) -> Result<PendingRelation, PlannerError> {
         let span = side::span(join);
         let kind = match join.join_type {
             JoinType::Inner => JoinKind::Inner,
             JoinType::Left => JoinKind::Left,
             other => {
-                return Err(PlannerError::new(
-                    format!("a {other} join with FOR SYSTEM_TIME AS OF is not supported"),
-                    span,
-                )
-                .hint("accepted: JOIN, LEFT JOIN"));
+                let message = format!("a {other} join with FOR SYSTEM_TIME AS OF is not supported");
+                return Err(PlannerError::new(message, span).hint("accepted: JOIN, LEFT JOIN"));
             }
         };
-        let mut left = self.rows(&join.left)?;
+
+        let left = self.rows(&join.left)?;
         if join.null_equality == NullEquality::NullEqualsNull {
             return Err(
                 PlannerError::new("a lookup on IS NOT DISTINCT FROM is not supported", span).hint("accepted: =")
             );
         }
-        let visible = left.columns.len();
-        let (compared, mut residual) = comparisons(join, &right, visible)?;
 
-        let table = right.table.clone();
-        let physical = table.physical();
-        let fail = |error: OptionError| table.option_error(error);
-        let mut given = DeferredOptions::new(&table.name, &table.options, &physical, &[]);
-        let capacity = self.settings.lookup_capacity;
-        let timeout_ms = self.settings.lookup_timeout_ms;
-        let parsed = given.sample(|given, options| {
-            let (connector, format) = ef_connectors::parse_lookup(given, options)?;
-            Ok((connector, format, LookupOptions::parse(options, capacity, timeout_ms)?))
-        });
-        let ((connector, format, lookup), mut options) = parsed.map_err(fail)?;
-        let common = CommonTableOptions::parse(&mut options).map_err(fail)?;
-        options.finish().map_err(fail)?;
+        let table = &right.table;
+        let mut condition = split_lookup_condition(join, &right, left.columns.len())?;
+        let options = self.parse_lookup_options(table).map_err(|error| table.option_error(error))?;
+        condition.retain_connector_keys(&options.connector, table).map_err(|error| error.or_at(span))?;
+        check_connector_reads_value_columns(table, &options, &condition.keys)?;
 
-        let chosen = keys(&connector, &table, &compared, &residual, visible).map_err(|error| error.or_at(span))?;
-        for (_, other) in compared.iter().enumerate().filter(|(i, _)| !chosen.contains(i)) {
-            let column = Expr::column(visible + other.column, other.value.ty.clone());
-            residual.push(Expr::binary(BinaryOp::Eq, other.value.clone(), column, DataType::Boolean));
-        }
-        let is_key = |at: usize| chosen.iter().any(|i| compared[*i].column == at);
-        let values = physical.fields.iter().enumerate().filter(|(at, _)| !is_key(*at)).map(|(_, field)| field.clone());
-        connector.fits(format.as_ref(), &Schema::new(values.collect())).map_err(|what| {
-            PlannerError::new(format!("table `{}`: {what}", table.name), table.place_of("connector"))
+        self.add_lookup_join(kind, left, right, condition, options)
+    }
+
+    fn parse_lookup_options(&self, table: &CatalogTable) -> Result<LookupTableOptions, OptionError> {
+        let mut deferred = DeferredOptions::new(&table.name, &table.options, &table.physical(), &[]);
+        let ((connector, format, lookup), mut remaining) = deferred.sample(|deferred, options| {
+            let (connector, format) = ef_connectors::parse_lookup(deferred, options)?;
+            let lookup = LookupOptions::parse(options, self.settings.lookup_capacity, self.settings.lookup_timeout_ms)?;
+            Ok((connector, format, lookup))
         })?;
 
-        let mut read = ProjectionBuilder::of(&left);
-        let mut lookup_keys = Vec::with_capacity(chosen.len());
-        for i in &chosen {
-            let KeyComparison { column, value } = &compared[*i];
-            let field = physical.fields[*column].clone();
-            let value = match &value.kind {
-                ExprKind::Literal(scalar) => LookupKeyValue::Constant(scalar.clone()),
-                _ => LookupKeyValue::Column(read.place(value.clone(), "lookup key")),
-            };
-            lookup_keys.push(LookupKey { field, value });
+        let common = CommonTableOptions::parse(&mut remaining)?;
+        remaining.finish()?;
+        Ok(LookupTableOptions { connector, format, lookup, common, deferred })
+    }
+
+    fn add_lookup_join(
+        &mut self,
+        kind: JoinKind,
+        mut left: PendingRelation,
+        mut right: LookupSide,
+        condition: LookupCondition,
+        options: LookupTableOptions,
+    ) -> Result<PendingRelation, PlannerError> {
+        let mut physical = right.table.physical();
+        let keys = self.materialize_lookup_keys(&mut left, &condition.keys, &physical)?;
+
+        if kind == JoinKind::Left {
+            let first_key = physical.column(condition.keys[0].column);
+            right.columns = right.columns.into_iter().map(|column| null_unless_matched(column, &first_key)).collect();
+            physical.fields.iter_mut().chain(&mut right.names).for_each(|field| field.nullable = true);
         }
-        left.project(read.exprs, read.names, &mut self.graph)?;
-        left.make(&mut self.graph)?;
-        let width = left.base.len();
 
-        // In a LEFT lookup join, the table's computed columns must be NULL if no row matches. A NULL key column shows
-        // that none did.
-        let first_key = compared[chosen[0]].column;
-        let guarded = |column: Expr| match column.kind {
-            ExprKind::Column(_) => column,
-            _ if kind == JoinKind::Inner => column,
-            _ => {
-                let ty = column.ty.clone();
-                let there = Expr::unary(UnaryOp::IsNotNull, physical.column(first_key), DataType::Boolean);
-                Expr::case(vec![(there, column)], None, ty)
-            }
-        };
-        let columns: Vec<Expr> = right.columns.into_iter().map(guarded).collect();
-        let filtered = residual.iter().flat_map(Expr::columns).filter_map(|at| at.checked_sub(visible));
-        let used: BTreeSet<usize> = columns.iter().flat_map(Expr::columns).chain(filtered).collect();
-        let used: Vec<usize> = used.into_iter().collect();
-        let place = |at: usize| width + used.binary_search(&at).expect("used");
-        let nullable = |field: &Field| field.nullable || kind == JoinKind::Left;
-        let fields = used.iter().map(|at| &physical.fields[*at]);
-        let fields = fields.map(|field| Field { nullable: nullable(field), ..field.clone() });
-        let right_schema = Schema::new(fields.collect());
-        let to = |at: usize| if at < visible { at } else { place(at - visible) };
-        let filter = residual.into_iter().map(|expr| expr.map_columns(&to)).reduce(Expr::and);
+        // The operator's output has the left input's columns, including the computed keys, then the fetched columns.
+        let fetched_columns = list_fetched_columns(&right, &condition);
+        let fetched_schema = Schema::new(fetched_columns.iter().map(|index| physical.fields[*index].clone()).collect());
+        let schema = Schema::new(left.base.fields.iter().chain(&fetched_schema.fields).cloned().collect());
+        let input_width = left.base.len();
+        let output_index =
+            |table_column: usize| input_width + fetched_columns.binary_search(&table_column).expect("used");
 
-        let schema = Schema::new(left.base.fields.iter().chain(&right_schema.fields).cloned().collect());
-        let node = OperatorKind::LookupJoin(LookupJoin {
-            table: table.name.clone(),
-            connector,
-            format,
-            options: lookup,
+        let LookupCondition { residual, left_width, .. } = condition;
+        let filter = residual
+            .into_iter()
+            .map(|expr| {
+                expr.map_columns(&|index| if index < left_width { index } else { output_index(index - left_width) })
+            })
+            .reduce(Expr::and);
+
+        let operator = OperatorKind::LookupJoin(LookupJoin {
+            table: right.table.name.clone(),
+            connector: options.connector,
+            format: options.format,
+            options: options.lookup,
             kind,
-            keys: lookup_keys,
-            right: right_schema,
+            keys,
+            right: fetched_schema,
             filter,
-            row_key: if left.changelog { (0..width).collect() } else { Vec::new() },
-            ttl_ms: self.ttl_ms(&left).filter(|_| left.changelog),
+            row_key: if left.changelog { (0..input_width).collect() } else { Vec::new() },
+            ttl_ms: if left.changelog { self.ttl_ms(&left) } else { None },
         });
-        let port = self.graph.add(node, vec![left.ports.clone()], schema.clone(), left.changelog);
-        self.graph.give(port, given);
-        if !common.constraint.is_any() {
-            self.places.insert(port.node, common.constraint);
+        let port = self.graph.add(operator, vec![left.ports.clone()], schema.clone(), left.changelog);
+        self.graph.give(port, options.deferred);
+        if !options.common.constraint.is_any() {
+            self.places.insert(port.node, options.common.constraint);
         }
-        let mut out = PendingRelation::of(vec![port], schema, left.changelog);
-        out.roles[..left.roles.len()].copy_from_slice(&left.roles);
-        out.windowing = left.windowing;
-        out.carry = left.carry;
-        let lefts = (0..visible).map(|at| out.base.column(at));
-        out.columns = lefts.chain(columns.into_iter().map(|expr| expr.map_columns(&place))).collect();
-        let rights = right.names.into_iter().map(|name| Field { nullable: nullable(&name), ..name });
-        out.names = left.names.into_iter().take(visible).chain(rights).collect();
-        Ok(out)
+
+        let mut output = PendingRelation::of(vec![port], schema, left.changelog);
+        output.inherit_time_attributes(&left);
+        output.carry = left.carry;
+        output.select_base_columns(0..left_width);
+        output.columns.extend(right.columns.into_iter().map(|expr| expr.map_columns(&output_index)));
+        output.names = left.names.into_iter().take(left_width).chain(right.names).collect();
+        Ok(output)
+    }
+
+    /// Computes the values of the keys that are not constant, as further columns of the left input.
+    fn materialize_lookup_keys(
+        &mut self,
+        left: &mut PendingRelation,
+        comparisons: &[KeyComparison],
+        table_schema: &Schema,
+    ) -> Result<Vec<LookupKey>, PlannerError> {
+        let mut projection = ProjectionBuilder::of(left);
+        let mut keys = Vec::with_capacity(comparisons.len());
+        for comparison in comparisons {
+            let value = match &comparison.value.kind {
+                ExprKind::Literal(constant) => LookupKeyValue::Constant(constant.clone()),
+                _ => LookupKeyValue::Column(projection.place(comparison.value.clone(), "lookup key")),
+            };
+            keys.push(LookupKey { field: table_schema.fields[comparison.column].clone(), value });
+        }
+
+        left.materialize_projection(projection, &mut self.graph)?;
+        Ok(keys)
     }
 }
 
+/// Checks that the connector and the format can return the columns outside the key.
+fn check_connector_reads_value_columns(
+    table: &CatalogTable,
+    options: &LookupTableOptions,
+    keys: &[KeyComparison],
+) -> Result<(), PlannerError> {
+    let value_fields = table
+        .physical()
+        .fields
+        .into_iter()
+        .enumerate()
+        .filter(|(index, _)| keys.iter().all(|key| key.column != *index))
+        .map(|(_, field)| field)
+        .collect();
+
+    options
+        .connector
+        .fits(options.format.as_ref(), &Schema::new(value_fields))
+        .map_err(|reason| PlannerError::new(format!("table `{}`: {reason}", table.name), table.place_of("connector")))
+}
+
+/// In a LEFT lookup join, the table's computed columns must be NULL if no row matches. A NULL key column shows that
+/// none did.
+fn null_unless_matched(column: Expr, key_column: &Expr) -> Expr {
+    if matches!(column.kind, ExprKind::Column(_)) {
+        return column;
+    }
+
+    let ty = column.ty.clone();
+    let has_match = Expr::unary(UnaryOp::IsNotNull, key_column.clone(), DataType::Boolean);
+    Expr::case(vec![(has_match, column)], None, ty)
+}
+
+/// The physical columns of the table that the query or the residual condition reads, in ascending order.
+fn list_fetched_columns(right: &LookupSide, condition: &LookupCondition) -> Vec<usize> {
+    let filtered =
+        condition.residual.iter().flat_map(Expr::columns).filter_map(|index| index.checked_sub(condition.left_width));
+    let fetched: BTreeSet<usize> = right.columns.iter().flat_map(Expr::columns).chain(filtered).collect();
+    fetched.into_iter().collect()
+}
+
 /// Splits the join condition into equalities on the table's columns and the remaining conditions.
-fn comparisons(
-    join: &Join,
-    right: &LookupSide,
-    visible: usize,
-) -> Result<(Vec<KeyComparison>, Vec<Expr>), PlannerError> {
-    let shifted = |expr: Expr| expr.map_columns(&|at| visible + at);
-    let mut compared = Vec::new();
+fn split_lookup_condition(join: &Join, right: &LookupSide, left_width: usize) -> Result<LookupCondition, PlannerError> {
+    let mut keys = Vec::new();
     let mut conjuncts = Vec::new();
-    for (l, r) in &join.on {
-        let value = expr::lower(l, join.left.schema())?;
-        let r = expr::lower(r, join.right.schema())?.substitute(&right.columns);
-        let value = to_type(value, &r.ty);
-        match column_of(&r) {
-            Some(column) => compared.push(KeyComparison { column, value }),
-            None => conjuncts.push(Expr::binary(BinaryOp::Eq, value, shifted(r), DataType::Boolean)),
+    for (left_expr, right_expr) in &join.on {
+        let left_key = expr::lower(left_expr, join.left.schema())?;
+        let right_key = expr::lower(right_expr, join.right.schema())?.substitute(&right.columns);
+        let value = to_type(left_key, &right_key.ty);
+        match column_of(&right_key) {
+            Some(column) => keys.push(KeyComparison { column, value }),
+            None => conjuncts.push(build_equality(value, shift_column_indices(right_key, left_width))),
         }
     }
 
-    right.filters.iter().for_each(|filter| split(shifted(filter.clone()), &mut conjuncts));
-    if let Some(filter) = &join.filter {
-        let mut joined = join.left.schema().as_ref().clone();
-        joined.merge(join.right.schema());
-        // Merging the two sides' schemas drops columns with duplicate names, which the join condition could not
-        // distinguish anyway.
-        let filter = to_type(expr::lower(filter, &joined)?, &DataType::Boolean);
-
-        let places = joined.iter().map(|(qualifier, field)| {
-            let find = |schema: &DFSchema| schema.index_of_column_by_name(qualifier, field.name());
-            match (find(join.left.schema()), find(join.right.schema())) {
-                (Some(at), _) => Expr::column(at, DataType::from_arrow(field.data_type()).unwrap_or(DataType::Null)),
-                (None, Some(at)) => shifted(right.columns[at].clone()),
-                (None, None) => unreachable!("the column belongs to neither side of the join"),
-            }
-        });
-
-        let places: Vec<Expr> = places.collect();
-        split(filter.substitute(&places), &mut conjuncts);
+    for filter in &right.filters {
+        split(shift_column_indices(filter.clone(), left_width), &mut conjuncts);
+    }
+    if let Some(filter) = lower_lookup_filter(join, right, left_width)? {
+        split(filter, &mut conjuncts);
     }
 
     let mut residual = Vec::new();
     for conjunct in conjuncts {
-        match constant(&conjunct, visible) {
-            Some(constant) => compared.push(constant),
-            None if conjunct.kind == ExprKind::Literal(LiteralValue::Boolean(true)) => {}
-            None => residual.push(conjunct),
+        if let Some(comparison) = constant(&conjunct, left_width) {
+            keys.push(comparison);
+        } else if conjunct.kind != ExprKind::Literal(LiteralValue::Boolean(true)) {
+            residual.push(conjunct);
         }
     }
-    Ok((compared, residual))
+    Ok(LookupCondition { keys, residual, left_width })
 }
 
-fn split(expr: Expr, into: &mut Vec<Expr>) {
+/// The join's non-equi condition, over the combined row.
+fn lower_lookup_filter(join: &Join, right: &LookupSide, left_width: usize) -> Result<Option<Expr>, PlannerError> {
+    let Some(filter) = &join.filter else { return Ok(None) };
+
+    // Merging the two sides' schemas drops columns with duplicate names, which the join condition could not distinguish
+    // anyway.
+    let mut joined_schema = join.left.schema().as_ref().clone();
+    joined_schema.merge(join.right.schema());
+    let lowered = to_type(expr::lower(filter, &joined_schema)?, &DataType::Boolean);
+
+    let mut columns = Vec::new();
+    for (qualifier, field) in joined_schema.iter() {
+        if let Some(index) = join.left.schema().index_of_column_by_name(qualifier, field.name()) {
+            columns.push(Expr::column(index, DataType::from_arrow(field.data_type()).unwrap_or(DataType::Null)));
+        } else if let Some(index) = join.right.schema().index_of_column_by_name(qualifier, field.name()) {
+            columns.push(shift_column_indices(right.columns[index].clone(), left_width));
+        } else {
+            unreachable!("the column belongs to neither side of the join");
+        }
+    }
+    Ok(Some(lowered.substitute(&columns)))
+}
+
+fn shift_column_indices(expr: Expr, offset: usize) -> Expr {
+    expr.map_columns(&|index| offset + index)
+}
+
+#[deprecated(note = "RENAME split collect_conjuncts")]
+fn split(expr: Expr, conjuncts: &mut Vec<Expr>) {
     match expr.kind {
         ExprKind::Binary { op: BinaryOp::And, left, right } => {
-            split(*left, into);
-            split(*right, into);
+            split(*left, conjuncts);
+            split(*right, conjuncts);
         }
-        kind => into.push(Expr { kind, ty: expr.ty }),
+        kind => conjuncts.push(Expr { kind, ty: expr.ty }),
     }
 }
 
 /// Matches `column = 'constant'`, in either order.
-fn constant(expr: &Expr, visible: usize) -> Option<KeyComparison> {
+#[deprecated(note = "RENAME constant as_comparison_with_constant")]
+fn constant(expr: &Expr, left_width: usize) -> Option<KeyComparison> {
     let ExprKind::Binary { op: BinaryOp::Eq, left, right } = &expr.kind else { return None };
     [(left, right), (right, left)].into_iter().find_map(|(column, value)| {
-        let at = column_of(column)?.checked_sub(visible)?;
+        let index = column_of(column)?.checked_sub(left_width)?;
         let ExprKind::Literal(scalar) = &value.kind else { return None };
-        let fits = *scalar != LiteralValue::Null && value.ty == column.ty;
-        fits.then(|| KeyComparison { column: at, value: value.as_ref().clone() })
+        let is_usable = *scalar != LiteralValue::Null && value.ty == column.ty;
+        is_usable.then(|| KeyComparison { column: index, value: value.as_ref().clone() })
     })
 }
 
-/// Selects the comparisons that form the connector's lookup key, in key order.
-fn keys(
-    connector: &LookupConnector,
-    table: &CatalogTable,
-    compared: &[KeyComparison],
-    residual: &[Expr],
-    visible: usize,
-) -> Result<Vec<usize>, PlannerError> {
-    let physical = table.physical();
-    let of = |at: usize| compared.iter().position(|one| one.column == at);
-    let found = physical.fields.iter().enumerate().filter(|(at, _)| of(*at).is_some());
-    let names: Vec<String> = found.map(|(_, field)| field.name.clone()).collect();
+impl LookupCondition {
+    /// Keeps the comparisons that form the connector's lookup key, in key order. The others become residual conditions.
+    fn retain_connector_keys(&mut self, connector: &LookupConnector, table: &CatalogTable) -> Result<(), PlannerError> {
+        let physical = table.physical();
+        let mut selected = Vec::new();
+        for name in self.choose_key_column_names(connector, table)? {
+            let column = physical.index_of(&name).expect("a connector takes only the table's columns");
+            let ty = &physical.fields[column].ty;
+            if !ty.has_text() {
+                let message = format!("`{name}` is {ty}, which cannot be a key of a lookup");
+                return Err(PlannerError::new(message, SqlSpan::UNKNOWN)
+                    .hint("accepted: strings, numbers, booleans, dates and times"));
+            }
+            selected.push(self.keys.iter().position(|key| key.column == column).expect("compared"));
+        }
 
-    // If the join condition does not cover a lookup key column, the likely reason is that the comparison casts that
-    // column, so report that.
-    let cast = |name: Option<&str>| {
-        let cast = residual.iter().flat_map(|expr| expr.children()).find_map(|side| {
-            let ExprKind::Cast { input, .. } = &side.kind else { return None };
-            let field = &physical.fields[column_of(input)?.checked_sub(visible)?];
-            (name.is_none_or(|name| name == field.name)).then_some((field, &side.ty))
-        })?;
-        let (Field { name, ty, .. }, other) = cast;
+        for (index, comparison) in self.keys.iter().enumerate() {
+            if !selected.contains(&index) {
+                let column = Expr::column(self.left_width + comparison.column, comparison.value.ty.clone());
+                self.residual.push(build_equality(comparison.value.clone(), column));
+            }
+        }
+        self.keys = selected.into_iter().map(|index| self.keys[index].clone()).collect();
+        Ok(())
+    }
+
+    fn choose_key_column_names(
+        &self,
+        connector: &LookupConnector,
+        table: &CatalogTable,
+    ) -> Result<Vec<String>, PlannerError> {
+        let mut compared = Vec::new();
+        let mut compared_with_left = Vec::new();
+        for (column, field) in table.physical().fields.into_iter().enumerate() {
+            let Some(comparison) = self.keys.iter().find(|key| key.column == column) else { continue };
+            if !matches!(comparison.value.kind, ExprKind::Literal(_)) {
+                compared_with_left.push(field.name.clone());
+            }
+            compared.push(field.name);
+        }
+
+        if compared.is_empty() {
+            let message = format!(
+                "a lookup of table `{}` without an equality with one of its columns is not supported",
+                table.name
+            );
+            let error = PlannerError::new(message, SqlSpan::UNKNOWN).hint("accepted: ON o.device_id = d.id");
+            return Err(self.find_cast_key_error(table, None).unwrap_or(error));
+        }
+
+        connector.keys(&table.primary_key, &compared, &compared_with_left).map_err(|missing| {
+            let message = format!(
+                "`{missing}` is part of the key of table `{}`, and the join does not compare it: a lookup needs \
+                 every key column",
+                table.name
+            );
+            let error = PlannerError::new(message, SqlSpan::UNKNOWN).hint(format!("accepted: … AND o.x = d.{missing}"));
+            self.find_cast_key_error(table, Some(&missing)).unwrap_or(error)
+        })
+    }
+
+    /// If the join condition does not cover a key column, the likely reason is that the comparison casts that column.
+    /// Without a `key_name`, any column of the table counts.
+    fn find_cast_key_error(&self, table: &CatalogTable, key_name: Option<&str>) -> Option<PlannerError> {
+        let physical = table.physical();
+        let (Field { name, ty, .. }, cast_type) =
+            self.residual.iter().flat_map(Expr::children).find_map(|operand| {
+                let ExprKind::Cast { input, .. } = &operand.kind else { return None };
+                let field = &physical.fields[column_of(input)?.checked_sub(self.left_width)?];
+                key_name.is_none_or(|name| name == field.name).then_some((field, &operand.ty))
+            })?;
+
         let message = format!(
-            "column `{name}` of table `{}` is {ty}, and is compared as {other}, so it cannot be used as a key",
+            "column `{name}` of table `{}` is {ty}, and is compared as {cast_type}, so it cannot be used as a key",
             table.name
         );
         Some(PlannerError::new(message, SqlSpan::UNKNOWN).hint(format!("accepted: CAST(… AS {ty}) = {name}")))
-    };
-
-    if names.is_empty() {
-        let message =
-            format!("a lookup of table `{}` without an equality with one of its columns is not supported", table.name);
-        let error = PlannerError::new(message, SqlSpan::UNKNOWN).hint("accepted: ON o.device_id = d.id");
-        return Err(cast(None).unwrap_or(error));
     }
-
-    let literal = |at: usize| matches!(compared[at].value.kind, ExprKind::Literal(_));
-    let joined = names.iter().filter(|name| {
-        let at = physical.index_of(name).and_then(of);
-        at.is_some_and(|at| !literal(at))
-    });
-    let joined: Vec<String> = joined.cloned().collect();
-
-    let wanted = connector.keys(&table.primary_key, &names, &joined).map_err(|missing| {
-        let message = format!(
-            "`{missing}` is part of the key of table `{}`, and the join does not compare it: a lookup needs \
-             every key column",
-            table.name
-        );
-        let error = PlannerError::new(message, SqlSpan::UNKNOWN).hint(format!("accepted: … AND o.x = d.{missing}"));
-        cast(Some(&missing)).unwrap_or(error)
-    })?;
-
-    let mut chosen = Vec::with_capacity(wanted.len());
-    for name in wanted {
-        let at = physical.index_of(&name).expect("a connector takes only the table's columns");
-        let ty = &physical.fields[at].ty;
-        if !ty.has_text() {
-            return Err(PlannerError::new(
-                format!("`{name}` is {ty}, which cannot be a key of a lookup"),
-                SqlSpan::UNKNOWN,
-            )
-            .hint("accepted: strings, numbers, booleans, dates and times"));
-        }
-        chosen.push(of(at).expect("compared"));
-    }
-    Ok(chosen)
 }

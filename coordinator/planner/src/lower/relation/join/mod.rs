@@ -15,10 +15,11 @@ use super::RelationLowering;
 use super::expr::{self, to_type};
 use super::rel::PendingRelation;
 use super::roles::ColumnTimeRole;
+use crate::lower::graph::columns::build_equality;
 use crate::text::error::PlannerError;
 use datafusion_common::JoinType;
 use datafusion_expr::{Join, LogicalPlan};
-use ef_proto::expr::{BinaryOp, Expr, UnaryOp};
+use ef_proto::expr::{Expr, UnaryOp};
 use ef_proto::plan::JoinKind;
 use ef_proto::schema::DataType;
 use side::{JoinInputColumns, MaterializedJoinInputs, span};
@@ -32,19 +33,22 @@ pub struct JoinInputs<'a> {
     left: PendingRelation,
     right: PendingRelation,
     /// The equi-join keys, as expressions over the output columns of each input.
-    equal: Vec<(Expr, Expr)>,
+    equalities: Vec<(Expr, Expr)>,
 }
 
-/// Everything needed to create a join operator: both inputs with their columns computed, the join keys, and the condition.
+/// Everything needed to create a join operator: both inputs with their columns computed, the join keys, and the
+/// condition.
 pub struct PreparedJoin {
-    both: MaterializedJoinInputs,
+    materialized: MaterializedJoinInputs,
     keys: Vec<(usize, usize)>,
     /// Positions in the left and right input of the additional columns that the caller requested besides the join keys.
+    #[deprecated(note = "RENAME others extra_columns")]
     others: Vec<(usize, usize)>,
     filter: Option<Expr>,
 }
 
 impl RelationLowering<'_> {
+    #[deprecated(note = "RENAME join lower_join")]
     pub fn join(&mut self, join: &Join) -> Result<PendingRelation, PlannerError> {
         if let Some(right) = lookup::right(&join.right)? {
             return self.lookup_join(join, right);
@@ -60,15 +64,16 @@ impl RelationLowering<'_> {
         self.made_if_costly(&mut left)?;
         self.made_if_costly(&mut right)?;
 
-        let mut equal = Vec::with_capacity(join.on.len());
-        for (l, r) in &join.on {
-            let (l, r) = if is_swapped { (r, l) } else { (l, r) };
-            equal.push((expr::lower(l, plans[0].schema())?, expr::lower(r, plans[1].schema())?));
+        let mut equalities = Vec::with_capacity(join.on.len());
+        for (first, second) in &join.on {
+            let left_key = if is_swapped { second } else { first };
+            let right_key = if is_swapped { first } else { second };
+            equalities.push((expr::lower(left_key, plans[0].schema())?, expr::lower(right_key, plans[1].schema())?));
         }
 
-        let inputs = JoinInputs { join, kind, plans, left, right, equal };
-        if let Some(areas) = self.areas_of(&inputs) {
-            return self.spatial_join(inputs, areas);
+        let inputs = JoinInputs { join, kind, plans, left, right, equalities };
+        if let Some(areas_input) = self.areas_of(&inputs) {
+            return self.spatial_join(inputs, areas_input);
         }
 
         match inputs.windowing()? {
@@ -77,15 +82,17 @@ impl RelationLowering<'_> {
         }
     }
 
-    fn made_if_costly(&mut self, rel: &mut PendingRelation) -> Result<(), PlannerError> {
-        if rel.assign.is_some() || rel.columns.iter().any(|column| !expr::is_cheap(column)) {
-            rel.make(&mut self.graph)?;
+    #[deprecated(note = "RENAME made_if_costly materialize_if_costly")]
+    fn made_if_costly(&mut self, relation: &mut PendingRelation) -> Result<(), PlannerError> {
+        if relation.assign.is_some() || relation.columns.iter().any(|column| !expr::is_cheap(column)) {
+            relation.make(&mut self.graph)?;
         }
         Ok(())
     }
 }
 
 /// The join kind, and whether the inputs are swapped.
+#[deprecated(note = "RENAME kind join_kind_and_is_swapped")]
 fn kind(join: &Join) -> Result<(JoinKind, bool), PlannerError> {
     Ok(match join.join_type {
         JoinType::Inner => (JoinKind::Inner, false),
@@ -105,79 +112,94 @@ fn kind(join: &Join) -> Result<(JoinKind, bool), PlannerError> {
 
 impl JoinInputs<'_> {
     /// The equi-join keys, as expressions over the columns of each input's upstream operator.
+    #[deprecated(note = "RENAME keys key_pairs_over_base")]
     fn keys(&self) -> Vec<(Expr, Expr)> {
-        let over_bases = |(l, r): &(Expr, Expr)| (self.left.over_base(l.clone()), self.right.over_base(r.clone()));
-        self.equal.iter().map(over_bases).collect()
+        self.equalities
+            .iter()
+            .map(|(left, right)| (self.left.over_base(left.clone()), self.right.over_base(right.clone())))
+            .collect()
     }
 
-    /// Whether a pair of join keys is, for example, `window_start` or `window_end` in both inputs. None if the two sides differ.
-    fn role(&self, (l, r): &(Expr, Expr)) -> Option<ColumnTimeRole> {
-        Some(self.left.role_of(l)).filter(|role| *role == self.right.role_of(r))
+    /// Whether a pair of join keys is, for example, `window_start` or `window_end` in both inputs. None if the two
+    /// sides differ.
+    #[deprecated(note = "RENAME role common_time_role")]
+    fn role(&self, (left_key, right_key): &(Expr, Expr)) -> Option<ColumnTimeRole> {
+        let role = self.left.role_of(left_key);
+        (role == self.right.role_of(right_key)).then_some(role)
     }
 
     /// For a NOT IN, removes the pair of compared values from the join keys and returns it.
+    #[deprecated(note = "RENAME excluding take_not_in_operands")]
     fn excluding(&self, keys: &mut Vec<(Expr, Expr)>) -> Result<Option<(Expr, Expr)>, PlannerError> {
-        match (self.join.null_aware, keys.len()) {
-            (false, _) => Ok(None),
-            (true, 1) => Ok(keys.pop()),
-            (true, _) => {
-                let message = "NOT IN with several columns, or with a subquery that refers to the outer query, is not \
-                     supported";
-                Err(PlannerError::new(message, span(self.join)).hint("accepted: NOT EXISTS"))
-            }
+        if !self.join.null_aware {
+            return Ok(None);
         }
+
+        if keys.len() != 1 {
+            let message =
+                "NOT IN with several columns, or with a subquery that refers to the outer query, is not supported";
+            return Err(PlannerError::new(message, span(self.join)).hint("accepted: NOT EXISTS"));
+        }
+        Ok(keys.pop())
     }
 
-    /// Materializes the columns of both join inputs. `excluding` holds the values that NOT IN compares, and `others`
-    /// additional input columns to keep.
+    /// Materializes the columns of both join inputs. Each pair has a value of the left and one of the right input.
+    #[deprecated(note = "RENAME paired materialize")]
     fn paired(
         self,
         keys: Vec<(Expr, Expr)>,
-        excluding: Option<(Expr, Expr)>,
-        others: &[(usize, usize)],
+        not_in_operands: Option<(Expr, Expr)>,
+        extra_columns: &[(usize, usize)],
         lowering: &mut RelationLowering,
     ) -> Result<PreparedJoin, PlannerError> {
-        let JoinInputs { join, plans, left, right, .. } = self;
-        let mut sides = [JoinInputColumns::of(left), JoinInputColumns::of(right)];
-        let mut push = |pair| side::push_keys(&mut sides, pair);
-        let keys: Vec<(usize, usize)> = keys.into_iter().map(&mut push).collect();
-        let excluding = excluding.map(&mut push);
-        let others: Vec<(usize, usize)> =
-            others.iter().map(|(l, r)| (sides[0].push_column(*l), sides[1].push_column(*r))).collect();
-        let both = MaterializedJoinInputs::make(sides, lowering)?;
-        let place = |pair| both.pair(pair);
-        let mut filter = condition(join, plans, &both)?;
+        let mut sides = [JoinInputColumns::of(self.left), JoinInputColumns::of(self.right)];
+        let key_positions: Vec<_> = keys.into_iter().map(|pair| side::push_keys(&mut sides, pair)).collect();
+        let not_in_positions = not_in_operands.map(|pair| side::push_keys(&mut sides, pair));
+        let extra_positions: Vec<_> = extra_columns
+            .iter()
+            .map(|(left, right)| (sides[0].push_column(*left), sides[1].push_column(*right)))
+            .collect();
+
+        let materialized = MaterializedJoinInputs::make(sides, lowering)?;
+        let mut filter = condition(self.join, self.plans, &materialized)?;
 
         // NOT IN: a right row excludes the left row unless the values definitely differ, so a NULL on either side
         // excludes the left row.
-        if let Some((l, r)) = excluding.map(place) {
-            let equal = Expr::binary(BinaryOp::Eq, both.column(l), both.column(both.width() + r), DataType::Boolean);
-            let matches = Expr::unary(UnaryOp::IsNotFalse, equal, DataType::Boolean);
-            filter = filter.into_iter().chain([matches]).reduce(Expr::and);
+        if let Some(positions) = not_in_positions {
+            let (left, right) = materialized.pair(positions);
+            let equality = build_equality(materialized.column(left), materialized.column(materialized.width() + right));
+            let may_be_equal = Expr::unary(UnaryOp::IsNotFalse, equality, DataType::Boolean);
+            filter = filter.into_iter().chain([may_be_equal]).reduce(Expr::and);
         }
 
-        let [keys, others] = [keys, others].map(|pairs| pairs.into_iter().map(place).collect());
-        Ok(PreparedJoin { both, keys, others, filter })
+        Ok(PreparedJoin {
+            keys: key_positions.into_iter().map(|positions| materialized.pair(positions)).collect(),
+            others: extra_positions.into_iter().map(|positions| materialized.pair(positions)).collect(),
+            materialized,
+            filter,
+        })
     }
 }
 
 /// The join's non-equi condition, over the columns of both inputs.
+#[deprecated(note = "RENAME condition lower_join_filter")]
 fn condition(
     join: &Join,
     plans: [&LogicalPlan; 2],
-    both: &MaterializedJoinInputs,
+    materialized: &MaterializedJoinInputs,
 ) -> Result<Option<Expr>, PlannerError> {
     let Some(filter) = &join.filter else { return Ok(None) };
     let mut joined = plans[0].schema().as_ref().clone();
     joined.merge(plans[1].schema());
 
-    // Merging the two sides' schemas drops columns with duplicate names, which the join filter could not distinguish anyway.
+    // Merging the two sides' schemas drops columns with duplicate names, which the join filter could not distinguish
+    // anyway.
     let filter = to_type(expr::lower(filter, &joined)?, &DataType::Boolean);
     let columns = joined.iter().map(|(qualifier, field)| {
-        let find = |plan: &LogicalPlan| plan.schema().index_of_column_by_name(qualifier, field.name());
-        both.column(match find(plans[0]) {
-            Some(index) => both.visible[index],
-            None => find(plans[1]).map_or(0, |index| both.visible[both.of_left + index]),
+        materialized.column(match plans.map(|plan| plan.schema().index_of_column_by_name(qualifier, field.name())) {
+            [Some(left_index), _] => materialized.visible[left_index],
+            [None, Some(right_index)] => materialized.visible[materialized.of_left + right_index],
+            [None, None] => 0,
         })
     });
     Ok(Some(filter.substitute(&columns.collect::<Vec<Expr>>())))

@@ -1,44 +1,36 @@
-//! Lowers regular joins, which match rows regardless of arrival time, and interval joins, whose time bounds limit the state.
+//! Lowers regular joins, which match rows regardless of arrival time, and interval joins, whose time bounds limit the
+//! state.
 
 use super::interval::interval;
-use super::side::span;
+use super::side::{MaterializedJoinInputs, span};
 use super::{JoinInputs, PreparedJoin};
 use crate::contract::edition::{PlannerEdition, since};
 use crate::logical::subquery;
+use crate::lower::graph::columns::build_equality;
 use crate::lower::relation::RelationLowering;
 use crate::lower::relation::rel::PendingRelation;
 use crate::lower::relation::roles::ColumnTimeRole;
 use crate::text::error::PlannerError;
 use datafusion_common::NullEquality;
-use datafusion_expr::LogicalPlan;
-use ef_proto::expr::{BinaryOp, Expr, LiteralValue};
+use ef_proto::expr::{Expr, LiteralValue};
 use ef_proto::plan::{Join, JoinInterval, JoinKind, OperatorKind};
 use ef_proto::schema::DataType;
 
 impl RelationLowering<'_> {
+    #[deprecated(note = "RENAME regular_join lower_regular_join")]
     pub fn regular_join(&mut self, mut inputs: JoinInputs) -> Result<PendingRelation, PlannerError> {
-        let join = inputs.join;
-        let kind = inputs.kind;
+        let JoinInputs { join, kind, .. } = inputs;
         let mut keys = inputs.keys();
-        let excluding = inputs.excluding(&mut keys)?;
+        let not_in_operands = inputs.excluding(&mut keys)?;
 
+        // Without an equi-join key, give all rows the same constant key. This is allowed only if one input is bounded,
+        // or for NOT IN, where a NULL in the subquery must exclude every row.
         if keys.is_empty() {
-            let ends =
-                |rel: &PendingRelation, plan: &LogicalPlan| self.graph.ends(&rel.ports) || subquery::has_one_row(plan);
-            let is_small = ends(&inputs.left, inputs.plans[0]) || ends(&inputs.right, inputs.plans[1]);
-            if excluding.is_none() && !is_small {
-                let is_cross = join.on.is_empty() && join.filter.is_none();
-                let what = if is_cross { "a cross join" } else { "a join without an equality condition" };
-                return Err(PlannerError::new(format!("{what} is not supported"), span(join)).hint(
-                    "accepted: ON l.column = r.column, and more conditions with AND; without an equality, \
-                     one side must be bounded, as files are",
-                ));
+            if !self.has_bounded_input(&inputs) && not_in_operands.is_none() {
+                return Err(missing_equality_error(join));
             }
-
-            // The join has no equi-join key, so give all rows the same constant key. This is allowed only if one input
-            // is bounded, or for NOT IN, where a NULL in the subquery must exclude every row.
-            let one = Expr::literal(LiteralValue::Int(1), DataType::Int32);
-            keys.push((one.clone(), one));
+            let constant = Expr::literal(LiteralValue::Int(1), DataType::Int32);
+            keys.push((constant.clone(), constant));
         }
 
         let left_ttl_ms = self.ttl_ms(&inputs.left);
@@ -46,53 +38,93 @@ impl RelationLowering<'_> {
         let left_retracting = inputs.left.changelog;
         let right_retracting = inputs.right.changelog;
         let matches_nulls = join.null_equality == NullEquality::NullEqualsNull;
-        let equal = std::mem::take(&mut inputs.equal);
-        let PreparedJoin { both, keys, filter, .. } = inputs.paired(keys, excluding, &[], self)?;
+        let equalities = std::mem::take(&mut inputs.equalities);
+        let PreparedJoin { materialized, keys, filter, .. } = inputs.paired(keys, not_in_operands, &[], self)?;
 
         let interval = if left_retracting || right_retracting || matches_nulls || join.null_aware {
             None
         } else {
-            let (l, r) = both.visible.split_at(both.of_left);
-            let equal = equal.into_iter().map(|(left, right)| {
-                let left = left.map_columns(&|column| l[column]);
-                let right = right.map_columns(&|column| r[column]);
-                Expr::binary(BinaryOp::Eq, left, right, DataType::Boolean)
-            });
-            let times = both.visible.iter().zip(&both.roles).filter(|(_, role)| role.is_time()).map(|(at, _)| *at);
-            let conditions: Vec<Expr> = equal.chain(filter.clone()).collect();
-            interval(&conditions, &times.collect::<Vec<usize>>(), both.width()).map(|interval| JoinInterval {
-                awaits_horizon: self.needs_labels && since(PlannerEdition::Third),
-                ..interval
-            })
+            self.find_join_interval(&materialized, equalities, filter.as_ref())
         };
 
-        let node = Join {
+        let mut operator = Join {
             kind,
             keys,
             matches_nulls,
             filter,
             left_retracting,
             right_retracting,
-            ttl_ms: left_ttl_ms.filter(|_| interval.is_none()),
-            right_ttl_ms: (left_ttl_ms != right_ttl_ms && interval.is_none()).then(|| right_ttl_ms.unwrap_or(0)),
+            ttl_ms: None,
+            right_ttl_ms: None,
             interval,
         };
+        if interval.is_none() {
+            operator.ttl_ms = left_ttl_ms;
+            if right_ttl_ms != left_ttl_ms {
+                operator.right_ttl_ms = Some(right_ttl_ms.unwrap_or(0));
+            }
+        }
 
-        let inserts = both.left.inserts && both.right.inserts && node.appends();
-        let changelog = node.updates();
-        let mut out = both.joined(kind, OperatorKind::Join(node), changelog, &mut self.graph);
-        out.inserts = inserts;
+        let is_insert_only = materialized.left.inserts && materialized.right.inserts && operator.appends();
+        let is_changelog = operator.updates();
+        let mut output = materialized.joined(kind, OperatorKind::Join(operator), is_changelog, &mut self.graph);
+        output.inserts = is_insert_only;
 
         // After an interval join, a time column remains a time attribute only if its values cannot be behind the join's
         // output watermark.
         if let Some(interval) = interval {
             if matches!(kind, JoinKind::Inner | JoinKind::Left | JoinKind::Semi | JoinKind::Anti) {
-                out.roles[interval.left_time] = ColumnTimeRole::Rowtime;
+                output.roles[interval.left_time] = ColumnTimeRole::Rowtime;
             }
             if matches!(kind, JoinKind::Inner | JoinKind::Right) {
-                out.roles[both.width() + interval.right_time] = ColumnTimeRole::Rowtime;
+                output.roles[materialized.width() + interval.right_time] = ColumnTimeRole::Rowtime;
             }
         }
-        Ok(out)
+        Ok(output)
     }
+
+    fn has_bounded_input(&self, inputs: &JoinInputs) -> bool {
+        [&inputs.left, &inputs.right]
+            .into_iter()
+            .zip(inputs.plans)
+            .any(|(input, plan)| self.graph.ends(&input.ports) || subquery::has_one_row(plan))
+    }
+
+    /// `equalities` are over the output columns of each input, and `filter` over the joined row.
+    fn find_join_interval(
+        &self,
+        materialized: &MaterializedJoinInputs,
+        equalities: Vec<(Expr, Expr)>,
+        filter: Option<&Expr>,
+    ) -> Option<JoinInterval> {
+        let (left_positions, right_positions) = materialized.visible.split_at(materialized.of_left);
+        let mut conditions = Vec::new();
+        for (left, right) in equalities {
+            conditions.push(build_equality(
+                left.map_columns(&|column| left_positions[column]),
+                right.map_columns(&|column| right_positions[column]),
+            ));
+        }
+        conditions.extend(filter.cloned());
+
+        let time_columns: Vec<usize> = materialized
+            .visible
+            .iter()
+            .zip(&materialized.roles)
+            .filter(|(_, role)| role.is_time())
+            .map(|(position, _)| *position)
+            .collect();
+        let bounds = interval(&conditions, &time_columns, materialized.width())?;
+        Some(JoinInterval { awaits_horizon: self.needs_labels && since(PlannerEdition::Third), ..bounds })
+    }
+}
+
+fn missing_equality_error(join: &datafusion_expr::Join) -> PlannerError {
+    let is_cross = join.on.is_empty() && join.filter.is_none();
+    let description = if is_cross { "a cross join" } else { "a join without an equality condition" };
+
+    PlannerError::new(format!("{description} is not supported"), span(join)).hint(
+        "accepted: ON l.column = r.column, and more conditions with AND; without an equality, one side must be \
+         bounded, as files are",
+    )
 }

@@ -14,9 +14,13 @@ use ef_proto::plan::TemporalJoin;
 use ef_proto::schema::DataType;
 
 impl RelationLowering<'_> {
-    /// Lowers a processing-time temporal join. `key` is the primary key of the right table; if `key` is empty, all of
-    /// the table's rows are joined.
-    pub fn shared_join(&mut self, node: &TemporalNode, key: &[Column]) -> Result<PendingRelation, PlannerError> {
+    /// Lowers a processing-time temporal join. If the right table has no `primary_key`, all of its rows are joined.
+    #[deprecated(note = "RENAME shared_join lower_broadcast_join")]
+    pub fn shared_join(
+        &mut self,
+        node: &TemporalNode,
+        primary_key: &[Column],
+    ) -> Result<PendingRelation, PlannerError> {
         let mut left = self.rows(&node.left)?;
         self.assign_windows(&mut left)?;
         let right = self.plan(&node.right)?;
@@ -25,39 +29,40 @@ impl RelationLowering<'_> {
         }
 
         let windowing = left.windowing.clone();
-        let changelog = right.changelog;
-        let is_single_row = changelog && key.is_empty() && subquery::has_one_row(&node.right);
-        if changelog && key.is_empty() && !is_single_row {
+        let is_right_changelog = right.changelog;
+        let is_single_row = is_right_changelog && primary_key.is_empty() && subquery::has_one_row(&node.right);
+        if is_right_changelog && primary_key.is_empty() && !is_single_row {
             let message = "FOR SYSTEM_TIME AS OF a table whose rows are updated needs its key: declare a primary key on \
              that table";
             return Err(PlannerError::new(message, node.span).hint("accepted: PRIMARY KEY (id) NOT ENFORCED"));
         }
 
-        let pairs = keys(node, &left, &right)?;
+        let key_exprs = keys(node, &left, &right)?;
         let right_columns = right.columns.clone();
         let mut sides = [JoinInputColumns::of(left), JoinInputColumns::of(right)];
-        let pairs: Vec<(usize, usize)> = pairs.into_iter().map(|pair| push_keys(&mut sides, pair)).collect();
-        let mut own = Vec::with_capacity(key.len());
-        for column in key {
-            let at = node.right.schema().index_of_column(column).map_err(datafusion)?;
-            own.push(sides[1].push(right_columns[at].clone()));
+        let key_positions: Vec<(usize, usize)> =
+            key_exprs.into_iter().map(|pair| push_keys(&mut sides, pair)).collect();
+        let mut primary_key_positions = Vec::with_capacity(primary_key.len());
+        for column in primary_key {
+            let index = node.right.schema().index_of_column(column).map_err(datafusion)?;
+            primary_key_positions.push(sides[1].push(right_columns[index].clone()));
         }
 
         if is_single_row {
-            own.push(sides[1].push(Expr::literal(LiteralValue::Int(1), DataType::Int32)));
+            primary_key_positions.push(sides[1].push(Expr::literal(LiteralValue::Int(1), DataType::Int32)));
         }
 
-        let both = MaterializedJoinInputs::make(sides, self)?;
+        let materialized = MaterializedJoinInputs::make(sides, self)?;
         let join = TemporalJoin {
             outer: node.outer,
-            keys: pairs.into_iter().map(|pair| both.pair(pair)).collect(),
+            keys: key_positions.into_iter().map(|pair| materialized.pair(pair)).collect(),
             left_time: 0,
             right_time: 0,
-            filter: condition(node, &both)?,
+            filter: condition(node, &materialized)?,
             ttl_ms: None,
-            shared: Some(own.into_iter().map(|at| both.right.at[at]).collect()),
+            shared: Some(primary_key_positions.into_iter().map(|index| materialized.right.at[index]).collect()),
             copied: false,
         };
-        Ok(self.versioned(node, both, changelog, windowing, join))
+        Ok(self.versioned(node, materialized, is_right_changelog, windowing, join))
     }
 }

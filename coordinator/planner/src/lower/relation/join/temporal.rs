@@ -5,11 +5,13 @@ use crate::contract::edition::{PlannerEdition, since};
 use crate::logical::catalog::scanned;
 use crate::logical::temporal::{TemporalNode, TemporalVersion};
 use crate::lower::graph::columns::{below, column_of};
+use crate::lower::relation::numbering::PendingRowNumber;
 use crate::lower::relation::rel::PendingRelation;
 use crate::lower::relation::roles::{ColumnTimeRole, RelationWindowing};
 use crate::lower::relation::{RelationLowering, expr, fields};
 use crate::text::diagnose::datafusion;
-use crate::text::error::PlannerError;
+use crate::text::error::{PlannerError, SqlSpan};
+use datafusion_common::Column;
 use datafusion_common::tree_node::TreeNodeRecursion;
 use datafusion_expr::{Expr as DfExpr, LogicalPlan};
 use ef_proto::expr::Expr;
@@ -17,100 +19,76 @@ use ef_proto::plan::{JoinKind, OperatorKind, TemporalJoin};
 use ef_proto::schema::DataType;
 
 impl RelationLowering<'_> {
+    #[deprecated(note = "RENAME temporal_join lower_temporal_join")]
     pub fn temporal_join(&mut self, node: &TemporalNode) -> Result<PendingRelation, PlannerError> {
-        let left_time = match &node.versions {
-            TemporalVersion::ByTime(left_time, _) => left_time,
-            TemporalVersion::Newest(key) => return self.shared_join(node, key),
+        let outer_versioned_side = self.versions.replace(node.right.clone());
+        let outer_is_broadcast = self.is_broadcast;
+        self.is_broadcast = matches!(node.versions, TemporalVersion::Newest(_));
+
+        let joined = match &node.versions {
+            TemporalVersion::ByTime(left_time, _) => self.lower_event_time_temporal_join(node, left_time),
+            TemporalVersion::Newest(key) => self.shared_join(node, key),
         };
-        let refuse = |what: &str, hint: &str| Err(PlannerError::new(what, node.span).hint(hint));
+
+        self.is_broadcast = outer_is_broadcast;
+        self.versions = outer_versioned_side;
+        joined
+    }
+
+    fn lower_event_time_temporal_join(
+        &mut self,
+        node: &TemporalNode,
+        left_time_column: &Column,
+    ) -> Result<PendingRelation, PlannerError> {
         let mut left = self.final_rows(&node.left, "a join with FOR SYSTEM_TIME AS OF", node.span)?;
         self.assign_windows(&mut left)?;
+        let left_time_index = node.left.schema().index_of_column(left_time_column).map_err(datafusion)?;
+        let left_time = left.columns[left_time_index].clone();
 
-        let left_time = node.left.schema().index_of_column(left_time).map_err(datafusion)?;
-        let left_time = left.columns[left_time].clone();
         let mut right = self.plan(&node.right)?;
-        let keys = keys(node, &left, &right)?;
-        const ACCEPTED: &str = "accepted: ON with `=` for each column of the versioned table's PRIMARY KEY \
-         (or PARTITION BY), and for no other column";
-
-        let version_time = match right.numbering.take() {
-            Some(numbering) => {
-                let Some((time, keyed)) = numbering.versions() else {
-                    let what = "FOR SYSTEM_TIME AS OF a view that is not the last row of each key is not supported";
-                    return refuse(
-                        what,
-                        "accepted: ROW_NUMBER() OVER (PARTITION BY key ORDER BY ts DESC) AS n … WHERE n = 1",
-                    );
-                };
-
+        let key_exprs = keys(node, &left, &right)?;
+        let version_time_column = match right.numbering.take() {
+            Some(row_number) => {
                 // The right side keeps only the latest row per key, so its ROW_NUMBER column is always 1. Drop it.
                 right.base.fields.pop();
                 right.roles.pop();
                 right.changelog = false;
-
-                let mut found: Vec<usize> = keys.iter().filter_map(|(_, r)| column_of(r)).collect();
-                let mut wanted = keyed.to_vec();
-                found.sort_unstable();
-                wanted.sort_unstable();
-                if found != wanted || found.len() != keys.len() {
-                    return refuse(
-                        "FOR SYSTEM_TIME AS OF on columns other than the table's key is not supported: join \
-                         on the versioned table's key",
-                        ACCEPTED,
-                    );
-                }
-                right.base.column(time)
+                find_version_time_of_view(&row_number, &key_exprs, node.span)?
             }
-            None => {
-                let columns: Vec<&str> = node.on.iter().filter_map(|(_, r)| name(r)).collect();
-                let key = primary_key(&node.right);
-                let is_key = key.len() == columns.len() && key.iter().all(|column| columns.contains(&column.as_str()));
-                if key.is_empty() || !is_key {
-                    return refuse(
-                        "FOR SYSTEM_TIME AS OF on columns other than the table's key is not supported: join \
-                         on the versioned table's key",
-                        ACCEPTED,
-                    );
-                }
-
-                let Some(time) = right.with_role(ColumnTimeRole::Rowtime) else {
-                    return refuse(
-                        "FOR SYSTEM_TIME AS OF a table whose rows have no event time is not supported",
-                        "accepted: a WATERMARK",
-                    );
-                };
-                right.base.column(time)
-            }
+            None => find_version_time_of_table(node, &right)?,
         };
+        let version_time = right.base.column(version_time_column);
 
         // In a temporal join, apply the right side's filter only after the row version is chosen: a version that fails
         // the filter must still supersede the older one.
-        let passes = right.filter.take();
-        let changelog = right.changelog;
+        let right_filter = right.filter.take();
+        let is_right_changelog = right.changelog;
         let windowing = left.windowing.clone();
-        let mut sides = [JoinInputColumns::of(left), JoinInputColumns::of(right)];
-        let pairs: Vec<(usize, usize)> = keys.into_iter().map(|pair| push_keys(&mut sides, pair)).collect();
-        let left_time = sides[0].push(left_time);
-        let right_time = sides[1].push(version_time);
-        let passes = passes.map(|passes| sides[1].push(expr::to_type(passes, &DataType::Boolean)));
-        let both = MaterializedJoinInputs::make(sides, self)?;
-        let passes = passes.map(|passes| Expr::column(both.width() + both.right.at[passes], DataType::Boolean));
-        let filter = condition(node, &both)?.into_iter().chain(passes).reduce(Expr::and);
 
+        let mut sides = [JoinInputColumns::of(left), JoinInputColumns::of(right)];
+        let key_positions: Vec<_> = key_exprs.into_iter().map(|pair| push_keys(&mut sides, pair)).collect();
+        let left_time_position = sides[0].push(left_time);
+        let right_time_position = sides[1].push(version_time);
+        let filter_position = right_filter.map(|filter| sides[1].push(expr::to_type(filter, &DataType::Boolean)));
+        let materialized = MaterializedJoinInputs::make(sides, self)?;
+
+        let passes_right_filter = filter_position
+            .map(|position| Expr::column(materialized.width() + materialized.right.at[position], DataType::Boolean));
         let join = TemporalJoin {
             outer: node.outer,
-            keys: pairs.into_iter().map(|pair| both.pair(pair)).collect(),
-            left_time: both.left.at[left_time],
-            right_time: both.right.at[right_time],
-            filter,
+            keys: key_positions.into_iter().map(|pair| materialized.pair(pair)).collect(),
+            left_time: materialized.left.at[left_time_position],
+            right_time: materialized.right.at[right_time_position],
+            filter: condition(node, &materialized)?.into_iter().chain(passes_right_filter).reduce(Expr::and),
             ttl_ms: self.settings.state_ttl_ms,
             shared: None,
             copied: false,
         };
-        Ok(self.versioned(node, both, changelog, windowing, join))
+        Ok(self.versioned(node, materialized, is_right_changelog, windowing, join))
     }
 
     /// Creates the operator for a window TVF that a temporal join reads.
+    #[deprecated(note = "RENAME assign_windows materialize_window_before_join")]
     pub fn assign_windows(&mut self, left: &mut PendingRelation) -> Result<(), PlannerError> {
         if left.assign.is_none() {
             return Ok(());
@@ -121,56 +99,107 @@ impl RelationLowering<'_> {
         if reads_windows || since(PlannerEdition::Fourth) { left.make(&mut self.graph) } else { Ok(()) }
     }
 
-    /// Adds a temporal join operator. `changelog` is whether the right side may retract rows, and `windowing` describes
-    /// the windows assigned to the left side's rows.
+    /// Adds a temporal join operator. `windowing` describes the windows assigned to the left side's rows.
+    #[deprecated(note = "RENAME versioned add_temporal_join")]
     pub fn versioned(
         &mut self,
         node: &TemporalNode,
-        mut both: MaterializedJoinInputs,
-        changelog: bool,
+        mut materialized: MaterializedJoinInputs,
+        is_right_changelog: bool,
         windowing: Option<RelationWindowing>,
         join: TemporalJoin,
     ) -> PendingRelation {
-        let ports = std::mem::take(&mut both.right.ports);
-        both.right.ports = if changelog {
-            self.graph.as_changelog(ports, &both.right.schema)
+        let ports = std::mem::take(&mut materialized.right.ports);
+        materialized.right.ports = if is_right_changelog {
+            self.graph.as_changelog(ports, &materialized.right.schema)
         } else {
-            self.graph.with_op(ports, &both.right.schema)
+            self.graph.with_op(ports, &materialized.right.schema)
         };
 
         let kind = if node.outer { JoinKind::Left } else { JoinKind::Inner };
-        let mut out = both.joined(kind, OperatorKind::TemporalJoin(join), false, &mut self.graph);
-        for (at, role) in both.visible.iter().zip(both.roles).take(both.of_left) {
-            out.roles[*at] = role;
+        let mut output = materialized.joined(kind, OperatorKind::TemporalJoin(join), false, &mut self.graph);
+        for (position, role) in materialized.visible.iter().zip(materialized.roles).take(materialized.of_left) {
+            output.roles[*position] = role;
         }
 
-        out.windowing = windowing;
-        for (name, shown) in out.names.iter_mut().zip(fields(&node.schema)) {
-            name.nullable = shown.nullable;
+        output.windowing = windowing;
+        for (name, output_field) in output.names.iter_mut().zip(fields(&node.schema)) {
+            name.nullable = output_field.nullable;
         }
-        out
+        output
     }
 }
 
 /// The equi-join keys, as expressions over the columns of each side's upstream operator.
+#[deprecated(note = "RENAME keys lower_temporal_keys")]
 pub fn keys(
     node: &TemporalNode,
     left: &PendingRelation,
     right: &PendingRelation,
 ) -> Result<Vec<(Expr, Expr)>, PlannerError> {
-    let key = |expr, plan: &LogicalPlan, rel: &PendingRelation| {
-        expr::lower(expr, plan.schema()).map(|key| rel.over_base(key))
-    };
-    node.on.iter().map(|(l, r)| Ok((key(l, &node.left, left)?, key(r, &node.right, right)?))).collect()
+    let mut pairs = Vec::with_capacity(node.on.len());
+    for (left_expr, right_expr) in &node.on {
+        let left_key = left.over_base(expr::lower(left_expr, node.left.schema())?);
+        let right_key = right.over_base(expr::lower(right_expr, node.right.schema())?);
+        pairs.push((left_key, right_key));
+    }
+    Ok(pairs)
 }
 
 /// The join's non-equi condition, over the columns of both sides.
-pub fn condition(node: &TemporalNode, both: &MaterializedJoinInputs) -> Result<Option<Expr>, PlannerError> {
+#[deprecated(note = "RENAME condition lower_temporal_filter")]
+pub fn condition(node: &TemporalNode, materialized: &MaterializedJoinInputs) -> Result<Option<Expr>, PlannerError> {
     let Some(filter) = &node.filter else { return Ok(None) };
     let lowered = expr::to_type(expr::lower(filter, &node.schema)?, &DataType::Boolean);
-    Ok(Some(lowered.map_columns(&|column| both.visible[column])))
+    Ok(Some(lowered.map_columns(&|column| materialized.visible[column])))
 }
 
+/// The time column of a view that keeps the last row of each key. The join must compare exactly that key.
+fn find_version_time_of_view(
+    row_number: &PendingRowNumber,
+    join_keys: &[(Expr, Expr)],
+    span: SqlSpan,
+) -> Result<usize, PlannerError> {
+    let Some((time_column, partition_keys)) = row_number.versions() else {
+        let message = "FOR SYSTEM_TIME AS OF a view that is not the last row of each key is not supported";
+        return Err(PlannerError::new(message, span)
+            .hint("accepted: ROW_NUMBER() OVER (PARTITION BY key ORDER BY ts DESC) AS n … WHERE n = 1"));
+    };
+
+    let mut compared: Vec<usize> = join_keys.iter().filter_map(|(_, right)| column_of(right)).collect();
+    let mut required = partition_keys.to_vec();
+    compared.sort_unstable();
+    required.sort_unstable();
+    if compared != required || compared.len() != join_keys.len() {
+        return Err(not_joined_on_key_error(span));
+    }
+    Ok(time_column)
+}
+
+/// The event time column of a versioned table. The join must compare exactly the table's primary key.
+fn find_version_time_of_table(node: &TemporalNode, right: &PendingRelation) -> Result<usize, PlannerError> {
+    let compared: Vec<&str> = node.on.iter().filter_map(|(_, right_key)| name(right_key)).collect();
+    let key = primary_key(&node.right);
+    let is_joined_on_key = key.len() == compared.len() && key.iter().all(|column| compared.contains(&column.as_str()));
+    if key.is_empty() || !is_joined_on_key {
+        return Err(not_joined_on_key_error(node.span));
+    }
+
+    right.with_role(ColumnTimeRole::Rowtime).ok_or_else(|| {
+        let message = "FOR SYSTEM_TIME AS OF a table whose rows have no event time is not supported";
+        PlannerError::new(message, node.span).hint("accepted: a WATERMARK")
+    })
+}
+
+fn not_joined_on_key_error(span: SqlSpan) -> PlannerError {
+    let message = "FOR SYSTEM_TIME AS OF on columns other than the table's key is not supported: join on the \
+                   versioned table's key";
+    let hint = "accepted: ON with `=` for each column of the versioned table's PRIMARY KEY (or PARTITION BY), and \
+                for no other column";
+    PlannerError::new(message, span).hint(hint)
+}
+
+#[deprecated(note = "RENAME name column_name_ignoring_casts")]
 fn name(expr: &DfExpr) -> Option<&str> {
     match expr {
         DfExpr::Column(column) => Some(&column.name),
@@ -180,6 +209,7 @@ fn name(expr: &DfExpr) -> Option<&str> {
 }
 
 /// The primary key of the table that a plan scans.
+#[deprecated(note = "RENAME primary_key find_scanned_primary_key")]
 fn primary_key(plan: &LogicalPlan) -> Vec<String> {
     let mut key = Vec::new();
     let _ = plan.apply_with_subqueries(|plan| {

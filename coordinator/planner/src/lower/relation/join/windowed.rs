@@ -5,52 +5,55 @@ use super::{JoinInputs, PreparedJoin};
 use crate::lower::relation::RelationLowering;
 use crate::lower::relation::rel::PendingRelation;
 use crate::lower::relation::roles::{ColumnTimeRole, RelationWindowing};
-use crate::text::error::PlannerError;
+use crate::text::error::{PlannerError, SqlSpan};
 use datafusion_common::NullEquality;
 use ef_proto::plan::{JoinKind, OperatorKind, WindowJoin};
 
 impl JoinInputs<'_> {
     /// The windows that the join compares. None if it is not a window join.
+    #[deprecated(note = "RENAME windowing find_joined_windows")]
     pub fn windowing(&self) -> Result<Option<RelationWindowing>, PlannerError> {
-        let keys = self.keys();
-        let has = |wanted: ColumnTimeRole| keys.iter().any(|pair| self.role(pair) == Some(wanted));
-        let is_windowed =
-            has(ColumnTimeRole::Start) && has(ColumnTimeRole::End) && !self.left.changelog && !self.right.changelog;
-        let (Some(l), Some(r)) = (&self.left.windowing, &self.right.windowing) else { return Ok(None) };
-        if !is_windowed || self.join.null_equality == NullEquality::NullEqualsNull {
+        let (Some(left), Some(right)) = (&self.left.windowing, &self.right.windowing) else { return Ok(None) };
+
+        let key_roles: Vec<ColumnTimeRole> = self.keys().iter().filter_map(|pair| self.role(pair)).collect();
+        let compares_bounds = key_roles.contains(&ColumnTimeRole::Start) && key_roles.contains(&ColumnTimeRole::End);
+        let has_changelog = self.left.changelog || self.right.changelog;
+        if !compares_bounds || has_changelog || self.join.null_equality == NullEquality::NullEqualsNull {
             return Ok(None);
         }
 
-        let refuse = |message: String, hint: &str| Err(PlannerError::new(message, span(self.join)).hint(hint));
-        if l.window != r.window {
-            return refuse(
-                format!(
-                    "a window join of different windows: {} and {}; both sides must use the same windows",
-                    l.window, r.window
-                ),
-                "accepted: the same window function on both sides",
-            );
-        }
-
-        let clocks = |windowing: &RelationWindowing| windowing.zone.clone().unwrap_or_else(|| "UTC".into());
-        if clocks(l) != clocks(r) {
-            return refuse(
-                "a window join of windows over TIMESTAMP_LTZ and over TIMESTAMP is not supported".into(),
-                "accepted: time columns of one type on both sides",
-            );
-        }
-
-        if l.processing || r.processing {
-            return refuse(
-                "a window join on processing time is not supported".into(),
-                "accepted: windows over a column with a WATERMARK",
-            );
-        }
-        Ok(Some(l.clone()))
+        check_windows_can_be_joined(left, right, span(self.join))?;
+        Ok(Some(left.clone()))
     }
 }
 
+fn check_windows_can_be_joined(
+    left: &RelationWindowing,
+    right: &RelationWindowing,
+    span: SqlSpan,
+) -> Result<(), PlannerError> {
+    if left.window != right.window {
+        let message = format!(
+            "a window join of different windows: {} and {}; both sides must use the same windows",
+            left.window, right.window
+        );
+        return Err(PlannerError::new(message, span).hint("accepted: the same window function on both sides"));
+    }
+
+    if left.zone.as_deref().unwrap_or("UTC") != right.zone.as_deref().unwrap_or("UTC") {
+        let message = "a window join of windows over TIMESTAMP_LTZ and over TIMESTAMP is not supported";
+        return Err(PlannerError::new(message, span).hint("accepted: time columns of one type on both sides"));
+    }
+
+    if left.processing || right.processing {
+        let message = "a window join on processing time is not supported";
+        return Err(PlannerError::new(message, span).hint("accepted: windows over a column with a WATERMARK"));
+    }
+    Ok(())
+}
+
 impl RelationLowering<'_> {
+    #[deprecated(note = "RENAME window_join lower_window_join")]
     pub fn window_join(
         &mut self,
         inputs: JoinInputs,
@@ -58,41 +61,40 @@ impl RelationLowering<'_> {
     ) -> Result<PendingRelation, PlannerError> {
         let kind = inputs.kind;
         let mut keys = inputs.keys();
-        keys.retain(|pair| {
-            !matches!(inputs.role(pair), Some(ColumnTimeRole::Start | ColumnTimeRole::End | ColumnTimeRole::WindowTime))
+        keys.retain(|pair| !inputs.role(pair).is_some_and(ColumnTimeRole::is_window_column));
+
+        let not_in_operands = inputs.excluding(&mut keys)?;
+        let bounds = [ColumnTimeRole::Start, ColumnTimeRole::End].map(|role| {
+            inputs.left.with_role(role).zip(inputs.right.with_role(role)).expect("checked to carry windows")
         });
+        let PreparedJoin { materialized, keys, others: bounds, filter } =
+            inputs.paired(keys, not_in_operands, &bounds, self)?;
 
-        let excluding = inputs.excluding(&mut keys)?;
-        let bound = |role: ColumnTimeRole| {
-            let place = |rel: &PendingRelation| rel.with_role(role).expect("checked to carry windows");
-            (place(&inputs.left), place(&inputs.right))
-        };
-        let bounds = [bound(ColumnTimeRole::Start), bound(ColumnTimeRole::End)];
-        let PreparedJoin { both, keys, others: bounds, filter } = inputs.paired(keys, excluding, &bounds, self)?;
-
-        let node = OperatorKind::WindowJoin(WindowJoin {
+        let (left_start, right_start) = bounds[0];
+        let (left_end, right_end) = bounds[1];
+        let operator = OperatorKind::WindowJoin(WindowJoin {
             kind,
             keys,
-            left_window: (bounds[0].0, bounds[1].0),
-            right_window: (bounds[0].1, bounds[1].1),
+            left_window: (left_start, left_end),
+            right_window: (right_start, right_end),
             filter,
             zone: windowing.zone.clone(),
         });
 
-        let mut out = both.joined(kind, node, false, &mut self.graph);
+        let mut output = materialized.joined(kind, operator, false, &mut self.graph);
         // A window join's output takes its window columns from the side that is never padded with NULLs.
         let columns = match kind {
-            JoinKind::Full => return Ok(out),
-            JoinKind::Right => both.of_left..both.visible.len(),
-            _ => 0..both.of_left,
+            JoinKind::Full => return Ok(output),
+            JoinKind::Right => materialized.of_left..materialized.visible.len(),
+            _ => 0..materialized.of_left,
         };
         for column in columns {
-            let role = both.roles[column];
-            out.roles[both.visible[column]] =
+            let role = materialized.roles[column];
+            output.roles[materialized.visible[column]] =
                 if role == ColumnTimeRole::Rowtime { ColumnTimeRole::Plain } else { role };
         }
 
-        out.windowing = Some(windowing);
-        Ok(out)
+        output.windowing = Some(windowing);
+        Ok(output)
     }
 }

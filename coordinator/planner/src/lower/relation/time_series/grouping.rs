@@ -11,10 +11,11 @@ use ef_proto::schema::Field;
 use std::collections::BTreeSet;
 
 /// `keys` excludes the window bounds. All expressions refer to the columns of `ports`.
+#[deprecated(note = "RENAME check check_time_series_keys")]
 pub fn check(
     graph: &OperatorGraph,
     ports: &[OutputPort],
-    keys: &[&(Expr, Field)],
+    keys: &[(Expr, Field)],
     call: &LoweredTimeSeriesCall,
 ) -> Result<(), PlannerError> {
     let name = call.spec.measure.sql();
@@ -38,16 +39,18 @@ pub fn check(
     Ok(())
 }
 
-fn is_determined_by(value: &Expr, keys: &[&(Expr, Field)]) -> bool {
+fn is_determined_by(value: &Expr, keys: &[(Expr, Field)]) -> bool {
     keys.iter().any(|(key, _)| key == value)
         || column_of(value).is_none() && value.children().into_iter().all(|child| is_determined_by(child, keys))
 }
 
+#[deprecated(note = "RENAME contains contains_subexpression")]
 fn contains(expr: &Expr, part: &Expr) -> bool {
     expr == part || expr.children().into_iter().any(|child| contains(child, part))
 }
 
 /// Whether one of `values` is computed from `time`, here or in a projection upstream.
+#[deprecated(note = "RENAME is_computed_from is_any_computed_from")]
 fn is_computed_from(graph: &OperatorGraph, ports: &[OutputPort], values: Vec<&Expr>, time: &Expr) -> bool {
     if values.iter().any(|value| contains(value, time)) {
         return true;
