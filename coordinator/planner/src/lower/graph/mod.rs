@@ -7,6 +7,7 @@ pub mod columns;
 pub mod description;
 pub mod id;
 pub mod labels;
+mod lineage;
 pub mod materialize;
 pub mod meaning;
 pub mod narrow;

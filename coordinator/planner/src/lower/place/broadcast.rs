@@ -4,7 +4,8 @@
 //! A table is copied only if the join's rows must reach a table in a lower tier than its own. Otherwise the rows travel
 //! to the table.
 
-use super::{OperatorPlacement, PlacementRules, feeds, find_common_placement, origins, unchecked_places};
+use super::solver::unchecked_places;
+use super::{OperatorPlacement, PlacementRules, feeds, find_common_placement, origins};
 use crate::logical::catalog::SqlCatalog;
 use crate::lower::graph::{GraphNode, NodeId, OperatorGraph, OutputPort, columns, id};
 use crate::text::error::PlannerError;

@@ -2,12 +2,15 @@
 //! describes the rows between them.
 
 pub mod aggregate;
+mod aggregate_call;
 pub mod changelog;
 pub mod expr;
 pub mod federated;
 pub mod join;
+mod model_guard;
 pub mod numbering;
 pub mod over;
+mod pending_window;
 pub mod recognize;
 pub mod rel;
 pub mod roles;
@@ -17,8 +20,10 @@ pub mod side_outputs;
 pub mod side_table;
 pub mod sink;
 pub mod source;
+mod table_function;
 pub mod time_series;
 pub mod top_n;
+mod union;
 pub mod unnest;
 mod updating_window;
 pub mod values;
@@ -27,7 +32,6 @@ pub mod window;
 
 use super::config::PlannerSettings;
 use super::graph::{NodeId, OperatorGraph};
-use crate::contract::edition::{PlannerEdition, since};
 use crate::logical::changelog::ChangelogNode;
 use crate::logical::nodes::{OperatorNode, WindowTvf};
 use crate::logical::pattern::MatchNode;
@@ -35,17 +39,15 @@ use crate::logical::subquery;
 use crate::logical::temporal::TemporalNode;
 use crate::logical::ttl::TtlNode;
 use crate::logical::unnest::UnnestNode;
-use crate::text::diagnose::datafusion;
 use crate::text::error::{PlannerError, SqlSpan};
 use datafusion_common::DFSchema;
-use datafusion_expr::{Distinct, Extension, Filter, LogicalPlan, Projection, Union};
-use ef_proto::expr::{Expr, ExprKind, LiteralValue};
+use datafusion_expr::{Distinct, Extension, Filter, LogicalPlan, Projection};
+use ef_proto::expr::{ExprKind, LiteralValue};
 use ef_proto::placement::PlacementConstraint;
-use ef_proto::plan::OperatorKind;
 use ef_proto::schema::{DataType, Field};
 use numbering::PendingRowNumber;
-use rel::{PendingRelation, ProjectionBuilder};
-use roles::{ColumnTimeRole, UpdatingWindow};
+use rel::PendingRelation;
+use roles::UpdatingWindow;
 use side_outputs::SideOutputs;
 use source::SourceLowering;
 use std::collections::BTreeMap;
@@ -255,160 +257,6 @@ impl<'a> RelationLowering<'a> {
         relation.project(exprs, fields(&projection.schema), &mut self.graph)?;
         Ok(relation)
     }
-
-    /// Lowers UNION ALL. It needs no operator: the inputs become several edges into the next one.
-    #[deprecated(note = "RENAME union lower_union")]
-    pub fn union(&mut self, union: &Union) -> Result<PendingRelation, PlannerError> {
-        // The union's schema is older than the outer joins that replace subqueries, which make columns nullable.
-        let mut output_fields = fields(&union.schema);
-        for input in &union.inputs {
-            for (field, input_field) in output_fields.iter_mut().zip(input.schema().fields()) {
-                field.nullable |= input_field.is_nullable();
-            }
-        }
-
-        let mut branches = Vec::with_capacity(union.inputs.len());
-        for input in &union.inputs {
-            branches.push(self.lower_union_branch(input, &output_fields)?);
-        }
-
-        let is_changelog = branches.iter().any(|branch| branch.changelog);
-        let is_insert_only = branches.iter().all(|branch| branch.inserts || !branch.changelog);
-        for branch in &mut branches {
-            if is_changelog && !branch.changelog {
-                branch.ports = self.graph.with_op(std::mem::take(&mut branch.ports), &branch.base);
-                branch.changelog = true;
-            }
-            branch.inserts = is_insert_only;
-        }
-
-        branches
-            .into_iter()
-            .reduce(merge_union_branches)
-            .ok_or_else(|| PlannerError::new("a UNION has no inputs", SqlSpan::UNKNOWN))
-    }
-
-    /// Lowers one input, and casts its columns to the types of the union.
-    fn lower_union_branch(
-        &mut self,
-        input: &LogicalPlan,
-        output_fields: &[Field],
-    ) -> Result<PendingRelation, PlannerError> {
-        let mut branch = self.plan(input)?;
-        let casts = ProjectionBuilder::of(&branch)
-            .exprs
-            .into_iter()
-            .zip(output_fields)
-            .map(|(column, field)| expr::to_type(column, &field.ty))
-            .collect();
-        branch.project(casts, output_fields.to_vec(), &mut self.graph)?;
-        branch.make(&mut self.graph)?;
-
-        // Drop the source columns that were carried along for the `'late.table'` output, because their positions differ
-        // between the UNION's inputs.
-        if branch.base.len() > output_fields.len() {
-            branch.carry = None;
-            branch.make(&mut self.graph)?;
-        }
-        Ok(branch)
-    }
-
-    #[deprecated(note = "RENAME operator lower_table_function")]
-    pub fn operator(&mut self, node: &OperatorNode) -> Result<PendingRelation, PlannerError> {
-        let mut input = self.lower_table_function_input(node)?;
-        let args = node.arg_indices().map_err(datafusion)?;
-        let time_arg = node.operator.time_arg();
-        if time_arg.is_some() {
-            // This table function assigns a new event time. Rows that are late by the new time do not belong in the
-            // source's `'late.table'`, so stop forwarding the source columns for that output.
-            input.carry = None;
-            if !self.graph.has_event_time(&input.ports) {
-                let message = format!("{}: an input table is unbounded and has no watermark", node.operator.function());
-                return Err(PlannerError::new(message, node.span)
-                    .hint("accepted: a WATERMARK FOR the time column of the input table"));
-            }
-        }
-
-        let visible_count = input.columns.len();
-        let arg_columns = self.cast_table_function_args(&mut input, node, args)?;
-
-        let output_fields = fields(&node.schema);
-        let mut schema = input.base.clone();
-        schema.fields.extend(output_fields.iter().skip(visible_count).cloned());
-        if let Some(time_arg) = time_arg {
-            for (field, output_field) in schema.fields.iter_mut().zip(&output_fields) {
-                field.nullable |= output_field.nullable;
-            }
-            input.roles.fill(ColumnTimeRole::Plain);
-            input.roles[arg_columns[time_arg]] = ColumnTimeRole::Rowtime;
-            input.windowing = None;
-        }
-
-        // A federated learner becomes a branch of its own, and the query's rows are scored with its newest version.
-        let federated_scoring = node.operator.federated_scoring(&arg_columns);
-        let kind = match (federated_scoring, node.operator.make(arg_columns, self.ttl_ms(&input))) {
-            (Some(score), OperatorKind::Learn(learn)) => {
-                federated::add_learner(&mut self.graph, learn, input.ports.clone(), &self.sources.site);
-                OperatorKind::Score(score)
-            }
-            (_, kind) => kind,
-        };
-
-        // The versions of periods and training windows must not depend on the order of arrival.
-        if let OperatorKind::Learn(learn) = &kind
-            && let Some(column) = learn.time
-            && since(PlannerEdition::Fourth)
-        {
-            self.add_time_sort(&mut input, column, Vec::new());
-        }
-
-        let port = self.graph.add(kind, vec![input.ports.clone()], schema.clone(), false);
-        let result_columns = input.base.len()..schema.len();
-        let mut output = PendingRelation::of(vec![port], schema, false);
-        output.inherit_time_attributes(&input);
-        output.select_base_columns((0..visible_count).chain(result_columns));
-        output.names = output_fields;
-        output.carry = input.carry;
-        Ok(output)
-    }
-
-    fn lower_table_function_input(&mut self, node: &OperatorNode) -> Result<PendingRelation, PlannerError> {
-        let outer_needs_labels = self.needs_labels;
-        self.needs_labels = match node.kind() {
-            // A reward arrives with its row, and the action must not wait.
-            OperatorKind::Learn(learn) => learn.label.is_some() && learn.learner.policy.is_none(),
-            // The other readers of a shared call must not wait.
-            _ => outer_needs_labels && node.shared.is_none(),
-        };
-
-        let input = self.final_rows(&node.input, node.operator.function(), node.span);
-        self.needs_labels = outer_needs_labels;
-        input
-    }
-
-    /// Materializes the input, and returns the column of each argument. Arguments that need a cast to the table
-    /// function's declared types are appended as extra columns.
-    fn cast_table_function_args(
-        &mut self,
-        input: &mut PendingRelation,
-        node: &OperatorNode,
-        mut arg_columns: Vec<usize>,
-    ) -> Result<Vec<usize>, PlannerError> {
-        let mut projection = ProjectionBuilder::of(input);
-        for (position, column) in arg_columns.iter_mut().enumerate() {
-            if let Some(declared) = node.operator.arg_type(position)
-                && *declared != input.columns[*column].ty
-            {
-                let argument = Expr::column(*column, input.columns[*column].ty.clone());
-                projection.exprs.push(expr::to_type(argument, declared));
-                projection.names.push(Field::new(&input.names[*column].name, declared.clone(), true));
-                *column = projection.exprs.len() - 1;
-            }
-        }
-
-        input.materialize_projection(projection, &mut self.graph)?;
-        Ok(arg_columns)
-    }
 }
 
 /// The output columns of a plan node. Types that only DataFusion has are replaced by their counterpart; the lowered
@@ -423,25 +271,6 @@ pub fn fields(schema: &DFSchema) -> Vec<Field> {
             Field::new(field.name(), ty, field.is_nullable())
         })
         .collect()
-}
-
-/// Keeps only the time attributes, windows and late-row columns on which both branches agree.
-fn merge_union_branches(mut merged: PendingRelation, branch: PendingRelation) -> PendingRelation {
-    merged.ports.extend(branch.ports);
-    if merged.carry != branch.carry {
-        merged.carry = None;
-    }
-
-    let has_same_windows = merged.windowing == branch.windowing;
-    for (role, branch_role) in merged.roles.iter_mut().zip(&branch.roles) {
-        if role != branch_role || (!has_same_windows && *role != ColumnTimeRole::Rowtime) {
-            *role = ColumnTimeRole::Plain;
-        }
-    }
-    if !has_same_windows {
-        merged.windowing = None;
-    }
-    merged
 }
 
 #[deprecated(note = "RENAME takes_no_changelog updating_input_error")]

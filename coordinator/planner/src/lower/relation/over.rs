@@ -1,6 +1,6 @@
 //! Lowers `f(…) OVER (PARTITION BY … ORDER BY time …)`, which appends to each row the results over its preceding rows.
 
-use super::aggregate::call_of;
+use super::aggregate_call::call_of;
 use super::rel::{PendingRelation, ProjectionBuilder};
 use super::{RelationLowering, expr, fields};
 use crate::functions::LIBRARY;

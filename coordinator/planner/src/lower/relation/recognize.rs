@@ -1,6 +1,6 @@
 //! MATCH_RECOGNIZE: an operator that sorts the rows by event time, and one that matches them against the pattern.
 
-use super::aggregate::call_of;
+use super::aggregate_call::call_of;
 use super::rel::{PendingRelation, ProjectionBuilder};
 use super::roles::ColumnTimeRole;
 use super::{RelationLowering, expr, fields};

@@ -1,6 +1,7 @@
 //! Lowers sinks. Each target has one sink operator for the whole job, which all INSERTs into that table feed. A sink's
 //! rejected rows are one more input of its `'error.table'`.
 
+use super::model_guard::guard;
 use super::rel::PendingRelation;
 use super::side_table;
 use crate::bind::bound::{BoundInsert, InsertTarget};
@@ -12,8 +13,7 @@ use crate::lower::graph::materialize::{UpsertMaterialize, has_volatile_columns};
 use crate::lower::graph::{NodeId, OperatorGraph, OutputPort, labels, upsert};
 use crate::text::error::{PlannerError, SqlSpan, near};
 use ef_proto::connector::{CommonTableOptions, DeferredOptions, SinkChangelogMode, SinkConnector, TableFormat};
-use ef_proto::model::{CHAMPION, ModelReference, check_name};
-use ef_proto::plan::{Calc, Guard, OperatorKind, Score, Sink};
+use ef_proto::plan::{Calc, Guard, OperatorKind, Sink};
 use ef_proto::schema::{DataType, Schema};
 
 const ERROR_TABLE: &str = "error.table";
@@ -169,38 +169,6 @@ fn rejects_rows(table: &CatalogTable) -> bool {
 fn plain(graph: &mut OperatorGraph, ports: Vec<OutputPort>, schema: &Schema) -> Vec<OutputPort> {
     let kind = OperatorKind::Calc(Calc { filter: None, project: identity(schema) });
     vec![graph.add(kind, vec![ports], schema.clone(), false)]
-}
-
-/// The operator that counts the rows written to a 'model-guard' table, whose counts decide on a model rollout. The
-/// table's sink itself gets no rows.
-#[deprecated(note = "RENAME guard build_model_guard")]
-fn guard(table: &CatalogTable, changelog: bool, late_labels: bool) -> Result<Guard, PlannerError> {
-    let fields = table.sink_schema().fields;
-    let guards: Vec<String> = fields.iter().skip(2).map(|field| field.name.clone()).collect();
-    if guards.is_empty() || fields.iter().any(|field| field.ty != DataType::Int64) {
-        let reason = "the declared columns do not match those required for a 'model-guard' table";
-        let hint = "accepted: version BIGINT, judged BIGINT, then a BIGINT for each guard, as in false_alerts BIGINT";
-        return Err(invalid_table_error(table, reason).hint(hint));
-    }
-
-    for name in &guards {
-        check_name("guard", name).map_err(|reason| invalid_table_error(table, &reason))?;
-    }
-    if let Some(reserved) = guards.iter().find(|name| Score::GUARDS.contains(&name.as_str())) {
-        let reason = format!(
-            "ML_PREDICT counts the guard `{reserved}` itself, so a 'model-guard' table cannot use this column name"
-        );
-        return Err(invalid_table_error(table, &reason).hint("accepted: another name"));
-    }
-
-    let model = table.options.get("model").cloned().unwrap_or_default();
-    check_name("model", &model).map_err(|reason| invalid_table_error(table, &reason))?;
-    let reference = ModelReference { model, alias: CHAMPION.into(), version: 0, optional: true };
-    Ok(Guard { reference, guards, changelog, late_labels })
-}
-
-fn invalid_table_error(table: &CatalogTable, reason: &str) -> PlannerError {
-    PlannerError::new(format!("table `{}`: {reason}", table.name), table.span)
 }
 
 /// Reduces a changelog to the last row of each primary key.

@@ -3,7 +3,8 @@
 
 mod grouping;
 
-use super::aggregate::{LoweredAggregateCall, call_of, condition, fits_session};
+use super::aggregate::fits_session;
+use super::aggregate_call::{LoweredAggregateCall, call_of, condition};
 use super::expr::{self, to_type};
 use super::rel::{MaterializedInput, PendingRelation, PendingWindowAssign, ProjectionBuilder};
 use super::roles::WINDOW_ROLES;

@@ -1,6 +1,6 @@
 //! Lowers UNNEST to an operator whose input has the forwarded columns, followed by the array.
 
-use super::aggregate::{aggregates, call_of, condition, push_calls};
+use super::aggregate_call::{aggregates, call_of, condition, push_calls};
 use super::rel::PendingRelation;
 use super::{RelationLowering, fields};
 use crate::logical::unnest::{ItemAggregation, UnnestNode};

@@ -4,7 +4,7 @@
 //! closes, the remaining rows are repeated by their counts, and the query's own aggregate reads them.
 
 use super::RelationLowering;
-use super::aggregate::LoweredAggregateCall;
+use super::aggregate_call::LoweredAggregateCall;
 use super::rel::PendingRelation;
 use super::roles::ColumnTimeRole;
 use crate::lower::graph::columns::{build_equality, identity, row_kind_literal};

@@ -4,6 +4,8 @@
 
 pub mod interval;
 pub mod lookup;
+mod lookup_condition;
+mod lookup_side;
 pub mod regular;
 pub mod shared;
 pub mod side;
@@ -50,7 +52,7 @@ pub struct PreparedJoin {
 impl RelationLowering<'_> {
     #[deprecated(note = "RENAME join lower_join")]
     pub fn join(&mut self, join: &Join) -> Result<PendingRelation, PlannerError> {
-        if let Some(right) = lookup::right(&join.right)? {
+        if let Some(right) = lookup_side::right(&join.right)? {
             return self.lookup_join(join, right);
         }
 

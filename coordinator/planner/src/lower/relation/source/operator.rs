@@ -1,0 +1,240 @@
+//! Builds the source operator of a table: its connector, computed columns and watermark. The source decodes only the
+//! columns that the job needs.
+
+use super::usage::SourceTableUsage;
+use crate::logical::catalog::{CatalogColumn, CatalogTable, ColumnKind};
+use crate::lower::config::RUNTIME_MODE;
+use crate::lower::graph::columns::{identity, text};
+use crate::lower::graph::{OperatorGraph, OutputPort};
+use crate::lower::relation::expr;
+use crate::text::diagnose::datafusion;
+use crate::text::error::{PlannerError, SqlSpan};
+use datafusion_common::DFSchema;
+use datafusion_expr::Expr as DfExpr;
+use ef_proto::connector::kafka_source::ROW_KIND;
+use ef_proto::connector::{
+    CAMERA, CommonTableOptions, DeferredOptions, KafkaSourceOptions, KafkaTopics, OptionError, SourceConnector,
+    TableFormat,
+};
+use ef_proto::expr::Expr;
+use ef_proto::function::Builtin;
+use ef_proto::plan::{OperatorKind, Source, WatermarkProgress, WatermarkSpec};
+use ef_proto::schema::{DataType, Field, Schema, TimestampUnit};
+use std::collections::BTreeSet;
+
+impl SourceTableUsage {
+    pub fn add_source_operator(&mut self, graph: &mut OperatorGraph, site: &str) -> Result<OutputPort, PlannerError> {
+        let table = &*self.table;
+        let physical = table.physical();
+        let mut deferred = DeferredOptions::new(&table.name, &table.options, &physical, &table.primary_key);
+        let (mut connector, format) =
+            self.parse_connector_and_format(&mut deferred).map_err(|error| table.option_error(error))?;
+        self.check_bounded_in_batch_mode(&connector)?;
+        check_kafka_topic_pattern(table, &connector)?;
+
+        let is_changelog = connector.reads_changelog(format.as_ref());
+        let primary_key: Option<Vec<usize>> = table.primary_key.iter().map(|name| physical.index_of(name)).collect();
+        let needs_deletions = !is_changelog && (self.versioned || self.is_upsert());
+        self.deletes = connector.deletes(&primary_key.unwrap_or_default(), needs_deletions);
+        deferred.changelog = needs_deletions;
+
+        let readable = ReadableColumns::new(table, site)?;
+        let project =
+            self.columns.iter().map(|index| readable.lower_column(&table.columns[*index])).collect::<Result<_, _>>()?;
+        let watermark = self.lower_watermark(&readable, &connector)?;
+        let mut source = Source {
+            table: table.name.clone(),
+            connector,
+            format,
+            physical: readable.schema,
+            metadata: Vec::new(),
+            project,
+            watermark,
+        };
+
+        let read_columns = list_columns_to_read(&source, &physical);
+        deferred.keep = read_columns.iter().copied().filter(|column| *column < physical.len()).collect();
+        source.connector.prune(&deferred.keep);
+        source.metadata = locate_metadata_keys(table, &read_columns);
+        retain_read_columns(&mut source, &read_columns);
+
+        let mut output = Schema::new(self.columns.iter().map(|index| table.columns[*index].field.clone()).collect());
+        if self.deletes {
+            append_deletion_marker_column(&mut source, &mut output, &table.primary_key);
+        }
+        if is_changelog {
+            source.project.push(Expr::column(source.physical.len(), DataType::Int8));
+            source.physical = source.physical.with_op();
+        }
+
+        let port = graph.add(OperatorKind::Source(source), vec![], output, is_changelog);
+        graph.give(port, deferred);
+        Ok(port)
+    }
+
+    fn parse_connector_and_format(
+        &self,
+        deferred: &mut DeferredOptions,
+    ) -> Result<(SourceConnector, Option<TableFormat>), OptionError> {
+        let ((connector, mut format), mut remaining) = deferred.sample(ef_connectors::parse_source)?;
+        if let Some(format) = &mut format {
+            format.set_keyed(self.is_keyed_cdc());
+        }
+
+        CommonTableOptions::parse(&mut remaining)?;
+        remaining.finish()?;
+        Ok((connector, format))
+    }
+
+    fn check_bounded_in_batch_mode(&self, connector: &SourceConnector) -> Result<(), PlannerError> {
+        if self.progress != WatermarkProgress::AtEnd || connector.is_bounded() {
+            return Ok(());
+        }
+
+        let message = format!(
+            "table `{}` is unbounded, but SET '{RUNTIME_MODE}' = 'batch' waits for the end of the input: batch mode \
+             needs bounded tables",
+            self.table.name
+        );
+        let hint = "accepted: the runtime mode 'streaming' or 'automatic', or options that make the table bounded";
+        Err(PlannerError::new(message, self.table.span).hint(hint))
+    }
+
+    fn lower_watermark(
+        &self,
+        readable: &ReadableColumns,
+        connector: &SourceConnector,
+    ) -> Result<Option<WatermarkSpec>, PlannerError> {
+        let Some(watermark) = &self.table.watermark else { return Ok(None) };
+
+        let progress = match self.progress {
+            // Videos are read in the order of their times.
+            WatermarkProgress::LookAhead if connector.name() == CAMERA => WatermarkProgress::ByRow,
+            progress if connector.is_bounded() => progress,
+            _ => WatermarkProgress::ByRow,
+        };
+
+        Ok(Some(WatermarkSpec {
+            expr: readable.lower_table_expr(&watermark.expr)?.substitute(&readable.values),
+            idle_timeout_ms: self.common.idle_timeout_ms,
+            max_ahead_ms: self.common.max_ahead_ms,
+            progress,
+        }))
+    }
+}
+
+/// The columns that a table's computed columns and watermark may read: physical columns, then metadata columns.
+struct ReadableColumns {
+    schema: Schema,
+    df_schema: DFSchema,
+    /// The value of each column: the column itself, or the site's name for a `site` METADATA column.
+    values: Vec<Expr>,
+    table_span: SqlSpan,
+}
+
+impl ReadableColumns {
+    fn new(table: &CatalogTable, site: &str) -> Result<ReadableColumns, PlannerError> {
+        let mut schema = table.physical();
+        schema.fields.extend(table.metadata().into_iter().map(|(field, _)| field));
+        let df_schema = DFSchema::try_from(schema.to_arrow().as_ref().clone()).map_err(datafusion)?;
+
+        let mut values = identity(&schema);
+        for column in table.columns.iter().filter(|column| table.names_site(column)) {
+            let index = schema.index_of(&column.field.name).expect("declared by the same table");
+            values[index] = text(site);
+        }
+        Ok(ReadableColumns { schema, df_schema, values, table_span: table.span })
+    }
+
+    fn lower_column(&self, column: &CatalogColumn) -> Result<Expr, PlannerError> {
+        let ty = &column.field.ty;
+        let lowered = match &column.kind {
+            ColumnKind::Physical | ColumnKind::Metadata { .. } => {
+                let index = self.schema.index_of(&column.field.name).expect("declared by the same table");
+                Expr::column(index, ty.clone())
+            }
+            ColumnKind::Computed { expr, .. } => expr::to_type(self.lower_table_expr(expr)?, ty),
+            ColumnKind::Proctime => {
+                let now =
+                    Expr::call(Builtin::CurrentTimestamp.name(), vec![], DataType::TimestampLtz(TimestampUnit::Milli));
+                expr::to_type(now, ty)
+            }
+        };
+
+        Ok(lowered.substitute(&self.values))
+    }
+
+    fn lower_table_expr(&self, expr: &DfExpr) -> Result<Expr, PlannerError> {
+        expr::lower(expr, &self.df_schema).map_err(|error| error.or_at(self.table_span))
+    }
+}
+
+fn check_kafka_topic_pattern(table: &CatalogTable, connector: &SourceConnector) -> Result<(), PlannerError> {
+    let SourceConnector::Kafka(KafkaSourceOptions { topics: KafkaTopics::Pattern(pattern), .. }) = connector else {
+        return Ok(());
+    };
+    let Err(error) = regex::Regex::new(pattern) else { return Ok(()) };
+
+    let key = "topic-pattern".to_owned();
+    let message =
+        format!("table `{}`: option '{key}': found '{pattern}', expected a regular expression: {error}", table.name);
+    Err(table.option_error(OptionError::new(key, message)))
+}
+
+/// The readable columns that the source needs, in ascending order. They include at least one physical column, and all
+/// of those if the format identifies columns by position.
+fn list_columns_to_read(source: &Source, physical: &Schema) -> Vec<usize> {
+    let watermark = source.watermark.as_ref().map(|watermark| &watermark.expr);
+    let mut columns: BTreeSet<usize> = source.project.iter().chain(watermark).flat_map(Expr::columns).collect();
+    columns.extend(source.connector.own_column().and_then(|name| physical.index_of(name)));
+
+    let is_positional =
+        source.format.as_ref().is_some_and(TableFormat::is_positional) || !source.connector.prunes_keys();
+    let reads_physical_column = columns.iter().any(|column| *column < physical.len());
+    if is_positional {
+        columns.extend(0..physical.len());
+    } else if !reads_physical_column && !physical.is_empty() {
+        columns.insert(0);
+    }
+    columns.into_iter().collect()
+}
+
+/// The position and the key of each METADATA column among `read_columns`.
+fn locate_metadata_keys(table: &CatalogTable, read_columns: &[usize]) -> Vec<(usize, String)> {
+    let physical_count = table.physical().len();
+    let metadata = table.metadata();
+
+    let mut keys = Vec::new();
+    for (position, column) in read_columns.iter().enumerate() {
+        if let Some(index) = column.checked_sub(physical_count) {
+            let (_, key) = &metadata[index];
+            keys.push((position, key.clone()));
+        }
+    }
+    keys
+}
+
+/// Removes the other columns from the source's input, and renumbers those in its expressions.
+fn retain_read_columns(source: &mut Source, read_columns: &[usize]) {
+    source.physical.fields = read_columns.iter().map(|column| source.physical.fields[*column].clone()).collect();
+
+    let watermark = source.watermark.as_mut().map(|watermark| &mut watermark.expr);
+    for expr in source.project.iter_mut().chain(watermark) {
+        *expr =
+            expr.clone().map_columns(&|column| read_columns.binary_search(&column).expect("kept because it is read"));
+    }
+}
+
+fn append_deletion_marker_column(source: &mut Source, output: &mut Schema, primary_key: &[String]) {
+    // A deletion carries the key alone: all other columns may be NULL.
+    for field in output.fields.iter_mut().filter(|field| !primary_key.contains(&field.name)) {
+        field.nullable = true;
+    }
+
+    let position = source.physical.len();
+    let marker = Field::new(ROW_KIND, DataType::Int8, false);
+    source.metadata.push((position, ROW_KIND.to_owned()));
+    source.project.push(Expr::column(position, DataType::Int8));
+    source.physical.fields.push(marker.clone());
+    output.fields.push(marker);
+}

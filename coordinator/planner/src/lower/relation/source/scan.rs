@@ -1,0 +1,177 @@
+//! Lowers one scan of a table. A table that is updated by key gets a *normalizer* after its source: an operator that
+//! stores the last row of each key, so that it can retract whole rows.
+
+use super::usage::SourceTableUsage;
+use super::{ScanUsage, SourceLowering, table_of};
+use crate::contract::edition::{PlannerEdition, since};
+use crate::logical::catalog::ColumnKind;
+use crate::lower::graph::columns::is_there;
+use crate::lower::graph::normalize::add_normalizer;
+use crate::lower::graph::upsert::last_of_each;
+use crate::lower::graph::{OperatorGraph, OutputPort};
+use crate::lower::relation::expr;
+use crate::lower::relation::rel::{LateRowColumns, PendingRelation};
+use crate::lower::relation::roles::ColumnTimeRole;
+use crate::text::diagnose::datafusion;
+use crate::text::error::{PlannerError, SqlSpan};
+use datafusion_common::DFSchema;
+use datafusion_expr::TableScan;
+use ef_proto::expr::Expr;
+use ef_proto::plan::{OperatorKind, SortColumn, TimeDomain, TopN};
+use ef_proto::schema::Schema;
+use std::collections::BTreeMap;
+
+impl SourceLowering {
+    /// Translates a table scan to a selection of columns from the table's one source operator.
+    #[deprecated(note = "RENAME scan lower_scan")]
+    pub fn scan(
+        &mut self,
+        scan: &TableScan,
+        scan_usage: ScanUsage,
+        graph: &mut OperatorGraph,
+    ) -> Result<PendingRelation, PlannerError> {
+        let name = &table_of(scan)?.name;
+        if scan.fetch.is_some() {
+            return Err(PlannerError::new("LIMIT is not supported", SqlSpan::UNKNOWN));
+        }
+
+        let usage = self.tables.get_mut(name).expect("every scan has been seen");
+        let source = match usage.port {
+            Some(port) => port,
+            None => usage.add_source_operator(graph, &self.site)?,
+        };
+        usage.port = Some(source);
+
+        let all_columns: Vec<usize> = (0..usage.table.columns.len()).collect();
+        let scanned_columns = scan.projection.as_ref().unwrap_or(&all_columns);
+        let reads_raw_changes = usage.can_skip_normalizer(scan_usage, scanned_columns);
+        let primary_key = &usage.table.primary_key;
+
+        let mut available_columns: Vec<usize> = usage.columns.iter().copied().collect();
+        let port = if !reads_raw_changes && usage.is_upsert() {
+            usage.newest(source, self.ttl_ms, graph)
+        } else if !reads_raw_changes && usage.is_keyed_cdc() {
+            // The state has only this scan's columns, so that it does not depend on other queries.
+            available_columns.retain(|column| usage.is_column_needed_by_scan(*column, scanned_columns));
+            let positions: Vec<usize> =
+                available_columns.iter().map(|column| usage.columns.range(..column).count()).collect();
+
+            let keeps_delete_time = matches!(scan_usage, ScanUsage::Versions | ScanUsage::ComputedVersions);
+            let time = usage.table.watermark.as_ref().map(|watermark| watermark.column.as_str());
+            let version_time = if keeps_delete_time { time } else { None };
+            add_normalizer(graph, source, &positions, primary_key, self.ttl_ms, self.events_duplicate, version_time)
+        } else if self.events_duplicate && graph.nodes[source.node.0].changelog && !primary_key.is_empty() {
+            usage.once(source, self.ttl_ms, graph)
+        } else {
+            source
+        };
+        if port != source {
+            self.normalizers.insert(port.node);
+        }
+
+        let mut relation = usage.build_relation(port, reads_raw_changes, graph);
+        relation.columns = usage.lower_scanned_columns(scanned_columns, &available_columns, &relation.base)?;
+        relation.names = scanned_columns.iter().map(|column| usage.table.columns[*column].field.clone()).collect();
+        Ok(relation)
+    }
+}
+
+impl SourceTableUsage {
+    /// Whether the reader takes the table's changes by key as they are, and needs no retractions of whole rows.
+    fn can_skip_normalizer(&self, scan_usage: ScanUsage, scanned_columns: &[usize]) -> bool {
+        match scan_usage {
+            ScanUsage::Rows => false,
+            ScanUsage::Versions => !scanned_columns.iter().any(|column| self.deferred.contains_key(column)),
+            ScanUsage::ComputedVersions => !self.is_keyed_cdc(),
+            ScanUsage::FilteredCopy => !(self.is_keyed_cdc() || (self.is_upsert() && since(PlannerEdition::Fourth))),
+        }
+    }
+
+    fn is_column_needed_by_scan(&self, column: usize, scanned_columns: &[usize]) -> bool {
+        let feeds_deferred_column = scanned_columns
+            .iter()
+            .filter_map(|scanned| self.deferred.get(scanned))
+            .any(|inputs| inputs.contains(&column));
+        scanned_columns.contains(&column) || feeds_deferred_column || self.is_primary_key_column(column)
+    }
+
+    /// The rows of `port`, which is the table's source or a normalizer after it.
+    fn build_relation(&self, port: OutputPort, reads_raw_changes: bool, graph: &OperatorGraph) -> PendingRelation {
+        let node = &graph.nodes[port.node.0];
+        let mut schema = node.schema.clone();
+        let mut is_changelog = node.changelog;
+        if is_changelog {
+            schema.fields.pop();
+        }
+
+        // The column that marks deleted rows either serves as the row kind, or filters them out.
+        let mut filter = None;
+        if self.deletes && reads_raw_changes {
+            schema.fields.pop();
+            is_changelog = true;
+        } else if self.deletes {
+            filter = Some(is_there(&schema));
+        }
+
+        let mut relation = PendingRelation::of(vec![port], schema, is_changelog);
+        relation.filter = filter;
+        if let Some(watermark) = &self.table.watermark
+            && let Some(time_column) = relation.base.index_of(&watermark.column)
+        {
+            relation.roles[time_column] = ColumnTimeRole::Rowtime;
+        }
+
+        // Windows do not accept changelogs, so a changelog has no late rows.
+        if self.common.late_table.is_some() && !is_changelog {
+            relation.carry =
+                Some(LateRowColumns { table: self.table.name.clone(), columns: (0..self.columns.len()).collect() });
+        }
+        relation
+    }
+
+    /// An expression over `schema` for each scanned column. `available_columns` lists the table's columns in `schema`.
+    fn lower_scanned_columns(
+        &self,
+        scanned_columns: &[usize],
+        available_columns: &[usize],
+        schema: &Schema,
+    ) -> Result<Vec<Expr>, PlannerError> {
+        let positions: BTreeMap<usize, usize> = available_columns.iter().copied().zip(0..).collect();
+
+        let mut exprs = Vec::with_capacity(scanned_columns.len());
+        for index in scanned_columns {
+            let column = &self.table.columns[*index];
+            exprs.push(match &column.kind {
+                ColumnKind::Computed { expr, .. } if self.deferred.contains_key(index) => {
+                    let input_schema = DFSchema::try_from(schema.to_arrow()).map_err(datafusion)?;
+                    expr::to_type(expr::lower(expr, &input_schema)?, &column.field.ty)
+                }
+                _ => schema.column(positions[index]),
+            });
+        }
+        Ok(exprs)
+    }
+
+    /// Adds an operator that turns an upsert source into a changelog of the newest row per key. The source's last
+    /// column may mark a row as a deletion.
+    #[deprecated(note = "RENAME newest add_upsert_normalizer")]
+    fn newest(&self, source: OutputPort, ttl_ms: Option<u64>, graph: &mut OperatorGraph) -> OutputPort {
+        let schema = graph.nodes[source.node.0].schema.clone();
+        let keys = self.table.primary_key.iter().filter_map(|name| schema.index_of(name)).collect();
+        // Deduplication by processing time keeps the last row to arrive, so the sort order that the operator requires
+        // has no effect.
+        let order = vec![SortColumn { column: schema.len() - 1, descending: true, nulls_first: false }];
+        let newest = TopN { keys, order, limit: 1, ttl_ms, time: Some(TimeDomain::Processing), ..TopN::default() };
+        graph.add(OperatorKind::TopN(newest), vec![vec![source]], schema, true)
+    }
+
+    /// Deduplicates the changelog of a table whose events may be delivered more than once.
+    #[deprecated(note = "RENAME once add_event_deduplication")]
+    fn once(&self, source: OutputPort, ttl_ms: Option<u64>, graph: &mut OperatorGraph) -> OutputPort {
+        let mut schema = graph.nodes[source.node.0].schema.clone();
+        schema.fields.pop();
+        let keys: Vec<usize> = self.table.primary_key.iter().filter_map(|name| schema.index_of(name)).collect();
+        let last = TopN { replaces: true, ..last_of_each(&keys, ttl_ms) };
+        graph.add(OperatorKind::TopN(last), vec![vec![source]], schema, true)
+    }
+}
