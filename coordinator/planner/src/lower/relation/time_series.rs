@@ -1,36 +1,23 @@
 //! Lowers a GROUP BY with time-series aggregates: the operator [`Figures`] computes their partial values, a regular
 //! aggregate downstream sums these, and a projection computes each result from its sums.
 
+mod call;
 mod grouping;
 
 use super::aggregate::fits_session;
-use super::aggregate_call::{LoweredAggregateCall, call_of, condition};
-use super::expr::{self, to_type};
+use super::aggregate_call::{LoweredAggregateCall, call_of};
 use super::rel::{MaterializedInput, PendingRelation, PendingWindowAssign, ProjectionBuilder};
 use super::roles::WINDOW_ROLES;
 use super::{RelationLowering, fields, takes_no_changelog};
 use crate::contract::edition::{PlannerEdition, since};
 use crate::functions::time_series::time_series_call;
 use crate::lower::graph::columns::{below, column_of};
-use crate::text::diagnose::span_of;
-use crate::text::error::{PlannerError, SqlSpan};
-use datafusion_common::DFSchema;
+use crate::text::error::PlannerError;
+use call::{LoweredTimeSeriesCall, wanted_of};
 use datafusion_expr::Aggregate as DfAggregate;
-use datafusion_expr::expr::AggregateFunctionParams;
 use ef_proto::expr::{BinaryOp, Expr, LiteralValue};
-use ef_proto::plan::{
-    AggregateFunction, Figures, OperatorKind, TimeDomain, TimeSeriesCall, TimeSeriesFunction, TimeSeriesPart,
-};
+use ef_proto::plan::{AggregateFunction, Figures, OperatorKind, TimeDomain, TimeSeriesCall, TimeSeriesPart};
 use ef_proto::schema::{DataType, Field, Schema};
-
-/// A call of a time-series aggregate function, with its value and time translated to expressions over the upstream
-/// operator's columns.
-struct LoweredTimeSeriesCall {
-    spec: TimeSeriesCall,
-    value: Expr,
-    time: Expr,
-    span: SqlSpan,
-}
 
 /// A GROUP BY with time-series aggregates. All expressions are over the upstream operator's columns.
 struct TimeSeriesGroupBy {
@@ -172,42 +159,6 @@ impl RelationLowering<'_> {
         }
         Ok(output)
     }
-}
-
-#[deprecated(note = "RENAME wanted_of lower_time_series_call")]
-fn wanted_of(
-    spec: TimeSeriesCall,
-    params: &AggregateFunctionParams,
-    relation: &PendingRelation,
-    schema: &DFSchema,
-) -> Result<LoweredTimeSeriesCall, PlannerError> {
-    let name = spec.measure.sql();
-    let span = span_of(&params.args[1]);
-    let value = relation.over_base(expr::lower(&params.args[0], schema)?);
-    let (has_accepted_type, accepted) = match spec.measure {
-        TimeSeriesFunction::InState => (value.ty == DataType::Boolean, "a condition"),
-        TimeSeriesFunction::Changes => {
-            (!value.ty.is_nested() && value.ty != DataType::Null, "a number, string, boolean, date or time")
-        }
-        _ => (value.ty.is_numeric(), "a number"),
-    };
-
-    if !has_accepted_type {
-        return Err(PlannerError::new(
-            format!("{name} takes {accepted}, found ({})", value.ty),
-            span_of(&params.args[0]),
-        ));
-    }
-
-    let mut value = match spec.measure {
-        TimeSeriesFunction::Changes => value,
-        TimeSeriesFunction::InState => to_type(value.cast(DataType::Int32), &DataType::Float64),
-        _ => to_type(value, &DataType::Float64),
-    };
-    if let Some(filter) = params.filter.as_deref() {
-        value = Expr::case(vec![(condition(filter, relation, schema)?, value.clone())], None, value.ty);
-    }
-    Ok(LoweredTimeSeriesCall { spec, value, time: relation.over_base(expr::lower(&params.args[1], schema)?), span })
 }
 
 /// The column of `input` that holds `expr`, which is one of `input_exprs`.

@@ -1,7 +1,7 @@
 //! Rejects GROUP BY keys that make a time-series aggregate wrong. Each group is a series of its own, so a key must
 //! identify a device, and not a period or a state of one.
 
-use super::LoweredTimeSeriesCall;
+use super::call::LoweredTimeSeriesCall;
 use crate::lower::graph::columns::column_of;
 use crate::lower::graph::{OperatorGraph, OutputPort};
 use crate::text::error::PlannerError;

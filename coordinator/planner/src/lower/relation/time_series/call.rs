@@ -1,0 +1,57 @@
+//! Lowers the arguments of one time-series aggregate, such as `TIME_IN_STATE(condition, ts)`.
+
+use crate::lower::relation::aggregate_call::condition;
+use crate::lower::relation::expr::{self, to_type};
+use crate::lower::relation::rel::PendingRelation;
+use crate::text::diagnose::span_of;
+use crate::text::error::{PlannerError, SqlSpan};
+use datafusion_common::DFSchema;
+use datafusion_expr::expr::AggregateFunctionParams;
+use ef_proto::expr::Expr;
+use ef_proto::plan::{TimeSeriesCall, TimeSeriesFunction};
+use ef_proto::schema::DataType;
+
+/// A call of a time-series aggregate function, with its value and time translated to expressions over the upstream
+/// operator's columns.
+pub struct LoweredTimeSeriesCall {
+    pub spec: TimeSeriesCall,
+    pub value: Expr,
+    pub time: Expr,
+    pub span: SqlSpan,
+}
+
+#[deprecated(note = "RENAME wanted_of lower_time_series_call")]
+pub fn wanted_of(
+    spec: TimeSeriesCall,
+    params: &AggregateFunctionParams,
+    relation: &PendingRelation,
+    schema: &DFSchema,
+) -> Result<LoweredTimeSeriesCall, PlannerError> {
+    let name = spec.measure.sql();
+    let span = span_of(&params.args[1]);
+    let value = relation.over_base(expr::lower(&params.args[0], schema)?);
+    let (has_accepted_type, accepted) = match spec.measure {
+        TimeSeriesFunction::InState => (value.ty == DataType::Boolean, "a condition"),
+        TimeSeriesFunction::Changes => {
+            (!value.ty.is_nested() && value.ty != DataType::Null, "a number, string, boolean, date or time")
+        }
+        _ => (value.ty.is_numeric(), "a number"),
+    };
+
+    if !has_accepted_type {
+        return Err(PlannerError::new(
+            format!("{name} takes {accepted}, found ({})", value.ty),
+            span_of(&params.args[0]),
+        ));
+    }
+
+    let mut value = match spec.measure {
+        TimeSeriesFunction::Changes => value,
+        TimeSeriesFunction::InState => to_type(value.cast(DataType::Int32), &DataType::Float64),
+        _ => to_type(value, &DataType::Float64),
+    };
+    if let Some(filter) = params.filter.as_deref() {
+        value = Expr::case(vec![(condition(filter, relation, schema)?, value.clone())], None, value.ty);
+    }
+    Ok(LoweredTimeSeriesCall { spec, value, time: relation.over_base(expr::lower(&params.args[1], schema)?), span })
+}
