@@ -137,7 +137,7 @@ fn parse_length(literal: &Interval) -> Result<IntervalLength, String> {
         let amount: i64 = part.parse().map_err(|_| malformed())?;
         match rank {
             YEAR_RANK => months += amount.checked_mul(12).ok_or_else(overflow)?,
-            MONTH_RANK => months += amount,
+            MONTH_RANK => months = months.checked_add(amount).ok_or_else(overflow)?,
             _ => {
                 let unit_ms = [DAY, HOUR, MINUTE][rank - DAY_RANK];
                 millis =
