@@ -2,10 +2,10 @@
 //! authority and the audit log.
 
 use super::ask::ask;
-use super::{guard, limits};
+use super::guard;
 use crate::access::{CallerRole, UNKNOWN, UserRole};
 use crate::audit;
-use crate::leader::{LeaderHandle, LeaderRequest as Ask, LeaderResponse as Answer};
+use crate::leader::{LeaderHandle, LeaderRequest as Ask, LeaderResponse as Answer, limits};
 use crate::meta::access::{MemberRecord, TokenGrant};
 use crate::security::{CoordinatorCertificates, seal_authority};
 use crate::workers::check_name;

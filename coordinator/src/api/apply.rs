@@ -2,10 +2,12 @@
 //! step with the same requests as a user would.
 
 use super::ask::ask;
-use super::{guard, limits, lock, now_ms};
+use super::{guard, lock, now_ms};
 use crate::access::ApiCaller;
 use crate::apply::{self, ApplyOrder, ApplyStep};
-use crate::leader::{ApplyDecision, LeaderHandle, LeaderRequest as Ask, LeaderResponse as Answer, ManagementRequest};
+use crate::leader::{
+    ApplyDecision, LeaderHandle, LeaderRequest as Ask, LeaderResponse as Answer, ManagementRequest, limits,
+};
 use crate::meta::{JobOwnership, OwnedSubmission};
 use ef_proto::error::{Error, ErrorCode, ErrorKind};
 use ef_proto::ids::JobId;

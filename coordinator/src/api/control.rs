@@ -2,8 +2,8 @@
 //! encodes the response. It has no state and no logic of its own.
 
 use super::ask::ask;
-use super::{follow, guard, limits};
-use crate::leader::{LeaderHandle, LeaderRequest as Ask, LeaderResponse as Answer};
+use super::{follow, guard};
+use crate::leader::{LeaderHandle, LeaderRequest as Ask, LeaderResponse as Answer, limits};
 use ef_proto::error::Error;
 use ef_proto::wire::generated::control::control_server;
 use ef_proto::wire::generated::control::*;

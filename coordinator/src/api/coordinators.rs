@@ -1,9 +1,9 @@
 //! The gRPC service that lists and deletes coordinators.
 
 use super::ask::ask;
-use super::{guard, limits};
+use super::guard;
 use crate::group_summary::{GroupSummary, LEARNER, READY};
-use crate::leader::{LeaderHandle, LeaderRequest, LeaderResponse};
+use crate::leader::{LeaderHandle, LeaderRequest, LeaderResponse, limits};
 use crate::meta::group::GroupChange;
 use ef_proto::error::{Error, ErrorCode};
 use ef_proto::wire::generated::control::{

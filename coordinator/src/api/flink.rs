@@ -11,8 +11,8 @@ mod throwable;
 pub use operations::FlinkTriggers;
 
 use super::browser::OWN_HEADER;
-use super::http::responses::{CallerHandle, PATIENCE, status, within};
-use super::http::{HttpRoute, OPERATOR, VIEWER};
+use super::flink_id::job_id;
+use super::http_route::{CallerHandle, HttpRoute, OPERATOR, PATIENCE, VIEWER, status, within};
 use super::insight::{self, look};
 use crate::leader::{InsightQuery, InsightResponse, LeaderHandle};
 use axum::Json;
@@ -24,7 +24,6 @@ use axum::response::{IntoResponse, Response as Page};
 use axum::routing::{get, patch, post};
 use base64::Engine;
 use ef_proto::error::{Error, ErrorCode};
-use ef_proto::keys::hash_bytes;
 use ef_proto::wire::generated::control::{GraphOperator, GraphTask, JobGraph, JobRow};
 use serde_json::{Value, json};
 use std::collections::HashMap;
@@ -110,11 +109,6 @@ impl IntoResponse for FlinkError {
 }
 
 type Answer = Result<Json<Value>, FlinkError>;
-
-/// Derives a Flink job id, which has 32 hexadecimal digits, from our job id.
-pub(super) fn job_id(id: &str) -> String {
-    format!("{:016x}{:016x}", hash_bytes(id.as_bytes()), hash_bytes(format!("job {id}").as_bytes()))
-}
 
 async fn job_rows(handle: &LeaderHandle) -> Result<Vec<JobRow>, Error> {
     Ok(within(PATIENCE, async { look!(handle, InsightQuery::Overview, InsightResponse::Overview) }).await?.job_rows)

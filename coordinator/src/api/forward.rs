@@ -8,8 +8,8 @@
 mod body;
 
 use super::browser;
-use super::http::HttpPeer;
-use super::http::responses::ApiError;
+use super::http_listener::HttpPeer;
+use super::http_route::ApiError;
 use crate::access::needs;
 use crate::group_summary::{GroupSummary, LeaderRoute};
 use crate::leader::not_leader;

@@ -3,36 +3,34 @@
 
 mod control;
 mod feeds;
-mod http_listener;
 mod insight_routes;
 mod metrics_route;
 mod patch;
-pub(super) mod responses;
 mod routes;
 mod stream;
 mod web_ui;
 
-pub use http_listener::{HttpListener, HttpPeer};
 pub use stream::ApiShutdownSignal;
 
 use super::ask::ask;
 use super::calls::ID_HEADER;
 use super::forward::ForwardedRequest;
 use super::guard::{AuthGuard, with_idempotency_key};
+use super::http_listener::HttpPeer;
+use super::http_route::{ApiError, ApiResult, CallerHandle, HttpRoute, VIEWER, within};
 use super::insight::ApiContext;
 use super::{ApiConfig, browser, flink};
-use crate::access::{CallerRole, RequiredPermission, UserRole};
+use crate::access::{CallerRole, RequiredPermission};
 use crate::group_summary::GroupSummary;
 use crate::leader::{LeaderHandle, LeaderRequest, LeaderResponse};
 use axum::extract::{ConnectInfo, State};
 use axum::http::{HeaderValue, Method, StatusCode, header};
 use axum::middleware::{Next, from_fn, from_fn_with_state};
 use axum::response::{IntoResponse, Response as Page};
-use axum::routing::{MethodRouter, get};
+use axum::routing::get;
 use axum::{Extension, Json, Router};
 use ef_proto::error::{Error, ErrorCode};
 use ef_proto::wire::generated::control::{ClusterResponse, ListCoordinatorsResponse};
-use responses::{ApiError, ApiResult, CallerHandle, within};
 use serde_json::json;
 use std::sync::Arc;
 use std::time::Duration;
@@ -40,12 +38,6 @@ use tokio::sync::watch;
 
 /// Timeout of health checks: a healthy leader responds immediately.
 const ALIVE: Duration = Duration::from_secs(1);
-
-pub(super) const VIEWER: RequiredPermission = RequiredPermission::Level(UserRole::Viewer);
-pub(super) const OPERATOR: RequiredPermission = RequiredPermission::Level(UserRole::Operator);
-
-/// An HTTP route: its path, the required permission and its handler.
-pub(super) type HttpRoute = (&'static str, RequiredPermission, MethodRouter<LeaderHandle>);
 
 /// The state of the middleware that checks a caller's permission for one HTTP route.
 #[derive(Clone)]

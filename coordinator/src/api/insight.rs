@@ -4,10 +4,10 @@
 use super::ask::mismatch;
 use super::calls::CallTracker;
 use super::guard::{self, AuthGuard};
-use super::{ApiConfig, limits, now_ms};
+use super::{ApiConfig, now_ms};
 use crate::insight::cluster;
 use crate::insight::finding::{self, FindingSubject};
-use crate::leader::{InsightQuery, InsightResponse, LeaderHandle, LeaderRequest, LeaderResponse};
+use crate::leader::{InsightQuery, InsightResponse, LeaderHandle, LeaderRequest, LeaderResponse, limits};
 use ef_proto::error::Error;
 use ef_proto::wire::generated::control::{Finding, Findings, JobGraph, Overview, WhyRequest, insight_server};
 use std::sync::Arc;

@@ -9,12 +9,14 @@ mod calls;
 mod control;
 mod coordinators;
 mod flink;
+mod flink_id;
 mod follow;
 mod forward;
 mod guard;
 mod http;
+mod http_listener;
+mod http_route;
 mod insight;
-mod limits;
 mod metrics;
 mod models;
 #[cfg(feature = "otlp")]
@@ -33,7 +35,7 @@ pub use control::ControlService;
 
 use crate::group_summary::GroupSummary;
 use crate::insight::history::MetricHistory;
-use crate::leader::LeaderHandle;
+use crate::leader::{LeaderHandle, limits};
 use crate::models::ModelCoordinator;
 use crate::security::CoordinatorCertificates;
 use crate::workers::{AgentsService, REPORT_BYTES_MAX, closed};
@@ -266,9 +268,9 @@ pub async fn serve(
         beside.spawn(collector.export(handle.clone()));
     }
 
-    let door = http::HttpListener { accepted: accept(TcpIncoming::from(http), http_tls), address };
+    let door = http_listener::HttpListener { accepted: accept(TcpIncoming::from(http), http_tls), address };
     let pages = pages.layer(axum::middleware::from_fn_with_state(forwarder, forward::page));
-    let pages = pages.into_make_service_with_connect_info::<http::HttpPeer>();
+    let pages = pages.into_make_service_with_connect_info::<http_listener::HttpPeer>();
     let http = axum::serve(door, pages).with_graceful_shutdown(closed(closing)).into_future();
     servers.spawn(async move { http.await.map_err(|e| gone("HTTP", &e)) });
 

@@ -1,10 +1,10 @@
 //! The gRPC service behind `efctl release`, `efctl upgrade`, `efctl label`, `efctl set` and `efctl logs --site`.
 
 use super::ask::ask;
-use super::{guard, limits};
+use super::guard;
 use crate::access::ApiCaller;
 use crate::fleet::FleetHub;
-use crate::leader::{LeaderHandle, LeaderRequest, LeaderResponse, ManagementRequest};
+use crate::leader::{LeaderHandle, LeaderRequest, LeaderResponse, ManagementRequest, limits};
 use crate::meta::fleet::{FleetChange, upgrade_state};
 use crate::meta::hex;
 use crate::upgrade_waves::{stage, wave_sizes};

@@ -4,11 +4,11 @@
 //! The leader never waits for a site. It stores the latest list in the site's [`SiteChannel`], and this module fetches the SQL
 //! of each job from the leader, one at a time, as fast as the site reads.
 
-use super::{guard, limits};
+use super::guard;
 use crate::access::CallerRole;
 use crate::leader::{
     LeaderHandle, LeaderRequest as Ask, LeaderResponse as Answer, SITE_HEARTBEAT_MS, SiteChannel, SiteJobListUpdate,
-    plan_here,
+    limits, plan_here,
 };
 use crate::system_clock::{measure_offset_ms, read_system_ms};
 use crate::workers::closed;

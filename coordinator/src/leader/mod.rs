@@ -5,6 +5,7 @@ mod background;
 mod core;
 mod decisions;
 mod driver;
+pub(crate) mod limits;
 mod mailbox;
 mod planning;
 pub mod single_job;

@@ -2,10 +2,9 @@
 
 use super::{Answer, FlinkError, FlinkMetricsQuery, metric};
 use crate::api::ask::ask;
-use crate::api::http::responses::CallerHandle;
+use crate::api::http_route::CallerHandle;
 use crate::api::insight::look;
-use crate::api::limits;
-use crate::leader::{InsightQuery, InsightResponse, LeaderHandle, LeaderRequest, LeaderResponse};
+use crate::leader::{InsightQuery, InsightResponse, LeaderHandle, LeaderRequest, LeaderResponse, limits};
 use axum::Json;
 use axum::extract::{Path, Query};
 use ef_proto::error::Error;

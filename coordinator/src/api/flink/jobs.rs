@@ -4,7 +4,7 @@ use super::{
     Answer, FlinkError, FlinkJobPath, FlinkMetricsQuery, FlinkVertex, job_id, job_rows, long_id, metric, vertices,
 };
 use crate::api::ask::ask;
-use crate::api::http::responses::CallerHandle;
+use crate::api::http_route::CallerHandle;
 use crate::api::insight::look;
 use crate::api::metrics::{FLINK_JOBS, JobMetrics};
 use crate::api::now_ms;

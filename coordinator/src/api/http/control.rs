@@ -1,10 +1,10 @@
 //! HTTP routes that mirror the gRPC methods, with the same messages as JSON. Fields omitted from a request get their defaults.
 
-use super::responses::{ApiResult, CallerHandle, PLANNING, answer, within};
 use crate::api::ask::ask;
+use crate::api::http_route::{ApiResult, CallerHandle, PLANNING, answer, within};
 use crate::api::insight::ApiContext;
-use crate::api::{access, limits, models};
-use crate::leader::{LeaderRequest, LeaderResponse};
+use crate::api::{access, models};
+use crate::leader::{LeaderRequest, LeaderResponse, limits};
 use axum::extract::{Path, Query};
 use axum::{Extension, Json};
 use ef_proto::error::{Error, ErrorCode};

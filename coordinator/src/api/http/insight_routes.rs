@@ -1,10 +1,10 @@
 //! Read-only routes for the web UI: overview, graph, rows, failures, traces and charts.
 
-use super::responses::{ApiResult, CallerHandle, answer};
+use crate::api::http_route::{ApiResult, CallerHandle, answer};
 use crate::api::insight::{self, ApiContext, look};
-use crate::api::{limits, lock};
+use crate::api::lock;
 use crate::insight::history;
-use crate::leader::{InsightQuery, InsightResponse, LeaderHandle};
+use crate::leader::{InsightQuery, InsightResponse, LeaderHandle, limits};
 use axum::extract::Path;
 use axum::{Extension, Json};
 use ef_proto::wire::generated::control::*;

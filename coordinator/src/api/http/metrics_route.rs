@@ -1,7 +1,7 @@
 //! The `/metrics` route: collects the data that the `metrics` module renders.
 
-use super::responses::{ApiError, CallerHandle, PATIENCE, within};
 use crate::api::ask::ask;
+use crate::api::http_route::{ApiError, CallerHandle, PATIENCE, within};
 use crate::api::insight::{self, ApiContext, look};
 use crate::api::metrics::{self, CertificateMetrics, ClusterMetrics, FlinkTaskMetrics, HealthMetrics, JobMetrics};
 use crate::api::now_ms;

@@ -1,7 +1,8 @@
 //! The routes under `/api/v1`. `ui/tools/routes.ts` describes them for the OpenAPI file, and a test compares the two.
 
-use super::{HttpRoute, OPERATOR, VIEWER, control, insight_routes, stream, web_ui};
+use super::{control, insight_routes, stream, web_ui};
 use crate::access::RequiredPermission;
+use crate::api::http_route::{HttpRoute, OPERATOR, VIEWER};
 use axum::routing::{get, post};
 
 /// Routes whose response is the same for all callers with the same permissions. The web UI can subscribe to each of

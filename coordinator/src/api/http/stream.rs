@@ -5,11 +5,12 @@
 //! stream ends after its first event, and its tab polls instead.
 
 use super::feeds::{TokenExpired, TopicFeed, TopicFeeds};
-use super::responses::ApiError;
-use super::{HttpPeer, VIEWER};
 use crate::access::ApiCaller;
 use crate::api::guard::AuthGuard;
-use crate::api::{limits, lock, now_ms};
+use crate::api::http_listener::HttpPeer;
+use crate::api::http_route::{ApiError, VIEWER};
+use crate::api::{lock, now_ms};
+use crate::leader::limits;
 use crate::workers::closed;
 use axum::body::{Body, Bytes};
 use axum::extract::{ConnectInfo, Query};

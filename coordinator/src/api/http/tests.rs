@@ -1,7 +1,7 @@
 //! Status codes of the HTTP API: 401 for a caller without a valid token, 403 for a role that may not do it.
 
 use super::*;
-use crate::access::ApiCaller;
+use crate::access::{ApiCaller, UserRole};
 use crate::api::tests::{echo, last, leader};
 use crate::security::CoordinatorCertificates;
 use axum::body::Body;

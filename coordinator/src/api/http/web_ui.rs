@@ -1,8 +1,8 @@
 //! The static files of the web UI. They are built from `ui/src` and committed, so that cargo does not need Node.js.
 //! They contain no data and so need no login.
 
-use super::HttpRoute;
 use crate::access::RequiredPermission;
+use crate::api::http_route::HttpRoute;
 use axum::http::{HeaderMap, HeaderName, StatusCode, header};
 use axum::response::{IntoResponse, Response as Page};
 use axum::routing::get;

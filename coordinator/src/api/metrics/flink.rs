@@ -2,7 +2,7 @@
 //! counters are exported as gauges.
 
 use super::{ClusterMetrics, JobMetrics, MetricsWriter};
-use crate::api::flink::job_id;
+use crate::api::flink_id::job_id;
 use ef_proto::wire::generated::control::{SubtaskRow, Worker};
 
 /// The metrics of one task, which Flink calls a vertex.

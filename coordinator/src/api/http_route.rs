@@ -1,5 +1,6 @@
-//! Building blocks of the HTTP routes: the caller's leader handle, timeouts, and errors as JSON.
+//! Building blocks of the HTTP routes: permissions, the caller's leader handle, timeouts, and errors as JSON.
 
+use crate::access::{RequiredPermission, UserRole};
 use crate::api::guard;
 use crate::leader::LeaderHandle;
 use axum::Json;
@@ -7,6 +8,7 @@ use axum::extract::FromRequestParts;
 use axum::http::StatusCode;
 use axum::http::request::Parts;
 use axum::response::{IntoResponse, Response as Page};
+use axum::routing::MethodRouter;
 use ef_proto::error::{Error, ErrorCode, ErrorSubject};
 use ef_proto::wire::code_name;
 use serde_json::json;
@@ -19,6 +21,12 @@ pub const PATIENCE: Duration = Duration::from_secs(10);
 
 /// Timeout for a request that plans SQL.
 pub const PLANNING: Duration = Duration::from_secs(60);
+
+pub const VIEWER: RequiredPermission = RequiredPermission::Level(UserRole::Viewer);
+pub const OPERATOR: RequiredPermission = RequiredPermission::Level(UserRole::Operator);
+
+/// An HTTP route: its path, the required permission and its handler.
+pub type HttpRoute = (&'static str, RequiredPermission, MethodRouter<LeaderHandle>);
 
 /// Request extractor: a leader handle with the caller's permissions.
 pub struct CallerHandle(pub LeaderHandle);
