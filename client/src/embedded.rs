@@ -367,7 +367,7 @@ impl RunningEmbeddedJob {
                 let request = JobRequest { job: self.id.0.clone() };
                 // Ask the leader to stop the job with a final checkpoint. This fails if the job has just stopped
                 // running, and is then repeated once it runs again.
-                if self.handle.call(leader::LeaderRequest::Suspend(request)).await.is_ok() {
+                if self.handle.suspend_before_exit(request).await.is_ok() {
                     self.last.asked = Some(now.failed);
                 }
             }
@@ -392,7 +392,7 @@ pub fn here(handle: leader::LeaderHandle) -> CoordinatorEndpoint {
     tokio::spawn(async move {
         // A leader that has just started does not accept workers yet.
         for attempt in 0..TRIES {
-            if handle.call(leader::LeaderRequest::Cluster).await.is_ok() {
+            if handle.confirm_leadership().await.is_ok() {
                 break;
             }
             // A leader with an in-memory log is ready almost at once, so the first attempts yield instead of sleeping.

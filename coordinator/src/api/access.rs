@@ -1,11 +1,10 @@
 //! The gRPC service for enrolling machines, and for tokens, members (enrolled workers and sites), the certificate
 //! authority and the audit log.
 
-use super::ask::ask;
 use super::guard;
 use crate::access::{CallerRole, UNKNOWN, UserRole};
 use crate::audit;
-use crate::leader::{LeaderHandle, LeaderRequest as Ask, LeaderResponse as Answer, limits};
+use crate::leader::{LeaderHandle, limits};
 use crate::meta::access::{MemberRecord, TokenGrant};
 use crate::security::{CoordinatorCertificates, seal_authority};
 use crate::workers::check_name;
@@ -37,10 +36,6 @@ pub struct AccessService {
 }
 
 impl AccessService {
-    fn open<T>(&self, request: Request<T>) -> (LeaderHandle, T) {
-        (guard::by(&self.handle, request.extensions()), request.into_inner())
-    }
-
     fn security(&self) -> std::result::Result<&Arc<CoordinatorCertificates>, Error> {
         self.security.as_ref().ok_or_else(|| {
             let message = "this coordinator works without TLS, so users cannot log in and machines cannot join; it uses \
@@ -53,7 +48,7 @@ impl AccessService {
         let security = self.security()?;
         let old = security.old_root()?.map(|root| root.to_string()).unwrap_or_default();
         let at_ms = security.now_ms();
-        let members = ask!(handle, Ask::ListMembers { at_ms }, Answer::Members(members) => members)?;
+        let members = handle.list_members(at_ms).await?;
         let waits = |member: &wire::Member| !old.is_empty() && member.root == old && member.state == "VALID";
 
         Ok(Authority {
@@ -95,7 +90,7 @@ pub(super) fn who(
 #[tonic::async_trait]
 impl access_server::Access for AccessService {
     async fn enrol(&self, request: Request<EnrolRequest>) -> Result<Enrolled> {
-        let (handle, request) = self.open(request);
+        let (handle, request) = guard::split_request(&self.handle, request);
         let security = self.security()?;
         let role = role(&request.role)?;
         check_member(role, &request.name)?;
@@ -128,24 +123,23 @@ impl access_server::Access for AccessService {
             revoked: false,
         });
 
-        let enrol = Ask::Enrol { member, hash, proven };
         // Record the enrolment before issuing the certificate, so that a join token with one use left cannot yield two
         // certificates.
-        let member = ask!(handle, enrol, Answer::Enrolled(member) => member)?;
+        let member = handle.enrol_member(member, hash, proven).await?;
         Ok(Response::new(security.issue(&member, &request.public_key)?))
     }
 
     async fn who_am_i(&self, request: Request<WhoAmIRequest>) -> Result<Caller> {
-        let (handle, _) = self.open(request);
+        let (handle, _) = guard::split_request(&self.handle, request);
         Ok(Response::new(who(&handle, self.security.as_deref())?))
     }
 
     async fn create_token(&self, request: Request<CreateTokenRequest>) -> Result<CreateTokenResponse> {
-        let (handle, request) = self.open(request);
+        let (handle, request) = guard::split_request(&self.handle, request);
         let security = self.security()?;
         let CreateTokenRequest { role: named, tier, site, uses, lifetime_ms, name, jobs, takeover } = request;
-        limits::name("name", &name)?;
-        limits::name("site", &site)?;
+        limits::check_name("name", &name)?;
+        limits::check_name("site", &site)?;
 
         let grants = match (UserRole::parse(&named), MemberRole::parse(&named)) {
             (Some(level), _) => {
@@ -170,7 +164,7 @@ impl access_server::Access for AccessService {
                 }
 
                 for pattern in &jobs {
-                    limits::named("pattern of jobs", pattern)?;
+                    limits::check_required_name("pattern of jobs", pattern)?;
                 }
                 TokenGrant::Call { name, level, jobs }
             }
@@ -195,52 +189,47 @@ impl access_server::Access for AccessService {
         let secret = TokenSecret::new()?;
         let hash = secret.hash().to_string();
         let at_ms = security.now_ms();
-        let create = Ask::CreateToken { grants, hash, uses, lifetime_ms, at_ms };
-        let token = ask!(handle, create, Answer::Token(token) => token)?;
+        let token = handle.create_token(grants, hash, uses, lifetime_ms, at_ms).await?;
         let text = Text { root: security.root(), id: token.id.clone(), secret }.reveal();
         Ok(Response::new(CreateTokenResponse { text, token: Some(token) }))
     }
 
     async fn list_tokens(&self, request: Request<ListTokensRequest>) -> Result<ListTokensResponse> {
-        let (handle, _) = self.open(request);
-        let tokens =
-            ask!(handle, Ask::ListTokens { at_ms: self.security()?.now_ms() }, Answer::Tokens(tokens) => tokens)?;
+        let (handle, _) = guard::split_request(&self.handle, request);
+        let tokens = handle.list_tokens(self.security()?.now_ms()).await?;
         Ok(Response::new(ListTokensResponse { tokens }))
     }
 
     async fn revoke_token(&self, request: Request<RevokeTokenRequest>) -> Result<Token> {
-        let (handle, RevokeTokenRequest { id }) = self.open(request);
-        Ok(Response::new(
-            ask!(handle, Ask::RevokeToken { id, at_ms: self.security()?.now_ms() }, Answer::Token(token) => token)?,
-        ))
+        let (handle, RevokeTokenRequest { id }) = guard::split_request(&self.handle, request);
+        Ok(Response::new(handle.revoke_token(id, self.security()?.now_ms()).await?))
     }
 
     async fn list_members(&self, request: Request<ListMembersRequest>) -> Result<ListMembersResponse> {
-        let (handle, _) = self.open(request);
+        let (handle, _) = guard::split_request(&self.handle, request);
         let at_ms = self.security()?.now_ms();
-        let members = ask!(handle, Ask::ListMembers { at_ms }, Answer::Members(members) => members)?;
+        let members = handle.list_members(at_ms).await?;
         Ok(Response::new(ListMembersResponse { members }))
     }
 
     async fn revoke_member(&self, request: Request<RevokeMemberRequest>) -> Result<wire::Member> {
-        let (handle, request) = self.open(request);
+        let (handle, request) = guard::split_request(&self.handle, request);
         let security = self.security()?;
         let role = role(&request.role)?;
         let unknown = security.root().is_none();
         let at_ms = security.now_ms();
         check_member(role, &request.name)?;
-        let revoke = Ask::RevokeMember { role, name: request.name, unknown, at_ms };
-        Ok(Response::new(ask!(handle, revoke, Answer::Member(member) => member)?))
+        Ok(Response::new(handle.revoke_member(role, request.name, unknown, at_ms).await?))
     }
 
     async fn describe_authority(&self, request: Request<DescribeAuthorityRequest>) -> Result<Authority> {
-        let (handle, _) = self.open(request);
+        let (handle, _) = guard::split_request(&self.handle, request);
         Ok(Response::new(self.describe(&handle).await?))
     }
 
     /// Rotates the root certificate: the first call starts the rotation, the next one completes it.
     async fn replace_root(&self, request: Request<ReplaceRootRequest>) -> Result<Authority> {
-        let (handle, ReplaceRootRequest { force }) = self.open(request);
+        let (handle, ReplaceRootRequest { force }) = guard::split_request(&self.handle, request);
         let now = self.describe(&handle).await?;
         let ends = !now.old_root.is_empty();
         if ends && !force && !now.waiting_for.is_empty() {
@@ -254,7 +243,7 @@ impl access_server::Access for AccessService {
 
         if let Some(oldest) = self.security()?.oldest_root()?.filter(|_| !ends && !force) {
             let at_ms = self.security()?.now_ms();
-            let members = ask!(handle, Ask::ListMembers { at_ms }, Answer::Members(members) => members)?;
+            let members = handle.list_members(at_ms).await?;
             let offline =
                 members.iter().filter(|member| member.root == oldest.to_string() && member.state != "REVOKED");
             let offline: Vec<&str> = offline.map(|member| member.name.as_str()).collect();
@@ -276,10 +265,10 @@ impl access_server::Access for AccessService {
             .ok_or_else(|| Error::new(ErrorCode::Conflict, "this process has no cluster key"))?;
         let id = next.root()?.to_string();
         let authority = seal_authority(key, &next)?;
-        ask!(handle, Ask::NoteRoot { id, authority }, Answer::Done => ())?;
+        handle.record_root_certificate(id, authority).await?;
 
         // Install what the log has recorded, which may be another request's root.
-        if let Some(recorded) = ask!(handle, Ask::Metadata, Answer::Metadata(meta) => meta.access.authority)? {
+        if let Some(recorded) = handle.get_metadata().await?.access.authority {
             self.security()?.install_sealed(key, &recorded)?;
         }
         Ok(Response::new(self.describe(&handle).await?))
@@ -288,10 +277,10 @@ impl access_server::Access for AccessService {
     type AuditStream = ReceiverStream<std::result::Result<AuditLine, Status>>;
 
     async fn audit(&self, request: Request<AuditRequest>) -> Result<Self::AuditStream> {
-        let (handle, AuditRequest { after }) = self.open(request);
+        let (handle, AuditRequest { after }) = guard::split_request(&self.handle, request);
         let none = || Error::new(ErrorCode::NotFound, "this process keeps no audit log");
         let path = self.audit.clone().ok_or_else(none)?;
-        let head = ask!(handle, Ask::AuditHead, Answer::AuditHead(head) => head)?;
+        let head = handle.get_audit_head().await?;
         let (lines, reader) = mpsc::channel(AHEAD);
 
         tokio::task::spawn_blocking(move || {

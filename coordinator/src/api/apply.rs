@@ -1,13 +1,10 @@
 //! The gRPC service behind `efctl apply` and the operator. It asks the leader for each job's next step, and takes that
 //! step with the same requests as a user would.
 
-use super::ask::ask;
 use super::{guard, lock, now_ms};
 use crate::access::ApiCaller;
 use crate::apply::{self, ApplyOrder, ApplyStep};
-use crate::leader::{
-    ApplyDecision, LeaderHandle, LeaderRequest as Ask, LeaderResponse as Answer, ManagementRequest, limits,
-};
+use crate::leader::{ApplyDecision, LeaderHandle, limits};
 use crate::meta::{JobOwnership, OwnedSubmission};
 use ef_proto::error::{Error, ErrorCode, ErrorKind};
 use ef_proto::ids::JobId;
@@ -52,18 +49,18 @@ impl Drop for StepPermit {
 }
 
 fn validate(request: &ApplyRequest) -> Result<(), Error> {
-    limits::named("owner", &request.owner)?;
+    limits::check_required_name("owner", &request.owner)?;
     let mut names = BTreeSet::new();
     for name in request.jobs.iter().map(|spec| &spec.name).chain(&request.keep) {
-        limits::named("job", name)?;
+        limits::check_required_name("job", name)?;
         if !names.insert(name) {
             return Err(Error::invalid(format!("two specifications are named `{name}`")));
         }
     }
 
     for spec in &request.jobs {
-        limits::name("uid", &spec.uid)?;
-        limits::path("savepoint", &spec.from_savepoint)?;
+        limits::check_name("uid", &spec.uid)?;
+        limits::check_path("savepoint", &spec.from_savepoint)?;
     }
     Ok(())
 }
@@ -86,8 +83,7 @@ impl job_specs_server::JobSpecs for JobSpecsService {
             // An earlier call may be about to create a job.
             let busy = lock(&self.calls).busy.clone();
             pruned.extend(busy.into_iter().filter(|(owner, _)| *owner == request.owner).map(|(_, name)| name));
-            let owned = ManagementRequest::OwnedJobs { owner: request.owner.clone() };
-            pruned.extend(ask!(handle, owned.into(), Answer::Names(names) => names)?);
+            pruned.extend(handle.list_owned_jobs(request.owner.clone()).await?);
             for name in request.jobs.iter().map(|spec| &spec.name).chain(&request.keep) {
                 pruned.remove(name);
             }
@@ -120,13 +116,8 @@ struct Applier<'a> {
 
 impl Applier<'_> {
     async fn decide(&self, name: &str, spec: Option<&JobSpec>) -> Result<ApplyDecision, Error> {
-        let request = ManagementRequest::DecideApply {
-            owner: self.request.owner.clone(),
-            name: name.into(),
-            spec: spec.cloned().map(Box::new),
-            pruned: self.pruned.clone(),
-        };
-        ask!(self.handle, request.into(), Answer::ApplyDecision(decision) => *decision)
+        let owner = self.request.owner.clone();
+        self.handle.decide_apply(owner, name.into(), spec.cloned().map(Box::new), self.pruned.clone()).await
     }
 
     /// Returns the right to change a job, or the step to report instead.
@@ -232,7 +223,7 @@ impl Applier<'_> {
                 dry_run,
                 ..Default::default()
             };
-            limits::submit(&request).map(|()| request)
+            limits::check_submission(&request).map(|()| request)
         };
         match step {
             ApplyStep::Submit { from, resume, parallelism, submission } => {
@@ -243,10 +234,8 @@ impl Applier<'_> {
                     resume.iter().map(|job| format!("it continues job `{job}`. {}", apply::describe_opt_out(job))),
                 );
 
-                let trial = Box::new(SubmitRequest { dry_run: true, ..request.clone() });
-                let planned = self
-                    .submit(ManagementRequest::SubmitOwned { request: trial, submission: submission.clone() }.into())
-                    .await?;
+                let trial = SubmitRequest { dry_run: true, ..request.clone() };
+                let planned = self.handle.submit_owned(trial, submission.clone()).await?;
                 // The SQL may set another name, under which the next call would not find the job and submit it again.
                 if planned.name != result.name {
                     return Err(Error::invalid(format!(
@@ -262,7 +251,7 @@ impl Applier<'_> {
             }
             ApplyStep::Replace { job, parallelism, ownership } => {
                 let replaced =
-                    self.submit(Ask::Submit(SubmitRequest { replace: job.0.clone(), ..submit(parallelism)? })).await?;
+                    self.handle.submit(SubmitRequest { replace: job.0.clone(), ..submit(parallelism)? }).await?;
                 self.own(
                     job,
                     Some(JobOwnership { attempt: Some((result.hash.clone(), replaced.revision)), ..ownership }),
@@ -273,7 +262,7 @@ impl Applier<'_> {
             ApplyStep::Rescale { job, parallelism } => {
                 let request =
                     RescaleJobRequest { job: job.0, parallelism: Some(parallelism), dry_run, ..Default::default() };
-                if ask!(self.handle, Ask::RescaleJob(request), Answer::RescaleJob(answer) => answer.restarting)? == 0 {
+                if self.handle.rescale_job(request).await?.restarting == 0 {
                     result.action = "NONE".into();
                     return Ok(DONE);
                 }
@@ -281,18 +270,17 @@ impl Applier<'_> {
             ApplyStep::Stop { job } => {
                 let request =
                     StopJobRequest { job: job.0, savepoint: Some(String::new()), dry_run, ..Default::default() };
-                let savepoint = ask!(self.handle, Ask::StopJob(request), Answer::StopJob(answer) => answer.savepoint)?;
+                let savepoint = self.handle.stop_job(request).await?.savepoint;
                 result.notices.extend(
                     (!dry_run && !savepoint.is_empty()).then(|| format!("its state goes to savepoint {savepoint}")),
                 );
             }
             ApplyStep::Suspend { .. } | ApplyStep::Checkpoint { .. } if dry_run => {}
-            ApplyStep::Suspend { job } => drop(self.handle.call(ManagementRequest::Suspend { job }.into()).await?),
+            ApplyStep::Suspend { job } => self.handle.suspend_at_last_checkpoint(job).await?,
             ApplyStep::Checkpoint { job } => {
                 result.message = "the job has no checkpoint yet".into();
                 // If the job is no longer running, the next call reports that.
-                let _ =
-                    self.handle.call(Ask::TriggerCheckpoint(TriggerCheckpointRequest { job: job.0, dry_run })).await;
+                let _ = self.handle.trigger_checkpoint(TriggerCheckpointRequest { job: job.0, dry_run }).await;
             }
             ApplyStep::Own { job, ownership } => {
                 let is_released = ownership.is_none();
@@ -308,10 +296,6 @@ impl Applier<'_> {
         Ok(if dry_run { DONE } else { IN_PROGRESS })
     }
 
-    async fn submit(&self, request: Ask) -> Result<SubmitResponse, Error> {
-        ask!(self.handle, request, Answer::Submit(answer) => answer)
-    }
-
     /// Submits a job. Copying its savepoint may outlast this call, and later calls must not copy it again.
     async fn start(
         &self,
@@ -322,8 +306,7 @@ impl Applier<'_> {
         let handle = self.handle.clone();
         let name = request.name.clone();
         let submitted = tokio::spawn(async move {
-            let answer =
-                handle.call(ManagementRequest::SubmitOwned { request: Box::new(request), submission }.into()).await;
+            let answer = handle.submit_owned(request, submission).await;
             drop(permit);
             answer.map(drop).inspect_err(|error| tracing::warn!(%error, "job `{name}` was not started"))
         });
@@ -334,11 +317,7 @@ impl Applier<'_> {
     }
 
     async fn own(&self, job: JobId, ownership: Option<JobOwnership>) -> Result<(), Error> {
-        if self.request.dry_run {
-            Ok(())
-        } else {
-            self.handle.call(ManagementRequest::Own { job, ownership }.into()).await.map(drop)
-        }
+        if self.request.dry_run { Ok(()) } else { self.handle.set_job_ownership(job, ownership).await }
     }
 }
 

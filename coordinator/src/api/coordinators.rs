@@ -1,9 +1,8 @@
 //! The gRPC service that lists and deletes coordinators.
 
-use super::ask::ask;
 use super::guard;
 use crate::group_summary::{GroupSummary, LEARNER, READY};
-use crate::leader::{LeaderHandle, LeaderRequest, LeaderResponse, limits};
+use crate::leader::{LeaderHandle, limits};
 use crate::meta::group::GroupChange;
 use ef_proto::error::{Error, ErrorCode};
 use ef_proto::wire::generated::control::{
@@ -49,10 +48,10 @@ impl coordinators_server::Coordinators for CoordinatorsService {
     ) -> Result<Response<Coordinator>, Status> {
         let handle = guard::by(&self.handle, request.extensions());
         let DeleteCoordinatorRequest { coordinator: name, dry_run } = request.into_inner();
-        limits::named("coordinator", &name)?;
+        limits::check_required_name("coordinator", &name)?;
         let deleted = deletable(&self.group.borrow().listing.coordinators, &name)?;
         let change = Box::new(GroupChange::DeleteCoordinator { name });
-        ask!(handle, LeaderRequest::ChangeGroup { change, dry_run }, LeaderResponse::Done => ())?;
+        handle.change_group(change, dry_run).await?;
         Ok(Response::new(deleted))
     }
 }

@@ -12,9 +12,8 @@ pub use operations::FlinkTriggers;
 
 use super::browser::OWN_HEADER;
 use super::flink_id::job_id;
-use super::http_route::{CallerHandle, HttpRoute, OPERATOR, PATIENCE, VIEWER, status, within};
-use super::insight::{self, look};
-use crate::leader::{InsightQuery, InsightResponse, LeaderHandle};
+use super::http_route::{CallerHandle, HttpRoute, OPERATOR, QUICK_TIMEOUT, VIEWER, status, within};
+use crate::leader::LeaderHandle;
 use axum::Json;
 use axum::extract::{FromRequestParts, Path, Request};
 use axum::http::request::Parts;
@@ -24,7 +23,9 @@ use axum::response::{IntoResponse, Response as Page};
 use axum::routing::{get, patch, post};
 use base64::Engine;
 use ef_proto::error::{Error, ErrorCode};
-use ef_proto::wire::generated::control::{GraphOperator, GraphTask, JobGraph, JobRow};
+use ef_proto::wire::generated::control::{
+    Checkpoint, GraphOperator, GraphTask, JobDescription, JobGraph, JobRequest, JobRow, SubtaskRow,
+};
 use serde_json::{Value, json};
 use std::collections::HashMap;
 
@@ -79,7 +80,7 @@ pub async fn adapt(mut request: Request, next: Next) -> Page {
     let headers = request.headers_mut();
     let text = |name| headers.get(name).and_then(|value: &HeaderValue| value.to_str().ok());
     let is_no_form = is_patch || text(header::CONTENT_TYPE).is_some_and(|kind| kind.starts_with("application/json"));
-    let token = text(header::AUTHORIZATION).and_then(bearer);
+    let token = text(header::AUTHORIZATION).and_then(basic_to_bearer);
     if is_no_form {
         headers.insert(OWN_HEADER, HeaderValue::from_static("1"));
     }
@@ -87,7 +88,7 @@ pub async fn adapt(mut request: Request, next: Next) -> Page {
     next.run(request).await
 }
 
-fn bearer(basic: &str) -> Option<HeaderValue> {
+fn basic_to_bearer(basic: &str) -> Option<HeaderValue> {
     let (_, encoded) = basic.split_once(' ').filter(|(scheme, _)| scheme.eq_ignore_ascii_case("basic"))?;
     let pair = String::from_utf8(base64::engine::general_purpose::STANDARD.decode(encoded.trim()).ok()?).ok()?;
     format!("Bearer {}", pair.split_once(':')?.1).parse().ok()
@@ -108,10 +109,10 @@ impl IntoResponse for FlinkError {
     }
 }
 
-type Answer = Result<Json<Value>, FlinkError>;
+type FlinkResult = Result<Json<Value>, FlinkError>;
 
 async fn job_rows(handle: &LeaderHandle) -> Result<Vec<JobRow>, Error> {
-    Ok(within(PATIENCE, async { look!(handle, InsightQuery::Overview, InsightResponse::Overview) }).await?.job_rows)
+    Ok(within(QUICK_TIMEOUT, handle.get_overview()).await?.job_rows)
 }
 
 /// Request extractor: the job that a Flink route's path refers to, and the other path parameters.
@@ -137,10 +138,18 @@ impl FromRequestParts<LeaderHandle> for FlinkJobPath {
 
 impl FlinkJobPath {
     async fn graph(&self) -> Result<JobGraph, Error> {
-        insight::graph(&self.handle, self.row.id.clone()).await
+        self.handle.get_job_graph(self.row.id.clone()).await
     }
 
-    fn part(&self, name: &str) -> &str {
+    async fn describe(&self) -> Result<JobDescription, Error> {
+        self.handle.describe_job(JobRequest { job: self.row.id.clone() }).await
+    }
+
+    async fn list_checkpoints(&self) -> Result<Vec<Checkpoint>, Error> {
+        Ok(self.handle.list_checkpoints(JobRequest { job: self.row.id.clone() }).await?.checkpoints)
+    }
+
+    fn path_parameter(&self, name: &str) -> &str {
         self.path.get(name).map_or("", String::as_str)
     }
 }
@@ -153,6 +162,19 @@ pub(super) struct FlinkVertex<'a> {
     pub first: &'a GraphOperator,
     pub last: &'a GraphOperator,
     operators: Vec<&'a GraphOperator>,
+}
+
+impl FlinkVertex<'_> {
+    /// Returns, for each subtask, the metrics of the task's first and last operator.
+    pub async fn list_subtasks(
+        &self,
+        handle: &LeaderHandle,
+        job: &str,
+    ) -> Result<Vec<(SubtaskRow, SubtaskRow)>, Error> {
+        let first = handle.list_subtasks(job.into(), self.first.id.clone()).await?.subtasks;
+        let last = handle.list_subtasks(job.into(), self.last.id.clone()).await?.subtasks;
+        Ok(first.into_iter().zip(last).collect())
+    }
 }
 
 /// Pads the hexadecimal id of an operator or a savepoint with leading zeros to 32 digits.
@@ -178,7 +200,7 @@ pub struct FlinkMetricsQuery {
 
 impl FlinkMetricsQuery {
     /// Returns the requested metrics with their values, or the names of all metrics if `get` is absent.
-    fn of(&self, metrics: impl IntoIterator<Item = (String, Value)>) -> Json<Value> {
+    fn select_metrics(&self, metrics: impl IntoIterator<Item = (String, Value)>) -> Json<Value> {
         let shown = metrics.into_iter().filter_map(|(id, mut value)| match &self.get {
             None => Some(json!({ "id": id })),
             Some(wanted) => wanted.split(',').any(|name| name == id).then(|| {

@@ -3,7 +3,7 @@
 
 use super::calls::{CallTracker, ID_HEADER};
 use crate::access::{ApiCaller, CallerRole, RequiredPermission, needs};
-use crate::leader::{LeaderHandle, LeaderRequest, LeaderResponse};
+use crate::leader::LeaderHandle;
 use crate::meta::access::member_id;
 use crate::security::CoordinatorCertificates;
 use ef_proto::error::{Error, ErrorCode};
@@ -112,8 +112,7 @@ impl AuthGuard {
             let wrong = || Error::new(ErrorCode::Denied, "the header `authorization` is not `Bearer TOKEN`");
             let AccessToken { id, secret, .. } = AccessToken::parse(token.ok_or_else(wrong)?)?;
             let at_ms = self.security.as_ref().map_or_else(super::now_ms, |security| security.now_ms());
-            let request = LeaderRequest::Authenticate { token: id, hash: secret.hash().to_string(), at_ms };
-            return super::ask::ask!(self.handle, request, LeaderResponse::Caller(caller) => caller);
+            return self.handle.authenticate_token(id, secret.hash().to_string(), at_ms).await;
         }
 
         let address = peer.and_then(|peer| peer.address).map(|address| address.ip().to_string());
@@ -147,8 +146,8 @@ impl AuthGuard {
         }
 
         let key = security.root().is_some().then(|| proof.clone());
-        let request = LeaderRequest::Recognise { id: member_id(member.role, &member.name), key };
-        super::ask::ask!(self.handle, request, LeaderResponse::Done => proof)
+        self.handle.check_member_certificate(member_id(member.role, &member.name), key).await?;
+        Ok(proof)
     }
 }
 
@@ -239,6 +238,11 @@ pub(super) fn with_idempotency_key(caller: ApiCaller, path: &str, headers: &Head
 /// through authentication, as in tests, the caller is this process.
 pub(super) fn by(handle: &LeaderHandle, extensions: &http::Extensions) -> LeaderHandle {
     extensions.get::<Arc<ApiCaller>>().map_or_else(|| handle.clone(), |caller| handle.by(caller.clone()))
+}
+
+/// Splits a gRPC request into a handle that calls the leader with the requester's permissions, and its message.
+pub(super) fn split_request<T>(handle: &LeaderHandle, request: tonic::Request<T>) -> (LeaderHandle, T) {
+    (by(handle, request.extensions()), request.into_inner())
 }
 
 #[cfg(test)]

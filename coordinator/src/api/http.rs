@@ -4,6 +4,7 @@
 mod control;
 mod feeds;
 mod insight_routes;
+mod leader_routes;
 mod metrics_route;
 mod patch;
 mod routes;
@@ -12,7 +13,6 @@ mod web_ui;
 
 pub use stream::ApiShutdownSignal;
 
-use super::ask::ask;
 use super::calls::ID_HEADER;
 use super::forward::ForwardedRequest;
 use super::guard::{AuthGuard, with_idempotency_key};
@@ -22,7 +22,7 @@ use super::insight::ApiContext;
 use super::{ApiConfig, browser, flink};
 use crate::access::{CallerRole, RequiredPermission};
 use crate::group_summary::GroupSummary;
-use crate::leader::{LeaderHandle, LeaderRequest, LeaderResponse};
+use crate::leader::LeaderHandle;
 use axum::extract::{ConnectInfo, State};
 use axum::http::{HeaderValue, Method, StatusCode, header};
 use axum::middleware::{Next, from_fn, from_fn_with_state};
@@ -30,7 +30,7 @@ use axum::response::{IntoResponse, Response as Page};
 use axum::routing::get;
 use axum::{Extension, Json, Router};
 use ef_proto::error::{Error, ErrorCode};
-use ef_proto::wire::generated::control::{ClusterResponse, ListCoordinatorsResponse};
+use ef_proto::wire::generated::control::{ClusterRequest, ClusterResponse, ListCoordinatorsResponse};
 use serde_json::json;
 use std::sync::Arc;
 use std::time::Duration;
@@ -121,7 +121,7 @@ pub fn router(gate: AuthGuard, api_config: &ApiConfig) -> Router {
 }
 
 async fn cluster(handle: &LeaderHandle) -> Result<ClusterResponse, Error> {
-    within(ALIVE, async { ask!(handle, LeaderRequest::Cluster, LeaderResponse::Cluster(answer) => answer) }).await
+    within(ALIVE, handle.cluster(ClusterRequest {})).await
 }
 
 /// Liveness check. A coordinator counts as healthy if it responds, even if it is not the leader.

@@ -17,10 +17,10 @@ use std::time::Duration;
 use tokio::time::timeout;
 
 /// Timeout for a request that is cheap to answer.
-pub const PATIENCE: Duration = Duration::from_secs(10);
+pub const QUICK_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Timeout for a request that plans SQL.
-pub const PLANNING: Duration = Duration::from_secs(60);
+pub const PLANNING_TIMEOUT: Duration = Duration::from_secs(60);
 
 pub const VIEWER: RequiredPermission = RequiredPermission::Level(UserRole::Viewer);
 pub const OPERATOR: RequiredPermission = RequiredPermission::Level(UserRole::Operator);
@@ -79,7 +79,7 @@ pub async fn within<T>(limit: Duration, answer: impl Future<Output = Result<T, E
     timeout(limit, answer).await.unwrap_or_else(|_| Err(late()))
 }
 
-/// Awaits a result for at most [`PATIENCE`] and returns it as JSON.
+/// Awaits a result for at most [`QUICK_TIMEOUT`] and returns it as JSON.
 pub async fn answer<T>(answer: impl Future<Output = Result<T, Error>>) -> ApiResult<T> {
-    Ok(Json(within(PATIENCE, answer).await?))
+    Ok(Json(within(QUICK_TIMEOUT, answer).await?))
 }

@@ -1,41 +1,15 @@
 //! Diagnostics for the web UI, Prometheus and `efctl why`: combines the problems that the leader has diagnosed with
 //! those that only the API layer knows, such as refused calls.
 
-use super::ask::mismatch;
 use super::calls::CallTracker;
 use super::guard::{self, AuthGuard};
 use super::{ApiConfig, now_ms};
 use crate::insight::cluster;
 use crate::insight::finding::{self, FindingSubject};
-use crate::leader::{InsightQuery, InsightResponse, LeaderHandle, LeaderRequest, LeaderResponse, limits};
+use crate::leader::LeaderHandle;
 use ef_proto::error::Error;
 use ef_proto::wire::generated::control::{Finding, Findings, JobGraph, Overview, WhyRequest, insight_server};
 use std::sync::Arc;
-
-/// `look!(handle, InsightQuery::Overview, InsightResponse::Overview)` sends a read-only query to the leader and returns
-/// a `Result` of the
-/// response's content.
-macro_rules! look {
-    ($handle:expr, $look:expr, $seen:path) => {
-        $crate::api::insight::seen(&$handle, $look).await.and_then(|seen| match seen {
-            $seen(answer) => Ok(answer),
-            other => Err($crate::api::ask::mismatch(&$crate::leader::LeaderResponse::Seen(Box::new(other)))),
-        })
-    };
-}
-pub(super) use look;
-
-pub(super) async fn seen(handle: &LeaderHandle, look: InsightQuery) -> Result<InsightResponse, Error> {
-    match handle.call(LeaderRequest::Look(look)).await? {
-        LeaderResponse::Seen(seen) => Ok(*seen),
-        other => Err(mismatch(&other)),
-    }
-}
-
-pub(super) async fn graph(handle: &LeaderHandle, job: String) -> Result<JobGraph, Error> {
-    limits::named("job", &job)?;
-    look!(handle, InsightQuery::Graph { job }, InsightResponse::Graph)
-}
 
 /// The data that an API request handler can read directly, without a request to the coordinator's state machine.
 pub struct ApiContext {
@@ -51,7 +25,7 @@ impl ApiContext {
 
     /// Returns the cluster overview and, separately, all findings (diagnosed problems): the leader's and the API layer's.
     pub async fn survey(&self, handle: &LeaderHandle) -> Result<(Overview, Vec<Finding>), Error> {
-        let mut overview = look!(handle, InsightQuery::Overview, InsightResponse::Overview)?;
+        let mut overview = handle.get_overview().await?;
         let mut findings = overview.findings.take().unwrap_or_default().findings;
         let now_ms = now_ms();
         let sees_all = handle.caller().jobs.is_empty();
@@ -94,7 +68,7 @@ impl insight_server::Insight for InsightService {
         let handle = guard::by(&self.handle, request.extensions());
         let findings = match request.into_inner().job {
             job if job.is_empty() => self.context.survey(&handle).await?.1,
-            job => graph(&handle, job).await?.findings,
+            job => handle.get_job_graph(job).await?.findings,
         };
         Ok(tonic::Response::new(finding::listed(findings)))
     }

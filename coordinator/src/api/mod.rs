@@ -3,7 +3,6 @@
 
 mod access;
 mod apply;
-mod ask;
 mod browser;
 mod calls;
 mod control;

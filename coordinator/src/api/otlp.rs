@@ -1,9 +1,8 @@
 //! Exports the traces of checkpoints and job changes to an OpenTelemetry collector, as OTLP over HTTP with JSON. The
 //! standard OpenTelemetry environment variables configure the endpoint.
 
-use super::insight::look;
 use super::now_ms;
-use crate::leader::{InsightQuery, InsightResponse, LeaderHandle};
+use crate::leader::LeaderHandle;
 use ef_proto::error::{Error, causes};
 use ef_proto::wire::generated::control::{Span, Trace};
 use reqwest::StatusCode;
@@ -17,7 +16,7 @@ const EVERY: Duration = Duration::from_secs(2);
 /// after the checkpoint completes.
 const SETTLED_MS: u64 = 2_500;
 
-const PATIENCE: Duration = Duration::from_secs(10);
+const QUICK_TIMEOUT: Duration = Duration::from_secs(10);
 const BACKOFF_MAX: Duration = Duration::from_secs(60);
 const RETRY_AFTER_MAX: Duration = Duration::from_secs(3_600);
 const TRACES_IN_A_REQUEST: usize = 200;
@@ -59,7 +58,7 @@ impl OtlpExporter {
             }
         }
 
-        let client = reqwest::Client::builder().default_headers(headers).timeout(PATIENCE).build();
+        let client = reqwest::Client::builder().default_headers(headers).timeout(QUICK_TIMEOUT).build();
         let client = client
             .map_err(|error| Error::invalid(format!("cannot create the HTTP client for traces: {}", causes(&error))))?;
         Ok(Some(OtlpExporter {
@@ -76,7 +75,7 @@ impl OtlpExporter {
         loop {
             tokio::time::sleep(EVERY).await;
             let to_ms = now_ms().saturating_sub(SETTLED_MS);
-            let Ok(ended) = look!(handle, InsightQuery::EndedTraces(from_ms..to_ms), InsightResponse::Traces) else {
+            let Ok(ended) = handle.list_ended_traces(from_ms..to_ms).await else {
                 continue;
             };
             for traces in ended.traces.chunks(TRACES_IN_A_REQUEST) {

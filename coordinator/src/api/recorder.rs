@@ -3,10 +3,9 @@
 //! Points are appended without fsync, and the file is rewritten when it has doubled in size. No job depends on it: a
 //! lost or damaged file only affects charts.
 
-use super::insight::look;
 use super::{lock, now_ms};
 use crate::insight::history::{MetricHistory, STEP_MS, write_line};
-use crate::leader::{InsightQuery, InsightResponse, LeaderHandle};
+use crate::leader::LeaderHandle;
 use std::fs::File;
 use std::io::{self, BufRead, BufReader, Write};
 use std::path::{Path, PathBuf};
@@ -42,7 +41,7 @@ pub async fn record(
     for step in 1_u64.. {
         ticks.tick().await;
         // Ask the leader for the current chart metrics. This fails until this process has become the leader.
-        let Ok(points) = look!(handle, InsightQuery::Pulse, InsightResponse::Pulse) else { continue };
+        let Ok(points) = handle.get_chart_values().await else { continue };
         let at_ms = now_ms();
         {
             let mut history = lock(&history);

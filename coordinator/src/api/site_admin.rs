@@ -1,10 +1,9 @@
 //! The gRPC service behind `efctl release`, `efctl upgrade`, `efctl label`, `efctl set` and `efctl logs --site`.
 
-use super::ask::ask;
 use super::guard;
 use crate::access::ApiCaller;
 use crate::fleet::FleetHub;
-use crate::leader::{LeaderHandle, LeaderRequest, LeaderResponse, ManagementRequest, limits};
+use crate::leader::{LeaderHandle, limits};
 use crate::meta::fleet::{FleetChange, upgrade_state};
 use crate::meta::hex;
 use crate::upgrade_waves::{stage, wave_sizes};
@@ -28,7 +27,7 @@ pub struct SiteAdminService {
 
 /// The log lines of sites. They may mention any job, so the caller needs access to all.
 pub fn site_logs(hub: &FleetHub, caller: &ApiCaller, request: &SiteLogsRequest) -> Result<SiteLogLines, Error> {
-    limits::name("site", &request.site)?;
+    limits::check_name("site", &request.site)?;
     if caller.jobs.is_empty() {
         Ok(hub.site_logs(request))
     } else {
@@ -37,7 +36,7 @@ pub fn site_logs(hub: &FleetHub, caller: &ApiCaller, request: &SiteLogsRequest) 
 }
 
 async fn sites(handle: &LeaderHandle) -> Result<Vec<Site>, Error> {
-    ask!(handle, LeaderRequest::ListSites, LeaderResponse::Sites(listed) => listed.sites)
+    Ok(handle.list_sites(ListSitesRequest {}).await?.sites)
 }
 
 fn is_device(site: &Site) -> bool {
@@ -47,7 +46,7 @@ fn is_device(site: &Site) -> bool {
 /// Applies a request to a site's settings.
 fn configure(mut settings: SiteSettings, request: ConfigureSiteRequest) -> Result<SiteSettings, Error> {
     for text in request.set_labels.iter().flat_map(|(key, value)| [key, value]).chain(&request.remove_labels) {
-        limits::name("label", text)?;
+        limits::check_name("label", text)?;
         if text.is_empty() || text.contains(char::is_control) {
             return Err(Error::invalid(format!("{text:?} is not accepted in a label, which is KEY=VALUE")));
         }
@@ -65,7 +64,7 @@ fn configure(mut settings: SiteSettings, request: ConfigureSiteRequest) -> Resul
 
     settings.log_level = request.log_level.unwrap_or(settings.log_level);
     settings.disk = request.disk.unwrap_or(settings.disk);
-    limits::name("disk budget", &settings.disk)?;
+    limits::check_name("disk budget", &settings.disk)?;
     match settings.log_level.as_str() {
         "" | "error" | "warn" | "info" | "debug" => Ok(settings),
         _ => Err(Error::invalid("the log level must be error, warn, info or debug")),
@@ -77,16 +76,8 @@ impl SiteAdminService {
         site_admin_server::SiteAdminServer::new(self)
     }
 
-    fn open<T>(&self, request: Request<T>) -> (LeaderHandle, T) {
-        (guard::by(&self.handle, request.extensions()), request.into_inner())
-    }
-
     async fn change(&self, handle: &LeaderHandle, change: FleetChange, dry_run: bool) -> Result<(), Error> {
-        if dry_run {
-            self.hub.state().await?.check(&change)
-        } else {
-            handle.call(ManagementRequest::ChangeFleet(Box::new(change)).into()).await.map(drop)
-        }
+        if dry_run { self.hub.state().await?.check(&change) } else { handle.change_fleet(change).await }
     }
 
     async fn upgrade(&self, handle: &LeaderHandle) -> Result<SiteUpgrade, Error> {
@@ -106,7 +97,7 @@ impl SiteAdminService {
 #[tonic::async_trait]
 impl site_admin_server::SiteAdmin for SiteAdminService {
     async fn add_release(&self, request: Request<AddReleaseRequest>) -> Answer<AddReleaseResponse> {
-        let (handle, AddReleaseRequest { release, offset, data }) = self.open(request);
+        let (handle, AddReleaseRequest { release, offset, data }) = guard::split_request(&self.handle, request);
         let file = release.unwrap_or_default();
         let change = FleetChange::AddRelease { release: file.version.clone(), file: file.clone() };
         self.change(&handle, change.clone(), true).await?;
@@ -120,8 +111,8 @@ impl site_admin_server::SiteAdmin for SiteAdminService {
     }
 
     async fn delete_release(&self, request: Request<DeleteReleaseRequest>) -> Answer<ListReleasesResponse> {
-        let (handle, DeleteReleaseRequest { version, dry_run }) = self.open(request);
-        limits::named("version", &version)?;
+        let (handle, DeleteReleaseRequest { version, dry_run }) = guard::split_request(&self.handle, request);
+        limits::check_required_name("version", &version)?;
         let (releases, others): (Vec<Release>, Vec<Release>) =
             self.hub.state().await?.releases.into_iter().partition(|it| it.version == version);
         self.change(&handle, FleetChange::DeleteRelease { release: version }, dry_run).await?;
@@ -135,8 +126,9 @@ impl site_admin_server::SiteAdmin for SiteAdminService {
     }
 
     async fn upgrade_sites(&self, request: Request<UpgradeSitesRequest>) -> Answer<SiteUpgrade> {
-        let (handle, UpgradeSitesRequest { version, selector, waves, dry_run }) = self.open(request);
-        limits::named("version", &version).and_then(|()| limits::name("selector", &selector))?;
+        let (handle, UpgradeSitesRequest { version, selector, waves, dry_run }) =
+            guard::split_request(&self.handle, request);
+        limits::check_required_name("version", &version).and_then(|()| limits::check_name("selector", &selector))?;
         let parsed = if selector.is_empty() { Ok(SiteSelector::default()) } else { SiteSelector::parse(&selector) };
         let parsed = parsed.map_err(|error| Error::invalid(format!("the selector is not valid: {error}")))?;
         let mut sites = sites(&handle).await?;
@@ -165,18 +157,18 @@ impl site_admin_server::SiteAdmin for SiteAdminService {
     }
 
     async fn get_upgrade(&self, request: Request<GetUpgradeRequest>) -> Answer<SiteUpgrade> {
-        Ok(Response::new(self.upgrade(&self.open(request).0).await?))
+        Ok(Response::new(self.upgrade(&guard::split_request(&self.handle, request).0).await?))
     }
 
     async fn cancel_upgrade(&self, request: Request<CancelUpgradeRequest>) -> Answer<SiteUpgrade> {
-        let (handle, _) = self.open(request);
+        let (handle, _) = guard::split_request(&self.handle, request);
         self.change(&handle, FleetChange::CancelUpgrade { id: self.upgrade(&handle).await?.id }, false).await?;
         Ok(Response::new(self.upgrade(&handle).await?))
     }
 
     async fn configure_site(&self, request: Request<ConfigureSiteRequest>) -> Answer<SiteSettings> {
-        let (handle, request) = self.open(request);
-        limits::named("site", &request.site)?;
+        let (handle, request) = guard::split_request(&self.handle, request);
+        limits::check_required_name("site", &request.site)?;
         let (name, dry_run, _changing) = (request.site.clone(), request.dry_run, self.changing.lock().await);
         match sites(&handle).await?.iter().find(|site| site.name == name) {
             None => return Err(Error::new(ErrorCode::NotFound, format!("there is no site `{name}`")).into()),
@@ -194,7 +186,7 @@ impl site_admin_server::SiteAdmin for SiteAdminService {
     }
 
     async fn site_logs(&self, request: Request<SiteLogsRequest>) -> Answer<SiteLogLines> {
-        let (handle, request) = self.open(request);
+        let (handle, request) = guard::split_request(&self.handle, request);
         Ok(Response::new(site_logs(&self.hub, handle.caller(), &request)?))
     }
 }

@@ -6,10 +6,7 @@
 
 use super::guard;
 use crate::access::CallerRole;
-use crate::leader::{
-    LeaderHandle, LeaderRequest as Ask, LeaderResponse as Answer, SITE_HEARTBEAT_MS, SiteChannel, SiteJobListUpdate,
-    limits, plan_here,
-};
+use crate::leader::{LeaderHandle, SITE_HEARTBEAT_MS, SiteChannel, SiteJobListUpdate, limits, plan_here};
 use crate::system_clock::{measure_offset_ms, read_system_ms};
 use crate::workers::closed;
 use ef_proto::error::{Error, ErrorCode};
@@ -96,7 +93,7 @@ impl sites_server::Sites for SitesService {
 
     async fn plan(&self, request: Request<PlanRequest>) -> Result<Response<Planned>, Status> {
         let request = request.into_inner();
-        limits::sql(&request.sql)?;
+        limits::check_sql(&request.sql)?;
         let turn = PLANNING.acquire().await.expect("the semaphore is never closed");
         // Plan in a separate task that holds the semaphore permit until planning is done, because the planner thread
         // keeps running even if the requesting device disconnects.
@@ -136,7 +133,7 @@ impl Session {
         site.clone_from(&hello.site);
 
         let (link, wanted_updates) = SiteChannel::new();
-        if let Err(refused) = self.handle.call(Ask::SiteHello { hello, link: link.clone() }).await {
+        if let Err(refused) = self.handle.connect_site(hello, link.clone()).await {
             return refused;
         }
 
@@ -147,7 +144,7 @@ impl Session {
         };
 
         // Ignore the error: notifying the leader fails only if the leader has stopped.
-        let _ = self.handle.call(Ask::SiteLost { site: site.clone(), link }).await;
+        let _ = self.handle.disconnect_site(site.clone(), link).await;
         end.unwrap_or_else(|| Error::new(ErrorCode::Unavailable, "the site ended the stream"))
     }
 
@@ -188,7 +185,7 @@ impl Session {
         self.send(Order::Welcome(welcome)).await?;
         let publish_state = |mut state: SiteState| {
             state.clock_offset_ms = state.clock_ms.map_or(0, |site_ms| measure_offset_ms(site_ms, read_system_ms()));
-            self.handle.call(Ask::SiteState { site: site.into(), link: link.clone(), state })
+            self.handle.report_site_state(site.into(), link.clone(), state)
         };
         let Some(Report::State(first)) = next(&mut reports).await? else {
             return Err(Error::invalid("a site must answer the Welcome message with a report of its state"));
@@ -238,7 +235,7 @@ impl Session {
             if has.get(&revision.job) == Some(&revision.revision) {
                 continue;
             }
-            match super::ask::ask!(self.handle, Ask::SiteText(revision.clone()), Answer::SiteText(text) => text) {
+            match self.handle.get_revision_sql(revision.clone()).await {
                 Ok(text) => self.send(Order::Text(text)).await?,
                 Err(error) if error.code == ErrorCode::NotFound => return Ok(false),
                 Err(error) => return Err(error),

@@ -7,7 +7,7 @@ use super::installer::{self, LaunchedProcess};
 use super::lock;
 use super::site_log::printable;
 use super::spool::LogSpool;
-use crate::leader::{LeaderClock, LeaderResponse, ManagementRequest};
+use crate::leader::LeaderClock;
 use crate::uplink::{ParentConnection, settings};
 use ef_proto::error::Error;
 use ef_proto::wire::generated::control::site_management_client::SiteManagementClient;
@@ -181,8 +181,8 @@ impl Agent {
 
     /// Whether no job restricts where its values may go. False if the leader cannot be asked.
     async fn may_quote_rows(&self) -> bool {
-        let answer = timeout(TICK, self.hub.leader.call(ManagementRequest::HasResidencyRules.into())).await;
-        matches!(answer, Ok(Ok(LeaderResponse::HasResidencyRules(false))))
+        let answer = timeout(TICK, self.hub.leader.has_residency_rules()).await;
+        matches!(answer, Ok(Ok(false)))
     }
 
     async fn apply_settings(&self, process: Option<&SiteProcess>) {

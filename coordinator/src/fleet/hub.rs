@@ -5,7 +5,7 @@ use super::directives::DirectiveSources;
 use super::site_log::{SiteLog, printable};
 use super::spool::LogSpool;
 use super::{lock, package};
-use crate::leader::{LeaderHandle, LeaderResponse, ManagementRequest, ReplicaView};
+use crate::leader::{LeaderHandle, ReplicaView};
 use crate::meta::fleet::FleetState;
 use crate::upgrade_waves::stage;
 use ef_proto::error::{Error, ErrorCode};
@@ -62,10 +62,7 @@ impl FleetHub {
     }
 
     pub async fn state(&self) -> Result<FleetState, Error> {
-        match self.leader.call(ManagementRequest::Fleet.into()).await? {
-            LeaderResponse::Fleet(state) => Ok(*state),
-            _ => Err(Error::new(ErrorCode::Internal, "the leader has sent an unexpected response")),
-        }
+        self.leader.get_fleet_state().await
     }
 
     /// Keeps the directives in line with the replicated state, for as long as the coordinator runs.
@@ -121,7 +118,7 @@ impl FleetHub {
             .for_each(|line| (line.level, line.message) = (level_of(&line.level).into(), printable(&line.message)));
 
         lines.extend(self.note_statuses(&mut statuses, now));
-        self.leader.call(ManagementRequest::SiteReleases(statuses).into()).await?;
+        self.leader.report_site_releases(statuses).await?;
         let hub = self.clone();
         let failed =
             |error| Error::new(ErrorCode::Unavailable, format!("cannot store the log lines of sites: {error}"));

@@ -6,7 +6,6 @@ use super::cache::blocking;
 use super::hub::FleetHub;
 use super::{lock, package};
 use crate::launcher_state::{LauncherState, ReleaseTrial, TrialProgress, UnpackedRelease, UpgradeFiles};
-use crate::leader::{LeaderRequest, LeaderResponse};
 use crate::stall::StallKind;
 use crate::upgrade_waves::stage;
 use ef_proto::error::{Error, ErrorCode};
@@ -197,10 +196,7 @@ impl Installer<'_> {
     }
 
     async fn jobs(&self) -> Result<Vec<Job>, Error> {
-        match self.hub.leader.call(LeaderRequest::ListJobs).await? {
-            LeaderResponse::Jobs(listed) => Ok(listed.jobs),
-            _ => Err(Error::new(ErrorCode::Internal, "the leader has sent an unexpected response")),
-        }
+        Ok(self.hub.leader.list_jobs(ListJobsRequest {}).await?.jobs)
     }
 
     /// Reports to the launcher what this release still has to prove. Returns the launcher's state once that has confirmed it.
@@ -238,7 +234,7 @@ impl Installer<'_> {
             if !(is_working || was_ended) {
                 let request = TriggerCheckpointRequest { job: job.id.clone(), dry_run: false };
                 // A job that does not run yet refuses, and is asked again.
-                let _ = self.hub.leader.call(LeaderRequest::TriggerCheckpoint(request)).await;
+                let _ = self.hub.leader.trigger_checkpoint(request).await;
                 lacks = Some(
                     format!("job `{}` has completed no checkpoint: {} {}", job.name, job.state, job.reason)
                         .trim_end()

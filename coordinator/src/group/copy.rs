@@ -6,7 +6,6 @@
 use super::copy_store::{FORMAT, MetadataCopy, MetadataStore};
 use super::{GroupMember, lock, parent};
 use crate::audit;
-use crate::leader::{LeaderRequest, LeaderResponse};
 use crate::manifests::describe_expulsion;
 use crate::meta::ClusterMetadata;
 use crate::security::remembers_tls;
@@ -82,10 +81,7 @@ impl CopyWriter {
     }
 
     async fn metadata(&self) -> Result<ClusterMetadata, Error> {
-        match self.member.parts.leader.call(LeaderRequest::Metadata).await? {
-            LeaderResponse::Metadata(metadata) => Ok(*metadata),
-            _ => Err(Error::new(ErrorCode::Internal, "the leader has sent an unexpected response")),
-        }
+        self.member.parts.leader.get_metadata().await
     }
 
     /// Writes a copy and returns its size.

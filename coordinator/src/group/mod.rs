@@ -35,7 +35,7 @@ pub use restore_check::check_restore;
 use crate::audit::{AuditLog, SharedAuditLog};
 use crate::group_summary::GroupSummary;
 use crate::insight::history::MetricHistory;
-use crate::leader::{LeaderHandle, LeaderRequest, ReplicaView};
+use crate::leader::{LeaderHandle, ReplicaView};
 use crate::meta::group::{CoordinatorProcess, GroupChange};
 use crate::models::ModelCoordinator;
 use crate::raft::{RaftPacket, RaftPeerPort};
@@ -192,6 +192,6 @@ impl GroupMember {
     }
 
     async fn change(&self, change: GroupChange) -> Result<(), Error> {
-        self.parts.leader.call(LeaderRequest::ChangeGroup { change: Box::new(change), dry_run: false }).await.map(drop)
+        self.parts.leader.change_group(Box::new(change), false).await
     }
 }

@@ -4,7 +4,6 @@ use super::identity::check_name;
 use super::{GroupMember, lock, peers, upkeep};
 use crate::access::{ApiCaller, CallerRole};
 use crate::audit;
-use crate::leader::LeaderRequest;
 use crate::meta::group::{CoordinatorRecord, CoordinatorRole, GroupChange};
 use crate::security::seal_authority;
 use ef_proto::error::{Error, ErrorCode};
@@ -92,7 +91,7 @@ impl GroupMember {
         let change = Box::new(GroupChange::JoinCoordinator { node, name, secret_hash, process, token });
         let identity = &self.parts.identity;
         let leader = self.parts.leader.by(caller);
-        leader.call(LeaderRequest::ChangeGroup { change: change.clone(), dry_run: true }).await?;
+        leader.change_group(change.clone(), true).await?;
 
         let cluster = identity.key.cluster_id();
         if dry_run {
@@ -108,7 +107,7 @@ impl GroupMember {
             self.change(GroupChange::FoundGroup { node: identity.node, record, state }).await?;
         }
 
-        leader.call(LeaderRequest::ChangeGroup { change, dry_run: false }).await?;
+        leader.change_group(change, false).await?;
         self.note_address(node, &address);
         Ok(Joined {
             cluster,
@@ -129,7 +128,7 @@ impl GroupMember {
         let token = id.clone();
         let hash = secret.hash().to_string();
         let at_ms = (self.parts.clocks.wall)();
-        self.parts.leader.call(LeaderRequest::CheckCoordinatorToken { token, hash, at_ms }).await.map(|_| id)
+        self.parts.leader.check_coordinator_token(token, hash, at_ms).await.map(|()| id)
     }
 
     async fn check_newcomer(&self, request: &JoinRequest) -> Result<(), Error> {

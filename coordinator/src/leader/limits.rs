@@ -1,7 +1,7 @@
 //! Cheap validation of requests: size limits and required names. The leader decides whether a name refers to anything.
 
 use ef_proto::error::Error;
-use ef_proto::wire::generated::control::{ExplainRequest, SubmitRequest};
+use ef_proto::wire::generated::control::SubmitRequest;
 
 /// Maximum size of a decoded request, which includes the SQL and the description of each model file.
 pub const REQUEST_BYTES_MAX: usize = 16 << 20;
@@ -14,52 +14,51 @@ pub const PATH_BYTES_MAX: usize = 4096;
 
 type Result = std::result::Result<(), Error>;
 
-pub fn submit(request: &SubmitRequest) -> Result {
-    sql(&request.sql)?;
-    name("job name", &request.name)?;
-    name("job", &request.replace)?;
-    name("job", &request.resume)?;
-    path("savepoint", &request.from_savepoint)
-}
-
-pub fn explain(request: &ExplainRequest) -> Result {
-    sql(&request.sql)?;
-    name("job name", &request.name)
+pub fn check_submission(request: &SubmitRequest) -> Result {
+    check_sql(&request.sql)?;
+    check_name("job name", &request.name)?;
+    check_name("job", &request.replace)?;
+    check_name("job", &request.resume)?;
+    check_path("savepoint", &request.from_savepoint)
 }
 
 /// Validates a required job or worker id or name.
-pub fn named(what: &str, given: &str) -> Result {
-    if given.is_empty() {
-        return Err(Error::invalid(format!("no {what} is given; its id or its name is expected")));
+pub fn check_required_name(subject: &str, value: &str) -> Result {
+    if value.is_empty() {
+        return Err(Error::invalid(format!("no {subject} is given; its id or its name is expected")));
     }
-    name(what, given)
+    check_name(subject, value)
 }
 
 /// Validates a required savepoint id or path.
-pub fn savepoint(given: &str) -> Result {
-    if given.is_empty() {
+pub fn check_savepoint(value: &str) -> Result {
+    if value.is_empty() {
         return Err(Error::invalid("no savepoint is given; its id or its path is expected"));
     }
-    path("savepoint", given)
+    check_path("savepoint", value)
 }
 
-pub fn path(what: &str, given: &str) -> Result {
-    at_most(what, given.len(), "bytes", PATH_BYTES_MAX)
+pub fn check_savepoint_directory(directory: Option<&str>) -> Result {
+    check_path("savepoint's directory", directory.unwrap_or_default())
 }
 
-/// Checks the length of an optional name in an API request. `what` describes the name in the error message.
-pub fn name(what: &str, given: &str) -> Result {
-    at_most(what, given.chars().count(), "characters", NAME_CHARS_MAX)
+pub fn check_path(subject: &str, value: &str) -> Result {
+    check_size(subject, value.len(), "bytes", PATH_BYTES_MAX)
 }
 
-pub fn sql(given: &str) -> Result {
-    at_most("SQL", given.len(), "bytes", SQL_BYTES_MAX)
+/// Checks the length of an optional name in an API request. `subject` describes the name in the error message.
+pub fn check_name(subject: &str, value: &str) -> Result {
+    check_size(subject, value.chars().count(), "characters", NAME_CHARS_MAX)
 }
 
-fn at_most(what: &str, size: usize, unit: &str, most: usize) -> Result {
-    if size <= most {
+pub fn check_sql(value: &str) -> Result {
+    check_size("SQL", value.len(), "bytes", SQL_BYTES_MAX)
+}
+
+pub(super) fn check_size(subject: &str, size: usize, unit: &str, limit: usize) -> Result {
+    if size <= limit {
         Ok(())
     } else {
-        Err(Error::invalid(format!("the {what} has {size} {unit}; at most {most} are accepted")))
+        Err(Error::invalid(format!("the {subject} has {size} {unit}; at most {limit} are accepted")))
     }
 }

@@ -1,23 +1,30 @@
 //! The messages that the leader accepts, and the handle for sending them. The gRPC and HTTP services decode a request,
-//! make one call here, and encode the response.
+//! call one of the handle's typed methods (listed in `calls`), and encode the response.
 
 mod calls;
 mod insight;
+mod job_feed;
 mod management;
 mod model_jobs;
 mod site_channel;
+mod typed_calls;
 
+pub(crate) use calls::with_control_calls;
 pub use calls::{LeaderRequest, LeaderResponse, StreamSourceLocation};
 pub use insight::{InsightQuery, InsightResponse};
+pub use job_feed::JobFeedPage;
 pub use management::{ApplyDecision, ManagementRequest};
 pub use model_jobs::{DesiredModelVersions, ModelJob, RejectedModelVersions};
 pub use site_channel::{SiteChannel, SiteJobListUpdate};
 
 use crate::access::ApiCaller;
 use ef_proto::error::{Error, ErrorCode};
+use ef_proto::features::CLUSTER;
 use ef_proto::ids::WorkerId;
 use ef_proto::rpc::{CoordinatorMessage, WorkerHello, WorkerMessage};
+use std::pin::Pin;
 use std::sync::Arc;
+use std::task::{Context, Poll, ready};
 use tokio::sync::{mpsc, oneshot};
 
 /// Identifies a worker's control stream, numbered in the order in which this process accepted them.
@@ -72,16 +79,63 @@ impl LeaderHandle {
         &self.caller
     }
 
+    /// Sends a request without validating it, and returns the untyped response. Prefer the typed methods.
     pub async fn call(&self, request: LeaderRequest) -> Result<LeaderResponse, Error> {
-        let gone = || Error::new(ErrorCode::Unavailable, "the coordinator is shutting down");
-        let (reply, answer) = oneshot::channel();
+        let (reply, response) = oneshot::channel();
         self.send(LeaderMessage::Request { request, caller: self.caller.clone(), reply }).await?;
-        answer.await.map_err(|_| gone())?
+        response.await.map_err(|_| shutting_down_error())?
     }
 
     /// Sends a message, waiting while the mailbox is full.
     pub async fn send(&self, message: LeaderMessage) -> Result<(), Error> {
-        let gone = |_| Error::new(ErrorCode::Unavailable, "the coordinator is shutting down");
-        self.mailbox.send(message).await.map_err(gone)
+        self.mailbox.send(message).await.map_err(|_| shutting_down_error())
     }
+
+    /// The future is boxed, so that the device runtime has one copy of its code for all typed methods.
+    #[inline(never)]
+    fn call_if_valid(&self, request: LeaderRequest, validation: Result<(), Error>) -> ResponseFuture {
+        let handle = self.clone();
+        Box::pin(async move {
+            validation?;
+            handle.call(request).await
+        })
+    }
+}
+
+type ResponseFuture = Pin<Box<dyn Future<Output = Result<LeaderResponse, Error>> + Send>>;
+
+/// The future that a typed method of [`LeaderHandle`] returns. It does not borrow the handle.
+#[must_use = "the request is sent only when this future is awaited"]
+pub struct PendingResponse<T> {
+    response: ResponseFuture,
+    /// Takes the typed value out of the response.
+    extract: fn(LeaderResponse) -> Result<T, Error>,
+}
+
+impl<T> Future for PendingResponse<T> {
+    type Output = Result<T, Error>;
+
+    fn poll(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Self::Output> {
+        let response = ready!(self.response.as_mut().poll(context));
+        Poll::Ready(response.and_then(self.extract))
+    }
+}
+
+impl LeaderResponse {
+    /// Returns the error for a response that does not match its request, which indicates a bug in the coordinator.
+    #[cold]
+    fn into_mismatch_error(self) -> Error {
+        // The `Debug` code of all responses is too large for the device runtime.
+        if !CLUSTER {
+            return Error::new(ErrorCode::Internal, "the leader has sent an unexpected response");
+        }
+
+        let kind: String = format!("{self:?}").chars().take_while(|c| c.is_alphanumeric()).collect();
+        let message = format!("the coordinator's response is of the kind `{kind}`, which does not match the request");
+        Error::new(ErrorCode::Internal, message)
+    }
+}
+
+pub(super) fn shutting_down_error() -> Error {
+    Error::new(ErrorCode::Unavailable, "the coordinator is shutting down")
 }

@@ -15,10 +15,11 @@ pub use self::core::{JobProgress, LeaderConfig, SITE_HEARTBEAT_MS, not_leader};
 #[cfg(feature = "cluster")]
 pub(crate) use decisions::replay;
 pub use driver::{LeaderClock, LeaderLoop, LeaderOptions, ReplicaView};
+pub(crate) use mailbox::with_control_calls;
 pub use mailbox::{
-    ApplyDecision, DesiredModelVersions, InsightQuery, InsightResponse, LeaderHandle, LeaderMessage, LeaderRequest,
-    LeaderResponse, ManagementRequest, ModelJob, RejectedModelVersions, SessionId, SiteChannel, SiteJobListUpdate,
-    StreamSourceLocation,
+    ApplyDecision, DesiredModelVersions, InsightQuery, InsightResponse, JobFeedPage, LeaderHandle, LeaderMessage,
+    LeaderRequest, LeaderResponse, ManagementRequest, ModelJob, PendingResponse, RejectedModelVersions, SessionId,
+    SiteChannel, SiteJobListUpdate, StreamSourceLocation,
 };
 pub use planning::{PlannerBackend, plan_here};
 

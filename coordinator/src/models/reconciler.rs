@@ -2,7 +2,7 @@
 //! them may have changed.
 
 use super::{ModelCoordinator, ModelUsageSnapshot, ParentReport, RegistryKind, lock, uses};
-use crate::leader::{DesiredModelVersions, LeaderHandle, LeaderRequest, LeaderResponse, ModelJob};
+use crate::leader::{DesiredModelVersions, LeaderHandle, ModelJob};
 use ef_proto::error::{Error, ErrorCode};
 use ef_proto::model::{ModelReference, ServedModel};
 use ef_proto::wire::generated::control::{
@@ -65,7 +65,7 @@ struct ModelReconciler {
 
 pub(super) async fn run(models: ModelCoordinator, leader: LeaderHandle) {
     let mut reconciler = ModelReconciler { models: models.clone(), leader: leader.clone(), known: BTreeMap::new() };
-    let watch = |at_once| Box::pin(leader.call(LeaderRequest::WatchModels { at_once }));
+    let watch = |at_once| leader.watch_model_jobs(at_once);
     let mut jobs = Vec::new();
     let mut watching = watch(true);
 
@@ -75,7 +75,7 @@ pub(super) async fn run(models: ModelCoordinator, leader: LeaderHandle) {
         tokio::select! {
             biased;
             answer = &mut watching => match answer {
-                Ok(LeaderResponse::ModelJobs(found)) => (jobs, watching) = (found, watch(false)),
+                Ok(found) => (jobs, watching) = (found, watch(false)),
                 _ => (jobs, watching) = (until_leading(&leader).await, watch(false)),
             },
             () = models.0.nudge.notified() => {}
@@ -84,7 +84,7 @@ pub(super) async fn run(models: ModelCoordinator, leader: LeaderHandle) {
 
         for (job, desired) in reconciler.look(&mut jobs).await {
             // An error means that the leader has stopped.
-            let _ = leader.call(LeaderRequest::DesireModels { job, desired }).await;
+            let _ = leader.set_desired_models(job, desired).await;
         }
 
         let sites = lock(&models.0.below).len();
@@ -99,7 +99,7 @@ async fn until_leading(leader: &LeaderHandle) -> Vec<ModelJob> {
     let mut pause = Duration::from_millis(20);
     loop {
         sleep(pause).await;
-        if let Ok(LeaderResponse::ModelJobs(jobs)) = leader.call(LeaderRequest::WatchModels { at_once: true }).await {
+        if let Ok(jobs) = leader.watch_model_jobs(true).await {
             return jobs;
         }
         pause = (pause * 2).min(LOCAL);
@@ -320,7 +320,7 @@ impl ModelReconciler {
         }
 
         // A deposed leader must not decide: it no longer hears from jobs and sites.
-        self.leader.call(LeaderRequest::Cluster).await?;
+        self.leader.confirm_leadership().await?;
         let entry = |next| Ok(if let Some(RolloutStep::Append(entry)) = step(next) { Some(*entry) } else { None });
         if let Some(entry) = self.models.open(*origin)?.append(model, GUARDS, at_ms, entry).await? {
             tracing::info!("model `{model}`: {}", entry.message);

@@ -10,12 +10,12 @@ use super::reconciler::{
 use super::relay::ParentConnection;
 use crate::access::{ApiCaller, PARENT};
 use crate::insight::cluster::ParentOutage;
-use crate::leader::{LeaderHandle, LeaderRequest, LeaderResponse, not_leader};
+use crate::leader::{LeaderHandle, not_leader};
 use crate::system_clock::read_system_ms;
 use ef_proto::clock::SMALL_STEP_MS;
 use ef_proto::error::{Error, ErrorCode};
 use ef_proto::ids::JobId;
-use ef_proto::wire::generated::control::{CancelJobRequest, StopJobRequest};
+use ef_proto::wire::generated::control::{CancelJobRequest, ListJobsRequest, ListSitesRequest, StopJobRequest};
 use ef_tls::member::{CoordinatorList, RenewalClocks};
 use ef_tls::write_private;
 use std::io::ErrorKind;
@@ -131,7 +131,6 @@ async fn ask(
     path: PathBuf,
     replicate: Option<ReplicationRequests>,
 ) -> Result<SiteActionResult, Error> {
-    let other = || Error::new(ErrorCode::Internal, "the leader has sent an unexpected response");
     match action {
         SiteReconcilerAction::Keep(wanted) => {
             let text = serde_json::to_string(&wanted).expect("plain data always serializes");
@@ -148,34 +147,28 @@ async fn ask(
             Ok(SiteActionResult::Kept)
         }
         SiteReconcilerAction::ListJobs => {
-            let LeaderResponse::Jobs(jobs) = handle.call(LeaderRequest::ListJobs).await? else { return Err(other()) };
-            let LeaderResponse::Backlogs(backlogs) = handle.call(LeaderRequest::Backlogs).await? else {
-                return Err(other());
-            };
-            let LeaderResponse::Sites(sites) = handle.call(LeaderRequest::ListSites).await? else {
-                return Err(other());
-            };
+            let jobs = handle.list_jobs(ListJobsRequest {}).await?;
+            let backlogs = handle.list_backlogs().await?;
+            let sites = handle.list_sites(ListSitesRequest {}).await?;
             Ok(SiteActionResult::Jobs(jobs.jobs, SiteReportDetails { backlogs, ..descendants::report(sites) }))
         }
         SiteReconcilerAction::Submit(request) => {
             let name = request.name.clone();
-            let submitted = handle.call(LeaderRequest::Submit(request)).await;
-            match submitted
-                .inspect_err(|error| tracing::warn!(%error, "job `{name}` from the parent cannot be started"))?
-            {
-                LeaderResponse::Submit(taken) => Ok(SiteActionResult::Submitted(taken.job, taken.revision)),
-                _ => Err(other()),
-            }
+            let submitted = handle
+                .submit_for_parent(request)
+                .await
+                .inspect_err(|error| tracing::warn!(%error, "job `{name}` from the parent cannot be started"))?;
+            Ok(SiteActionResult::Submitted(submitted.job, submitted.revision))
         }
         SiteReconcilerAction::Cancel(job) => {
             tracing::info!(job, "cancelling the job: the parent coordinator no longer assigns it to this site");
             let request = CancelJobRequest { job, dry_run: false };
-            handle.call(LeaderRequest::CancelJob(request)).await.map(|_| SiteActionResult::Taken)
+            handle.cancel_job(request).await.map(|_| SiteActionResult::Taken)
         }
         SiteReconcilerAction::Stop { job, drain } => {
             tracing::info!(job, drain, "stopping the job at the request of the parent coordinator");
             let request = StopJobRequest { job, drain, ..StopJobRequest::default() };
-            handle.call(LeaderRequest::StopJob(request)).await.map(|_| SiteActionResult::Taken)
+            handle.stop_job(request).await.map(|_| SiteActionResult::Taken)
         }
         SiteReconcilerAction::Hold { job, hold } => {
             tracing::info!(
@@ -183,7 +176,7 @@ async fn ask(
                 hold,
                 "the parent has stopped this job with a savepoint, or is resuming it from that savepoint"
             );
-            handle.call(LeaderRequest::Hold { job: JobId(job), hold }).await.map(|_| SiteActionResult::Taken)
+            handle.set_job_paused(JobId(job), hold).await.map(|_| SiteActionResult::Taken)
         }
         SiteReconcilerAction::Report(_) => {
             unreachable!("sending a status report to the parent produces no response to handle")

@@ -7,7 +7,7 @@
 //! and they end with it. Only streams beyond the parent's limit for that connection get their own.
 
 use crate::access::{ApiCaller, CallerRole};
-use crate::leader::{LeaderHandle, LeaderRequest as Ask, LeaderResponse as Answer, StreamSourceLocation};
+use crate::leader::{LeaderHandle, StreamSourceLocation};
 use crate::meta::access::member_id;
 use crate::security::CoordinatorCertificates;
 use ef_proto::connector::BRIDGE_MESSAGE_BYTES_MAX;
@@ -142,8 +142,7 @@ impl BridgeRelay {
         };
         loop {
             sleep(LOOK).await;
-            let request = Ask::Recognise { id: member_id(MemberRole::Site, name), key: None };
-            if let Err(error) = self.handle.call(request).await
+            if let Err(error) = self.handle.check_member_certificate(member_id(MemberRole::Site, name), None).await
                 && error.code == ErrorCode::Denied
             {
                 return error.into();
@@ -152,8 +151,8 @@ impl BridgeRelay {
     }
 
     async fn source(&self, stream: &str) -> Result<NextHop, Status> {
-        let (way, url) = match self.handle.call(Ask::SourceOf { stream: stream.into() }).await? {
-            Answer::Source(StreamSourceLocation::Here) => {
+        let (way, url) = match self.handle.locate_stream_source(stream.into()).await? {
+            StreamSourceLocation::Here => {
                 let none = || {
                     Status::unavailable(
                         "cannot deliver the site's rows: the worker in this process runs no source that could \
@@ -162,15 +161,14 @@ impl BridgeRelay {
                 };
                 (self.local.clone().ok_or_else(none)?, "http://worker".into())
             }
-            Answer::Source(StreamSourceLocation::Worker(address)) => {
+            StreamSourceLocation::Worker(address) => {
                 let way = self
                     .security
                     .as_ref()
                     .map_or(ClientTransport::Plain, |security| security.current.way(MemberRole::Worker));
                 (way, format!("http://{address}"))
             }
-            Answer::Source(StreamSourceLocation::Above) => return self.above().await,
-            _ => return Err(Error::new(ErrorCode::Internal, "the leader has sent an unexpected response").into()),
+            StreamSourceLocation::Above => return self.above().await,
         };
         Ok(NextHop { channel: dial(&way, &url, Some(KEEPALIVE_EVERY)).await?, _permit: None, up: None })
     }

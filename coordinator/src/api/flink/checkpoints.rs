@@ -1,19 +1,11 @@
 //! Flink's routes for a job's checkpoint history and checkpoint settings.
 
-use super::jobs::describe;
-use super::{Answer, FlinkJobPath, vertices};
-use crate::api::ask::ask;
-use crate::api::insight::look;
-use crate::leader::{InsightQuery, InsightResponse, LeaderRequest, LeaderResponse};
+use super::{FlinkJobPath, FlinkResult, vertices};
 use axum::Json;
 use ef_proto::error::{Error, ErrorCode};
 use ef_proto::job_config::JobConfig;
 use ef_proto::wire::generated::control::*;
 use serde_json::{Value, json};
-
-pub(super) async fn all(FlinkJobPath { handle, row, .. }: &FlinkJobPath) -> Result<Vec<Checkpoint>, Error> {
-    ask!(handle, LeaderRequest::ListCheckpoints(JobRequest { job: row.id.clone() }), LeaderResponse::Checkpoints(all) => all.checkpoints)
-}
 
 fn statistics(checkpoint: &Checkpoint, subtasks: u32) -> Value {
     let is_savepoint = checkpoint.cause == "savepoint";
@@ -38,20 +30,20 @@ fn statistics(checkpoint: &Checkpoint, subtasks: u32) -> Value {
     shown
 }
 
-fn spread(mut values: Vec<u64>) -> Value {
+fn summarize_distribution(mut values: Vec<u64>) -> Value {
     values.sort_unstable();
     let at = |share: f64| values.get(((values.len().max(1) - 1) as f64 * share).round() as usize).copied().unwrap_or(0);
     let mean = values.iter().sum::<u64>() / values.len().max(1) as u64;
     json!({ "min": at(0.0), "max": at(1.0), "avg": mean, "p50": at(0.5), "p90": at(0.9), "p95": at(0.95), "p99": at(0.99), "p999": at(0.999) })
 }
 
-pub async fn list(job: FlinkJobPath) -> Answer {
-    let checkpoints = all(&job).await?;
-    let counts = describe(&job).await?.checkpoints.unwrap_or_default();
+pub async fn list(job: FlinkJobPath) -> FlinkResult {
+    let checkpoints = job.list_checkpoints().await?;
+    let counts = job.describe().await?.checkpoints.unwrap_or_default();
     let shown = |checkpoint: &Checkpoint| statistics(checkpoint, job.row.subtasks);
     let latest = |is: fn(&Checkpoint) -> bool| checkpoints.iter().rfind(|checkpoint| is(checkpoint)).map(shown);
     let of = |value: fn(&Checkpoint) -> u64| {
-        spread(checkpoints.iter().filter(|it| it.state == "COMPLETED").map(value).collect())
+        summarize_distribution(checkpoints.iter().filter(|it| it.state == "COMPLETED").map(value).collect())
     };
 
     Ok(Json(json!({
@@ -71,12 +63,16 @@ pub async fn list(job: FlinkJobPath) -> Answer {
     })))
 }
 
-pub async fn details(job: FlinkJobPath) -> Answer {
-    let found = all(&job).await?.into_iter().find(|checkpoint| checkpoint.epoch.to_string() == job.part("epoch"));
+pub async fn details(job: FlinkJobPath) -> FlinkResult {
+    let found = job
+        .list_checkpoints()
+        .await?
+        .into_iter()
+        .find(|checkpoint| checkpoint.epoch.to_string() == job.path_parameter("epoch"));
     let checkpoint = found.ok_or_else(|| {
         Error::new(ErrorCode::NotFound, "this checkpoint is not in the job's history of recent checkpoints")
     })?;
-    let traces = look!(job.handle, InsightQuery::Traces { job: job.row.id.clone() }, InsightResponse::Traces)?.traces;
+    let traces = job.handle.list_traces(job.row.id.clone()).await?.traces;
     let spans = traces.iter().filter(|trace| trace.epoch == checkpoint.epoch).flat_map(|trace| &trace.spans);
     let mut shown = statistics(&checkpoint, job.row.subtasks);
 
@@ -93,8 +89,8 @@ pub async fn details(job: FlinkJobPath) -> Answer {
     Ok(Json(shown))
 }
 
-pub async fn config(job: FlinkJobPath) -> Answer {
-    let options = describe(&job).await?.config;
+pub async fn config(job: FlinkJobPath) -> FlinkResult {
+    let options = job.describe().await?.config;
     let interval_ms = job.graph().await?.checkpoint_interval_ms;
     let config =
         JobConfig::parse(&options).map_err(|error| Error::invalid(error.to_string()))?.checkpoints.config(interval_ms);

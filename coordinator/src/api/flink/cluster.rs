@@ -1,14 +1,12 @@
 //! Flink's routes for the cluster and its TaskManagers.
 
-use super::{Answer, FlinkError, FlinkMetricsQuery, metric};
-use crate::api::ask::ask;
+use super::{FlinkError, FlinkMetricsQuery, FlinkResult, metric};
 use crate::api::http_route::CallerHandle;
-use crate::api::insight::look;
-use crate::leader::{InsightQuery, InsightResponse, LeaderHandle, LeaderRequest, LeaderResponse, limits};
+use crate::leader::LeaderHandle;
 use axum::Json;
 use axum::extract::{Path, Query};
 use ef_proto::error::Error;
-use ef_proto::wire::generated::control::{Worker, WorkerRequest};
+use ef_proto::wire::generated::control::{ClusterRequest, ListWorkersRequest, Worker, WorkerRequest};
 use serde_json::{Value, json};
 
 /// The Flink version that the Flink-compatible REST API reports. Tools use it to choose their requests.
@@ -23,8 +21,8 @@ pub async fn config() -> Json<Value> {
     }))
 }
 
-pub async fn overview(CallerHandle(handle): CallerHandle) -> Answer {
-    let all = look!(handle, InsightQuery::Overview, InsightResponse::Overview)?;
+pub async fn overview(CallerHandle(handle): CallerHandle) -> FlinkResult {
+    let all = handle.get_overview().await?;
     let [finished, cancelled, failed] =
         ["FINISHED", "CANCELLED", "FAILED"].map(|state| all.jobs.get(state).copied().unwrap_or(0));
     Ok(Json(json!({
@@ -35,8 +33,8 @@ pub async fn overview(CallerHandle(handle): CallerHandle) -> Answer {
     })))
 }
 
-pub async fn settings(CallerHandle(handle): CallerHandle) -> Answer {
-    let cluster = ask!(handle, LeaderRequest::Cluster, LeaderResponse::Cluster(cluster) => cluster)?;
+pub async fn settings(CallerHandle(handle): CallerHandle) -> FlinkResult {
+    let cluster = handle.cluster(ClusterRequest {}).await?;
     Ok(Json(json!([{ "key": "execution.checkpointing.dir", "value": cluster.state }])))
 }
 
@@ -70,18 +68,17 @@ fn task_manager(worker: &Worker) -> Value {
     })
 }
 
-pub async fn workers(CallerHandle(handle): CallerHandle) -> Answer {
-    let workers = ask!(handle, LeaderRequest::ListWorkers, LeaderResponse::Workers(all) => all.workers)?;
+pub async fn workers(CallerHandle(handle): CallerHandle) -> FlinkResult {
+    let workers = handle.list_workers(ListWorkersRequest {}).await?.workers;
     let ready = workers.iter().filter(|worker| worker.state == "READY");
     Ok(Json(json!({ "taskmanagers": ready.map(task_manager).collect::<Vec<_>>() })))
 }
 
 async fn find(handle: &LeaderHandle, worker: String) -> Result<Worker, Error> {
-    limits::named("worker", &worker)?;
-    ask!(handle, LeaderRequest::DescribeWorker(WorkerRequest { worker }), LeaderResponse::WorkerDescription(it) => it.worker.unwrap_or_default())
+    Ok(handle.describe_worker(WorkerRequest { worker }).await?.worker.unwrap_or_default())
 }
 
-pub async fn worker(CallerHandle(handle): CallerHandle, Path(id): Path<String>) -> Answer {
+pub async fn worker(CallerHandle(handle): CallerHandle, Path(id): Path<String>) -> FlinkResult {
     let worker = find(&handle, id).await?;
     let mut shown = task_manager(&worker);
     shown["allocatedSlots"] = json!([]);
@@ -96,8 +93,9 @@ pub async fn worker_metrics(
     CallerHandle(handle): CallerHandle,
     Path(id): Path<String>,
     Query(wanted): Query<FlinkMetricsQuery>,
-) -> Answer {
+) -> FlinkResult {
     let worker = find(&handle, id).await?;
-    Ok(wanted
-        .of(crate::api::metrics::FLINK_WORKERS.map(|(name, value)| metric(name.replace('_', "."), value(&worker)))))
+    Ok(wanted.select_metrics(
+        crate::api::metrics::FLINK_WORKERS.map(|(name, value)| metric(name.replace('_', "."), value(&worker))),
+    ))
 }

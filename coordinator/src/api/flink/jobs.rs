@@ -1,14 +1,11 @@
 //! Flink's routes for jobs.
 
 use super::{
-    Answer, FlinkError, FlinkJobPath, FlinkMetricsQuery, FlinkVertex, job_id, job_rows, long_id, metric, vertices,
+    FlinkError, FlinkJobPath, FlinkMetricsQuery, FlinkResult, FlinkVertex, job_id, job_rows, long_id, metric, vertices,
 };
-use crate::api::ask::ask;
 use crate::api::http_route::CallerHandle;
-use crate::api::insight::look;
 use crate::api::metrics::{FLINK_JOBS, JobMetrics};
 use crate::api::now_ms;
-use crate::leader::{InsightQuery, InsightResponse, LeaderRequest, LeaderResponse};
 use axum::Json;
 use axum::extract::Query;
 use axum::http::StatusCode;
@@ -47,7 +44,7 @@ pub(super) fn states(job: &JobRow) -> (&'static str, &'static str) {
 }
 
 /// Adds the start time, end time and duration, which most Flink responses have.
-pub(super) fn timed(job: &JobRow, mut shown: Value) -> Value {
+pub(super) fn with_times(job: &JobRow, mut shown: Value) -> Value {
     let end_ms = matches!(job.state.as_str(), "FINISHED" | "CANCELLED" | "FAILED").then_some(job.since_ms);
     shown["start-time"] = job.submitted_at_ms.into();
     shown["end-time"] = end_ms.map_or(json!(-1), Value::from);
@@ -56,29 +53,29 @@ pub(super) fn timed(job: &JobRow, mut shown: Value) -> Value {
 }
 
 /// Counts subtasks by state. All subtasks of a job are reported in the same state.
-fn by_state(job: &JobRow, subtasks: u32, name: fn(&str) -> String) -> Value {
+fn count_by_state(job: &JobRow, subtasks: u32, name: fn(&str) -> String) -> Value {
     Value::Object(
         STATES.iter().map(|state| (name(state), if *state == states(job).1 { subtasks } else { 0 }.into())).collect(),
     )
 }
 
 fn summary(job: &JobRow) -> Value {
-    let mut tasks = by_state(job, job.subtasks, str::to_lowercase);
+    let mut tasks = count_by_state(job, job.subtasks, str::to_lowercase);
     tasks["total"] = job.subtasks.into();
     let shown = json!({
         "jid": job_id(&job.id), "name": job.name, "state": states(job).0, "last-modification": job.since_ms, "tasks": tasks,
         "pending-operators": 0,
     });
-    timed(job, shown)
+    with_times(job, shown)
 }
 
-pub async fn ids(CallerHandle(handle): CallerHandle) -> Answer {
+pub async fn ids(CallerHandle(handle): CallerHandle) -> FlinkResult {
     let jobs =
         job_rows(&handle).await?.into_iter().map(|job| json!({ "id": job_id(&job.id), "status": states(&job).0 }));
     Ok(Json(json!({ "jobs": jobs.collect::<Vec<_>>() })))
 }
 
-pub async fn overview(CallerHandle(handle): CallerHandle) -> Answer {
+pub async fn overview(CallerHandle(handle): CallerHandle) -> FlinkResult {
     Ok(Json(json!({ "jobs": job_rows(&handle).await?.iter().map(summary).collect::<Vec<_>>() })))
 }
 
@@ -88,10 +85,10 @@ fn as_application(job: &JobRow, jobs: Value) -> Value {
         ended @ ("FINISHED" | "CANCELED" | "FAILED") => ended,
         _ => "RUNNING",
     };
-    timed(job, json!({ "id": job_id(&job.id), "name": job.name, "status": status, "jobs": jobs }))
+    with_times(job, json!({ "id": job_id(&job.id), "name": job.name, "status": status, "jobs": jobs }))
 }
 
-pub async fn applications(CallerHandle(handle): CallerHandle) -> Answer {
+pub async fn applications(CallerHandle(handle): CallerHandle) -> FlinkResult {
     let jobs = job_rows(&handle).await?;
     let all = jobs.iter().map(|job| as_application(job, json!({ states(job).0: 1 })));
     Ok(Json(json!({ "applications": all.collect::<Vec<_>>() })))
@@ -107,7 +104,7 @@ pub async fn status(FlinkJobPath { row, .. }: FlinkJobPath) -> Json<Value> {
     Json(json!({ "status": states(&row).0 }))
 }
 
-pub async fn details(job: FlinkJobPath) -> Answer {
+pub async fn details(job: FlinkJobPath) -> FlinkResult {
     let graph = job.graph().await?;
     let row = &job.row;
     let vertex = |vertex: &FlinkVertex<'_>| {
@@ -116,9 +113,9 @@ pub async fn details(job: FlinkJobPath) -> Answer {
         let shown = json!({
             "id": vertex.id, "slotSharingGroupId": long_id(""), "name": vertex.name, "maxParallelism": graph.max_parallelism,
             "parallelism": vertex.task.parallelism, "status": states(row).1,
-            "tasks": by_state(row, vertex.task.parallelism, str::to_string), "metrics": io(&first, &last),
+            "tasks": count_by_state(row, vertex.task.parallelism, str::to_string), "metrics": io_metrics(&first, &last),
         });
-        timed(row, shown)
+        with_times(row, shown)
     };
 
     let vertices = vertices(&graph);
@@ -128,13 +125,13 @@ pub async fn details(job: FlinkJobPath) -> Answer {
         "jid": job_id(&row.id), "name": row.name, "isStoppable": false, "state": states(row).0, "job-type": "STREAMING",
         "maxParallelism": graph.max_parallelism, "now": now_ms(), "timestamps": timestamps,
         "vertices": vertices.iter().map(vertex).collect::<Vec<_>>(), "pending-operators": 0,
-        "status-counts": by_state(row, vertices.len() as u32, str::to_string), "plan": show_plan(row, &graph),
+        "status-counts": count_by_state(row, vertices.len() as u32, str::to_string), "plan": show_plan(row, &graph),
     });
-    Ok(Json(timed(row, shown)))
+    Ok(Json(with_times(row, shown)))
 }
 
 /// A task's I/O metrics, from the counters of its first and last operator. Bytes are counted only at sources and sinks.
-pub(super) fn io(first: &CounterValues, last: &CounterValues) -> Value {
+pub(super) fn io_metrics(first: &CounterValues, last: &CounterValues) -> Value {
     json!({
         "read-bytes": first[Counter::Bytes], "read-bytes-complete": true,
         "write-bytes": last[Counter::Bytes], "write-bytes-complete": true,
@@ -157,7 +154,7 @@ fn show_plan(job: &JobRow, graph: &JobGraph) -> Value {
             graph.edges.iter().filter(|edge| edge.to == vertex.first.id).enumerate().filter_map(input).collect();
 
         // Flink's dashboard renders the description as HTML.
-        let lines: Vec<String> = vertex.operators.iter().map(|op| escaped(&op.name) + "<br/>").collect();
+        let lines: Vec<String> = vertex.operators.iter().map(|op| escape_html(&op.name) + "<br/>").collect();
         let mut node = json!({
             "id": vertex.id, "parallelism": vertex.task.parallelism, "operator": "", "operator_strategy": "",
             "description": lines.join("+- "), "optimizer_properties": {},
@@ -170,20 +167,16 @@ fn show_plan(job: &JobRow, graph: &JobGraph) -> Value {
     json!({ "jid": job_id(&job.id), "name": job.name, "type": "STREAMING", "nodes": vertices.iter().map(node).collect::<Vec<_>>() })
 }
 
-fn escaped(text: &str) -> String {
+fn escape_html(text: &str) -> String {
     text.replace('&', "&amp;").replace('<', "&lt;").replace('>', "&gt;").replace('"', "&quot;")
 }
 
-pub async fn plan(job: FlinkJobPath) -> Answer {
+pub async fn plan(job: FlinkJobPath) -> FlinkResult {
     Ok(Json(json!({ "plan": show_plan(&job.row, &job.graph().await?) })))
 }
 
-pub(super) async fn describe(FlinkJobPath { handle, row, .. }: &FlinkJobPath) -> Result<JobDescription, Error> {
-    ask!(handle, LeaderRequest::DescribeJob(JobRequest { job: row.id.clone() }), LeaderResponse::Job(job) => *job)
-}
-
-pub async fn config(job: FlinkJobPath) -> Answer {
-    let config = describe(&job).await?.config;
+pub async fn config(job: FlinkJobPath) -> FlinkResult {
+    let config = job.describe().await?.config;
     let restarts = config.get("restart-strategy.type").map_or("exponential-delay", String::as_str);
     Ok(Json(json!({
         "jid": job_id(&job.row.id), "name": job.row.name,
@@ -193,8 +186,8 @@ pub async fn config(job: FlinkJobPath) -> Answer {
     })))
 }
 
-pub async fn exceptions(FlinkJobPath { handle, row, .. }: FlinkJobPath) -> Answer {
-    let failures = look!(handle, InsightQuery::Failures { job: row.id }, InsightResponse::Failures)?.failures;
+pub async fn exceptions(FlinkJobPath { handle, row, .. }: FlinkJobPath) -> FlinkResult {
+    let failures = handle.list_failures(row.id).await?.failures;
     let entry = |failure: &Failure| {
         json!({
             "exceptionName": failure.causes.last(), "stacktrace": failure.message, "timestamp": failure.at_ms, "failureLabels": {},
@@ -206,9 +199,9 @@ pub async fn exceptions(FlinkJobPath { handle, row, .. }: FlinkJobPath) -> Answe
     ))
 }
 
-pub async fn metrics(job: FlinkJobPath, Query(wanted): Query<FlinkMetricsQuery>) -> Answer {
-    let described = describe(&job).await?;
-    let checkpoints = super::checkpoints::all(&job).await?;
+pub async fn metrics(job: FlinkJobPath, Query(wanted): Query<FlinkMetricsQuery>) -> FlinkResult {
+    let described = job.describe().await?;
+    let checkpoints = job.list_checkpoints().await?;
     let last = checkpoints.into_iter().rfind(|checkpoint| checkpoint.state == "COMPLETED");
     let metric_values = JobMetrics {
         job: described.job.unwrap_or_default(),
@@ -216,7 +209,9 @@ pub async fn metrics(job: FlinkJobPath, Query(wanted): Query<FlinkMetricsQuery>)
         last,
         ..JobMetrics::default()
     };
-    Ok(wanted.of(FLINK_JOBS.iter().filter_map(|(name, value)| Some(metric(*name, value(&metric_values, now_ms())?)))))
+    Ok(wanted.select_metrics(
+        FLINK_JOBS.iter().filter_map(|(name, value)| Some(metric(*name, value(&metric_values, now_ms())?))),
+    ))
 }
 
 /// The query string `?mode=` of the Flink REST route that cancels a job.
@@ -232,6 +227,6 @@ pub async fn cancel(
     if asked.mode.is_some_and(|mode| !mode.eq_ignore_ascii_case("cancel")) {
         return Err(Error::invalid("`mode` may only be `cancel`; POST /jobs/ID/stop stops a job").into());
     }
-    ask!(handle, LeaderRequest::CancelJob(CancelJobRequest { job: row.id, dry_run: false }), LeaderResponse::CancelJob(_) => ())?;
+    handle.cancel_job(CancelJobRequest { job: row.id, dry_run: false }).await?;
     Ok((StatusCode::ACCEPTED, Json(json!({}))))
 }

@@ -1,11 +1,9 @@
 //! Flink's asynchronous operations: a client triggers a savepoint, a stop or a checkpoint, and polls its status by a
 //! trigger id. If the client does not choose that id, a savepoint's trigger id is its own id padded with leading zeros.
 
-use super::checkpoints::all;
 use super::throwable::failure_cause;
-use super::{Answer, FlinkError, FlinkJobPath, long_id};
-use crate::api::ask::ask;
-use crate::leader::{LeaderRequest, LeaderResponse, limits};
+use super::{FlinkError, FlinkJobPath, FlinkResult, long_id};
+use crate::leader::limits;
 use axum::body::Bytes;
 use axum::http::StatusCode;
 use axum::{Extension, Json};
@@ -95,7 +93,7 @@ impl TriggerBody {
             }
             id.make_ascii_lowercase();
         }
-        limits::path("savepoint's directory", parsed.directory.as_deref().unwrap_or_default())?;
+        limits::check_savepoint_directory(parsed.directory.as_deref())?;
         Ok(parsed)
     }
 }
@@ -107,7 +105,7 @@ fn accepted(trigger: &str) -> Accepted {
 }
 
 /// The status response of an operation. `result` is None while the operation is in progress.
-fn status(result: Option<Value>) -> Answer {
+fn status(result: Option<Value>) -> FlinkResult {
     let id = if result.is_some() { "COMPLETED" } else { "IN_PROGRESS" };
     Ok(Json(json!({ "status": { "id": id }, "operation": result })))
 }
@@ -120,10 +118,10 @@ async fn start_savepoint(job: &FlinkJobPath, body: &TriggerBody, stops: bool) ->
     if stops || body.cancel == Some(true) {
         let drain = body.drain == Some(true);
         let stop = StopJobRequest { job, savepoint: Some(directory), drain, ..Default::default() };
-        ask!(handle, LeaderRequest::StopJob(stop), LeaderResponse::StopJob(stopped) => stopped.savepoint)
+        Ok(handle.stop_job(stop).await?.savepoint)
     } else {
         let create = CreateSavepointRequest { job, directory, dry_run: false };
-        ask!(handle, LeaderRequest::CreateSavepoint(create), LeaderResponse::Savepoint(savepoint) => savepoint.id)
+        Ok(handle.create_savepoint(create).await?.id)
     }
 }
 
@@ -143,14 +141,14 @@ pub async fn stop(job: FlinkJobPath, Extension(triggers): Extension<FlinkTrigger
     trigger_savepoint(job, triggers, &body, true).await
 }
 
-pub async fn savepoint_status(job: FlinkJobPath, Extension(triggers): Extension<FlinkTriggers>) -> Answer {
-    let trigger = job.part("trigger").to_ascii_lowercase();
+pub async fn savepoint_status(job: FlinkJobPath, Extension(triggers): Extension<FlinkTriggers>) -> FlinkResult {
+    let trigger = job.path_parameter("trigger").to_ascii_lowercase();
     let wanted = match triggers.find(&job.row.id, &trigger) {
         Some(TriggeredOperation::Savepoint { id }) => long_id(&id),
         _ => trigger,
     };
-    let request = LeaderRequest::ListSavepoints(ListSavepointsRequest { job: job.row.id.clone() });
-    let savepoints = ask!(job.handle, request, LeaderResponse::Savepoints(all) => all.savepoints)?;
+    let request = ListSavepointsRequest { job: job.row.id.clone() };
+    let savepoints = job.handle.list_savepoints(request).await?.savepoints;
     let found = savepoints.into_iter().find(|savepoint| long_id(&savepoint.id) == wanted);
     let savepoint =
         found.ok_or_else(|| Error::new(ErrorCode::NotFound, "the job has no savepoint with this trigger id"))?;
@@ -163,25 +161,25 @@ pub async fn savepoint_status(job: FlinkJobPath, Extension(triggers): Extension<
 
 pub async fn checkpoint(job: FlinkJobPath, Extension(triggers): Extension<FlinkTriggers>, body: Bytes) -> Accepted {
     let trigger = TriggerBody::parse(&body)?.trigger;
-    let after = all(&job).await?.iter().map(|checkpoint| checkpoint.epoch).max().unwrap_or(0);
+    let after = job.list_checkpoints().await?.iter().map(|checkpoint| checkpoint.epoch).max().unwrap_or(0);
     // Requests that arrive before the next checkpoint starts share that checkpoint, and so its trigger id.
     let trigger = trigger.unwrap_or_else(|| format!("{:032x}", after + 1));
     let start = async {
         let request = TriggerCheckpointRequest { job: job.row.id.clone(), dry_run: false };
-        let operation = TriggeredOperation::Checkpoint { after };
-        ask!(job.handle, LeaderRequest::TriggerCheckpoint(request), LeaderResponse::TriggerCheckpoint(_) => operation)
+        job.handle.trigger_checkpoint(request).await?;
+        Ok(TriggeredOperation::Checkpoint { after })
     };
     triggers.start_once(&job.row.id, &trigger, start).await?;
     accepted(&trigger)
 }
 
-pub async fn checkpoint_status(job: FlinkJobPath, Extension(triggers): Extension<FlinkTriggers>) -> Answer {
-    let trigger = job.part("trigger").to_ascii_lowercase();
+pub async fn checkpoint_status(job: FlinkJobPath, Extension(triggers): Extension<FlinkTriggers>) -> FlinkResult {
+    let trigger = job.path_parameter("trigger").to_ascii_lowercase();
     let Some(TriggeredOperation::Checkpoint { after }) = triggers.find(&job.row.id, &trigger) else {
         return Err(Error::new(ErrorCode::NotFound, "the job has no checkpoint with this trigger id").into());
     };
 
-    let checkpoints = all(&job).await?;
+    let checkpoints = job.list_checkpoints().await?;
     let next = checkpoints.iter().filter(|it| it.epoch > after).min_by_key(|it| it.epoch);
     let failed = |reason: &str| Some(json!({ "failureCause": failure_cause(reason) }));
     status(match next {

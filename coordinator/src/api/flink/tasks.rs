@@ -1,11 +1,9 @@
 //! Flink's routes for one vertex and its subtasks.
 
-use super::jobs::{io, states, timed};
-use super::{Answer, FlinkJobPath, FlinkMetricsQuery, metric, vertices};
-use crate::api::insight::look;
+use super::jobs::{io_metrics, states, with_times};
+use super::{FlinkJobPath, FlinkMetricsQuery, FlinkResult, metric, vertices};
 use crate::api::metrics::FLINK_SUBTASKS;
 use crate::api::now_ms;
-use crate::leader::{InsightQuery, InsightResponse};
 use axum::Json;
 use axum::extract::Query;
 use ef_proto::counters::{Counter, CounterValues};
@@ -23,31 +21,21 @@ struct Task {
 
 async fn find(job: &FlinkJobPath) -> Result<Task, Error> {
     let graph = job.graph().await?;
-    let vertex = vertices(&graph).into_iter().find(|vertex| vertex.id == job.part("vertex"));
+    let vertex = vertices(&graph).into_iter().find(|vertex| vertex.id == job.path_parameter("vertex"));
     let vertex = vertex.ok_or_else(|| Error::new(ErrorCode::NotFound, "the job has no vertex with this id"))?;
-    let of = async |operator: &str| {
-        look!(
-            job.handle,
-            InsightQuery::Subtasks { job: job.row.id.clone(), operator: operator.into() },
-            InsightResponse::Subtasks
-        )
-    };
-
-    let first = of(&vertex.first.id).await?.subtasks;
-    let last = of(&vertex.last.id).await?.subtasks;
-    let subtasks = first.into_iter().zip(last).collect();
+    let subtasks = vertex.list_subtasks(&job.handle, &job.row.id).await?;
     Ok(Task { id: vertex.id, name: vertex.name, max_parallelism: graph.max_parallelism, subtasks })
 }
 
-pub async fn details(job: FlinkJobPath) -> Answer {
+pub async fn details(job: FlinkJobPath) -> FlinkResult {
     let task = find(&job).await?;
     let subtask = |(first, last): &(SubtaskRow, SubtaskRow)| {
         let counts = CounterValues::from_iter([(Counter::RowsIn, first.rows_in), (Counter::RowsOut, last.rows_out)]);
         let shown = json!({
             "subtask": first.index, "status": states(&job.row).1, "attempt": job.row.restarts, "endpoint": first.worker,
-            "host": first.worker, "taskmanager-id": first.worker, "metrics": io(&counts, &counts), "status-duration": {},
+            "host": first.worker, "taskmanager-id": first.worker, "metrics": io_metrics(&counts, &counts), "status-duration": {},
         });
-        timed(&job.row, shown)
+        with_times(&job.row, shown)
     };
 
     Ok(Json(json!({
@@ -56,12 +44,12 @@ pub async fn details(job: FlinkJobPath) -> Answer {
     })))
 }
 
-pub async fn times(job: FlinkJobPath) -> Answer {
+pub async fn times(job: FlinkJobPath) -> FlinkResult {
     let task = find(&job).await?;
     let subtask = |(first, _): &(SubtaskRow, SubtaskRow)| {
         let mut timestamps = json!({ "CREATED": job.row.submitted_at_ms });
         timestamps[states(&job.row).1] = job.row.since_ms.into();
-        timed(&job.row, json!({ "subtask": first.index, "endpoint": first.worker, "timestamps": timestamps }))
+        with_times(&job.row, json!({ "subtask": first.index, "endpoint": first.worker, "timestamps": timestamps }))
     };
     let subtasks: Vec<Value> = task.subtasks.iter().map(subtask).collect();
     Ok(Json(json!({ "id": task.id, "name": task.name, "now": now_ms(), "subtasks": subtasks })))
@@ -76,7 +64,7 @@ fn level(blocked_ms: u32) -> &'static str {
     }
 }
 
-pub async fn backpressure(job: FlinkJobPath) -> Answer {
+pub async fn backpressure(job: FlinkJobPath) -> FlinkResult {
     let task = find(&job).await?;
     let measured = || task.subtasks.iter().filter_map(|(first, _)| Some((first.index, first.time?)));
     let Some(most) = measured().map(|(_, time)| time.blocked_ms).max() else {
@@ -98,7 +86,7 @@ pub async fn backpressure(job: FlinkJobPath) -> Answer {
     })))
 }
 
-pub async fn watermarks(job: FlinkJobPath) -> Answer {
+pub async fn watermarks(job: FlinkJobPath) -> FlinkResult {
     let shown = |(first, _): &(SubtaskRow, SubtaskRow)| {
         Some(
             json!({ "id": format!("{}.currentInputWatermark", first.index), "value": first.watermark_ms?.to_string() }),
@@ -107,18 +95,18 @@ pub async fn watermarks(job: FlinkJobPath) -> Answer {
     Ok(Json(find(&job).await?.subtasks.iter().filter_map(shown).collect()))
 }
 
-pub async fn metrics(job: FlinkJobPath, Query(wanted): Query<FlinkMetricsQuery>) -> Answer {
+pub async fn metrics(job: FlinkJobPath, Query(wanted): Query<FlinkMetricsQuery>) -> FlinkResult {
     let task = find(&job).await?;
-    Ok(wanted.of(task.subtasks.iter().flat_map(|(first, last)| {
+    Ok(wanted.select_metrics(task.subtasks.iter().flat_map(|(first, last)| {
         FLINK_SUBTASKS
             .iter()
             .filter_map(move |(name, value)| Some(metric(format!("{}.{name}", first.index), value(first, last)?)))
     })))
 }
 
-pub async fn aggregated_metrics(job: FlinkJobPath, Query(wanted): Query<FlinkMetricsQuery>) -> Answer {
+pub async fn aggregated_metrics(job: FlinkJobPath, Query(wanted): Query<FlinkMetricsQuery>) -> FlinkResult {
     let task = find(&job).await?;
-    Ok(wanted.of(FLINK_SUBTASKS.iter().filter_map(|(name, value)| {
+    Ok(wanted.select_metrics(FLINK_SUBTASKS.iter().filter_map(|(name, value)| {
         let values: Vec<f64> = task.subtasks.iter().filter_map(|(first, last)| value(first, last)).collect();
         let min = values.iter().copied().reduce(f64::min)?;
         let max = values.iter().copied().reduce(f64::max)?;

@@ -4,7 +4,7 @@
 use super::super::{ApiConfig, ApiListeners, bind, serve};
 use super::*;
 use crate::access::UserRole;
-use crate::leader::LeaderMessage;
+use crate::leader::{LeaderMessage, LeaderRequest, LeaderResponse};
 use crate::security::{CertificateLifetimes, CoordinatorCertificates};
 use ef_proto::wire::METHODS;
 use ef_tls::{

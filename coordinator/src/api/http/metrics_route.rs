@@ -1,20 +1,19 @@
 //! The `/metrics` route: collects the data that the `metrics` module renders.
 
-use crate::api::ask::ask;
-use crate::api::http_route::{ApiError, CallerHandle, PATIENCE, within};
-use crate::api::insight::{self, ApiContext, look};
+use crate::api::http_route::{ApiError, CallerHandle, QUICK_TIMEOUT, within};
+use crate::api::insight::ApiContext;
 use crate::api::metrics::{self, CertificateMetrics, ClusterMetrics, FlinkTaskMetrics, HealthMetrics, JobMetrics};
 use crate::api::now_ms;
 use crate::api::process::ProcessMetrics;
 use crate::insight::sites;
-use crate::leader::{InsightQuery, InsightResponse, LeaderHandle, LeaderRequest, LeaderResponse};
+use crate::leader::LeaderHandle;
 use axum::Extension;
 use axum::extract::Query;
 use axum::http::header;
 use axum::response::{IntoResponse, Response as Page};
 use ef_proto::error::{Error, ErrorCode};
 use ef_proto::ids::JobId;
-use ef_proto::wire::generated::control::{ClusterResponse, Job, JobDescription, JobRequest};
+use ef_proto::wire::generated::control::*;
 use serde::Deserialize;
 use std::sync::Arc;
 
@@ -28,9 +27,9 @@ pub struct MetricNamesQuery {
 pub async fn page(
     CallerHandle(handle): CallerHandle,
     Extension(context): Extension<Arc<ApiContext>>,
-    Query(asked): Query<MetricNamesQuery>,
+    Query(query): Query<MetricNamesQuery>,
 ) -> Result<Page, ApiError> {
-    let names: Vec<&str> = asked.names.as_deref().unwrap_or("edgeflow").split(',').collect();
+    let names: Vec<&str> = query.names.as_deref().unwrap_or("edgeflow").split(',').collect();
     if let Some(other) = names.iter().find(|name| !["edgeflow", "flink"].contains(name)) {
         return Err(Error::invalid(format!(
             "the query parameter `names` has the unknown value {other:?}; edgeflow and flink are accepted"
@@ -38,36 +37,46 @@ pub async fn page(
         .into());
     }
 
-    let own = names.contains(&"edgeflow");
-    let flink = names.contains(&"flink");
+    let wants_edgeflow_names = names.contains(&"edgeflow");
+    let wants_flink_names = names.contains(&"flink");
     let mut text = String::new();
-    match within(PATIENCE, gather(&handle, &context, flink)).await {
+    match within(QUICK_TIMEOUT, collect_cluster_metrics(&handle, &context, wants_flink_names)).await {
         Ok(values) => {
-            text.extend(own.then(|| metrics::render(&values, now_ms())));
-            text.extend(flink.then(|| metrics::render_as_flink(&values, now_ms())));
+            if wants_edgeflow_names {
+                text.push_str(&metrics::render(&values, now_ms()));
+            }
+            if wants_flink_names {
+                text.push_str(&metrics::render_as_flink(&values, now_ms()));
+            }
         }
         Err(error) if error.code == ErrorCode::NotLeader => {
-            text.extend(own.then(|| metrics::render_follower(&of_process(&context))))
+            if wants_edgeflow_names {
+                text.push_str(&metrics::render_follower(&collect_process_metrics(&context)));
+            }
         }
         Err(error) => return Err(error.into()),
     }
 
-    let group = context.api_config.group.as_ref().filter(|_| own);
-    text.extend(group.map(|group| metrics::render_group(&group.borrow())));
+    if wants_edgeflow_names && let Some(group) = &context.api_config.group {
+        text.push_str(&metrics::render_group(&group.borrow()));
+    }
     Ok(([(header::CONTENT_TYPE, metrics::CONTENT_TYPE)], text).into_response())
 }
 
-async fn gather(handle: &LeaderHandle, context: &ApiContext, with_subtasks: bool) -> Result<ClusterMetrics, Error> {
-    let cluster = ask!(handle, LeaderRequest::Cluster, LeaderResponse::Cluster(answer) => answer)?;
-    let (workers, pools) =
-        ask!(handle, LeaderRequest::ListWorkers, LeaderResponse::Workers(all) => (all.workers, all.pools))?;
-    let sites = ask!(handle, LeaderRequest::ListSites, LeaderResponse::Sites(answer) => answer.sites)?;
-    let listed = ask!(handle, LeaderRequest::ListJobs, LeaderResponse::Jobs(answer) => answer.jobs)?;
+async fn collect_cluster_metrics(
+    handle: &LeaderHandle,
+    context: &ApiContext,
+    with_subtasks: bool,
+) -> Result<ClusterMetrics, Error> {
+    let cluster = handle.cluster(ClusterRequest {}).await?;
+    let ListWorkersResponse { workers, pools } = handle.list_workers(ListWorkersRequest {}).await?;
+    let sites = handle.list_sites(ListSitesRequest {}).await?.sites;
+    let listed = handle.list_jobs(ListJobsRequest {}).await?.jobs;
     let mut jobs = Vec::new();
 
     for job in listed.into_iter().filter(|job| !JobId(job.id.clone()).is_preview()) {
         jobs.push(match job.ended_at_ms {
-            0 => match running(handle, &job, with_subtasks).await {
+            0 => match collect_job_metrics(handle, &job, with_subtasks).await {
                 // The job was removed or replanned since it was listed.
                 Err(error) if error.code == ErrorCode::NotFound => JobMetrics { job, ..JobMetrics::default() },
                 found => found?,
@@ -80,9 +89,7 @@ async fn gather(handle: &LeaderHandle, context: &ApiContext, with_subtasks: bool
     let mut models = api_config.models.as_ref().map(|models| models.view().as_ref().clone()).unwrap_or_default();
     models.uses.retain(|used| handle.caller().sees(&used.job));
     let members = match api_config.security {
-        Some(_) => {
-            ask!(handle, LeaderRequest::ListMembers { at_ms: now_ms() }, LeaderResponse::Members(members) => members)?
-        }
+        Some(_) => handle.list_members(now_ms()).await?,
         None => Vec::new(),
     };
 
@@ -94,11 +101,11 @@ async fn gather(handle: &LeaderHandle, context: &ApiContext, with_subtasks: bool
         disk: context.disk(),
         log_writes: api_config.log_writes.as_ref().map(|read| read()),
     };
-    Ok(ClusterMetrics { cluster, jobs, workers, pools, sites, models, health, ..of_process(context) })
+    Ok(ClusterMetrics { cluster, jobs, workers, pools, sites, models, health, ..collect_process_metrics(context) })
 }
 
 /// The values that do not come from the leader.
-fn of_process(context: &ApiContext) -> ClusterMetrics {
+fn collect_process_metrics(context: &ApiContext) -> ClusterMetrics {
     let certificate = context.api_config.security.as_ref().map(|security| {
         let expires_at_ms = security.current.get().credentials.read_validity_ms().1;
         CertificateMetrics { expires_at_ms, failures: security.failures() }
@@ -110,11 +117,10 @@ fn of_process(context: &ApiContext) -> ClusterMetrics {
     ClusterMetrics { cluster, health, process: ProcessMetrics::read(), certificate, ..ClusterMetrics::default() }
 }
 
-async fn running(handle: &LeaderHandle, job: &Job, with_subtasks: bool) -> Result<JobMetrics, Error> {
-    let named = || JobRequest { job: job.id.clone() };
-    let JobDescription { checkpoints: counts, slowest, operators, .. } =
-        ask!(handle, LeaderRequest::DescribeJob(named()), LeaderResponse::Job(answer) => *answer)?;
-    let checkpoints = ask!(handle, LeaderRequest::ListCheckpoints(named()), LeaderResponse::Checkpoints(answer) => answer.checkpoints)?;
+async fn collect_job_metrics(handle: &LeaderHandle, job: &Job, with_subtasks: bool) -> Result<JobMetrics, Error> {
+    let request = JobRequest { job: job.id.clone() };
+    let JobDescription { checkpoints: counts, slowest, operators, .. } = handle.describe_job(request.clone()).await?;
+    let checkpoints = handle.list_checkpoints(request).await?.checkpoints;
     let last = checkpoints
         .into_iter()
         .filter(|checkpoint| checkpoint.state == "COMPLETED")
@@ -122,23 +128,10 @@ async fn running(handle: &LeaderHandle, job: &Job, with_subtasks: bool) -> Resul
     let mut tasks = Vec::new();
 
     if with_subtasks {
-        let graph = insight::graph(handle, job.id.clone()).await?;
+        let graph = handle.get_job_graph(job.id.clone()).await?;
         for task in crate::api::flink::vertices(&graph) {
-            let of = async |operator: &str| {
-                look!(
-                    handle,
-                    InsightQuery::Subtasks { job: job.id.clone(), operator: operator.into() },
-                    InsightResponse::Subtasks
-                )
-            };
-
-            let first = of(&task.first.id).await?.subtasks;
-            let last = of(&task.last.id).await?.subtasks;
-            tasks.push(FlinkTaskMetrics {
-                id: task.id,
-                name: task.name,
-                subtasks: first.into_iter().zip(last).collect(),
-            });
+            let subtasks = task.list_subtasks(handle, &job.id).await?;
+            tasks.push(FlinkTaskMetrics { id: task.id, name: task.name, subtasks });
         }
     }
     Ok(JobMetrics { job: job.clone(), counts, last, slowest, operators, tasks })

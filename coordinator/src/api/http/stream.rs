@@ -111,7 +111,7 @@ pub async fn open(
     }
 
     let topic = |name: &String| {
-        limits::path("topic", name)?;
+        limits::check_path("topic", name)?;
         let uri = format!("/{name}").parse().map_err(|_| {
             Error::invalid(format!("cannot subscribe: the topic {name:?} is not the path of a route of the HTTP API"))
         })?;
@@ -125,7 +125,7 @@ pub async fn open(
 
     let topics = given("topic").map(topic).collect::<Result<_, Error>>()?;
     let browser = given("browser").next().map_or("", String::as_str);
-    limits::name("browser's id", browser)?;
+    limits::check_name("browser's id", browser)?;
     let seat = StreamPermit::take(&streams, browser);
     let headers = parts.headers.get(header::AUTHORIZATION).map(|token| (header::AUTHORIZATION, token.clone()));
     let mut viewer =

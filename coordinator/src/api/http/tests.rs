@@ -3,6 +3,7 @@
 use super::*;
 use crate::access::{ApiCaller, UserRole};
 use crate::api::tests::{echo, last, leader};
+use crate::leader::{LeaderRequest, LeaderResponse};
 use crate::security::CoordinatorCertificates;
 use axum::body::Body;
 use ef_tls::{AccessToken, TokenSecret};

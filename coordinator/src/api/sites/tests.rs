@@ -2,6 +2,7 @@
 
 use super::super::tests::{RecordedRequests, leader};
 use super::*;
+use crate::leader::{LeaderRequest as Ask, LeaderResponse as Answer};
 use ef_proto::wire::generated::control::sites_client::SitesClient;
 use std::sync::{Arc, Mutex};
 use tokio::net::TcpListener;

@@ -1,21 +1,30 @@
-//! The leader's requests and responses.
+//! Every call that the leader accepts: its request, its response, and the typed method of [`LeaderHandle`] that pairs
+//! the two. gRPC, HTTP and Flink's routes all use these methods, so a request is validated here and only here.
+//!
+//! To add a call, add its variants to the enums and a row to a table below, and handle the request in `core`.
 
 use super::insight::{InsightQuery, InsightResponse};
+use super::job_feed::JobFeedPage;
 use super::management::{ApplyDecision, ManagementRequest};
 use super::model_jobs::{DesiredModelVersions, ModelJob};
 use super::site_channel::SiteChannel;
+use super::typed_calls::{typed_calls, unbox};
+use super::{LeaderHandle, PendingResponse};
 use crate::access::ApiCaller;
 use crate::audit::AuditChainHead;
-use crate::meta::ClusterMetadata;
+use crate::insight::history::ChartValues;
+use crate::leader::limits::*;
 use crate::meta::access::{MemberRecord, SealedAuthority, TokenGrant};
-use crate::meta::fleet::FleetState;
+use crate::meta::fleet::{FleetChange, FleetState};
 use crate::meta::group::GroupChange;
+use crate::meta::{ClusterMetadata, JobOwnership, OwnedSubmission};
 use ef_proto::ids::JobId;
 use ef_proto::rpc::SinkBacklog;
 use ef_proto::wire::generated::access::{self, Token};
 use ef_proto::wire::generated::control::*;
 use ef_tls::MemberRole;
 use std::collections::BTreeMap;
+use std::sync::Arc;
 
 /// A request to the leader from a user or a tool.
 #[derive(Clone, Debug, PartialEq)]
@@ -236,4 +245,287 @@ pub enum LeaderResponse {
         upto: u64,
         ended: bool,
     },
+}
+
+/// Passes the unary calls of the gRPC service `Control` to the macro `$define`. Each row becomes both a method of
+/// [`LeaderHandle`], below, and the gRPC method of the same name, in `api/control.rs`.
+macro_rules! with_control_calls {
+    ($define:ident) => {
+        $define! {
+            fn submit(request: SubmitRequest) -> SubmitResponse,
+                checks [check_submission(&request)],
+                sends LeaderRequest::Submit(request),
+                expects LeaderResponse::Submit(response) => response;
+            fn explain(request: ExplainRequest) -> ExplainResponse,
+                checks [check_sql(&request.sql), check_name("job name", &request.name)],
+                sends LeaderRequest::Explain(request),
+                expects LeaderResponse::Explain(response) => response;
+            fn list_jobs(_request: ListJobsRequest) -> ListJobsResponse,
+                sends LeaderRequest::ListJobs,
+                expects LeaderResponse::Jobs(response) => response;
+            fn describe_job(request: JobRequest) -> JobDescription,
+                checks [check_required_name("job", &request.job)],
+                sends LeaderRequest::DescribeJob(request),
+                expects LeaderResponse::Job(response) => *response;
+            fn stop_job(request: StopJobRequest) -> StopJobResponse,
+                checks [
+                    check_required_name("job", &request.job),
+                    check_savepoint_directory(request.savepoint.as_deref())
+                ],
+                sends LeaderRequest::StopJob(request),
+                expects LeaderResponse::StopJob(response) => response;
+            fn cancel_job(request: CancelJobRequest) -> CancelJobResponse,
+                checks [check_required_name("job", &request.job)],
+                sends LeaderRequest::CancelJob(request),
+                expects LeaderResponse::CancelJob(response) => response;
+            fn rescale_job(request: RescaleJobRequest) -> RescaleJobResponse,
+                checks [check_required_name("job", &request.job)],
+                sends LeaderRequest::RescaleJob(request),
+                expects LeaderResponse::RescaleJob(response) => response;
+            fn trigger_checkpoint(request: TriggerCheckpointRequest) -> TriggerCheckpointResponse,
+                checks [check_required_name("job", &request.job)],
+                sends LeaderRequest::TriggerCheckpoint(request),
+                expects LeaderResponse::TriggerCheckpoint(response) => response;
+            fn list_checkpoints(request: JobRequest) -> ListCheckpointsResponse,
+                checks [check_required_name("job", &request.job)],
+                sends LeaderRequest::ListCheckpoints(request),
+                expects LeaderResponse::Checkpoints(response) => response;
+            fn describe_checkpoint(request: CheckpointRequest) -> StateDescription,
+                checks [check_required_name("job", &request.job)],
+                sends LeaderRequest::DescribeCheckpoint(request),
+                expects LeaderResponse::State(response) => response;
+            fn create_savepoint(request: CreateSavepointRequest) -> Savepoint,
+                checks [check_required_name("job", &request.job), check_savepoint_directory(Some(&request.directory))],
+                sends LeaderRequest::CreateSavepoint(request),
+                expects LeaderResponse::Savepoint(response) => response;
+            fn get_savepoint(request: SavepointRequest) -> Savepoint,
+                checks [check_savepoint(&request.savepoint)],
+                sends LeaderRequest::GetSavepoint(request),
+                expects LeaderResponse::Savepoint(response) => response;
+            fn list_savepoints(request: ListSavepointsRequest) -> ListSavepointsResponse,
+                checks [check_name("job", &request.job)],
+                sends LeaderRequest::ListSavepoints(request),
+                expects LeaderResponse::Savepoints(response) => response;
+            fn describe_savepoint(request: SavepointRequest) -> StateDescription,
+                checks [check_savepoint(&request.savepoint)],
+                sends LeaderRequest::DescribeSavepoint(request),
+                expects LeaderResponse::State(response) => response;
+            fn dispose_savepoint(request: DisposeSavepointRequest) -> Savepoint,
+                checks [check_savepoint(&request.savepoint)],
+                sends LeaderRequest::DisposeSavepoint(request),
+                expects LeaderResponse::Savepoint(response) => response;
+            fn list_workers(_request: ListWorkersRequest) -> ListWorkersResponse,
+                sends LeaderRequest::ListWorkers,
+                expects LeaderResponse::Workers(response) => response;
+            fn describe_worker(request: WorkerRequest) -> WorkerDescription,
+                checks [check_required_name("worker", &request.worker)],
+                sends LeaderRequest::DescribeWorker(request),
+                expects LeaderResponse::WorkerDescription(response) => response;
+            fn cordon_worker(request: CordonWorkerRequest) -> Worker,
+                checks [check_required_name("worker", &request.worker)],
+                sends LeaderRequest::CordonWorker(request),
+                expects LeaderResponse::Worker(response) => response;
+            fn drain_worker(request: DrainWorkerRequest) -> DrainWorkerResponse,
+                checks [check_required_name("worker", &request.worker)],
+                sends LeaderRequest::DrainWorker(request),
+                expects LeaderResponse::DrainWorker(response) => response;
+            fn delete_worker(request: DeleteWorkerRequest) -> Worker,
+                checks [check_required_name("worker", &request.worker)],
+                sends LeaderRequest::DeleteWorker(request),
+                expects LeaderResponse::Worker(response) => response;
+            fn cluster(_request: ClusterRequest) -> ClusterResponse,
+                sends LeaderRequest::Cluster,
+                expects LeaderResponse::Cluster(response) => response;
+            fn list_sites(_request: ListSitesRequest) -> ListSitesResponse,
+                sends LeaderRequest::ListSites,
+                expects LeaderResponse::Sites(response) => response;
+            fn delete_site(request: DeleteSiteRequest) -> Site,
+                checks [check_required_name("site", &request.site)],
+                sends LeaderRequest::DeleteSite(request),
+                expects LeaderResponse::Site(response) => *response;
+        }
+    };
+}
+pub(crate) use with_control_calls;
+
+with_control_calls!(typed_calls);
+
+// Jobs.
+typed_calls! {
+    fn preview_job(request: SubmitRequest) -> SubmitResponse,
+        checks [check_submission(&request)],
+        sends LeaderRequest::Preview(request),
+        expects LeaderResponse::Submit(response) => response;
+    fn suspend_before_exit(request: JobRequest) -> (),
+        sends LeaderRequest::Suspend(request),
+        expects _ => ();
+    fn read_job_events(job: String, after: u64) -> JobFeedPage<JobEvent>,
+        checks [check_required_name("job", &job)],
+        sends LeaderRequest::Events { job, after },
+        expects LeaderResponse::Events { events, ended } => JobFeedPage::from_events(events, ended);
+    fn read_job_logs(job: String, worker: String, after: u64) -> JobFeedPage<LogLine>,
+        sends LeaderRequest::Logs { job, worker, after },
+        expects LeaderResponse::Logs { lines, upto, ended } =>
+            JobFeedPage { items: lines, last_sequence: upto, has_job_ended: ended };
+}
+
+// Child sites, and the jobs that this site runs for its parent.
+typed_calls! {
+    fn connect_site(hello: SiteHello, link: SiteChannel) -> (),
+        sends LeaderRequest::SiteHello { hello, link },
+        expects _ => ();
+    fn report_site_state(site: String, link: SiteChannel, state: SiteState) -> (),
+        sends LeaderRequest::SiteState { site, link, state },
+        expects _ => ();
+    fn disconnect_site(site: String, link: SiteChannel) -> (),
+        sends LeaderRequest::SiteLost { site, link },
+        expects _ => ();
+    fn get_revision_sql(revision: SiteRevision) -> SiteText,
+        sends LeaderRequest::SiteText(revision),
+        expects LeaderResponse::SiteText(response) => response;
+    fn locate_stream_source(stream: String) -> StreamSourceLocation,
+        sends LeaderRequest::SourceOf { stream },
+        expects LeaderResponse::Source(response) => response;
+    /// The limits for users do not apply: the parent has accepted the job, whose SQL may have set a longer name.
+    fn submit_for_parent(request: SubmitRequest) -> SubmitResponse,
+        sends LeaderRequest::Submit(request),
+        expects LeaderResponse::Submit(response) => response;
+    fn set_job_paused(job: JobId, is_paused: bool) -> (),
+        sends LeaderRequest::Hold { job, hold: is_paused },
+        expects _ => ();
+    fn list_backlogs() -> BTreeMap<JobId, SinkBacklog>,
+        sends LeaderRequest::Backlogs,
+        expects LeaderResponse::Backlogs(response) => response;
+}
+
+// ML models.
+typed_calls! {
+    fn watch_model_jobs(at_once: bool) -> Vec<ModelJob>,
+        sends LeaderRequest::WatchModels { at_once },
+        expects LeaderResponse::ModelJobs(response) => response;
+    fn set_desired_models(job: JobId, desired: DesiredModelVersions) -> (),
+        sends LeaderRequest::DesireModels { job, desired },
+        expects _ => ();
+}
+
+// Tokens, certificates and the audit log.
+typed_calls! {
+    fn authenticate_token(token: String, hash: String, at_ms: u64) -> ApiCaller,
+        sends LeaderRequest::Authenticate { token, hash, at_ms },
+        expects LeaderResponse::Caller(response) => response;
+    fn check_member_certificate(id: String, key: Option<String>) -> (),
+        sends LeaderRequest::Recognise { id, key },
+        expects LeaderResponse::Done => ();
+    fn create_token(grants: TokenGrant, hash: String, uses: u32, lifetime_ms: u64, at_ms: u64) -> Token,
+        sends LeaderRequest::CreateToken { grants, hash, uses, lifetime_ms, at_ms },
+        expects LeaderResponse::Token(response) => response;
+    fn list_tokens(at_ms: u64) -> Vec<Token>,
+        sends LeaderRequest::ListTokens { at_ms },
+        expects LeaderResponse::Tokens(response) => response;
+    fn revoke_token(id: String, at_ms: u64) -> Token,
+        sends LeaderRequest::RevokeToken { id, at_ms },
+        expects LeaderResponse::Token(response) => response;
+    fn enrol_member(member: Box<MemberRecord>, hash: String, proven: bool) -> Box<MemberRecord>,
+        sends LeaderRequest::Enrol { member, hash, proven },
+        expects LeaderResponse::Enrolled(response) => response;
+    fn list_members(at_ms: u64) -> Vec<access::Member>,
+        sends LeaderRequest::ListMembers { at_ms },
+        expects LeaderResponse::Members(response) => response;
+    fn revoke_member(role: MemberRole, name: String, unknown: bool, at_ms: u64) -> access::Member,
+        sends LeaderRequest::RevokeMember { role, name, unknown, at_ms },
+        expects LeaderResponse::Member(response) => response;
+    fn record_root_certificate(id: String, authority: SealedAuthority) -> (),
+        sends LeaderRequest::NoteRoot { id, authority },
+        expects LeaderResponse::Done => ();
+    fn get_audit_head() -> AuditChainHead,
+        sends LeaderRequest::AuditHead,
+        expects LeaderResponse::AuditHead(response) => response;
+}
+
+// Coordinators.
+typed_calls! {
+    /// Fails unless this process is the leader. A build without an API answers `Done`, so any response counts.
+    fn confirm_leadership() -> (),
+        sends LeaderRequest::Cluster,
+        expects _ => ();
+    fn check_coordinator_token(token: String, hash: String, at_ms: u64) -> (),
+        sends LeaderRequest::CheckCoordinatorToken { token, hash, at_ms },
+        expects _ => ();
+    fn change_group(change: Box<GroupChange>, dry_run: bool) -> (),
+        sends LeaderRequest::ChangeGroup { change, dry_run },
+        expects LeaderResponse::Done => ();
+    fn get_metadata() -> ClusterMetadata,
+        sends LeaderRequest::Metadata,
+        expects LeaderResponse::Metadata(response) => *response;
+}
+
+// `efctl apply`, and the management of sites.
+typed_calls! {
+    fn decide_apply(owner: String, name: String, spec: Option<Box<JobSpec>>, pruned: Arc<[String]>) -> ApplyDecision,
+        sends ManagementRequest::DecideApply { owner, name, spec, pruned }.into(),
+        expects LeaderResponse::ApplyDecision(response) => *response;
+    fn suspend_at_last_checkpoint(job: JobId) -> (),
+        sends ManagementRequest::Suspend { job }.into(),
+        expects _ => ();
+    fn list_owned_jobs(owner: String) -> Vec<String>,
+        sends ManagementRequest::OwnedJobs { owner }.into(),
+        expects LeaderResponse::Names(response) => response;
+    fn submit_owned(request: SubmitRequest, submission: OwnedSubmission) -> SubmitResponse,
+        sends ManagementRequest::SubmitOwned { request: Box::new(request), submission }.into(),
+        expects LeaderResponse::Submit(response) => response;
+    fn set_job_ownership(job: JobId, ownership: Option<JobOwnership>) -> (),
+        sends ManagementRequest::Own { job, ownership }.into(),
+        expects _ => ();
+    fn get_fleet_state() -> FleetState,
+        sends ManagementRequest::Fleet.into(),
+        expects LeaderResponse::Fleet(response) => *response;
+    fn change_fleet(change: FleetChange) -> (),
+        sends ManagementRequest::ChangeFleet(Box::new(change)).into(),
+        expects _ => ();
+    fn has_residency_rules() -> bool,
+        sends ManagementRequest::HasResidencyRules.into(),
+        expects LeaderResponse::HasResidencyRules(response) => response;
+    fn report_site_releases(releases: BTreeMap<String, SiteRelease>) -> (),
+        sends ManagementRequest::SiteReleases(releases).into(),
+        expects _ => ();
+}
+
+// Read-only queries of the web UI and `efctl why`.
+typed_calls! {
+    fn get_overview() -> Overview,
+        sends LeaderRequest::Look(InsightQuery::Overview),
+        expects LeaderResponse::Seen(boxed) => unbox!(boxed, InsightResponse::Overview);
+    fn get_job_graph(job: String) -> JobGraph,
+        checks [check_required_name("job", &job)],
+        sends LeaderRequest::Look(InsightQuery::Graph { job }),
+        expects LeaderResponse::Seen(boxed) => unbox!(boxed, InsightResponse::Graph);
+    fn list_subtasks(job: String, operator: String) -> Subtasks,
+        checks [check_required_name("job", &job), check_required_name("operator", &operator)],
+        sends LeaderRequest::Look(InsightQuery::Subtasks { job, operator }),
+        expects LeaderResponse::Seen(boxed) => unbox!(boxed, InsightResponse::Subtasks);
+    fn sample_rows(job: String, operator: String) -> TableRows,
+        checks [check_required_name("job", &job), check_required_name("operator", &operator)],
+        sends LeaderRequest::Look(InsightQuery::Rows { job, operator }),
+        expects LeaderResponse::Seen(boxed) => unbox!(boxed, InsightResponse::Rows);
+    fn list_failures(job: String) -> Failures,
+        checks [check_required_name("job", &job)],
+        sends LeaderRequest::Look(InsightQuery::Failures { job }),
+        expects LeaderResponse::Seen(boxed) => unbox!(boxed, InsightResponse::Failures);
+    fn list_recent_logs(job: String) -> LogLines,
+        checks [check_required_name("job", &job)],
+        sends LeaderRequest::Look(InsightQuery::Logs { job }),
+        expects LeaderResponse::Seen(boxed) => unbox!(boxed, InsightResponse::Logs);
+    fn list_traces(job: String) -> Traces,
+        checks [check_required_name("job", &job)],
+        sends LeaderRequest::Look(InsightQuery::Traces { job }),
+        expects LeaderResponse::Seen(boxed) => unbox!(boxed, InsightResponse::Traces);
+    fn list_ended_traces(ended_ms: std::ops::Range<u64>) -> Traces,
+        sends LeaderRequest::Look(InsightQuery::EndedTraces(ended_ms)),
+        expects LeaderResponse::Seen(boxed) => unbox!(boxed, InsightResponse::Traces);
+    fn get_fleet_overview() -> Fleet,
+        sends LeaderRequest::Look(InsightQuery::Fleet),
+        expects LeaderResponse::Seen(boxed) => unbox!(boxed, InsightResponse::Fleet);
+    fn get_chart_values() -> Vec<(String, ChartValues)>,
+        sends LeaderRequest::Look(InsightQuery::Pulse),
+        expects LeaderResponse::Seen(boxed) => unbox!(boxed, InsightResponse::Pulse);
 }

@@ -1,0 +1,52 @@
+//! Builds the handler of an HTTP route from one typed call to the leader. Bodies are the gRPC messages as JSON, and
+//! fields omitted from a request get their defaults.
+
+use crate::api::http_route::{ApiResult, CallerHandle, answer, within};
+use crate::leader::{LeaderHandle, PendingResponse};
+use axum::Json;
+use axum::extract::Path;
+use axum::routing::{MethodRouter, get, post};
+use serde::Serialize;
+use serde::de::DeserializeOwned;
+use std::time::Duration;
+
+type Handler = MethodRouter<LeaderHandle>;
+
+/// A GET route without parameters.
+pub fn get_all<T: Serialize + 'static>(call: fn(&LeaderHandle) -> PendingResponse<T>) -> Handler {
+    get(move |CallerHandle(handle): CallerHandle| answer(call(&handle)))
+}
+
+/// A GET route that passes the parameters of its path to `call`.
+pub fn get_by_path<P: DeserializeOwned + Send + 'static, T: Serialize + 'static>(
+    call: fn(&LeaderHandle, P) -> PendingResponse<T>,
+) -> Handler {
+    get(move |CallerHandle(handle): CallerHandle, Path(parameters): Path<P>| answer(call(&handle, parameters)))
+}
+
+/// A POST route that passes the name in its path to `call`, and ignores the body.
+pub fn post_by_path<T: Serialize + 'static>(call: fn(&LeaderHandle, String) -> PendingResponse<T>) -> Handler {
+    post(move |CallerHandle(handle): CallerHandle, Path(name): Path<String>| answer(call(&handle, name)))
+}
+
+/// A POST route that passes its JSON body to `call`.
+pub fn post_json<B: DeserializeOwned + Send + 'static, T: Serialize + 'static>(
+    timeout: Duration,
+    call: fn(&LeaderHandle, B) -> PendingResponse<T>,
+) -> Handler {
+    post(move |CallerHandle(handle): CallerHandle, Json(body): Json<B>| respond_within(timeout, call(&handle, body)))
+}
+
+/// A POST route that passes the name in its path and its JSON body to `call`.
+pub fn post_json_by_path<B: DeserializeOwned + Send + 'static, T: Serialize + 'static>(
+    timeout: Duration,
+    call: fn(&LeaderHandle, String, B) -> PendingResponse<T>,
+) -> Handler {
+    post(move |CallerHandle(handle): CallerHandle, Path(name): Path<String>, Json(body): Json<B>| {
+        respond_within(timeout, call(&handle, name, body))
+    })
+}
+
+async fn respond_within<T>(timeout: Duration, response: PendingResponse<T>) -> ApiResult<T> {
+    Ok(Json(within(timeout, response).await?))
+}
