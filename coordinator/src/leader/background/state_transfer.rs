@@ -1,6 +1,6 @@
 //! Finds the operators in a new revision of a job's SQL that take over state from the previous revision.
 
-use super::PlanInput;
+use super::plan_input::PlanInput;
 use crate::planner::{self, PlanOptions, PlannedJob};
 use ef_proto::plan::{Plan, StateInheritance};
 

@@ -2,14 +2,21 @@
 
 mod editions;
 
+use super::plan_input::PlanInput;
 use super::*;
-use crate::meta::{ClusterMetadata, DescendantSite, MetaCommand, SiteRecord};
-use crate::planner;
-use ef_proto::checkpoint::{OperatorState, StateSummary, SubtaskState};
-use ef_proto::ids::Incarnation;
+use crate::leader::core::{LeaderEvent, RequestId};
+use crate::leader::stores::{CheckpointLocation, CheckpointStores};
+use crate::leader::{LeaderResponse, PlannerBackend};
+use crate::meta::{ClusterMetadata, DescendantSite, JobRecord, MetaCommand, PlanChange, SiteRecord, SubmittedJob};
+use crate::planner::{self, JobPartSpec, PlanOptions, PlannerEdition};
+use ef_proto::checkpoint::{Manifest, OperatorState, StateSummary, SubtaskState};
+use ef_proto::error::ErrorCode;
+use ef_proto::ids::{Epoch, Incarnation, JobId};
 use ef_proto::placement::Tier;
-use ef_proto::plan;
-use ef_proto::wire::generated::control;
+use ef_proto::plan::{self, Plan};
+use ef_proto::wire::generated::control::{self, *};
+use std::collections::BTreeMap;
+use std::sync::Arc;
 
 const SQL: &str = "
 CREATE TABLE a (k BIGINT, v BIGINT) WITH ('connector' = 'datagen');
@@ -347,7 +354,7 @@ async fn revision_that_drops_site_state_is_refused() {
         tier_split::part(&old, division.as_ref(), None, &mut planned).await.expect("it plans").expect("it is divided");
     let cut = division.expect("one").cut;
     let check = async |sql: String| {
-        tier_split::check_state(&tier_split::left(&old, &source(&sql), &part, &cut).await.expect("it plans"))
+        site_state::check_state(&site_state::left(&old, &source(&sql), &part, &cut).await.expect("it plans"))
     };
     assert_eq!(check(DIVIDED.replace("v > 3", "v > 4")).await, Ok(()));
     let without_b = DIVIDED.replace(" UNION ALL SELECT k FROM b", "");
@@ -367,7 +374,7 @@ async fn state_dropped_at_sites_is_counted_from_their_last_report() {
     let part =
         tier_split::part(&old, Some(&division), None, &mut planned).await.expect("it plans").expect("it is divided");
     let new = source(&DIVIDED.replace(" UNION ALL SELECT k FROM b", ""));
-    let left = tier_split::left(&old, &new, &part, &division.cut).await.expect("it plans");
+    let left = site_state::left(&old, &new, &part, &division.cut).await.expect("it plans");
     let mut changed = left.iter().flat_map(|(_, changed)| changed).map(|(op, _)| op);
     let sink = changed.find(|op| op.name.starts_with("Sink")).expect("it sends rows up");
     let counted = |rows| {
@@ -383,7 +390,7 @@ async fn state_dropped_at_sites_is_counted_from_their_last_report() {
     for (site, said) in division.sites.values_mut().zip([counted(5), counted(3120), older, nothing]) {
         site.jobs = vec![control::SiteJob { job: "pumps-1".into(), ..said }];
     }
-    let lost = tier_split::at_sites(&left, &division);
+    let lost = site_state::at_sites(&left, &division);
     let told: Vec<(&str, u64)> =
         lost.iter().map(|one| (one.site.as_str(), one.holds.expect("it is counted").rows)).collect();
     assert_eq!(told, [("b/2", 3120), ("b/3", 7)], "plant a goes on");
@@ -442,8 +449,8 @@ async fn switch_between_rows_and_partial_results_is_refused_where_state_exists()
         .expect("it plans")
         .expect("it is divided");
     let cut = division.expect("one").cut;
-    let left = tier_split::left(&slices, &rows, &part, &cut).await.expect("it plans");
-    let error = tier_split::check_state(&left).expect_err("slices of the sites");
+    let left = site_state::left(&slices, &rows, &part, &cut).await.expect("it plans");
+    let error = site_state::check_state(&left).expect_err("slices of the sites");
     assert!(error.message.contains("`SliceWindowAggregate(TUMBLE(1 min) by k)`"), "{error}");
     // Replace the SQL at the parent coordinator, where the state at risk is the read position in the streams from edge sites.
     let above = async |text: &PlanInput| {
