@@ -6,7 +6,7 @@
 
 use super::guard;
 use crate::access::CallerRole;
-use crate::leader::{LeaderHandle, SITE_HEARTBEAT_MS, SiteChannel, SiteJobListUpdate, limits, plan_here};
+use crate::leader::{LeaderHandle, SITE_HEARTBEAT_MS, SiteChannel, SiteJobListUpdate, limits, plan_in_process};
 use crate::system_clock::{measure_offset_ms, read_system_ms};
 use crate::workers::closed;
 use ef_proto::error::{Error, ErrorCode};
@@ -99,7 +99,7 @@ impl sites_server::Sites for SitesService {
         // keeps running even if the requesting device disconnects.
         let planning = tokio::spawn(async move {
             let _turn = turn;
-            plan_here(request).await
+            plan_in_process(request).await
         });
         let planned =
             planning.await.map_err(|error| Error::new(ErrorCode::Internal, format!("planning: {error}")))??;

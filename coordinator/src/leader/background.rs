@@ -16,11 +16,11 @@ mod submit;
 mod tests;
 mod tier_split;
 
-pub use describe::describe;
+pub use describe::describe_stored_state;
 pub use explain::explain;
-pub use replace::replace;
-pub use rescale::replan;
-pub use submit::submit;
+pub use replace::plan_replacement;
+pub use rescale::plan_rescale;
+pub use submit::plan_submission;
 pub use tier_split::TierSplitContext;
 
 use ef_proto::error::Error;

@@ -1,4 +1,4 @@
-//! The leader's typed interface to its log: decisions and snapshots as values. For a persistent log they are encoded as JSON.
+//! The leader's typed interface to its log: decisions and snapshots as values. A persistent log stores them as JSON.
 
 use crate::audit::AuditAuthor;
 use crate::log::{DecisionLog, LogOutput, ReplicatedLog};
@@ -23,7 +23,7 @@ pub(super) struct DecisionEntry {
     pub answer: Option<StoredAnswer>,
 }
 
-/// A notification from the leader's replicated log, such as a committed entry or a restored snapshot, decoded from bytes.
+/// A decoded notification from the leader's log, such as a committed entry or a restored snapshot.
 pub(super) type DecisionLogOutput = LogOutput<Box<DecisionEntry>, Box<ClusterMetadata>>;
 
 /// A log that commits the leader's decisions in order, and takes and returns them as typed values instead of bytes.
@@ -31,20 +31,21 @@ pub(super) trait TypedDecisionLog: Send + Sync {
     /// Proposes an entry to the log. If the log's queue is full, the entry is handed back as the error.
     fn propose(&self, term: u64, entry: Box<DecisionEntry>) -> Result<(), Box<DecisionEntry>>;
 
+    /// Replaces the entries up to `index` with a snapshot of `state`.
     fn compact(&mut self, index: u64, state: &ClusterMetadata);
 
-    /// Whether the entries since the last snapshot are at least as large as that snapshot. Compacting earlier would spend
-    /// most of the time on encoding snapshots.
+    /// Whether the entries since the last snapshot are at least as large as that snapshot. Compacting earlier would
+    /// spend most of the time on encoding snapshots.
     fn has_outgrown_snapshot(&self) -> bool {
         true
     }
 
-    fn replicated(&self) -> Option<&dyn ReplicatedLog> {
+    fn as_replicated_log(&self) -> Option<&dyn ReplicatedLog> {
         None
     }
 
     /// Polls the decision log's next output. None if the log has shut down.
-    fn poll(&mut self, context: &mut Context<'_>) -> Poll<Option<Result<DecisionLogOutput, Error>>>;
+    fn poll_output(&mut self, context: &mut Context<'_>) -> Poll<Option<Result<DecisionLogOutput, Error>>>;
 }
 
 /// Adapts a decision log of bytes to typed entries and snapshots by encoding them as JSON.
@@ -52,12 +53,13 @@ pub(super) struct JsonDecisionLog<L> {
     pub log: L,
     pub outputs: mpsc::Receiver<LogOutput>,
     /// The size of the last snapshot, less that of the entries after it.
-    pub lead_bytes: usize,
+    pub bytes_until_compaction: usize,
 }
 
 impl<L: DecisionLog> TypedDecisionLog for JsonDecisionLog<L> {
     fn propose(&self, term: u64, entry: Box<DecisionEntry>) -> Result<(), Box<DecisionEntry>> {
-        match self.log.propose(term, serde_json::to_vec(&entry).expect("plain data always serializes").into()) {
+        let encoded = serde_json::to_vec(&entry).expect("plain data always serializes");
+        match self.log.propose(term, encoded.into()) {
             Err(error) if error.code == ErrorCode::Unavailable => return Err(entry),
             // The log's next outputs will announce that this term is over.
             Err(error) if error.code == ErrorCode::NotLeader => {}
@@ -69,36 +71,36 @@ impl<L: DecisionLog> TypedDecisionLog for JsonDecisionLog<L> {
 
     fn compact(&mut self, index: u64, state: &ClusterMetadata) {
         let snapshot = state.encode();
-        self.lead_bytes = snapshot.len();
+        self.bytes_until_compaction = snapshot.len();
         self.log.compact(index, snapshot.into());
     }
 
     fn has_outgrown_snapshot(&self) -> bool {
-        self.lead_bytes == 0
+        self.bytes_until_compaction == 0
     }
 
-    fn replicated(&self) -> Option<&dyn ReplicatedLog> {
+    fn as_replicated_log(&self) -> Option<&dyn ReplicatedLog> {
         self.log.replicated()
     }
 
-    fn poll(&mut self, context: &mut Context<'_>) -> Poll<Option<Result<DecisionLogOutput, Error>>> {
+    fn poll_output(&mut self, context: &mut Context<'_>) -> Poll<Option<Result<DecisionLogOutput, Error>>> {
         let output = std::task::ready!(self.outputs.poll_recv(context));
         if let Some(LogOutput::Applied { data, .. }) = &output {
-            self.lead_bytes = self.lead_bytes.saturating_sub(data.len());
+            self.bytes_until_compaction = self.bytes_until_compaction.saturating_sub(data.len());
         }
-        Poll::Ready(output.map(decode))
+        Poll::Ready(output.map(decode_log_output))
     }
 }
 
 /// The error for a committed entry that this version cannot apply. Skipping it would make the coordinators disagree.
-pub(super) fn unknown_entry(index: u64, what: &dyn std::fmt::Display) -> Error {
+pub(super) fn undecodable_entry_error(index: u64, reason: &dyn std::fmt::Display) -> Error {
     Error::corrupt(format!(
-        "log entry {index} cannot be decoded: {what}; if a newer version of EdgeFlow has written it, start that version. \
-         The entry was not applied"
+        "log entry {index} cannot be decoded: {reason}; if a newer version of EdgeFlow has written it, start that \
+         version. The entry was not applied"
     ))
 }
 
-pub(super) fn decode(output: LogOutput) -> Result<DecisionLogOutput, Error> {
+pub(super) fn decode_log_output(output: LogOutput) -> Result<DecisionLogOutput, Error> {
     Ok(match output {
         LogOutput::Leader { term } => LogOutput::Leader { term },
         LogOutput::Follower { term } => LogOutput::Follower { term },
@@ -109,7 +111,7 @@ pub(super) fn decode(output: LogOutput) -> Result<DecisionLogOutput, Error> {
             LogOutput::Restored { index, data: Box::new(ClusterMetadata::decode(&data)?) }
         }
         LogOutput::Applied { index, term, data } => {
-            let data = serde_json::from_slice(&data).map_err(|e| unknown_entry(index, &e))?;
+            let data = serde_json::from_slice(&data).map_err(|e| undecodable_entry_error(index, &e))?;
             LogOutput::Applied { index, term, data }
         }
     })
@@ -117,10 +119,10 @@ pub(super) fn decode(output: LogOutput) -> Result<DecisionLogOutput, Error> {
 
 /// Rebuilds the replicated state from a stopped log's snapshot and entries, and completes the audit log.
 #[cfg(feature = "cluster")]
-pub fn replay(contents: Vec<LogOutput>, audit: &mut crate::audit::AuditLog) -> Result<ClusterMetadata, Error> {
+pub fn replay(outputs: Vec<LogOutput>, audit: &mut crate::audit::AuditLog) -> Result<ClusterMetadata, Error> {
     let mut meta = ClusterMetadata::default();
-    for output in contents {
-        match decode(output)? {
+    for output in outputs {
+        match decode_log_output(output)? {
             LogOutput::Restored { data, .. } => meta = *data,
             LogOutput::Applied { index, data: entry, .. } => {
                 if let Some(author) = &entry.author {

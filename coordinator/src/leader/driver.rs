@@ -30,11 +30,11 @@ use tokio::sync::{mpsc, oneshot, watch};
 use tokio::time::Instant;
 
 /// Capacity of the mailbox. A worker sends a few messages per second; a full mailbox backpressures streams and callers.
-const MAILBOX: usize = 8192;
+const MAILBOX_CAPACITY: usize = 8192;
 
 /// Capacity of the queue through which background tasks return their results to the leader's event loop. Few such tasks
 /// run at a time.
-const RESULTS: usize = 1024;
+const RESULTS_CAPACITY: usize = 1024;
 
 /// A monotonic clock, in milliseconds since the Unix epoch.
 pub type LeaderClock = Arc<dyn Fn() -> u64 + Send + Sync>;
@@ -51,7 +51,7 @@ pub struct LeaderOptions {
 
 /// How long a single-job process waits at exit for the last garbage collection of its checkpoints. Anything left is
 /// deleted at its next start.
-const LAST_SWEEP: Duration = Duration::from_secs(5);
+const EXIT_COLLECTION_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// An API request that the leader has not answered yet.
 struct PendingCall {
@@ -63,23 +63,39 @@ struct PendingCall {
     is_planned: bool,
 }
 
-/// The coordinator's event loop: it feeds events to the state machine ([`LeaderCore`]) and performs the I/O that this requests.
+/// The caller whose request has caused an effect, and the time of that.
+struct EffectCause<'a> {
+    caller: &'a ApiCaller,
+    at_ms: u64,
+}
+
+/// The coordinator's event loop: it feeds events to the state machine ([`LeaderCore`]) and performs its I/O.
 pub struct LeaderLoop {
     core: LeaderCore,
     log: Box<dyn TypedDecisionLog>,
     mailbox: mpsc::Receiver<LeaderMessage>,
-    results: (mpsc::Sender<LeaderEvent>, mpsc::Receiver<LeaderEvent>),
+    /// The queue through which background tasks return their results.
+    result_sender: mpsc::Sender<LeaderEvent>,
+    result_receiver: mpsc::Receiver<LeaderEvent>,
+    /// The command stream of each connected worker.
     sessions: HashMap<SessionId, mpsc::Sender<CoordinatorMessage>>,
+    #[deprecated(note = "RENAME replies pending_calls")]
     replies: HashMap<RequestId, PendingCall>,
+    #[deprecated(note = "RENAME requests last_request_id")]
     requests: u64,
+    /// Entries that the log could not accept yet, in order.
     unproposed: VecDeque<Box<DecisionEntry>>,
     stores: Arc<CheckpointStores>,
-    /// The new checkpoint directory of each job whose checkpoints were moved, until the replicated log has recorded the move.
+    /// The new checkpoint directory of each job whose checkpoints were moved, until the log has recorded the move.
+    #[deprecated(note = "RENAME moved moved_state_roots")]
     moved: HashMap<JobId, String>,
     options: LeaderOptions,
+    #[deprecated(note = "RENAME applied applied_index")]
     applied: u64,
+    #[deprecated(note = "RENAME compacted compacted_index")]
     compacted: u64,
     /// Set only under `efctl run`: its single job, and the channel that publishes the job's progress.
+    #[deprecated(note = "RENAME watched single_job")]
     watched: Option<(JobId, watch::Sender<JobProgress>)>,
     /// The audit log, which records changes with their authors.
     audit: Option<SharedAuditLog>,
@@ -96,17 +112,21 @@ impl LeaderLoop {
         outputs: mpsc::Receiver<LogOutput>,
         options: LeaderOptions,
     ) -> (LeaderLoop, LeaderHandle) {
-        LeaderLoop::over(Box::new(JsonDecisionLog { log, outputs, lead_bytes: 0 }), options)
+        LeaderLoop::over(Box::new(JsonDecisionLog { log, outputs, bytes_until_compaction: 0 }), options)
     }
 
+    #[deprecated(note = "RENAME over with_typed_log")]
     pub(super) fn over(log: Box<dyn TypedDecisionLog>, options: LeaderOptions) -> (LeaderLoop, LeaderHandle) {
-        let (messages, mailbox) = mpsc::channel(MAILBOX);
+        let (messages, mailbox) = mpsc::channel(MAILBOX_CAPACITY);
+        let (result_sender, result_receiver) = mpsc::channel(RESULTS_CAPACITY);
         let core = LeaderCore::new(options.config.clone(), SmallRng::seed_from_u64(options.seed), (options.clock)());
+
         let leader = LeaderLoop {
             core,
             log,
             mailbox,
-            results: mpsc::channel(RESULTS),
+            result_sender,
+            result_receiver,
             sessions: HashMap::new(),
             replies: HashMap::new(),
             requests: 0,
@@ -126,16 +146,19 @@ impl LeaderLoop {
         (leader, LeaderHandle::new(messages))
     }
 
+    #[deprecated(note = "RENAME record_in set_audit_log")]
     pub fn record_in(&mut self, audit: SharedAuditLog) {
         self.audit = Some(audit);
     }
 
+    #[deprecated(note = "RENAME plan_with set_planner")]
     pub fn plan_with(&mut self, planner: PlannerBackend) {
         self.planner = planner;
     }
 
     /// Sets up a single-job process: returns a receiver of the job's progress, and makes the leader delete unretained
     /// checkpoints at exit.
+    #[deprecated(note = "RENAME watch watch_single_job")]
     pub(super) fn watch(&mut self, job: JobId, stores: CheckpointStores) -> watch::Receiver<JobProgress> {
         let (sender, progress) = watch::channel(JobProgress::default());
         self.watched = Some((job, sender));
@@ -150,46 +173,62 @@ impl LeaderLoop {
         loop {
             let event = tokio::select! {
                 () = &mut stop => break,
-                output = std::future::poll_fn(|context| self.log.poll(context)) => match output {
-                    Some(output) => self.output(output?).map(|()| None)?,
-                    None => return Err(Error::new(ErrorCode::Internal, "the thread of the coordinator's decision log has ended")),
-                },
-                Some(event) = self.results.1.recv() => Some(event),
-                Some(message) = self.mailbox.recv(), if !self.confirmations.is_full() => Some(self.message(message)),
+                output = std::future::poll_fn(|context| self.log.poll_output(context)) => {
+                    let Some(output) = output else {
+                        let message = "the thread of the coordinator's decision log has ended";
+                        return Err(Error::new(ErrorCode::Internal, message));
+                    };
+                    self.handle_log_output(output?)?;
+                    None
+                }
+                Some(event) = self.result_receiver.recv() => Some(event),
+                Some(message) = self.mailbox.recv(), if !self.confirmations.is_full() => {
+                    Some(self.convert_message_to_event(message))
+                }
                 () = &mut tick => Some(LeaderEvent::Tick),
             };
 
             let has_ticked = matches!(event, Some(LeaderEvent::Tick));
-            match event {
-                Some(request @ LeaderEvent::Request { .. }) if CLUSTER => self.admit(request, (self.options.clock)()),
-                Some(LeaderEvent::Tick) if CLUSTER => {
-                    self.replies.retain(|_, call| !(call.is_planned && call.reply.is_closed()));
-                    self.confirm((self.options.clock)());
-                    self.step(LeaderEvent::Tick);
-                }
-                // Aborting the checkpoint would make sinks discard rows that the restored cluster may have to commit.
-                Some(LeaderEvent::Stored { result: Err(error), .. }) if error.kind == Some(ErrorKind::Expelled) => {
-                    return Err(error);
-                }
-                Some(event) => self.step(event),
-                None => {}
+            if let Some(event) = event {
+                self.handle_event(event)?;
             }
 
-            let due = Instant::now() + self.tick_interval();
-            if has_ticked || due < tick.deadline() {
-                tick.as_mut().reset(due);
+            let next_tick = Instant::now() + self.tick_interval();
+            if has_ticked || next_tick < tick.deadline() {
+                tick.as_mut().reset(next_tick);
             }
         }
 
         if self.core.supports(1) {
             // After a downgrade, the older version may not know the commands in the log.
-            self.compact(self.applied);
+            self.compact_log(self.applied);
         }
 
         if let Some((job, _)) = &self.watched
-            && tokio::time::timeout(LAST_SWEEP, self.sweep_last(job)).await.is_err()
+            && tokio::time::timeout(EXIT_COLLECTION_TIMEOUT, self.collect_garbage_at_exit(job)).await.is_err()
         {
             tracing::warn!("old checkpoints are not cleaned up yet: the state store takes too long");
+        }
+        Ok(())
+    }
+
+    /// An error ends the loop.
+    fn handle_event(&mut self, event: LeaderEvent) -> Result<(), Error> {
+        match event {
+            request @ LeaderEvent::Request { .. } if CLUSTER => {
+                self.queue_request_until_confirmed(request, (self.options.clock)())
+            }
+            LeaderEvent::Tick if CLUSTER => {
+                // Forget the calls whose planning has failed: the background task has answered them.
+                self.replies.retain(|_, call| !(call.is_planned && call.reply.is_closed()));
+                self.advance_leadership_confirmation((self.options.clock)());
+                self.step(LeaderEvent::Tick);
+            }
+            // Aborting the checkpoint would make sinks discard rows that the restored cluster may have to commit.
+            LeaderEvent::Stored { result: Err(error), .. } if error.kind == Some(ErrorKind::Expelled) => {
+                return Err(error);
+            }
+            event => self.step(event),
         }
         Ok(())
     }
@@ -200,32 +239,48 @@ impl LeaderLoop {
         Duration::from_millis(if may_sleep { self.core.tick_interval_ms((self.options.clock)()) } else { TICK_MS })
     }
 
+    /// Feeds one event to the state machine, and executes the effects that it returns.
     fn step(&mut self, event: LeaderEvent) {
-        self.hand_over();
+        self.flush_proposals();
+
         let now = (self.options.clock)();
-        let request = event.request();
-        let caller = request.and_then(|id| self.replies.get(&id)).map(|waiting| waiting.caller.clone());
+        let request_id = event.request();
+        let caller = request_id.and_then(|id| self.find_caller(id));
         let effects = match &caller {
             Some(caller) => self.core.step_for(caller, event, now),
             None => self.core.step(event, now),
         };
-        let has_effect =
-            |effect: &LeaderEffect| matches!(effect, LeaderEffect::Propose { .. } | LeaderEffect::Dispose { .. });
-        if let Some(call) = request.and_then(|id| self.replies.get_mut(&id)) {
-            call.may_have_effect |= effects.iter().any(has_effect);
+
+        if let Some(call) = request_id.and_then(|id| self.replies.get_mut(&id)) {
+            call.may_have_effect |= effects
+                .iter()
+                .any(|effect| matches!(effect, LeaderEffect::Propose { .. } | LeaderEffect::Dispose { .. }));
         }
 
+        let cause = caller.as_deref().map(|caller| EffectCause { caller, at_ms: now });
         for effect in effects {
-            self.execute(effect, caller.as_deref().map(|caller| (caller, now)));
+            self.execute_effect(effect, cause.as_ref());
         }
 
-        if let Some((job, progress)) = &self.watched {
-            let now = self.core.progress(job);
-            progress.send_if_modified(|known| std::mem::replace(known, now.clone()) != now);
-        }
+        self.publish_job_progress();
     }
 
-    fn message(&mut self, message: LeaderMessage) -> LeaderEvent {
+    fn find_caller(&self, request_id: RequestId) -> Option<Arc<ApiCaller>> {
+        self.replies.get(&request_id).map(|call| call.caller.clone())
+    }
+
+    fn publish_job_progress(&self) {
+        let Some((job, sender)) = &self.watched else { return };
+        let progress = self.core.progress(job);
+        sender.send_if_modified(|published| {
+            let has_changed = *published != progress;
+            *published = progress;
+            has_changed
+        });
+    }
+
+    /// Keeps the channels of a message, which the state machine must not hold, and returns the rest as an event.
+    fn convert_message_to_event(&mut self, message: LeaderMessage) -> LeaderEvent {
         match message {
             LeaderMessage::Request { request, caller, reply } => {
                 self.requests += 1;

@@ -21,7 +21,7 @@ pub use mailbox::{
     LeaderRequest, LeaderResponse, ManagementRequest, ModelJob, PendingResponse, RejectedModelVersions, SessionId,
     SiteChannel, SiteJobListUpdate, StreamSourceLocation,
 };
-pub use planning::{PlannerBackend, plan_here};
+pub use planning::{PlannerBackend, plan_in_process};
 
 /// The leader's state machine, exported for the simulator.
 pub mod rules {
@@ -30,7 +30,7 @@ pub mod rules {
 
 /// The planning of submissions and replacements, exported for the simulator.
 pub mod texts {
-    pub use super::background::{TierSplitContext, replace, submit};
+    pub use super::background::{TierSplitContext, plan_replacement, plan_submission};
     pub use super::stores::{CheckpointLocation, CheckpointStores};
 }
 

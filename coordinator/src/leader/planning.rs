@@ -11,7 +11,7 @@ use std::sync::Arc;
 mod in_process;
 
 #[cfg(feature = "sql")]
-pub use in_process::plan_here;
+pub use in_process::plan_in_process;
 
 /// A callback that asks the parent coordinator to plan SQL, and waits while the parent is unreachable. It must only
 /// return the planner's errors, because the leader treats any error as a fault of the SQL.
@@ -29,8 +29,8 @@ pub enum PlannerBackend {
 impl PlannerBackend {
     pub(super) async fn plan(&self, request: PlanRequest) -> Result<PlannedJob, Error> {
         match self {
-            PlannerBackend::Here => plan_here(request).await,
-            PlannerBackend::Above(ask) => ask(request).await,
+            PlannerBackend::Here => plan_in_process(request).await,
+            PlannerBackend::Above(plan_at_parent) => ask(request).await,
         }
     }
 }
@@ -42,6 +42,6 @@ impl fmt::Debug for PlannerBackend {
 }
 
 #[cfg(not(feature = "sql"))]
-pub async fn plan_here(_: PlanRequest) -> Result<PlannedJob, Error> {
+pub async fn plan_in_process(_: PlanRequest) -> Result<PlannedJob, Error> {
     Err(Error::not_built("the planner"))
 }

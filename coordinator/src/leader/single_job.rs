@@ -2,9 +2,8 @@
 //! Everything durable is in the state directory, where the checkpoint manifests are the job's record.
 //!
 //! Two decisions write an object there before they take effect. A deployment claims its incarnation (attempt number),
-//! so that a process
-//! that ran the job earlier learns that it has been replaced. The end of the job is recorded, so that the next start
-//! has nothing to do.
+//! so that a process that ran the job earlier learns that it has been replaced. The end of the job is recorded, so that
+//! the next start has nothing to do.
 
 use super::core::{JobProgress, LeaderConfig};
 use super::decisions::{DecisionEntry, DecisionLogOutput, TypedDecisionLog};
@@ -26,14 +25,17 @@ use tokio::sync::{mpsc, watch};
 /// The leader's term is constant, because the process has only one leader in its lifetime.
 const TERM: u64 = 1;
 
-/// Capacity of the queue of entries waiting to be committed to the coordinator's log. The leader buffers those that do not fit.
+/// Capacity of the queue of entries waiting to be committed. The leader buffers those that do not fit.
+#[deprecated(note = "RENAME QUEUE QUEUE_CAPACITY")]
 const QUEUE: usize = 64;
 
 /// Delay before retrying a store that does not respond.
+#[deprecated(note = "RENAME AGAIN RETRY_DELAY")]
 const AGAIN: Duration = Duration::from_secs(1);
 
 /// Timeout for writing the marker that a job has finished. Without the marker, the next start commits the last
 /// checkpoint again, which is harmless.
+#[deprecated(note = "RENAME NOTE FINISHED_MARKER_TIMEOUT")]
 const NOTE: Duration = Duration::from_secs(5);
 
 /// A job to run in this process, with what was found in its state directory.
@@ -52,6 +54,7 @@ pub struct SingleJob {
 }
 
 /// Creates the leader for a single job. Returns it with its handle and a receiver of the job's progress.
+#[deprecated(note = "RENAME lead create_leader")]
 pub fn lead(
     job: SingleJob,
     config: LeaderConfig,
@@ -59,50 +62,53 @@ pub fn lead(
     nonce: u64,
 ) -> (LeaderLoop, LeaderHandle, watch::Receiver<JobProgress>) {
     let SingleJob { submitted, manifests, incarnation, start, completed, last_epoch } = job;
-    let id = submitted.job.clone();
-    let epoch = start.as_ref().map(|start| start.epoch);
-    let mut meta = ClusterMetadata::default();
-    meta.apply(MetaCommand::Submit(Box::new(submitted)));
+    let job_id = submitted.job.clone();
+    let start_epoch = start.as_ref().map(|manifest| manifest.epoch);
 
-    let known = meta.jobs.get_mut(&id).expect("just submitted");
-    known.incarnation = Incarnation(incarnation.0 - 1);
-    known.reserved = last_epoch;
+    // Build the state that a cluster's log would hold for this job.
+    let mut meta = Box::new(ClusterMetadata::default());
+    meta.apply(MetaCommand::Submit(Box::new(submitted)));
+    let record = meta.jobs.get_mut(&job_id).expect("just submitted");
+    record.incarnation = Incarnation(incarnation.0 - 1);
+    record.reserved = last_epoch;
 
     // Ignore checkpoints newer than the restored one: restoring an older checkpoint abandons them.
-    let before = completed.into_iter().filter(|completed| epoch.is_some_and(|epoch| *completed < epoch));
-    known.checkpoints = before.chain(epoch).map(restored).collect();
-    let (proposals, proposed) = mpsc::channel(QUEUE);
-    let (outputs, log) = mpsc::channel(QUEUE);
-    let state = Box::new(meta);
-    let record = DecisionRecorder { manifests: manifests.clone(), nonce, incarnation, newest: epoch };
+    record.checkpoints = completed
+        .into_iter()
+        .filter(|epoch| start_epoch.is_some_and(|start_epoch| *epoch < start_epoch))
+        .chain(start_epoch)
+        .map(restored_checkpoint_record)
+        .collect();
+
+    let (proposal_sender, proposal_receiver) = mpsc::channel(QUEUE);
+    let (output_sender, output_receiver) = mpsc::channel(QUEUE);
+    let recorder = DecisionRecorder { manifests: manifests.clone(), nonce, incarnation, newest: start_epoch };
     tokio::spawn(async move {
         // A send error means that the leader has stopped and the process is exiting.
-        let _ = record.run(state, proposed, outputs).await;
+        let _ = recorder.commit_proposals(meta, proposal_receiver, output_sender).await;
     });
 
+    let log = SingleJobLog { proposals: proposal_sender, outputs: output_receiver };
     let options = LeaderOptions { config, seed: nonce, clock, nonce };
-    let (mut leader, handle) = LeaderLoop::over(Box::new(SingleJobLog { proposals, outputs: log }), options);
-    let progress = leader.watch(id, CheckpointStores::of_own(manifests, SingleJobStart { start, earlier: last_epoch }));
+    let (mut leader, handle) = LeaderLoop::over(Box::new(log), options);
+    let stores = CheckpointStores::of_own(manifests, SingleJobStart { start, earlier: last_epoch });
+    let progress = leader.watch(job_id, stores);
     (leader, handle, progress)
 }
 
-fn restored(epoch: Epoch) -> CheckpointRecord {
-    let triggered_at_ms = 0;
-    let completed_at_ms = 0;
-    let bytes = 0;
-    let new_bytes = 0;
-
+fn restored_checkpoint_record(epoch: Epoch) -> CheckpointRecord {
     CheckpointRecord {
         epoch,
         cause: "restored".into(),
-        triggered_at_ms,
-        completed_at_ms,
-        bytes,
-        new_bytes,
+        triggered_at_ms: 0,
+        completed_at_ms: 0,
+        bytes: 0,
+        new_bytes: 0,
         generation: 0,
     }
 }
 
+/// The leader's end of the channels to the [`DecisionRecorder`].
 struct SingleJobLog {
     proposals: mpsc::Sender<Box<DecisionEntry>>,
     outputs: mpsc::Receiver<DecisionLogOutput>,
@@ -116,64 +122,50 @@ impl TypedDecisionLog for SingleJobLog {
     /// Does nothing: this log stores no entries.
     fn compact(&mut self, _index: u64, _state: &ClusterMetadata) {}
 
-    fn poll(&mut self, context: &mut Context<'_>) -> Poll<Option<Result<DecisionLogOutput, Error>>> {
+    fn poll_output(&mut self, context: &mut Context<'_>) -> Poll<Option<Result<DecisionLogOutput, Error>>> {
         self.outputs.poll_recv(context).map(|output| output.map(Ok))
     }
 }
 
-/// The background task of `efctl run` that commits the leader's decisions in order, writing to the state directory where needed.
+/// The background task that commits the leader's decisions in order, writing to the state directory where needed.
 struct DecisionRecorder {
     manifests: Arc<ManifestStore>,
     nonce: u64,
     /// The last incarnation (deployment attempt number) that this process has claimed in the state directory.
     incarnation: Incarnation,
+    #[deprecated(note = "RENAME newest newest_checkpoint")]
     newest: Option<Epoch>,
 }
 
 impl DecisionRecorder {
-    async fn run(
+    async fn commit_proposals(
         mut self,
-        state: Box<ClusterMetadata>,
-        mut proposed: mpsc::Receiver<Box<DecisionEntry>>,
+        initial_state: Box<ClusterMetadata>,
+        mut proposals: mpsc::Receiver<Box<DecisionEntry>>,
         outputs: mpsc::Sender<DecisionLogOutput>,
     ) -> Result<(), mpsc::error::SendError<DecisionLogOutput>> {
-        outputs.send(LogOutput::Restored { index: 0, data: state }).await?;
+        outputs.send(LogOutput::Restored { index: 0, data: initial_state }).await?;
         outputs.send(LogOutput::Leader { term: TERM }).await?;
+
         let mut index = 0;
-        while let Some(mut data) = proposed.recv().await {
+        while let Some(mut entry) = proposals.recv().await {
             index += 1;
-            self.record(&mut data.command).await;
-            outputs.send(LogOutput::Applied { index, term: TERM, data }).await?;
+            self.record(&mut entry.command).await;
+            outputs.send(LogOutput::Applied { index, term: TERM, data: entry }).await?;
         }
         Ok(())
     }
 
     /// Writes to the state directory whatever must be durable before `command` takes effect. May replace `command` with
     /// a job failure.
+    #[deprecated(note = "RENAME record persist_command")]
     async fn record(&mut self, command: &mut MetaCommand) {
         match command {
             MetaCommand::Deploy { job, at_ms, regions, .. } => {
-                let wanted = regions.values().map(|region| region.incarnation).max().unwrap_or_default();
-                while self.incarnation < wanted {
-                    let next = Incarnation(self.incarnation.0 + 1);
-                    match self.manifests.next_incarnation(self.nonce).await {
-                        Ok(claimed) if claimed == next => self.incarnation = next,
-                        Ok(_) => {
-                            let reason = "another process runs this job now".to_string();
-                            *command = MetaCommand::failure(
-                                job,
-                                *at_ms,
-                                JobState::Failed,
-                                JobFailure::new(ErrorKind::Other, reason),
-                            );
-                            return;
-                        }
-                        Err(error) => {
-                            tracing::warn!(%error, "cannot take ownership of the state directory, so the job cannot be deployed \
-                             again yet");
-                            tokio::time::sleep(AGAIN).await;
-                        }
-                    }
+                let target = regions.values().map(|region| region.incarnation).max().unwrap_or_default();
+                if !self.try_claim_incarnations_up_to(target).await {
+                    let failure = JobFailure::new(ErrorKind::Other, "another process runs this job now".to_string());
+                    *command = MetaCommand::failure(job, *at_ms, JobState::Failed, failure);
                 }
             }
             MetaCommand::Complete { checkpoint, .. } => self.newest = Some(checkpoint.epoch),
@@ -182,6 +174,26 @@ impl DecisionRecorder {
         }
     }
 
+    /// Retries until the store responds. Returns false if another process has claimed an incarnation in between.
+    async fn try_claim_incarnations_up_to(&mut self, target: Incarnation) -> bool {
+        while self.incarnation < target {
+            let next = Incarnation(self.incarnation.0 + 1);
+            match self.manifests.next_incarnation(self.nonce).await {
+                Ok(claimed) if claimed == next => self.incarnation = next,
+                Ok(_) => return false,
+                Err(error) => {
+                    tracing::warn!(
+                        %error,
+                        "cannot take ownership of the state directory, so the job cannot be deployed again yet"
+                    );
+                    tokio::time::sleep(AGAIN).await;
+                }
+            }
+        }
+        true
+    }
+
+    #[deprecated(note = "RENAME note_end write_finished_marker")]
     async fn note_end(&self) {
         let Some(epoch) = self.newest else { return };
         match tokio::time::timeout(NOTE, self.manifests.finish(epoch)).await {

@@ -93,7 +93,7 @@ async fn ask(mut up: watch::Receiver<Option<ParentConnection>>, request: PlanReq
 #[cfg(all(test, feature = "sql"))]
 mod tests {
     use super::*;
-    use crate::leader::plan_here;
+    use crate::leader::plan_in_process;
 
     /// SQL that each edition plans differently.
     const SQL: &str = "CREATE TABLE t (k STRING, v BIGINT) WITH ('connector' = 'datagen');
@@ -108,7 +108,7 @@ mod tests {
     /// A parent that cannot parse editions after `newest`.
     async fn parent(newest: PlannerEdition, request: PlanRequest) -> Result<PlannedJob, Error> {
         let options: PlanOptions = serde_json::from_str(&request.options).expect("options");
-        if options.edition > newest { Err(Error::invalid("unknown variant")) } else { plan_here(request).await }
+        if options.edition > newest { Err(Error::invalid("unknown variant")) } else { plan_in_process(request).await }
     }
 
     #[tokio::test]
@@ -116,7 +116,7 @@ mod tests {
         use PlannerEdition::{First, Second, Third};
         for (newest, asked) in [(Third, Third), (Second, Third), (First, Third), (Second, First)] {
             let planned = in_known_edition(request(SQL, asked), |request| parent(newest, request)).await;
-            let expected = plan_here(request(SQL, newest.min(asked))).await.expect("it plans");
+            let expected = plan_in_process(request(SQL, newest.min(asked))).await.expect("it plans");
             assert_eq!(planned.expect("it plans"), expected, "{newest:?}, {asked:?}");
         }
         let wrong = request("SELECT 1 FROM missing", Third);
@@ -129,7 +129,7 @@ mod tests {
         let rejected = request(SQL, PlannerEdition::default());
         let parent = |request: PlanRequest| {
             let is_rejected = request == rejected;
-            async move { if is_rejected { Err(Error::invalid("rejected")) } else { plan_here(request).await } }
+            async move { if is_rejected { Err(Error::invalid("rejected")) } else { plan_in_process(request).await } }
         };
         assert!(in_known_edition(rejected.clone(), parent).await.is_err());
     }

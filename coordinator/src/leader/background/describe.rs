@@ -1,7 +1,6 @@
 //! Reads a checkpoint or a savepoint from the store, and describes its state.
 
 use super::Result;
-use super::explain::show;
 use crate::leader::core::DescribeTarget;
 use crate::leader::mailbox::LeaderResponse;
 use crate::leader::stores::{CheckpointLocation, CheckpointStores};
@@ -13,25 +12,30 @@ use ef_store::StoreOptions;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-pub async fn describe(
+/// `location` is set for a checkpoint only. `job_names` holds the jobs that the caller may see.
+pub async fn describe_stored_state(
     stores: Arc<CheckpointStores>,
-    what: DescribeTarget,
-    place: Option<Result<CheckpointLocation>>,
-    names: BTreeMap<JobId, String>,
+    target: DescribeTarget,
+    location: Option<Result<CheckpointLocation>>,
+    job_names: BTreeMap<JobId, String>,
 ) -> Result<LeaderResponse> {
-    let (manifest, path) = match what {
-        DescribeTarget::Savepoint(_, path) => (savepoint::load(&path, &StoreOptions::default()).await?.1, path),
+    let (manifest, path) = match target {
+        DescribeTarget::Savepoint(_, path) => {
+            let (_, manifest) = savepoint::load(&path, &StoreOptions::default()).await?;
+            (manifest, path)
+        }
         DescribeTarget::Checkpoint(request, job) => {
-            let place = place.unwrap_or_else(|| Err(Error::new(ErrorCode::NotFound, "the job no longer exists")))?;
-            let manifests = stores.job(&job, place).await?;
+            let location =
+                location.unwrap_or_else(|| Err(Error::new(ErrorCode::NotFound, "the job no longer exists")))?;
+            let manifests = stores.job(&job, location).await?;
             let epoch = Epoch(request.epoch);
             let path = manifests.root().show(&ef_proto::checkpoint::path::manifest(epoch)).to_string();
             (manifests.get(epoch).await?, path)
         }
     };
 
-    let mut described = crate::manifests::describe(&manifest);
-    described.path = path;
-    described.job_name = names.get(&manifest.job).cloned().unwrap_or_default();
-    Ok(LeaderResponse::State(described))
+    let mut description = crate::manifests::describe(&manifest);
+    description.path = path;
+    description.job_name = job_names.get(&manifest.job).cloned().unwrap_or_default();
+    Ok(LeaderResponse::State(description))
 }

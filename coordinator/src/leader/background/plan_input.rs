@@ -7,7 +7,7 @@ use crate::meta::{JobRecord, hex};
 use crate::planner::{JobPartSpec, PlanOptions, PlannedJob, PlannerEdition, bridges};
 use ef_proto::checkpoint::Manifest;
 use ef_proto::error::Error;
-use ef_proto::plan::{OperatorKind, Plan, PlanOperator};
+use ef_proto::plan::{OperatorKind, Plan};
 use ef_proto::wire::generated::control::*;
 use std::collections::BTreeMap;
 
@@ -22,10 +22,14 @@ pub struct PlanInput {
 }
 
 impl PlanInput {
-    pub fn of(job: &JobRecord, planner: PlannerBackend) -> Result<PlanInput> {
-        let damaged = || Error::corrupt("a model in the coordinator's state cannot be decoded");
-        let read = |(path, model): (&String, &String)| Ok((path.clone(), hex::decode(model).ok_or_else(damaged)?));
-        let models = job.models.iter().map(read).collect::<Result<_>>()?;
+    fn from_job(job: &JobRecord, planner: PlannerBackend) -> Result<PlanInput> {
+        let mut models = BTreeMap::new();
+        for (path, encoded) in &job.models {
+            let model = hex::decode(encoded)
+                .ok_or_else(|| Error::corrupt("a model in the coordinator's state cannot be decoded"))?;
+            models.insert(path.clone(), model);
+        }
+
         Ok(PlanInput {
             sql: job.sql.clone(),
             vars: job.vars.clone(),
@@ -37,26 +41,33 @@ impl PlanInput {
 
     /// Returns the input for replanning a job, with the version of the planning rules that reproduces the job's current
     /// operators and streams.
-    pub async fn dated(job: &JobRecord, cut: Option<JobPartSpec>, planner: PlannerBackend) -> Result<PlanInput> {
-        let mut text = PlanInput::of(job, planner)?;
-        let Ok(plan) = Plan::decode(&job.plan) else { return Ok(text) };
-        let streams = job.part.as_ref().map_or(0, |part| part.bridges);
-        let fits = |planned: &PlannedJob| {
-            // A guard has no state, but its id shows whether the join before it holds rows back.
-            let matters = |op: &PlanOperator| op.kind.has_state() || matches!(op.kind, OperatorKind::Guard(_));
-            let has = |op: &PlanOperator| !matters(op) || planned.plan.operator(op.id).is_some();
-            [0, bridges::fingerprint(&planned.bridges)].contains(&streams) && plan.operators.iter().all(has)
-        };
+    pub async fn from_job_with_matching_edition(
+        job: &JobRecord,
+        cut: Option<JobPartSpec>,
+        planner: PlannerBackend,
+    ) -> Result<PlanInput> {
+        let mut input = PlanInput::from_job(job, planner)?;
+        let Ok(running_plan) = Plan::decode(&job.plan) else { return Ok(input) };
+        let stream_fingerprint = job.part.as_ref().map_or(0, |split| split.bridges);
 
-        // Look for the version of the planning rules that reproduces the job's plan. Ignore errors: they recur when
-        // the caller plans the SQL.
-        let _ = text.date(&PlanOptions { cut, ..PlanOptions::default() }, fits).await;
-        Ok(text)
+        // Ignore errors: they recur when the caller plans the SQL.
+        let options = PlanOptions { cut, ..PlanOptions::default() };
+        let _ = input
+            .select_newest_edition(&options, |planned| {
+                matches_stream_fingerprint(planned, stream_fingerprint)
+                    && has_stateful_operators_of(planned, &running_plan)
+            })
+            .await;
+        Ok(input)
     }
 
     /// Selects the newest version of the planning rules whose plan satisfies `fits`. Returns whether there is one.
-    pub async fn date(&mut self, options: &PlanOptions, fits: impl Fn(&PlannedJob) -> bool) -> Result<bool> {
-        let first = self.edition;
+    pub async fn select_newest_edition(
+        &mut self,
+        options: &PlanOptions,
+        fits: impl Fn(&PlannedJob) -> bool,
+    ) -> Result<bool> {
+        let original_edition = self.edition;
         let planned = self.plan(options.clone()).await;
         match &planned {
             Ok(planned) if fits(planned) => return Ok(true),
@@ -71,12 +82,12 @@ impl PlanInput {
                 return Ok(true);
             }
         }
-        self.edition = first;
+        self.edition = original_edition;
         planned.map(|_| false)
     }
 
     /// Changed SQL keeps the planning rules of its job, but must not do what the newest rules refuse.
-    pub async fn check_revision(&self, old: &PlanInput, options: &PlanOptions) -> Result<()> {
+    pub async fn check_changed_sql_against_newest_edition(&self, old: &PlanInput, options: &PlanOptions) -> Result<()> {
         let is_changed = self.sql != old.sql || self.vars != old.vars;
         if is_changed
             && self.edition != PlannerEdition::default()
@@ -88,13 +99,26 @@ impl PlanInput {
     }
 
     /// Selects the newest version of the planning rules that restores all of a savepoint, preferably with its guards.
-    pub async fn date_by_savepoint(&mut self, options: &PlanOptions, manifest: &Manifest) -> Result<()> {
-        let fits = |planned: &PlannedJob| savepoint::check(manifest, &planned.plan, false).is_ok();
-        let is_writer = |planned: &PlannedJob| planned.plan.state_description == manifest.state_description;
-        if !self.date(options, is_writer).await?
-            && !self.date(options, |planned| fits(planned) && savepoint::has_guards(manifest, &planned.plan)).await?
-            && !self.date(options, fits).await?
+    pub async fn select_edition_for_savepoint(&mut self, options: &PlanOptions, manifest: &Manifest) -> Result<()> {
+        // The best edition is the one that wrote the savepoint.
+        if self
+            .select_newest_edition(options, |planned| planned.plan.state_description == manifest.state_description)
+            .await?
         {
+            return Ok(());
+        }
+
+        let restores_all = |planned: &PlannedJob| savepoint::check(manifest, &planned.plan, false).is_ok();
+        if self
+            .select_newest_edition(options, |planned| {
+                restores_all(planned) && savepoint::has_guards(manifest, &planned.plan)
+            })
+            .await?
+        {
+            return Ok(());
+        }
+
+        if !self.select_newest_edition(options, restores_all).await? {
             self.edition = PlannerEdition::default();
         }
         Ok(())
@@ -114,6 +138,20 @@ impl PlanInput {
 }
 
 /// Hex-encodes the metadata of a job's ML models, for storage in the replicated log.
-pub fn written(models: &BTreeMap<String, Vec<u8>>) -> BTreeMap<String, String> {
+pub fn hex_encode_models(models: &BTreeMap<String, Vec<u8>>) -> BTreeMap<String, String> {
     models.iter().map(|(path, model)| (path.clone(), hex::encode(model))).collect()
+}
+
+/// Whether the planned streams from sites have this fingerprint. 0 means that it is unknown, and matches any.
+pub fn matches_stream_fingerprint(planned: &PlannedJob, fingerprint: u64) -> bool {
+    fingerprint == 0 || fingerprint == bridges::fingerprint(&planned.bridges)
+}
+
+fn has_stateful_operators_of(planned: &PlannedJob, running_plan: &Plan) -> bool {
+    running_plan
+        .operators
+        .iter()
+        // A guard has no state, but its id shows whether the join before it holds rows back.
+        .filter(|operator| operator.kind.has_state() || matches!(operator.kind, OperatorKind::Guard(_)))
+        .all(|operator| planned.plan.operator(operator.id).is_some())
 }

@@ -10,32 +10,34 @@ use std::collections::BTreeMap;
 
 /// The error for a preview (a trial run without side effects) of SQL with tables at sites: sites plan the SQL
 /// themselves and would write to its sinks.
-pub fn at_sites() -> Error {
+pub fn tables_at_sites_error() -> Error {
     Error::invalid(
         "cannot preview SQL that uses tables at sites: a preview can use only tables of this cluster; \
          preview the tables of a site in the web UI of that site",
     )
 }
 
-pub fn harmless(PlannedJob { plan, bridges, .. }: &mut PlannedJob) -> Result<()> {
+pub fn remove_side_effects(PlannedJob { plan, bridges, .. }: &mut PlannedJob) -> Result<()> {
     if !bridges.is_empty() || plan.operators.is_empty() {
-        return Err(at_sites());
+        return Err(tables_at_sites_error());
     }
 
     plan.name.push_str(" (preview)");
     plan.config.retain(|key, _| !key.starts_with("restart-strategy") && !key.starts_with("execution.checkpointing."));
     plan.config.insert("restart-strategy.type".into(), "none".into());
-    for op in &mut plan.operators {
-        // Also change the table's raw options, because a worker parses them again after filling in secrets and site labels.
-        let given = plan.given.iter_mut().find(|given| given.operator == op.id).map(|given| &mut given.options);
-        match &mut op.kind {
+
+    for operator in &mut plan.operators {
+        // Also change the table's raw options, which a worker parses again after filling in secrets and site labels.
+        let raw_options =
+            plan.given.iter_mut().find(|table| table.operator == operator.id).map(|table| &mut table.options);
+        match &mut operator.kind {
             OperatorKind::Sink(sink) => {
                 *sink = Sink { connector: SinkConnector::Blackhole, format: None, keys: Vec::new(), ..sink.clone() };
-                plan.given.retain(|given| given.operator != op.id);
+                plan.given.retain(|table| table.operator != operator.id);
             }
             OperatorKind::Source(source) => ef_connectors::find_connector(source.connector.name())?
-                .isolate_source(&mut source.connector, given.unwrap_or(&mut BTreeMap::new()))
-                .map_err(|why| Error::invalid(format!("table `{}` cannot be previewed: {why}", source.table)))?,
+                .isolate_source(&mut source.connector, raw_options.unwrap_or(&mut BTreeMap::new()))
+                .map_err(|reason| Error::invalid(format!("table `{}` cannot be previewed: {reason}", source.table)))?,
             OperatorKind::Learn(learn) => learn.publish = None,
             _ => {}
         }
@@ -46,7 +48,7 @@ pub fn harmless(PlannedJob { plan, bridges, .. }: &mut PlannedJob) -> Result<()>
 #[cfg(all(test, feature = "sql"))]
 mod tests {
     use super::*;
-    use crate::leader::plan_here;
+    use crate::leader::plan_in_process;
     use crate::planner::PlanOptions;
     use ef_proto::wire::generated::control::PlanRequest;
 
@@ -62,9 +64,9 @@ mod tests {
             let sql = table("a") + &table("b") + "INSERT INTO b SELECT n FROM a;";
             let options = serde_json::to_string(&PlanOptions::default()).expect("plain data");
             let mut planned =
-                plan_here(PlanRequest { sql, options, ..PlanRequest::default() }).await.expect("it plans");
+                plan_in_process(PlanRequest { sql, options, ..PlanRequest::default() }).await.expect("it plans");
             assert!(format!("{:?}", planned.plan).contains("billing"));
-            harmless(&mut planned).expect("it has a preview");
+            remove_side_effects(&mut planned).expect("it has a preview");
             let plan = format!("{:?}", planned.plan);
             assert!(!plan.contains("billing") && plan.contains("Blackhole") && !plan.contains("KafkaSink"), "{plan}");
         }

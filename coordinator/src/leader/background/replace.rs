@@ -1,9 +1,9 @@
 //! Plans new SQL for a running job, and checks that the job's state fits it.
 
-use super::explain::show;
-use super::plan_input::{PlanInput, written};
+use super::explain::render_job_plans;
+use super::plan_input::{PlanInput, hex_encode_models};
 use super::state_loss::StateLossReport;
-use super::tier_split::{TierSplitContext, planner_of};
+use super::tier_split::{TierSplitContext, select_planner};
 use super::{PLAN_BYTES_MAX, Result, SQL_BYTES_MAX, site_streams, state_transfer, tier_split};
 use crate::leader::core::{LeaderEvent, RequestId};
 use crate::leader::limits::check_size;
@@ -11,7 +11,7 @@ use crate::leader::planning::PlannerBackend;
 use crate::leader::stores::{CheckpointLocation, CheckpointStores};
 use crate::manifests::{replacement, savepoint};
 use crate::meta::{JobRecord, JobRevision, PlanBasis, PlanChange};
-use crate::planner::{PlanOptions, PlannedBridges, PlannedJob, bridges};
+use crate::planner::{PlanOptions, PlannedBridges, PlannedJob};
 use ef_proto::checkpoint::Manifest;
 use ef_proto::error::Error;
 use ef_proto::features::CLUSTER;
@@ -21,101 +21,134 @@ use std::sync::Arc;
 
 /// Plans new SQL for a job and compares it with the job's latest checkpoint, which is read from the store unless
 /// `manifest` is given.
-pub async fn replace(
+pub async fn plan_replacement(
     id: RequestId,
     stores: Arc<CheckpointStores>,
-    place: CheckpointLocation,
+    location: CheckpointLocation,
     job: JobRecord,
     mut request: SubmitRequest,
-    manifest: Option<Arc<Manifest>>,
-    mut division: Option<TierSplitContext>,
+    mut manifest: Option<Arc<Manifest>>,
+    mut split_context: Option<TierSplitContext>,
 ) -> Result<LeaderEvent> {
-    let SubmitRequest { sql, vars, allow_non_restored_state: lets_state_go, dry_run, models, .. } = request;
+    let SubmitRequest { sql, vars, allow_non_restored_state, dry_run, models, .. } = request;
     check_size("SQL", sql.len(), "bytes", SQL_BYTES_MAX)?;
+
     let basis = PlanBasis::of(&job);
     let parallelism = request.parallelism.or(job.parallelism);
-    let planner = planner_of(division.as_ref());
-    let before =
-        PlanInput::dated(&job, division.as_ref().map(|division| division.cut.clone()), planner.clone()).await?;
-    let text = PlanInput { sql, vars, models, edition: before.edition, planner };
+    let planner = select_planner(split_context.as_ref());
+    let old_cut = split_context.as_ref().map(|context| context.cut.clone());
+    let old_input = PlanInput::from_job_with_matching_edition(&job, old_cut, planner.clone()).await?;
+    let input = PlanInput { sql, vars, models, edition: old_input.edition, planner };
 
-    let waiting = match &mut division {
+    // The new SQL continues the streams from sites, whose buffers may still hold rows of the old SQL.
+    let old_bridges = match &mut split_context {
         Some(TierSplitContext { cut, .. }) if cut.is_top() && job.part.is_some() => {
-            site_streams::inherit_state(&before, &text, cut).await?
+            site_streams::continue_old_streams(&old_input, &input, cut).await?
         }
         Some(TierSplitContext { cut, planner: PlannerBackend::Above(_), .. }) => {
-            site_streams::keep_streams(&before, &text, (job.part.as_ref(), request.part.as_mut()), cut).await?
+            site_streams::keep_streams_expected_by_parent(
+                &old_input,
+                &input,
+                job.part.as_ref(),
+                request.part.as_mut(),
+                cut,
+            )
+            .await?
         }
         _ => PlannedBridges::new(),
     };
+    let split_context = split_context.as_ref();
 
-    let cut = division.as_ref().map(|division| division.cut.clone());
+    let cut = split_context.map(|context| context.cut.clone());
     let mut options = PlanOptions { name: job.name.clone(), parallelism, cut, ..PlanOptions::default() };
-    let mut made = text.plan(options.clone()).await?;
+    let mut planned = input.plan(options.clone()).await?;
     if CLUSTER {
-        text.check_revision(&before, &options).await?;
+        input.check_changed_sql_against_newest_edition(&old_input, &options).await?;
     }
 
-    let part = tier_split::part(&text, division.as_ref(), request.part.as_ref(), &mut made).await?;
-    let old = Plan::decode(&job.plan)?;
-    let heirs = state_transfer::heirs(&before, Some(&old), &options, &made).await;
-    let PlannedJob { mut plan, mut notices, bridges, .. } = made;
+    let split = tier_split::build_tier_split(&input, split_context, request.part.as_ref(), &mut planned).await?;
+    let old_plan = Plan::decode(&job.plan)?;
+    let successors = state_transfer::find_state_successors(&old_input, Some(&old_plan), &options, &planned).await;
+    let PlannedJob { mut plan, mut notices, bridges, .. } = planned;
 
     if request.parallelism.is_none() {
         // Keep the per-operator parallelism of operators that still exist.
-        options.overrides =
-            job.overrides.iter().filter(|(id, _)| plan.operator(**id).is_some()).map(|(id, n)| (*id, *n)).collect();
+        for (&operator, &operator_parallelism) in &job.overrides {
+            if plan.operator(operator).is_some() {
+                options.overrides.insert(operator, operator_parallelism);
+            }
+        }
         if !options.overrides.is_empty() {
-            plan = text.plan(options.clone()).await?.plan;
+            plan = input.plan(options.clone()).await?.plan;
         }
     }
 
     plan.name.clone_from(&job.name);
-    plan.heirs = heirs;
-    notices.extend(replacement::check_plans(&old, &plan)?);
-    let dir = |plan: &Plan| plan.config.get("execution.checkpointing.dir").cloned();
-    if let Some(dir) = dir(&plan).filter(|new| dir(&old).as_ref() != Some(new) && *new != job.state_root) {
-        let kept = &job.state_root;
-        return Err(Error::invalid(format!(
-            "SET 'execution.checkpointing.dir' = '{dir}': the job keeps its checkpoints in `{kept}`; a new \
-             revision of the job cannot change that directory"
-        )));
+    plan.heirs = successors;
+    notices.extend(replacement::check_plans(&old_plan, &plan)?);
+    check_checkpoint_dir_unchanged(&old_plan, &plan, &job.state_root)?;
+
+    if manifest.is_none()
+        && let Some(newest) = job.newest()
+    {
+        manifest = Some(Arc::new(stores.manifest_or_later(&job.id, location, newest.epoch).await?));
     }
 
-    let manifest = match (manifest, job.newest()) {
-        (None, Some(newest)) => Some(Arc::new(stores.manifest_or_later(&job.id, place, newest.epoch).await?)),
-        (manifest, _) => manifest,
-    };
-    let mut lost = StateLossReport::default();
+    // Refuse the new SQL if it would lose state, unless the user allows that.
+    let mut losses = StateLossReport::default();
     if let Some(manifest) = &manifest {
-        lost.mapping = savepoint::mapping(manifest, &plan);
+        losses.mapping = savepoint::mapping(manifest, &plan);
     }
-
-    if let (Some(part), Some(division)) = (&job.part, &division) {
-        lost.look_at_sites(&before, &text, part, division).await?;
-        if !lets_state_go {
-            lost.check(&waiting, &bridges)?;
+    if let (Some(old_split), Some(context)) = (&job.part, split_context) {
+        losses.record_losses_at_sites(&old_input, &input, old_split, context).await?;
+        if !allow_non_restored_state {
+            losses.check_nothing_lost_at_sites(&old_bridges, &bridges)?;
         }
     }
-
-    site_streams::check_columns(&waiting, &bridges)?;
+    site_streams::check_no_new_required_column(&old_bridges, &bridges)?;
     if let Some(manifest) = &manifest {
-        replacement::check_state(manifest, &plan, lets_state_go).map_err(|error| lost.with_loss_details(error))?;
+        replacement::check_state(manifest, &plan, allow_non_restored_state)
+            .map_err(|error| losses.with_loss_details(error))?;
         notices.extend(savepoint::list_notices(manifest, &plan));
     }
 
-    let encoded = plan.encode();
-    check_size("plan", encoded.len(), "bytes", PLAN_BYTES_MAX)?;
-    let shown_part = part.as_ref().filter(|_| dry_run);
-    let shown = show(&text, &options, &plan, shown_part, division.as_ref(), "text").await?;
-    let name = job.name;
-    let overrides = options.overrides;
-    let PlanInput { sql, vars, models, .. } = text;
-    let StateLossReport { mapping, at_sites, .. } = lost;
-    let job_id = job.id.0.clone();
-    let response =
-        SubmitResponse { job: job_id, name, plan: shown, mapping, at_sites, notices, ..SubmitResponse::default() };
-    let text = JobRevision { revision: 0, models: written(&models), sql, vars, lets_state_go, part };
-    let change = Box::new(PlanChange { plan: encoded, parallelism, overrides, text: Some(text) });
+    let encoded_plan = plan.encode();
+    check_size("plan", encoded_plan.len(), "bytes", PLAN_BYTES_MAX)?;
+
+    // Only a dry run also shows the plans of the sites.
+    let split_to_render = if dry_run { split.as_ref() } else { None };
+    let response = SubmitResponse {
+        plan: render_job_plans(&input, &options, &plan, split_to_render, split_context, "text").await?,
+        job: job.id.0.clone(),
+        name: job.name,
+        mapping: losses.mapping,
+        at_sites: losses.at_sites,
+        notices,
+        ..SubmitResponse::default()
+    };
+
+    let revision = JobRevision {
+        revision: 0,
+        models: hex_encode_models(&input.models),
+        sql: input.sql,
+        vars: input.vars,
+        lets_state_go: allow_non_restored_state,
+        part: split,
+    };
+    let change =
+        Box::new(PlanChange { plan: encoded_plan, parallelism, overrides: options.overrides, text: Some(revision) });
     Ok(LeaderEvent::Replanned { id, job: job.id, basis, dry_run, change, response: Some(Box::new(response)) })
+}
+
+fn check_checkpoint_dir_unchanged(old_plan: &Plan, new_plan: &Plan, state_root: &str) -> Result<()> {
+    const KEY: &str = "execution.checkpointing.dir";
+    let Some(dir) = new_plan.config.get(KEY) else { return Ok(()) };
+    if old_plan.config.get(KEY) == Some(dir) || dir == state_root {
+        return Ok(());
+    }
+
+    Err(Error::invalid(format!(
+        "SET 'execution.checkpointing.dir' = '{dir}': the job keeps its checkpoints in `{state_root}`; a new \
+         revision of the job cannot change that directory"
+    )))
 }

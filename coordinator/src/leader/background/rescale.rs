@@ -12,7 +12,7 @@ use ef_proto::plan::Plan;
 use ef_proto::wire::generated::control::*;
 
 /// Plans a job's current SQL with a new parallelism.
-pub async fn replan(
+pub async fn plan_rescale(
     id: RequestId,
     job: JobRecord,
     request: RescaleJobRequest,
@@ -31,8 +31,8 @@ pub async fn replan(
     }
 
     let parallelism = request.parallelism.or(job.parallelism);
-    let old = Plan::decode(&job.plan)?;
-    let text = PlanInput::dated(&job, cut.clone(), PlannerBackend::default()).await?;
+    let old_plan = Plan::decode(&job.plan)?;
+    let input = PlanInput::from_job_with_matching_edition(&job, cut.clone(), PlannerBackend::default()).await?;
     let options = PlanOptions {
         name: job.name.clone(),
         parallelism,
@@ -41,16 +41,16 @@ pub async fn replan(
         ..PlanOptions::default()
     };
 
-    let mut planned = text.plan(options).await?.plan;
-    planned.heirs = old.heirs;
-    if planned.max_parallelism != old.max_parallelism {
+    let mut new_plan = input.plan(options).await?.plan;
+    new_plan.heirs = old_plan.heirs;
+    if new_plan.max_parallelism != old_plan.max_parallelism {
         return Err(Error::new(
             ErrorCode::Internal,
             "replanning has changed the job's number of key groups, which must stay the same",
         ));
     }
 
-    let plan = planned.encode();
+    let plan = new_plan.encode();
     let change = Box::new(PlanChange { plan, parallelism, overrides, text: None });
     Ok(LeaderEvent::Replanned { id, job: job.id, basis, dry_run: request.dry_run, change, response: None })
 }

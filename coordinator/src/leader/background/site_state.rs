@@ -2,9 +2,9 @@
 
 use super::Result;
 use super::plan_input::PlanInput;
-use super::tier_split::{TierSplitContext, planned_at};
+use super::tier_split::{TierSplitContext, plan_for_location};
 use crate::meta::TierSplit;
-use crate::planner::{self, JobPartSpec};
+use crate::planner::{self, JobPartSpec, PlannedJob};
 use ef_proto::checkpoint::StateSummary;
 use ef_proto::connector::SinkConnector;
 use ef_proto::error::{Error, ErrorKind};
@@ -14,107 +14,148 @@ use ef_proto::plan::{OperatorKind, PlanOperator, StateInheritance};
 use ef_proto::wire::generated::control::{SiteJob, StateMapping};
 use std::collections::{BTreeMap, BTreeSet};
 
-/// The operators at sites that a new revision of a job's SQL changes, grouped by placement constraint. Each is paired
-/// with the operator that takes over its state, if any.
-pub type ChangedSiteOperators = Vec<(PlacementConstraint, Vec<(PlanOperator, Option<StateInheritance>)>)>;
+/// The operators at sites that a new revision of a job's SQL changes, grouped by location.
+pub type ChangedSiteOperators = Vec<(PlacementConstraint, Vec<ChangedOperator>)>;
+
+/// A stateful operator of the old revision that does not continue as it is.
+pub struct ChangedOperator {
+    pub operator: PlanOperator,
+    /// How an operator of the new revision takes over the state. None if the state is dropped.
+    successor: Option<StateInheritance>,
+}
 
 /// Finds the operators at edge sites that a job's new SQL changes. Compares plans instead of asking the sites, which
 /// may be offline.
-pub async fn left(
+pub async fn find_changed_site_operators(
     old: &PlanInput,
     new: &PlanInput,
-    part: &TierSplit,
+    split: &TierSplit,
     cut: &JobPartSpec,
 ) -> Result<ChangedSiteOperators> {
-    let mut left = ChangedSiteOperators::new();
-    for place in &part.places {
+    let mut changes = ChangedSiteOperators::new();
+    for location in &split.places {
         // This EdgeFlow version may no longer accept the old SQL, which must not prevent replacing it.
-        let Ok(before) = planned_at(old, place, cut).await else { return Ok(ChangedSiteOperators::new()) };
-        let after = planned_at(new, place, cut).await?;
-        let mut heirs = planner::predict_heirs(&before, &after);
-        let reassigned: BTreeSet<OperatorId> = heirs.iter().map(|heir| heir.new).collect();
-        heirs.retain(|heir| !heir.is_reset());
-
-        let ids = before.plan.operators.iter().map(|op| op.id).filter(|id| !reassigned.contains(id));
-        let severed = after.plan.severed(&ids.chain(heirs.iter().map(|heir| heir.new)).collect());
-        let heir =
-            |op: &PlanOperator| heirs.iter().find(|heir| heir.old == op.id && !severed.contains(&heir.new)).cloned();
-        let stays =
-            |id: OperatorId| after.plan.operator(id).is_some() && !severed.contains(&id) && !reassigned.contains(&id);
-
-        // A site fetches its copy of a broadcast table again, so neither the copy nor its join has state to lose.
-        let holds = |op: &PlanOperator| match op.kind {
-            OperatorKind::Source(_) => op.kind.copied_table().is_none(),
-            _ => op.kind.has_state() && !op.kind.joins_copy() && !op.kind.is_materializer() || sends_up(op),
-        };
-        let changed = before.plan.operators.into_iter().filter(|op| holds(op) && !stays(op.id));
-        left.push((place.clone(), changed.map(|op| (op.clone(), heir(&op))).collect()));
+        let Ok(old_part) = plan_for_location(old, location, cut).await else { return Ok(ChangedSiteOperators::new()) };
+        let new_part = plan_for_location(new, location, cut).await?;
+        changes.push((location.clone(), list_changed_operators(old_part, &new_part)));
     }
-    Ok(left)
+    Ok(changes)
+}
+
+fn list_changed_operators(old: PlannedJob, new: &PlannedJob) -> Vec<ChangedOperator> {
+    let mut successors = planner::predict_heirs(&old, new);
+    let reassigned: BTreeSet<OperatorId> = successors.iter().map(|successor| successor.new).collect();
+    successors.retain(|successor| !successor.is_reset());
+
+    // An operator drops its state if it exchanges retractions with one that starts empty.
+    let restorable = old
+        .plan
+        .operators
+        .iter()
+        .map(|operator| operator.id)
+        .filter(|id| !reassigned.contains(id))
+        .chain(successors.iter().map(|successor| successor.new))
+        .collect();
+    let starting_empty = new.plan.severed(&restorable);
+
+    let mut changed = Vec::new();
+    for operator in old.plan.operators {
+        let id = operator.id;
+        let is_unchanged =
+            new.plan.operator(id).is_some() && !starting_empty.contains(&id) && !reassigned.contains(&id);
+        if has_state_to_lose(&operator) && !is_unchanged {
+            let successor =
+                successors.iter().find(|successor| successor.old == id && !starting_empty.contains(&successor.new));
+            changed.push(ChangedOperator { operator, successor: successor.cloned() });
+        }
+    }
+    changed
+}
+
+/// A site fetches its copy of a broadcast table again, so neither the copy nor its join has state to lose.
+fn has_state_to_lose(operator: &PlanOperator) -> bool {
+    let kind = &operator.kind;
+    match kind {
+        OperatorKind::Source(_) => kind.copied_table().is_none(),
+        _ => (kind.has_state() && !kind.joins_copy() && !kind.is_materializer()) || is_sink_to_parent(operator),
+    }
 }
 
 /// Whether the operator is a sink that sends rows to the parent. Its rows may be buffered at the site.
-fn sends_up(op: &PlanOperator) -> bool {
-    matches!(&op.kind, OperatorKind::Sink(sink) if matches!(sink.connector, SinkConnector::Bridge(_)))
+fn is_sink_to_parent(operator: &PlanOperator) -> bool {
+    matches!(&operator.kind, OperatorKind::Sink(sink) if matches!(sink.connector, SinkConnector::Bridge(_)))
 }
 
 /// Rejects new SQL for a job if it would drop operator state at edge sites.
-pub fn check_state(left: &ChangedSiteOperators) -> Result<()> {
-    // Skip the sinks that send rows to the parent: `check_tables` checks their buffered rows.
-    let loses_state =
-        |heir: &Option<StateInheritance>| heir.as_ref().is_none_or(|heir| heir.list_redefined().next().is_some());
-    let lost = left.iter().flat_map(|(_, left)| left).filter(|(op, heir)| loses_state(heir) && !sends_up(op));
-    let lost: BTreeSet<String> = lost.map(|(op, _)| format!("`{}` ({})", op.name, op.id)).collect();
+pub fn check_no_site_state_lost(changes: &ChangedSiteOperators) -> Result<()> {
+    let mut lost = BTreeSet::new();
+    for ChangedOperator { operator, successor } in changes.iter().flat_map(|(_, operators)| operators) {
+        let loses_state = successor.as_ref().is_none_or(|successor| successor.list_redefined().next().is_some());
+        // Skip the sinks that send rows to the parent: `site_streams` checks their buffered rows.
+        if loses_state && !is_sink_to_parent(operator) {
+            lost.insert(format!("`{}` ({})", operator.name, operator.id));
+        }
+    }
     if lost.is_empty() {
         return Ok(());
     }
 
-    let lost: Vec<String> = lost.into_iter().collect();
     Err(Error::invalid(format!(
         "sites hold state of operators that the new revision does not have there: {}; keep that part of the \
          SQL as it was, or leave that state behind with --allow-non-restored-state",
-        lost.join(", ")
+        lost.into_iter().collect::<Vec<_>>().join(", ")
     ))
     .or_kind(ErrorKind::StateLoss))
 }
 
 /// Lists the state that each edge site would lose, or pass to another operator, if the job's SQL were replaced. Based
 /// on each site's last report.
-pub fn at_sites(left: &ChangedSiteOperators, division: &TierSplitContext) -> Vec<StateMapping> {
-    let TierSplitContext { cut, sites, .. } = division;
-    let mut lost: BTreeMap<(&str, OperatorId), StateMapping> = BTreeMap::new();
+pub fn list_state_mappings_at_sites(
+    changes: &ChangedSiteOperators,
+    split_context: &TierSplitContext,
+) -> Vec<StateMapping> {
+    let TierSplitContext { cut, sites, .. } = split_context;
+    let mut mappings: BTreeMap<(&str, OperatorId), StateMapping> = BTreeMap::new();
     for (name, site) in sites {
         let Some(site_report) = site.jobs.iter().find(|site_report| site_report.job == cut.job) else { continue };
-        let here = left.iter().filter(|(place, _)| place.matches(site.tier, name, &site.labels));
-        for (op, heir) in here.flat_map(|(_, left)| left) {
-            let Some(holds) = held(site_report, op) else { continue };
-            let heir = heir.clone().unwrap_or_default();
-            let one = StateMapping {
-                operator: op.id.to_string(),
-                name: op.name.clone(),
-                old_parallelism: op.parallelism,
-                new_parallelism: if heir == StateInheritance::default() { 0 } else { op.parallelism },
-                holds: Some((&holds).into()),
-                gone: heir.gone,
-                fresh: heir.fresh,
-                refiltered: heir.refiltered,
+        let changed_at_site = changes
+            .iter()
+            .filter(|(location, _)| location.matches(site.tier, name, &site.labels))
+            .flat_map(|(_, operators)| operators);
+
+        for ChangedOperator { operator, successor } in changed_at_site {
+            let Some(summary) = reported_state_summary(site_report, operator) else { continue };
+            let successor = successor.clone().unwrap_or_default();
+            let mapping = StateMapping {
+                operator: operator.id.to_string(),
+                name: operator.name.clone(),
+                old_parallelism: operator.parallelism,
+                new_parallelism: if successor == StateInheritance::default() { 0 } else { operator.parallelism },
+                holds: Some((&summary).into()),
+                gone: successor.gone,
+                fresh: successor.fresh,
+                refiltered: successor.refiltered,
                 site: name.clone(),
                 ..StateMapping::default()
             };
-            lost.insert((name.as_str(), op.id), one);
+            mappings.insert((name.as_str(), operator.id), mapping);
         }
     }
-    lost.into_values().collect()
+    mappings.into_values().collect()
 }
 
-/// Summarizes the state that an operator holds at an edge site. None if dropping it would lose nothing that matters to users.
-fn held(site_report: &SiteJob, op: &PlanOperator) -> Option<StateSummary> {
-    let Some(holdings) = &site_report.holdings else {
-        // Fall back to the count of buffered rows, which is all that an edge site with an older EdgeFlow version reports.
-        let rows = site_report.backlog.filter(|_| sends_up(op)).map_or(0, |backlog| backlog.rows);
-        let contents = StateSummary { rows, at_least: op.kind.has_state(), ..StateSummary::default() };
-        return Some(contents).filter(|contents| !contents.is_empty());
+/// Summarizes an operator's state at a site. None if dropping it would lose nothing that matters to users.
+fn reported_state_summary(site_report: &SiteJob, operator: &PlanOperator) -> Option<StateSummary> {
+    if let Some(summaries) = &site_report.holdings {
+        let reported = summaries.operators.iter().find(|reported| reported.operator == operator.id.to_string())?;
+        return reported.holds.map(StateSummary::from);
+    }
+
+    // A site with an older EdgeFlow version reports only the number of its buffered rows.
+    let rows = match site_report.backlog {
+        Some(backlog) if is_sink_to_parent(operator) => backlog.rows,
+        _ => 0,
     };
-    let holding = holdings.operators.iter().find(|holding| holding.operator == op.id.to_string())?;
-    holding.holds.map(StateSummary::from)
+    let summary = StateSummary { rows, at_least: operator.kind.has_state(), ..StateSummary::default() };
+    if summary.is_empty() { None } else { Some(summary) }
 }

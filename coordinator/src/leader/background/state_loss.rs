@@ -12,34 +12,41 @@ use ef_proto::wire::generated::control::*;
 /// The state that a job would lose by switching to a new revision of its SQL.
 #[derive(Default)]
 pub struct StateLossReport {
+    /// What becomes of each operator's state in this cluster.
     pub mapping: Vec<StateMapping>,
-    pub left: site_state::ChangedSiteOperators,
+    /// The same for the changed operators at each site.
     pub at_sites: Vec<StateMapping>,
+    changes_at_sites: site_state::ChangedSiteOperators,
 }
 
 impl StateLossReport {
-    pub async fn look_at_sites(
+    pub async fn record_losses_at_sites(
         &mut self,
         old: &PlanInput,
         new: &PlanInput,
-        part: &TierSplit,
-        division: &TierSplitContext,
+        split: &TierSplit,
+        split_context: &TierSplitContext,
     ) -> Result<()> {
-        self.left = site_state::left(old, new, part, &division.cut).await?;
-        self.at_sites = site_state::at_sites(&self.left, division);
+        self.changes_at_sites = site_state::find_changed_site_operators(old, new, split, &split_context.cut).await?;
+        self.at_sites = site_state::list_state_mappings_at_sites(&self.changes_at_sites, split_context);
         Ok(())
     }
 
     /// Rejects new SQL for a job if it would drop operator state, or rows still buffered at edge sites.
-    pub fn check(&self, old: &PlannedBridges, new: &PlannedBridges) -> Result<()> {
-        let checked = site_state::check_state(&self.left).and_then(|()| site_streams::check_tables(old, new));
-        checked.map_err(|error| self.with_loss_details(error))
+    pub fn check_nothing_lost_at_sites(&self, old: &PlannedBridges, new: &PlannedBridges) -> Result<()> {
+        site_state::check_no_site_state_lost(&self.changes_at_sites)
+            .and_then(|()| site_streams::check_buffered_rows_reach_tables(old, new))
+            .map_err(|error| self.with_loss_details(error))
     }
 
-    /// Extends an error about state that cannot be restored with a list of what `--allow-non-restored-state` would drop.
+    /// Extends an error about unrestorable state with a list of what `--allow-non-restored-state` would drop.
     pub fn with_loss_details(&self, error: Error) -> Error {
-        let all = [&self.mapping[..], &self.at_sites].concat();
-        match summary(left(&all).lost).filter(|_| error.kind == Some(ErrorKind::StateLoss)) {
+        if error.kind != Some(ErrorKind::StateLoss) {
+            return error;
+        }
+
+        let mappings = [&self.mapping[..], &self.at_sites].concat();
+        match summary(left(&mappings).lost) {
             Some(lost) => error.with_message(format!("{}: then {lost}", error.message)),
             None => error,
         }

@@ -4,24 +4,34 @@ use super::plan_input::PlanInput;
 use crate::planner::{self, PlanOptions, PlannedJob};
 use ef_proto::plan::{Plan, StateInheritance};
 
-/// Returns the operators of a job's new SQL that take over state from the old SQL. `before` is the old SQL's running
-/// plan. If that plan has not completed a checkpoint yet, its state is still the one that it took over from even older
-/// SQL.
-pub async fn heirs(
-    old: &PlanInput,
-    before: Option<&Plan>,
+/// Returns the operators of a job's new SQL that take over state from the old SQL.
+pub async fn find_state_successors(
+    old_input: &PlanInput,
+    running_plan: Option<&Plan>,
     options: &PlanOptions,
     new: &PlannedJob,
 ) -> Vec<StateInheritance> {
     // This EdgeFlow version may no longer accept the old SQL, which must not prevent replacing it.
-    let Ok(old) = old.plan(options.clone()).await else { return Vec::new() };
-    let mut heirs = planner::heirs(&old, new);
-    let older =
-        before.into_iter().flat_map(|plan| &plan.heirs).filter_map(|first| match new.plan.operator(first.new) {
-            Some(_) => Some(first.clone()),
-            None => heirs.iter().find_map(|next| first.then(next)),
-        });
-    let older: Vec<StateInheritance> = older.filter(|heir| new.plan.operator(heir.old).is_none()).collect();
-    heirs.extend(older);
-    heirs
+    let Ok(old) = old_input.plan(options.clone()).await else { return Vec::new() };
+    let mut successors = planner::heirs(&old, new);
+    let Some(running_plan) = running_plan else { return successors };
+
+    // Until the running plan completes a checkpoint, its state is still the one that it took over from even older SQL.
+    // Extend each of those earlier transfers to the new plan.
+    let mut from_older_sql = Vec::new();
+    for earlier in &running_plan.heirs {
+        let extended = if new.plan.operator(earlier.new).is_some() {
+            Some(earlier.clone())
+        } else {
+            successors.iter().find_map(|next| earlier.then(next))
+        };
+        if let Some(transfer) = extended
+            && new.plan.operator(transfer.old).is_none()
+        {
+            from_older_sql.push(transfer);
+        }
+    }
+
+    successors.extend(from_older_sql);
+    successors
 }

@@ -1,9 +1,12 @@
 //! Plans a submitted job, and prepares the state that it starts from.
+//!
+//! A job may start from a savepoint. It may also have a predecessor: a job that was stopped with that savepoint, and
+//! whose state and buffered rows still wait at the sites.
 
-use super::explain::show;
-use super::plan_input::{PlanInput, written};
+use super::explain::render_job_plans;
+use super::plan_input::{PlanInput, hex_encode_models, matches_stream_fingerprint};
 use super::state_loss::StateLossReport;
-use super::tier_split::{TierSplitContext, planner_of};
+use super::tier_split::{TierSplitContext, select_planner};
 use super::{PLAN_BYTES_MAX, Result, SQL_BYTES_MAX, preview, site_streams, state_transfer, tier_split};
 use crate::access::ApiCaller;
 use crate::leader::core::{LeaderEvent, RequestId};
@@ -12,7 +15,7 @@ use crate::leader::mailbox::LeaderResponse;
 use crate::leader::stores::{CheckpointLocation, CheckpointStores};
 use crate::manifests::savepoint;
 use crate::meta::{CheckpointRecord, JobRecord, SubmittedJob};
-use crate::planner::{PlanOptions, PlannedBridges, PlannedJob, PlannerEdition, bridges};
+use crate::planner::{PlanOptions, PlannedBridges, PlannedJob, PlannerEdition};
 use ef_proto::checkpoint::Manifest;
 use ef_proto::error::{Error, ErrorCode};
 use ef_proto::features::CLUSTER;
@@ -22,155 +25,168 @@ use ef_proto::state_transfer::plan_state_transfer;
 use ef_proto::wire::generated::control::*;
 use std::sync::Arc;
 
+const SITES_START_FROM_SCRATCH: &str = "the job's part at the sites starts from scratch, and reads its tables from \
+    their beginning: sites resume only in the first job that starts from the savepoint of `efctl stop --savepoint`. \
+    To change a running job, use --replace";
+
 /// Plans a submitted job and copies the savepoint that it starts from, if any, into the job's checkpoint directory.
-/// `from_savepoint` must already be resolved to a path; `saved` is the job that took the savepoint, if it is still
-/// known.
-pub async fn submit(
+/// `from_savepoint` must already be resolved to a path; `savepoint_job` is the job that took the savepoint, if it is
+/// still known.
+pub async fn plan_submission(
     id: RequestId,
     stores: Arc<CheckpointStores>,
     request: SubmitRequest,
     job: JobId,
-    state: String,
+    default_state_root: String,
     now: u64,
     caller: Arc<ApiCaller>,
-    (mut division, saved): (Option<TierSplitContext>, Option<JobRecord>),
+    (mut split_context, savepoint_job): (Option<TierSplitContext>, Option<JobRecord>),
 ) -> Result<LeaderEvent> {
     let SubmitRequest { sql, name, vars, parallelism, allow_non_restored_state, dry_run, models, .. } = request;
-    let from = Some(request.from_savepoint).filter(|path| !path.is_empty());
     check_size("SQL", sql.len(), "bytes", SQL_BYTES_MAX)?;
+
     let name = if name.is_empty() { "job".to_string() } else { name };
-    let planner = planner_of(division.as_ref());
-    let mut text = PlanInput { sql, vars, models, edition: PlannerEdition::default(), planner: planner.clone() };
-    let cut = division.as_ref().map(|division| division.cut.clone());
+    let planner = select_planner(split_context.as_ref());
+    let mut input = PlanInput { sql, vars, models, edition: PlannerEdition::default(), planner: planner.clone() };
+    let cut = split_context.as_ref().map(|context| context.cut.clone());
     let mut options = PlanOptions { name, parallelism, cut, ..PlanOptions::default() };
-    let old = match division.as_ref().and_then(|division| division.before.as_ref()) {
-        Some(before) => Some(PlanInput::dated(before, options.cut.clone(), planner.clone()).await?),
-        None => None,
-    };
-    match (&old, &request.part) {
-        (Some(old), _) => text.edition = old.edition,
-        (None, Some(part)) if part.bridges != 0 => {
-            text.date(&options, |planned| bridges::fingerprint(&planned.bridges) == part.bridges).await?;
+
+    // Continue the predecessor's edition and streams. Without one, a site must send the streams its parent expects.
+    let mut predecessor_input = None;
+    let mut old_bridges = PlannedBridges::new();
+    if let Some(TierSplitContext { cut, before: Some(predecessor), .. }) = &mut split_context {
+        let old_input =
+            PlanInput::from_job_with_matching_edition(predecessor, options.cut.clone(), planner.clone()).await?;
+        input.edition = old_input.edition;
+        if cut.is_top() {
+            old_bridges = site_streams::continue_old_streams(&old_input, &input, cut).await?;
+            options.cut = Some(cut.clone());
         }
-        _ => {}
+        predecessor_input = Some(old_input);
+    } else if let Some(parent_split) = &request.part
+        && parent_split.bridges != 0
+    {
+        input
+            .select_newest_edition(&options, |planned| matches_stream_fingerprint(planned, parent_split.bridges))
+            .await?;
     }
+    let split_context = split_context.as_ref();
+    let predecessor = split_context.and_then(|context| context.before.as_ref());
 
-    let waiting = match (&mut division, &old) {
-        (Some(TierSplitContext { cut, .. }), Some(old)) if cut.is_top() => {
-            site_streams::inherit_state(old, &text, cut).await?
-        }
-        _ => PlannedBridges::new(),
-    };
-
-    options.cut = division.as_ref().map(|division| division.cut.clone());
-    let mut made = text.plan(options.clone()).await?;
-    if CLUSTER && let Some(old) = &old {
-        text.check_revision(old, &options).await?;
+    let mut planned = input.plan(options.clone()).await?;
+    if CLUSTER && let Some(old_input) = &predecessor_input {
+        input.check_changed_sql_against_newest_edition(old_input, &options).await?;
     }
     if CLUSTER && job.is_preview() {
-        preview::harmless(&mut made)?;
+        preview::remove_side_effects(&mut planned)?;
+    }
+    check_caller_may_submit(&caller, &planned.plan.name)?;
+
+    let config = JobConfig::parse(&planned.plan.config).map_err(|error| Error::invalid(error.to_string()))?;
+    let state_root = config.checkpoints.dir.unwrap_or(default_state_root);
+    let location = CheckpointLocation::of(&state_root, &planned.plan.encode())?;
+    stores.check(&location).await?;
+
+    // A savepoint may need an earlier edition, so plan again.
+    let mut loaded_savepoint = None;
+    if !request.from_savepoint.is_empty() {
+        let (root, manifest) = savepoint::load(&request.from_savepoint, location.options()).await?;
+        input.select_edition_for_savepoint(&options, &manifest).await?;
+        planned = input.plan(options.clone()).await?;
+        loaded_savepoint = Some((root, manifest));
+    }
+    let savepoint_manifest = loaded_savepoint.as_ref().map(|(_, manifest)| manifest);
+
+    let split = tier_split::build_tier_split(&input, split_context, request.part.as_ref(), &mut planned).await?;
+    if CLUSTER && job.is_preview() && split.is_some() {
+        return Err(preview::tables_at_sites_error());
     }
 
-    if !caller.sees(&made.plan.name) {
-        let who = &caller.name;
-        let jobs = caller.jobs.join(", ");
-        let message = format!("`{who}` may submit jobs named {jobs}, but this job is named `{}`", made.plan.name);
-        return Err(Error::new(ErrorCode::Denied, message));
-    }
-
-    let config = JobConfig::parse(&made.plan.config).map_err(|error| Error::invalid(error.to_string()))?;
-    let state = config.checkpoints.dir.unwrap_or(state);
-    let place = CheckpointLocation::of(&state, &made.plan.encode())?;
-    stores.check(&place).await?;
-
-    let restored = match &from {
-        None => None,
-        Some(path) => Some(savepoint::load(path, place.options()).await?),
-    };
-    if let Some((_, manifest)) = &restored {
-        text.date_by_savepoint(&options, manifest).await?;
-        made = text.plan(options.clone()).await?;
-    }
-
-    let part = tier_split::part(&text, division.as_ref(), request.part.as_ref(), &mut made).await?;
-    if CLUSTER && job.is_preview() && part.is_some() {
-        return Err(preview::at_sites());
-    }
-
-    let saved = match saved.filter(|_| old.is_none() && restored.is_some()) {
-        Some(saved) => PlanInput::dated(&saved, options.cut.clone(), planner).await.ok(),
-        None => None,
-    };
-    if let (Some(old), Some(_)) = (old.as_ref().or(saved.as_ref()), &restored) {
-        made.plan.heirs = state_transfer::heirs(old, None, &options, &made).await;
-    }
-
-    let PlannedJob { plan: planned, mut notices, bridges, .. } = made;
-    let encoded = planned.encode();
-    check_size("plan", encoded.len(), "bytes", PLAN_BYTES_MAX)?;
-    let mut lost = StateLossReport::default();
-    if let Some((_, manifest)) = &restored {
-        lost.mapping = savepoint::mapping(manifest, &planned);
-    }
-
-    if let (Some(old), Some(division @ TierSplitContext { before: Some(JobRecord { part: Some(part), .. }), .. })) =
-        (&old, &division)
-    {
-        lost.look_at_sites(old, &text, part, division).await?;
-    }
-
-    if let Some((_, manifest)) = &restored {
-        savepoint::check(manifest, &planned, allow_non_restored_state)
-            .map_err(|error| lost.with_loss_details(error))?;
-        notices.extend(savepoint::list_notices(manifest, &planned));
-    }
-
-    if let (Some(_), Some(TierSplitContext { before: Some(before), .. })) = (&old, &division) {
-        if before.part.is_some() && !allow_non_restored_state {
-            lost.check(&waiting, &bridges)?;
+    // Changed operators take over the savepoint's state, if the SQL that wrote it is still known.
+    if savepoint_manifest.is_some() {
+        let savepoint_input = match (&predecessor_input, &savepoint_job) {
+            (None, Some(record)) => {
+                PlanInput::from_job_with_matching_edition(record, options.cut.clone(), planner).await.ok()
+            }
+            _ => None,
+        };
+        if let Some(old_input) = predecessor_input.as_ref().or(savepoint_input.as_ref()) {
+            planned.plan.heirs = state_transfer::find_state_successors(old_input, None, &options, &planned).await;
         }
-        site_streams::check_columns(&waiting, &bridges)?;
-    } else if restored.is_some() && part.is_some() {
-        notices.push(
-            "the job's part at the sites starts from scratch, and reads its tables from their beginning: \
-             sites resume only in the first job that starts from the savepoint of `efctl stop --savepoint`. \
-             To change a running job, use --replace"
-                .into(),
-        );
     }
 
-    let StateLossReport { mapping, at_sites, .. } = lost;
-    let shown = if dry_run { String::new() } else { job.0.clone() };
-    // For a dry run, also show the plans of the parts of the job that run at edge sites.
-    let shown_part = part.as_ref().filter(|_| dry_run);
+    let PlannedJob { plan, mut notices, bridges, .. } = planned;
+    let encoded_plan = plan.encode();
+    check_size("plan", encoded_plan.len(), "bytes", PLAN_BYTES_MAX)?;
 
+    // Refuse the job if it would lose state, unless the user allows that.
+    let mut losses = StateLossReport::default();
+    let old_split = predecessor.and_then(|predecessor| predecessor.part.as_ref());
+    if let (Some(old_input), Some(old_split), Some(context)) = (&predecessor_input, old_split, split_context) {
+        losses.record_losses_at_sites(old_input, &input, old_split, context).await?;
+    }
+    if let Some(manifest) = savepoint_manifest {
+        losses.mapping = savepoint::mapping(manifest, &plan);
+        savepoint::check(manifest, &plan, allow_non_restored_state).map_err(|error| losses.with_loss_details(error))?;
+        notices.extend(savepoint::list_notices(manifest, &plan));
+    }
+    if old_split.is_some() && !allow_non_restored_state {
+        losses.check_nothing_lost_at_sites(&old_bridges, &bridges)?;
+    }
+    if predecessor.is_some() {
+        site_streams::check_no_new_required_column(&old_bridges, &bridges)?;
+    } else if savepoint_manifest.is_some() && split.is_some() {
+        notices.push(SITES_START_FROM_SCRATCH.into());
+    }
+
+    // Only a dry run also shows the plans of the sites.
+    let split_to_render = if dry_run { split.as_ref() } else { None };
     let response = LeaderResponse::Submit(SubmitResponse {
-        job: shown,
-        name: planned.name.clone(),
-        plan: show(&text, &options, &planned, shown_part, division.as_ref(), "text").await?,
-        mapping,
-        at_sites,
+        job: if dry_run { String::new() } else { job.0.clone() },
+        name: plan.name.clone(),
+        plan: render_job_plans(&input, &options, &plan, split_to_render, split_context, "text").await?,
+        mapping: losses.mapping,
+        at_sites: losses.at_sites,
         notices,
         ..SubmitResponse::default()
     });
 
+    // The savepoint becomes the job's first checkpoint.
     let mut restore = None;
-    if let Some((root, saved)) = &restored {
-        let mut manifest = Manifest { terminal: false, ..saved.clone() };
-        plan_state_transfer(&manifest, &planned).drop_unused(&mut manifest);
+    if let Some((savepoint_root, savepoint_manifest)) = &loaded_savepoint {
+        let mut manifest = Manifest { terminal: false, ..savepoint_manifest.clone() };
+        plan_state_transfer(&manifest, &plan).drop_unused(&mut manifest);
         if !dry_run {
-            let manifests = stores.job(&job, place).await?;
-            manifests.import(root, saved).await?;
+            let manifests = stores.job(&job, location).await?;
+            manifests.import(savepoint_root, savepoint_manifest).await?;
             manifests.put(&manifest).await?;
         }
-        restore = Some((from.unwrap_or_default(), CheckpointRecord::restored(&manifest, now)));
+        restore = Some((request.from_savepoint, CheckpointRecord::restored(&manifest, now)));
     }
 
-    let name = planned.name;
-    let PlanInput { sql, vars, models, .. } = text;
-    let plan = encoded;
-    let models = written(&models);
-    let submitted =
-        SubmittedJob { job, at_ms: now, name, sql, vars, models, parallelism, plan, state, restore, part, owned: None };
+    let submitted = SubmittedJob {
+        job,
+        at_ms: now,
+        name: plan.name,
+        sql: input.sql,
+        vars: input.vars,
+        models: hex_encode_models(&input.models),
+        parallelism,
+        plan: encoded_plan,
+        state: state_root,
+        restore,
+        part: split,
+        owned: None,
+    };
     Ok(LeaderEvent::Planned { id, dry_run, submitted: Box::new(submitted), response })
+}
+
+fn check_caller_may_submit(caller: &ApiCaller, job_name: &str) -> Result<()> {
+    if caller.sees(job_name) {
+        return Ok(());
+    }
+
+    let patterns = caller.jobs.join(", ");
+    let message = format!("`{}` may submit jobs named {patterns}, but this job is named `{job_name}`", caller.name);
+    Err(Error::new(ErrorCode::Denied, message))
 }

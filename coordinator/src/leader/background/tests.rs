@@ -92,7 +92,9 @@ async fn replaced_in(
 ) -> Result<(PlanChange, SubmitResponse)> {
     let place = CheckpointLocation::of(&job.state_root, &job.plan)?;
     let manifest = Some(checkpoint(&job));
-    match replace(RequestId(1), Arc::new(CheckpointStores::new(1)), place, job, request, manifest, division).await? {
+    match plan_replacement(RequestId(1), Arc::new(CheckpointStores::new(1)), place, job, request, manifest, division)
+        .await?
+    {
         LeaderEvent::Replanned { change, response: Some(response), .. } => Ok((*change, *response)),
         other => panic!("{other:?}"),
     }
@@ -350,11 +352,15 @@ async fn revision_that_drops_site_state_is_refused() {
     let (old, division) = (source(DIVIDED), division(&["a"]));
     let mut planned = old.plan(PlanOptions::default()).await.expect("it plans");
     planned.tiers = vec![Tier::Gateway, Tier::Cloud];
-    let part =
-        tier_split::part(&old, division.as_ref(), None, &mut planned).await.expect("it plans").expect("it is divided");
+    let part = tier_split::build_tier_split(&old, division.as_ref(), None, &mut planned)
+        .await
+        .expect("it plans")
+        .expect("it is divided");
     let cut = division.expect("one").cut;
     let check = async |sql: String| {
-        site_state::check_state(&site_state::left(&old, &source(&sql), &part, &cut).await.expect("it plans"))
+        site_state::check_no_site_state_lost(
+            &site_state::find_changed_site_operators(&old, &source(&sql), &part, &cut).await.expect("it plans"),
+        )
     };
     assert_eq!(check(DIVIDED.replace("v > 3", "v > 4")).await, Ok(()));
     let without_b = DIVIDED.replace(" UNION ALL SELECT k FROM b", "");
@@ -371,11 +377,13 @@ async fn state_dropped_at_sites_is_counted_from_their_last_report() {
     let (old, mut division) = (source(DIVIDED), division(&["a", "b", "b", "b"]).expect("one"));
     let mut planned = old.plan(PlanOptions::default()).await.expect("it plans");
     planned.tiers = vec![Tier::Gateway, Tier::Cloud];
-    let part =
-        tier_split::part(&old, Some(&division), None, &mut planned).await.expect("it plans").expect("it is divided");
+    let part = tier_split::build_tier_split(&old, Some(&division), None, &mut planned)
+        .await
+        .expect("it plans")
+        .expect("it is divided");
     let new = source(&DIVIDED.replace(" UNION ALL SELECT k FROM b", ""));
-    let left = site_state::left(&old, &new, &part, &division.cut).await.expect("it plans");
-    let mut changed = left.iter().flat_map(|(_, changed)| changed).map(|(op, _)| op);
+    let left = site_state::find_changed_site_operators(&old, &new, &part, &division.cut).await.expect("it plans");
+    let mut changed = left.iter().flat_map(|(_, changed)| changed).map(|changed| &changed.operator);
     let sink = changed.find(|op| op.name.starts_with("Sink")).expect("it sends rows up");
     let counted = |rows| {
         let holds = Some((&StateSummary { rows, ..StateSummary::default() }).into());
@@ -390,7 +398,7 @@ async fn state_dropped_at_sites_is_counted_from_their_last_report() {
     for (site, said) in division.sites.values_mut().zip([counted(5), counted(3120), older, nothing]) {
         site.jobs = vec![control::SiteJob { job: "pumps-1".into(), ..said }];
     }
-    let lost = site_state::at_sites(&left, &division);
+    let lost = site_state::list_state_mappings_at_sites(&left, &division);
     let told: Vec<(&str, u64)> =
         lost.iter().map(|one| (one.site.as_str(), one.holds.expect("it is counted").rows)).collect();
     assert_eq!(told, [("b/2", 3120), ("b/3", 7)], "plant a goes on");
@@ -411,8 +419,10 @@ async fn sites_without_a_label_that_a_table_needs_are_named() {
     lacking.push("north/1".into());
     let mut planned = text.plan(PlanOptions::default()).await.expect("it plans");
     planned.tiers = vec![Tier::Gateway, Tier::Cloud];
-    let part =
-        tier_split::part(&text, division.as_ref(), None, &mut planned).await.expect("it plans").expect("divided");
+    let part = tier_split::build_tier_split(&text, division.as_ref(), None, &mut planned)
+        .await
+        .expect("it plans")
+        .expect("divided");
     assert_eq!(
         part.labels.into_iter().map(|(label, places)| (label, places.len())).collect::<Vec<_>>(),
         [("rate".to_string(), 2)]
@@ -444,13 +454,13 @@ async fn switch_between_rows_and_partial_results_is_refused_where_state_exists()
     let (slices, rows, division) = (text(""), text(", 'late.table' = 'late'"), division(&["a"]));
     let mut planned = slices.plan(PlanOptions::default()).await.expect("it plans");
     planned.tiers = vec![Tier::Gateway, Tier::Cloud];
-    let part = tier_split::part(&slices, division.as_ref(), None, &mut planned)
+    let part = tier_split::build_tier_split(&slices, division.as_ref(), None, &mut planned)
         .await
         .expect("it plans")
         .expect("it is divided");
     let cut = division.expect("one").cut;
-    let left = site_state::left(&slices, &rows, &part, &cut).await.expect("it plans");
-    let error = site_state::check_state(&left).expect_err("slices of the sites");
+    let left = site_state::find_changed_site_operators(&slices, &rows, &part, &cut).await.expect("it plans");
+    let error = site_state::check_no_site_state_lost(&left).expect_err("slices of the sites");
     assert!(error.message.contains("`SliceWindowAggregate(TUMBLE(1 min) by k)`"), "{error}");
     // Replace the SQL at the parent coordinator, where the state at risk is the read position in the streams from edge sites.
     let above = async |text: &PlanInput| {
@@ -485,7 +495,8 @@ async fn compatible_state_carries_over_to_a_new_revision() {
     let place = CheckpointLocation::of(&old.state_root, &old.plan).expect("a directory");
     let (request, manifest) = (text(more("MAX(v), COUNT(*)")), Some(checkpoint(&old)));
     let next =
-        replace(RequestId(1), Arc::new(CheckpointStores::new(1)), place, on_trial, request, manifest, None).await;
+        plan_replacement(RequestId(1), Arc::new(CheckpointStores::new(1)), place, on_trial, request, manifest, None)
+            .await;
     let Ok(LeaderEvent::Replanned { change, .. }) = next else { panic!("{next:?}") };
     let of_first: Vec<_> = heirs(&change).into_iter().filter(|next| next.old == heir.old).collect();
     assert_eq!(of_first.iter().map(|heir| heir.from.clone()).collect::<Vec<_>>(), [[0, 1]], "COUNT(*) alone goes on");

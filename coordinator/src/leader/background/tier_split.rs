@@ -1,7 +1,7 @@
 //! Splits a job between this coordinator and its edge sites: builds the stored description of the split.
 
 use super::Result;
-use super::plan_input::PlanInput;
+use super::plan_input::{PlanInput, matches_stream_fingerprint};
 use crate::leader::planning::PlannerBackend;
 use crate::meta::{JobRecord, SiteRecord, TierSplit, everywhere};
 use crate::planner::bridges::{self, PlannedBridges};
@@ -20,174 +20,213 @@ const NAMED_MAX: usize = 3;
 /// The inputs that the planner needs to split a job between this coordinator and its sites.
 #[derive(Clone, Debug)]
 pub struct TierSplitContext {
+    /// Selects the part of the job that runs at this coordinator.
     pub cut: JobPartSpec,
     pub sites: BTreeMap<String, SiteRecord>,
     /// The earlier job, if any, from which the new job takes over the operators and state at edge sites.
+    #[deprecated(note = "RENAME before predecessor")]
     pub before: Option<JobRecord>,
     pub planner: PlannerBackend,
 }
 
 /// The planner that this coordinator uses.
-pub fn planner_of(division: Option<&TierSplitContext>) -> PlannerBackend {
-    division.map(|division| division.planner.clone()).unwrap_or_default()
+pub fn select_planner(context: Option<&TierSplitContext>) -> PlannerBackend {
+    context.map(|context| context.planner.clone()).unwrap_or_default()
 }
 
-/// Describes how a job is split between this cluster and edge sites. None if all of it runs here. If this coordinator
-/// is itself a site, `given` is the split that its parent sent.
-pub async fn part(
-    text: &PlanInput,
-    division: Option<&TierSplitContext>,
-    given: Option<&control::Part>,
+/// Describes how a job is split between this cluster and edge sites, and adds notices about those sites to `planned`.
+/// None if all of the job runs here. If this coordinator is itself a site, its parent has sent `parent_split`.
+pub async fn build_tier_split(
+    input: &PlanInput,
+    split_context: Option<&TierSplitContext>,
+    parent_split: Option<&control::Part>,
     planned: &mut PlannedJob,
 ) -> Result<Option<TierSplit>> {
-    let Some(TierSplitContext { cut, sites, .. }) = division else { return Ok(None) };
-    let from_above = !cut.is_top();
-    let mut tiers = if from_above { cut.tiers.clone() } else { std::mem::take(&mut planned.tiers) };
-    if !from_above {
+    let Some(TierSplitContext { cut, sites, .. }) = split_context else { return Ok(None) };
+
+    let tiers = if cut.is_top() {
+        let mut tiers = std::mem::take(&mut planned.tiers);
         tiers.retain(|tier| *tier < cut.here);
         if tiers.is_empty() {
             return Ok(None);
         }
         tiers.push(cut.here);
-    }
+        tiers
+    } else {
+        cut.tiers.clone()
+    };
 
     let mut guarantees = Vec::new();
-    let (places, wants) = if tiers.first().is_some_and(|lowest| *lowest < cut.here) {
-        // Plan the whole job without splitting it, to find all locations. Some of them may run nothing once the job is split.
-        let whole = text.plan(PlanOptions::default()).await?;
-        guarantees = whole.guarantees;
-        places(text, whole.plan, cut, &tiers, &planned.bridges).await?
-    } else {
-        Default::default()
+    let mut required_labels = Vec::new();
+    let mut locations = Vec::new();
+    if tiers.first().is_some_and(|lowest| *lowest < cut.here) {
+        // Plan the whole job without splitting it, to find all locations. Some may run nothing once it is split.
+        let unsplit = input.plan(PlanOptions::default()).await?;
+        guarantees = unsplit.guarantees;
+        required_labels = list_required_labels(&unsplit.plan, cut.here);
+        locations = find_edge_locations(input, unsplit.plan, cut, &tiers, &planned.bridges).await?;
+    }
+
+    let (fingerprint, version) = match parent_split {
+        Some(parent_split) => {
+            check_streams_match_parent(planned, parent_split)?;
+            (parent_split.bridges, parent_split.version.clone())
+        }
+        None => (bridges::fingerprint(&planned.bridges), VERSION.into()),
     };
 
-    let fingerprint = bridges::fingerprint(&planned.bridges);
-    let (bridges, version) = match given {
-        Some(given) => (given.bridges, given.version.clone()),
-        None => (fingerprint, VERSION.into()),
-    };
-    if ![0, fingerprint].contains(&bridges) {
-        return Err(Error::invalid(format!(
-            "this site has EdgeFlow {VERSION} and would send streams that differ from those its parent \
-             coordinator expects; the parent planned this SQL with EdgeFlow {version}; update the older \
-             installation, then submit the SQL to the parent again"
-        )));
-    }
-    let continued = cut.continued.clone();
-    let columns = cut.columns.clone();
-    let origins = planned.bridges.iter().map(|(id, bridge)| (*id, bridge.place.clone())).collect();
-    let job = JobId(cut.job.clone());
-    let slices = cut.slices;
     let mut labels: BTreeMap<String, BTreeSet<PlacementConstraint>> = BTreeMap::new();
-    for RequiredLabel { place, label, .. } in &wants {
-        labels.entry(label.clone()).or_default().insert(place.clone());
+    for RequiredLabel { location, label, .. } in &required_labels {
+        labels.entry(label.clone()).or_default().insert(location.clone());
     }
-    let targets = planned.bridges.iter().filter_map(|(id, bridge)| Some((*id, bridge.ends_at?))).collect();
-    let part = TierSplit {
-        job,
+
+    let split = TierSplit {
+        job: JobId(cut.job.clone()),
         tiers,
-        places,
-        slices,
-        bridges,
+        places: locations,
+        slices: cut.slices,
+        bridges: fingerprint,
         version,
-        continued,
-        columns,
-        origins,
-        targets,
+        continued: cut.continued.clone(),
+        columns: cut.columns.clone(),
+        origins: planned.bridges.iter().map(|(id, bridge)| (*id, bridge.place.clone())).collect(),
+        targets: planned.bridges.iter().filter_map(|(id, bridge)| Some((*id, bridge.ends_at?))).collect(),
         labels,
         guarantees,
     };
-    let stranded = sites.iter().find_map(|(name, site)| Some((name, part.stranded(name, site, cut.here)?)));
-    planned.notices.extend(stranded.map(|(name, why)| format!("site `{name}`: {why}")));
-    for place in &part.places {
-        let alone = TierSplit { places: vec![place.clone()], ..part.clone() };
-        if !sites.iter().any(|(name, site)| alone.concerns(name, site)) {
-            planned.notices.push(format!(
-                "no site is in {place} yet; the job's part for that location waits until such a site connects"
+
+    add_placement_notices(&split, sites, cut.here, &mut planned.notices);
+    planned.notices.extend(required_labels.iter().filter_map(|required| required.describe_sites_without_label(sites)));
+    Ok(Some(split))
+}
+
+fn check_streams_match_parent(planned: &PlannedJob, parent_split: &control::Part) -> Result<()> {
+    if matches_stream_fingerprint(planned, parent_split.bridges) {
+        return Ok(());
+    }
+
+    let version = &parent_split.version;
+    Err(Error::invalid(format!(
+        "this site has EdgeFlow {VERSION} and would send streams that differ from those its parent \
+         coordinator expects; the parent planned this SQL with EdgeFlow {version}; update the older \
+         installation, then submit the SQL to the parent again"
+    )))
+}
+
+/// Warns about the first site whose rows cannot reach their target tier, and about each location without a site.
+fn add_placement_notices(
+    split: &TierSplit,
+    sites: &BTreeMap<String, SiteRecord>,
+    local_tier: Tier,
+    notices: &mut Vec<String>,
+) {
+    for (name, site) in sites {
+        if let Some(reason) = split.stranded(name, site, local_tier) {
+            notices.push(format!("site `{name}`: {reason}"));
+            break;
+        }
+    }
+
+    for location in &split.places {
+        let single_location = TierSplit { places: vec![location.clone()], ..split.clone() };
+        if !sites.iter().any(|(name, site)| single_location.concerns(name, site)) {
+            notices.push(format!(
+                "no site is in {location} yet; the job's part for that location waits until such a site connects"
             ));
         }
     }
-    planned.notices.extend(wants.iter().filter_map(|want| want.lacking(sites)));
-    Ok(Some(part))
 }
 
 /// A label that a site must have because a table option refers to it.
 struct RequiredLabel {
-    place: PlacementConstraint,
+    location: PlacementConstraint,
     table: String,
     option: String,
     label: String,
 }
 
 impl RequiredLabel {
-    /// Returns a warning that lists the edge sites that run the table but lack this required label. None if all have it.
-    fn lacking(&self, sites: &BTreeMap<String, SiteRecord>) -> Option<String> {
-        let RequiredLabel { place, table, option, label } = self;
-        let lacks = |(name, tier, labels): &(&String, Tier, &BTreeMap<String, String>)| {
-            place.matches(*tier, name, labels) && !labels.contains_key(label)
-        };
-        let names: Vec<&str> = everywhere(sites).filter(lacks).map(|(name, ..)| name.as_str()).collect();
-        (!names.is_empty()).then(|| {
-            format!(
-                "{}: no label `{label}`, which option '{option}' of table `{table}` requires; the job's part \
-                 at such a site waits until the site has the label",
-                few(&names)
-            )
-        })
+    /// Returns a warning that lists the sites that run the table but lack this label. None if all have it.
+    fn describe_sites_without_label(&self, sites: &BTreeMap<String, SiteRecord>) -> Option<String> {
+        let RequiredLabel { location, table, option, label } = self;
+        let names: Vec<&str> = everywhere(sites)
+            .filter(|(name, tier, labels)| location.matches(*tier, name, labels) && !labels.contains_key(label))
+            .map(|(name, ..)| name.as_str())
+            .collect();
+        if names.is_empty() {
+            return None;
+        }
+
+        Some(format!(
+            "{}: no label `{label}`, which option '{option}' of table `{table}` requires; the job's part \
+             at such a site waits until the site has the label",
+            abbreviate_names(&names)
+        ))
     }
 }
 
 /// Lists the first few names and counts the rest.
-pub fn few(names: &[&str]) -> String {
+pub fn abbreviate_names(names: &[&str]) -> String {
     let more = names.len().saturating_sub(NAMED_MAX);
     let named = names[..names.len() - more].join(", ");
     if more > 0 { format!("{named} and {more} more") } else { named }
 }
 
-/// Returns the edge locations (in tiers below this coordinator's) where parts of the job run, and the site labels that
-/// their tables' options refer to.
-async fn places(
-    text: &PlanInput,
-    whole: Plan,
+/// Lists the site labels that the options of tables in lower tiers refer to.
+fn list_required_labels(unsplit_plan: &Plan, local_tier: Tier) -> Vec<RequiredLabel> {
+    let mut required = Vec::new();
+    for table_options in &unsplit_plan.given {
+        let Some(operator) = unsplit_plan.operator(table_options.operator) else { continue };
+        if operator.constraint.tier.is_none_or(|tier| tier >= local_tier) {
+            continue;
+        }
+
+        for (label, option) in table_options.labels() {
+            // Every site has the label that holds its name.
+            if label != SITE {
+                required.push(RequiredLabel {
+                    location: operator.constraint.clone(),
+                    table: table_options.table.clone(),
+                    option: option.to_owned(),
+                    label: label.to_owned(),
+                });
+            }
+        }
+    }
+    required
+}
+
+/// Returns the locations in lower tiers than this coordinator's where parts of the job run.
+async fn find_edge_locations(
+    input: &PlanInput,
+    unsplit_plan: Plan,
     cut: &JobPartSpec,
     tiers: &[Tier],
     bridges: &PlannedBridges,
-) -> Result<(Vec<PlacementConstraint>, Vec<RequiredLabel>)> {
-    let mut places = Vec::new();
-    let mut wants = Vec::new();
-    for (op, given) in whole.given.iter().filter_map(|given| Some((whole.operator(given.operator)?, given))) {
-        if op.constraint.tier.is_none_or(|tier| tier >= cut.here) {
-            continue;
-        }
-        // Collect the site labels that the table's options require, except the site name, which every site has.
-        let labels = given.labels().into_iter().filter(|(label, _)| *label != SITE);
-        wants.extend(labels.map(|(label, option)| RequiredLabel {
-            place: op.constraint.clone(),
-            table: given.table.clone(),
-            option: option.to_owned(),
-            label: label.to_owned(),
-        }));
-    }
-
-    // A tier that only merges partial results has no table.
+) -> Result<Vec<PlacementConstraint>> {
+    // A tier that only merges partial results has no table, but it sends a stream.
     let senders = bridges.values().map(|bridge| bridge.place.clone());
-    for place in whole.operators.into_iter().map(|op| op.constraint).chain(senders).collect::<BTreeSet<_>>() {
-        let is_below = place.tier.is_some_and(|tier| tier < cut.here && tiers.contains(&tier));
-        if is_below && !plan_at(text, &place, cut).await?.operators.is_empty() {
-            places.push(place);
+    let candidates: BTreeSet<_> =
+        unsplit_plan.operators.into_iter().map(|operator| operator.constraint).chain(senders).collect();
+
+    let mut locations = Vec::new();
+    for location in candidates {
+        let is_in_lower_tier = location.tier.is_some_and(|tier| tier < cut.here && tiers.contains(&tier));
+        if is_in_lower_tier && !plan_for_location(input, &location, cut).await?.plan.operators.is_empty() {
+            locations.push(location);
         }
     }
-    Ok((places, wants))
+    Ok(locations)
 }
 
-/// Plans the part of the job that runs at the edge sites matching `place`.
-pub async fn plan_at(text: &PlanInput, place: &PlacementConstraint, cut: &JobPartSpec) -> Result<Plan> {
-    Ok(planned_at(text, place, cut).await?.plan)
-}
-
-pub async fn planned_at(text: &PlanInput, place: &PlacementConstraint, cut: &JobPartSpec) -> Result<PlannedJob> {
-    let labels = place.selector.0.iter().map(|(label, pattern)| (label.clone(), pattern.replace('*', ""))).collect();
-    let here = place.tier.unwrap_or(cut.here);
-    let cut = Some(JobPartSpec { here, site: "any".into(), labels, ..cut.clone() });
-    text.plan(PlanOptions { cut, ..PlanOptions::default() }).await
+/// Plans the part of the job that runs at `location`, for an imaginary site whose labels match it.
+pub async fn plan_for_location(
+    input: &PlanInput,
+    location: &PlacementConstraint,
+    cut: &JobPartSpec,
+) -> Result<PlannedJob> {
+    let labels = location.selector.0.iter().map(|(label, pattern)| (label.clone(), pattern.replace('*', ""))).collect();
+    let tier = location.tier.unwrap_or(cut.here);
+    let cut = Some(JobPartSpec { here: tier, site: "any".into(), labels, ..cut.clone() });
+    input.plan(PlanOptions { cut, ..PlanOptions::default() }).await
 }

@@ -9,38 +9,38 @@ use prost::Message;
 const PLAN_BYTES_MAX: usize = 4 << 10;
 
 /// None if repeating the request is harmless, or if its response holds a secret that is not stored.
-pub fn store(key: &str, response: &LeaderResponse) -> Option<StoredAnswer> {
+pub fn encode_stored_answer(key: &str, response: &LeaderResponse) -> Option<StoredAnswer> {
     let (kind, body) = match response {
-        LeaderResponse::Submit(it) if it.plan.len() > PLAN_BYTES_MAX => {
-            ("submit", SubmitResponse { plan: String::new(), ..it.clone() }.encode_to_vec())
+        LeaderResponse::Submit(message) if message.plan.len() > PLAN_BYTES_MAX => {
+            ("submit", SubmitResponse { plan: String::new(), ..message.clone() }.encode_to_vec())
         }
-        LeaderResponse::Submit(it) => ("submit", it.encode_to_vec()),
-        LeaderResponse::StopJob(it) => ("stop", it.encode_to_vec()),
-        LeaderResponse::CancelJob(it) => ("cancel", it.encode_to_vec()),
-        LeaderResponse::RescaleJob(it) => ("rescale", it.encode_to_vec()),
-        LeaderResponse::Savepoint(it) => ("savepoint", it.encode_to_vec()),
-        LeaderResponse::Worker(it) => ("worker", it.encode_to_vec()),
-        LeaderResponse::DrainWorker(it) => ("drain", it.encode_to_vec()),
-        LeaderResponse::Site(it) => ("site", it.encode_to_vec()),
+        LeaderResponse::Submit(message) => ("submit", message.encode_to_vec()),
+        LeaderResponse::StopJob(message) => ("stop", message.encode_to_vec()),
+        LeaderResponse::CancelJob(message) => ("cancel", message.encode_to_vec()),
+        LeaderResponse::RescaleJob(message) => ("rescale", message.encode_to_vec()),
+        LeaderResponse::Savepoint(message) => ("savepoint", message.encode_to_vec()),
+        LeaderResponse::Worker(message) => ("worker", message.encode_to_vec()),
+        LeaderResponse::DrainWorker(message) => ("drain", message.encode_to_vec()),
+        LeaderResponse::Site(message) => ("site", message.encode_to_vec()),
         _ => return None,
     };
     Some(StoredAnswer { key: key.into(), kind: kind.into(), body })
 }
 
-pub fn load(answer: &StoredAnswer) -> Option<LeaderResponse> {
-    fn decoded<M: Message + Default>(answer: &StoredAnswer) -> Option<M> {
+pub fn decode_stored_answer(answer: &StoredAnswer) -> Option<LeaderResponse> {
+    fn decode_body<M: Message + Default>(answer: &StoredAnswer) -> Option<M> {
         M::decode(&answer.body[..]).ok()
     }
 
     Some(match answer.kind.as_str() {
-        "submit" => LeaderResponse::Submit(decoded(answer)?),
-        "stop" => LeaderResponse::StopJob(decoded(answer)?),
-        "cancel" => LeaderResponse::CancelJob(decoded(answer)?),
-        "rescale" => LeaderResponse::RescaleJob(decoded(answer)?),
-        "savepoint" => LeaderResponse::Savepoint(decoded(answer)?),
-        "worker" => LeaderResponse::Worker(decoded(answer)?),
-        "drain" => LeaderResponse::DrainWorker(decoded(answer)?),
-        "site" => LeaderResponse::Site(decoded(answer)?),
+        "submit" => LeaderResponse::Submit(decode_body(answer)?),
+        "stop" => LeaderResponse::StopJob(decode_body(answer)?),
+        "cancel" => LeaderResponse::CancelJob(decode_body(answer)?),
+        "rescale" => LeaderResponse::RescaleJob(decode_body(answer)?),
+        "savepoint" => LeaderResponse::Savepoint(decode_body(answer)?),
+        "worker" => LeaderResponse::Worker(decode_body(answer)?),
+        "drain" => LeaderResponse::DrainWorker(decode_body(answer)?),
+        "site" => LeaderResponse::Site(decode_body(answer)?),
         _ => return None,
     })
 }

@@ -1,28 +1,30 @@
 //! Executes the effects that the leader's state machine returns. Those that need the store or the planner run in
 //! background tasks, whose results return to the loop as events.
 
-use super::LeaderLoop;
-use crate::access::ApiCaller;
+use super::{EffectCause, LeaderLoop};
 use crate::leader::background::{self, TierSplitContext};
 use crate::leader::core::{DescribeTarget, LeaderEffect, LeaderEvent, RequestId};
-use crate::leader::mailbox::LeaderResponse;
+use crate::leader::mailbox::{LeaderResponse, shutting_down_error};
 use crate::manifests::savepoint::SavepointMetadata;
+use crate::meta::JobRecord;
 use crate::planner::JobPartSpec;
+use ef_proto::checkpoint::Manifest;
 use ef_proto::error::{Error, ErrorCode};
 use ef_proto::features::{CLUSTER, Feature};
-use ef_proto::ids::JobId;
+use ef_proto::ids::{Epoch, JobId};
 use ef_proto::wire::generated::control::SubmitRequest;
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use tokio::sync::oneshot;
 
 impl LeaderLoop {
-    /// Executes an effect. `cause` is the caller whose request has caused it, and the time of that.
-    pub(super) fn execute(&mut self, effect: LeaderEffect, cause: Option<(&ApiCaller, u64)>) {
+    pub(super) fn execute_effect(&mut self, effect: LeaderEffect, cause: Option<&EffectCause<'_>>) {
         match effect {
-            LeaderEffect::Propose { id, command } => self.propose(id, command, cause),
+            LeaderEffect::Propose { id, command } => self.propose_command(id, command, cause),
             LeaderEffect::Send { worker, session, order } => {
-                let taken = self.sessions.get(&session).map(|orders| orders.try_send(order));
-                if let Some(Err(error)) = taken {
+                if let Some(commands) = self.sessions.get(&session)
+                    && let Err(error) = commands.try_send(order)
+                {
                     tracing::warn!(%worker, %error, "a command could not be sent to a worker; the stream is closed");
                     self.sessions.remove(&session);
                 }
@@ -30,53 +32,17 @@ impl LeaderLoop {
             LeaderEffect::Close { session } => drop(self.sessions.remove(&session)),
             LeaderEffect::Tell { link, told } => link.tell(told),
             LeaderEffect::Reply { id, result } => {
-                if let Some(waiting) = self.replies.remove(&id) {
+                if let Some(call) = self.replies.remove(&id) {
                     // The caller may have disconnected.
-                    let _ = waiting.reply.send(result);
+                    let _ = call.reply.send(result);
                 }
             }
-            LeaderEffect::Put { job, manifest } => {
-                let stores = self.stores.clone();
-                let place = self.place(&job);
-                let linger = self.options.config.reuse_epoch;
-                self.beside(async move {
-                    let epoch = manifest.epoch;
-                    let result = async { stores.put(place?, &manifest).await }.await;
-                    if linger {
-                        // For the test that injects the `reuse_epoch` bug: pause between writing a checkpoint manifest
-                        // and recording it in the replicated log, so that the test's crashes hit this gap often enough.
-                        tokio::time::sleep(std::time::Duration::from_millis(30)).await;
-                    }
-                    LeaderEvent::Stored { job, epoch, result }
-                });
-            }
-            LeaderEffect::Load { job, epoch } => {
-                let stores = self.stores.clone();
-                let place = self.place(&job);
-                self.beside(async move {
-                    let result = async { stores.manifest(&job, place?, epoch).await.map(Arc::new) }.await;
-                    LeaderEvent::Loaded { job, epoch, result }
-                });
-            }
+            LeaderEffect::Put { job, manifest } => self.spawn_manifest_write(job, manifest),
+            LeaderEffect::Load { job, epoch } => self.spawn_manifest_read(job, epoch),
             LeaderEffect::Abandon { .. } if !CLUSTER => {}
-            LeaderEffect::Abandon { job, recorded, upto } => {
-                let stores = self.stores.clone();
-                let place = self.place(&job);
-                self.beside(async move {
-                    let result = async { stores.abandon_manifests(&job, place?, recorded, upto).await }.await;
-                    LeaderEvent::Abandoned { job, upto, result }
-                });
-            }
+            LeaderEffect::Abandon { job, recorded, upto } => self.spawn_manifest_abandonment(job, recorded, upto),
             LeaderEffect::Sweep { job, kept, last_completed } => {
-                let stores = self.stores.clone();
-                let place = self.place(&job);
-                self.beside(async move {
-                    let result = async { stores.sweep(&job, place?, &kept, last_completed).await }.await;
-                    if let Err(error) = &result {
-                        tracing::warn!(job = %job, %error, "old checkpoints are not cleaned up yet");
-                    }
-                    LeaderEvent::Swept { job, result }
-                });
+                self.spawn_garbage_collection(job, kept, last_completed)
             }
             LeaderEffect::Copy { .. }
             | LeaderEffect::Dispose { .. }
@@ -90,144 +56,224 @@ impl LeaderLoop {
                 unreachable!("this build has no site support, so no request can cause this effect")
             }
             LeaderEffect::Copy { savepoint, job, epoch, path } => {
-                let stores = self.stores.clone();
-                let place = self.place(&job);
-                let about = self.core.meta().jobs.get(&job).map(|meta| SavepointMetadata {
-                    job_name: meta.name.clone(),
-                    sql: meta.sql.clone(),
-                    created_at_ms: self.core.meta().savepoints.get(&savepoint).map_or(0, |s| s.created_at_ms),
-                });
-                self.beside(async move {
-                    let result = async { stores.copy_savepoint(&job, place?, epoch, &path, about).await }.await;
-                    LeaderEvent::Copied { savepoint, result }
-                });
+                self.spawn_savepoint_copy(savepoint, job, epoch, path)
             }
-            LeaderEffect::Dispose { id, savepoint, path } => {
-                let stores = self.stores.clone();
-                let job = self.core.meta().savepoints.get(&savepoint).map(|savepoint| savepoint.job.clone());
-                let options = job.and_then(|job| self.place(&job).ok()).map(|place| place.options().clone());
-                self.beside(async move {
-                    let result = stores.dispose(&path, &options.unwrap_or_default()).await;
-                    LeaderEvent::Disposed { id, savepoint, result }
-                });
-            }
+            LeaderEffect::Dispose { id, savepoint, path } => self.spawn_savepoint_deletion(id, savepoint, path),
             LeaderEffect::Plan { id, request, job, from, state, cut, owned } => {
-                let stores = self.stores.clone();
+                let Some(caller) = self.find_caller(id) else { return };
                 let now = (self.options.clock)();
-                let Some(caller) = self.replies.get(&id).map(|waiting| waiting.caller.clone()) else { return };
-                let saved = from.as_ref().and_then(|from| self.core.job_of(&request.from_savepoint, from)).cloned();
-                let before = (self.division(cut), saved);
+                let savepoint_job = from.as_ref().and_then(|path| self.core.job_of(&request.from_savepoint, path));
+                let context = (self.build_split_context(cut), savepoint_job.cloned());
                 let request = SubmitRequest { from_savepoint: from.unwrap_or_default(), ..request };
-                let plan = background::submit(id, stores, request, job, state, now, caller, before);
-                self.answer_or(id, async move {
-                    let mut planned = plan.await?;
-                    if let LeaderEvent::Planned { submitted, .. } = &mut planned {
+                let planning =
+                    background::plan_submission(id, self.stores.clone(), request, job, state, now, caller, context);
+
+                self.spawn_planning_task(id, async move {
+                    let mut event = planning.await?;
+                    if let LeaderEvent::Planned { submitted, .. } = &mut event {
                         submitted.owned = owned;
                     }
-                    Ok(planned)
+                    Ok(event)
                 });
             }
-            LeaderEffect::Replan { id, job, request, cut } => match self.core.meta().jobs.get(&job).cloned() {
-                Some(meta) => self.answer_or(id, async move { background::replan(id, meta, request, cut).await }),
-                None => {
-                    let result = Err(Error::new(ErrorCode::NotFound, "the job no longer exists"));
-                    self.execute(LeaderEffect::Reply { id, result }, cause);
-                }
+            LeaderEffect::Replan { id, job, request, cut } => match self.clone_job_record(&job) {
+                Ok(record) => self.spawn_planning_task(id, background::plan_rescale(id, record, request, cut)),
+                Err(error) => self.execute_effect(LeaderEffect::Reply { id, result: Err(error) }, cause),
             },
             LeaderEffect::Replace { id, job, request, manifest, cut } => {
                 let stores = self.stores.clone();
-                let place = self.place(&job);
-                let division = self.division(cut);
-                let meta = self.core.meta().jobs.get(&job).cloned();
-                self.answer_or(id, async move {
-                    let meta = meta.ok_or_else(|| Error::new(ErrorCode::NotFound, "the job no longer exists"))?;
-                    background::replace(id, stores, place?, meta, request, manifest, division).await
+                let location = self.checkpoint_location(&job);
+                let split_context = self.build_split_context(cut);
+                let record = self.clone_job_record(&job);
+
+                self.spawn_planning_task(id, async move {
+                    let record = record?;
+                    background::plan_replacement(id, stores, location?, record, request, manifest, split_context).await
                 });
             }
             LeaderEffect::Explain { id, request, cut } => {
-                let division = self.division(cut);
-                self.answer(id, async move { background::explain(request, division).await });
+                let split_context = self.build_split_context(cut);
+                self.spawn_reply_task(id, background::explain(request, split_context));
             }
-            LeaderEffect::Describe { id, place } => {
-                let stores = self.stores.clone();
-                let job = match &place {
-                    DescribeTarget::Checkpoint(_, job) => Some(self.place(job)),
+            LeaderEffect::Describe { id, place: target } => {
+                let location = match &target {
+                    DescribeTarget::Checkpoint(_, job) => Some(self.checkpoint_location(job)),
                     DescribeTarget::Savepoint(..) => None,
                 };
-                let caller = self.replies.get(&id).map(|waiting| waiting.caller.clone());
-                let seen = |name: &str| caller.as_ref().is_some_and(|caller| caller.sees(name));
-                let jobs = self.core.meta().jobs.iter().filter(|(_, job)| seen(&job.name));
-                let names = jobs.map(|(id, job)| (id.clone(), job.name.clone())).collect();
-                self.answer(id, async move { background::describe(stores, place, job, names).await });
+                let job_names = self.list_job_names_visible_to_caller(id);
+                self.spawn_reply_task(
+                    id,
+                    background::describe_stored_state(self.stores.clone(), target, location, job_names),
+                );
             }
         }
     }
 
-    pub(super) fn division(&self, cut: Option<JobPartSpec>) -> Option<TierSplitContext> {
-        let meta = self.core.meta();
-        let before = |cut: &JobPartSpec| meta.held(&JobId(cut.job.clone())).cloned();
-        let planner = self.planner.clone();
-        cut.map(|cut| TierSplitContext { before: before(&cut), sites: self.core.known_sites(), cut, planner })
+    fn spawn_manifest_write(&self, job: JobId, manifest: Arc<Manifest>) {
+        let stores = self.stores.clone();
+        let location = self.checkpoint_location(&job);
+        let injects_epoch_reuse = self.options.config.reuse_epoch;
+
+        self.spawn_event_task(async move {
+            let epoch = manifest.epoch;
+            let result = async { stores.put(location?, &manifest).await }.await;
+            if injects_epoch_reuse {
+                // For the test that injects the `reuse_epoch` bug: pause between writing a checkpoint manifest
+                // and recording it in the replicated log, so that the test's crashes hit this gap often enough.
+                tokio::time::sleep(std::time::Duration::from_millis(30)).await;
+            }
+            LeaderEvent::Stored { job, epoch, result }
+        });
+    }
+
+    fn spawn_manifest_read(&self, job: JobId, epoch: Epoch) {
+        let stores = self.stores.clone();
+        let location = self.checkpoint_location(&job);
+
+        self.spawn_event_task(async move {
+            let result = async { stores.manifest(&job, location?, epoch).await.map(Arc::new) }.await;
+            LeaderEvent::Loaded { job, epoch, result }
+        });
+    }
+
+    fn spawn_manifest_abandonment(&self, job: JobId, recorded: Epoch, upto: Epoch) {
+        let stores = self.stores.clone();
+        let location = self.checkpoint_location(&job);
+
+        self.spawn_event_task(async move {
+            let result = async { stores.abandon_manifests(&job, location?, recorded, upto).await }.await;
+            LeaderEvent::Abandoned { job, upto, result }
+        });
+    }
+
+    fn spawn_garbage_collection(&self, job: JobId, retained: Vec<Epoch>, last_completed: Option<Epoch>) {
+        let stores = self.stores.clone();
+        let location = self.checkpoint_location(&job);
+
+        self.spawn_event_task(async move {
+            let result = async { stores.sweep(&job, location?, &retained, last_completed).await }.await;
+            if let Err(error) = &result {
+                tracing::warn!(job = %job, %error, "old checkpoints are not cleaned up yet");
+            }
+            LeaderEvent::Swept { job, result }
+        });
+    }
+
+    fn spawn_savepoint_copy(&self, savepoint: String, job: JobId, epoch: Epoch, path: String) {
+        let stores = self.stores.clone();
+        let location = self.checkpoint_location(&job);
+        let metadata = self.core.meta().jobs.get(&job).map(|record| SavepointMetadata {
+            job_name: record.name.clone(),
+            sql: record.sql.clone(),
+            created_at_ms: self.core.meta().savepoints.get(&savepoint).map_or(0, |record| record.created_at_ms),
+        });
+
+        self.spawn_event_task(async move {
+            let result = async { stores.copy_savepoint(&job, location?, epoch, &path, metadata).await }.await;
+            LeaderEvent::Copied { savepoint, result }
+        });
+    }
+
+    fn spawn_savepoint_deletion(&self, id: RequestId, savepoint: String, path: String) {
+        let stores = self.stores.clone();
+        let job = self.core.meta().savepoints.get(&savepoint).map(|savepoint| savepoint.job.clone());
+        let options =
+            job.and_then(|job| self.checkpoint_location(&job).ok()).map(|location| location.options().clone());
+
+        self.spawn_event_task(async move {
+            let result = stores.dispose(&path, &options.unwrap_or_default()).await;
+            LeaderEvent::Disposed { id, savepoint, result }
+        });
+    }
+
+    fn clone_job_record(&self, job: &JobId) -> Result<JobRecord, Error> {
+        self.core
+            .meta()
+            .jobs
+            .get(job)
+            .cloned()
+            .ok_or_else(|| Error::new(ErrorCode::NotFound, "the job no longer exists"))
+    }
+
+    fn list_job_names_visible_to_caller(&self, request_id: RequestId) -> BTreeMap<JobId, String> {
+        let Some(caller) = self.find_caller(request_id) else { return BTreeMap::new() };
+        self.core
+            .meta()
+            .jobs
+            .iter()
+            .filter(|(_, job)| caller.sees(&job.name))
+            .map(|(id, job)| (id.clone(), job.name.clone()))
+            .collect()
+    }
+
+    fn build_split_context(&self, cut: Option<JobPartSpec>) -> Option<TierSplitContext> {
+        let cut = cut?;
+        let predecessor = self.core.meta().held(&JobId(cut.job.clone())).cloned();
+        Some(TierSplitContext {
+            before: predecessor,
+            sites: self.core.known_sites(),
+            cut,
+            planner: self.planner.clone(),
+        })
     }
 
     /// Runs `work` in a background task and feeds its result back to the loop as an event.
-    pub(super) fn beside(&self, work: impl Future<Output = LeaderEvent> + Send + 'static) {
-        let results = self.results.0.clone();
+    fn spawn_event_task(&self, work: impl Future<Output = LeaderEvent> + Send + 'static) {
+        let results = self.result_sender.clone();
         tokio::spawn(async move {
             // A send error means that the loop has ended and the process is exiting.
             let _ = results.send(work.await).await;
         });
     }
 
-    /// Runs `work` in a background task. On success its event goes to the leader's event loop; an error goes to the API caller.
-    pub(super) fn answer_or(
+    /// Runs `planning` in a background task. Its event goes to the loop; an error goes to the API caller.
+    fn spawn_planning_task(
         &mut self,
         id: RequestId,
-        work: impl Future<Output = Result<LeaderEvent, Error>> + Send + 'static,
+        planning: impl Future<Output = Result<LeaderEvent, Error>> + Send + 'static,
     ) {
-        let results = self.results.0.clone();
-        let (reply, answer) = oneshot::channel();
+        let results = self.result_sender.clone();
         if id == RequestId::INTERNAL {
             tokio::spawn(async move {
-                match work.await {
+                match planning.await {
                     // A send error means that the loop has ended and the process is exiting.
                     Ok(event) => drop(results.send(event).await),
-                    Err(error) => {
-                        tracing::warn!(%error, "cannot replan a job for the autoscaler, or for a site that has connected")
-                    }
+                    Err(error) => tracing::warn!(
+                        %error,
+                        "cannot replan a job for the autoscaler, or for a site that has connected"
+                    ),
                 }
             });
             return;
         }
 
-        let Some(waiting) = self.replies.get_mut(&id) else { return };
-        let caller = std::mem::replace(&mut waiting.reply, reply);
-        waiting.is_planned = true;
+        // The task takes over the caller's channel, and forwards the leader's response if planning succeeds.
+        let Some(call) = self.replies.get_mut(&id) else { return };
+        let (reply_to_task, leader_response) = oneshot::channel();
+        let reply_to_caller = std::mem::replace(&mut call.reply, reply_to_task);
+        call.is_planned = true;
+
         tokio::spawn(async move {
-            match work.await {
+            let response = match planning.await {
                 Ok(event) => {
                     let _ = results.send(event).await;
-                    let _ = match answer.await {
-                        Ok(result) => caller.send(result),
-                        Err(_) => {
-                            caller.send(Err(Error::new(ErrorCode::Unavailable, "the coordinator is shutting down")))
-                        }
-                    };
+                    leader_response.await.unwrap_or_else(|_| Err(shutting_down_error()))
                 }
-                Err(error) => drop(caller.send(Err(error))),
-            }
+                Err(error) => Err(error),
+            };
+            let _ = reply_to_caller.send(response);
         });
     }
 
     /// Runs `work` in a background task and sends its result to the caller.
-    pub(super) fn answer(
+    fn spawn_reply_task(
         &mut self,
         id: RequestId,
         work: impl Future<Output = Result<LeaderResponse, Error>> + Send + 'static,
     ) {
-        let Some(waiting) = self.replies.remove(&id) else { return };
+        let Some(call) = self.replies.remove(&id) else { return };
         tokio::spawn(async move {
-            let _ = waiting.reply.send(work.await);
+            let _ = call.reply.send(work.await);
         });
     }
 }

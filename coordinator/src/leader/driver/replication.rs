@@ -4,9 +4,8 @@
 //! when it arrived (Raft's ReadIndex). Requests that arrive during one confirmation share the next. The loop also asks
 //! for a confirmation every second, and steps down if none comes, because a hung or full disk blocks Raft itself.
 
-use super::{LeaderLoop, MAILBOX, RESULTS, answers};
-use crate::leader::core::{LeaderEffect, LeaderEvent, not_leader};
-use crate::leader::mailbox::LeaderRequest;
+use super::{LeaderLoop, MAILBOX_CAPACITY, RESULTS_CAPACITY, answers};
+use crate::leader::core::{LeaderEffect, LeaderEvent, RequestId, not_leader};
 use crate::leader::stores::CheckpointStores;
 use crate::log::LogMembers;
 use crate::meta::MetaCommand;
@@ -34,19 +33,23 @@ pub struct ReplicaView {
 #[derive(Default)]
 pub(super) struct Confirmations {
     round: u64,
+    #[deprecated(note = "RENAME asked_ms round_started_ms")]
     asked_ms: u64,
     /// The requests of the unanswered round. None if there is no such round.
+    #[deprecated(note = "RENAME asked current_round_requests")]
     asked: Option<Vec<LeaderEvent>>,
+    #[deprecated(note = "RENAME later next_round_requests")]
     later: Vec<LeaderEvent>,
 }
 
 impl Confirmations {
     pub(super) fn is_full(&self) -> bool {
-        self.later.len() >= MAILBOX
+        self.later.len() >= MAILBOX_CAPACITY
     }
 }
 
 impl LeaderLoop {
+    #[deprecated(note = "RENAME view subscribe_to_replica_view")]
     pub fn view(&mut self) -> watch::Receiver<ReplicaView> {
         self.view.get_or_insert_default().subscribe()
     }
@@ -57,80 +60,98 @@ impl LeaderLoop {
     }
 
     /// Publishes the replicated state, and makes the Raft group follow its coordinators.
-    pub(super) fn publish_view(&mut self) {
+    pub(super) fn publish_replica_view(&mut self) {
         let Some(view) = &self.view else { return };
         let meta = self.core.meta();
-        let is_new = view.borrow().leading != self.term || *view.borrow().group != meta.group;
+        let has_term_or_group_changed = view.borrow().leading != self.term || *view.borrow().group != meta.group;
+
         view.send_modify(|view| {
-            (view.leading, view.changes) = (self.term, view.changes + 1);
+            view.leading = self.term;
+            view.changes += 1;
             view.authority.clone_from(&meta.access.authority);
-            if is_new {
+            if has_term_or_group_changed {
                 view.group = Arc::new(meta.group.clone());
             }
         });
 
-        if let (Some(term), Some(log), true) = (self.term, self.log.replicated(), is_new) {
-            let [voters, learners] =
-                [CoordinatorRole::Voter, CoordinatorRole::Learner].map(|role| meta.group.nodes(role));
+        if has_term_or_group_changed
+            && let Some(term) = self.term
+            && let Some(log) = self.log.as_replicated_log()
+        {
+            let voters = meta.group.nodes(CoordinatorRole::Voter);
+            let learners = meta.group.nodes(CoordinatorRole::Learner);
             log.reconfigure(term, LogMembers { voters, learners });
         }
     }
 
     /// Handles a request once leadership is confirmed.
-    pub(super) fn admit(&mut self, request: LeaderEvent, now: u64) {
+    pub(super) fn queue_request_until_confirmed(&mut self, request: LeaderEvent, now: u64) {
         self.confirmations.later.push(request);
-        self.confirm(now);
+        self.advance_leadership_confirmation(now);
     }
 
     /// Starts a confirmation if one is needed, or steps down if the last one is overdue.
-    pub(super) fn confirm(&mut self, now: u64) {
-        let waiting = &mut self.confirmations;
-        let log = self.log.replicated().filter(|log| !log.is_sole_voter() || waiting.asked.is_some());
-        let (Some(term), Some(log)) = (self.term, log) else {
-            return std::mem::take(&mut waiting.later).into_iter().for_each(|request| self.serve(request));
+    pub(super) fn advance_leadership_confirmation(&mut self, now: u64) {
+        let confirmations = &mut self.confirmations;
+        let is_round_open = confirmations.asked.is_some();
+        let confirming_log = self.log.as_replicated_log().filter(|log| !log.is_sole_voter() || is_round_open);
+        let (Some(term), Some(log)) = (self.term, confirming_log) else {
+            // A follower has nothing to confirm, and a sole voter is its own majority.
+            for request in std::mem::take(&mut confirmations.later) {
+                self.serve_request_once(request);
+            }
+            return;
         };
 
-        let waited_ms = now.saturating_sub(waiting.asked_ms);
-        if waiting.asked.is_some() && waited_ms > CONFIRM_TIMEOUT_MS {
+        let waited_ms = now.saturating_sub(confirmations.asked_ms);
+        if is_round_open && waited_ms > CONFIRM_TIMEOUT_MS {
             tracing::warn!("the replicated log has not confirmed this coordinator's leadership for {waited_ms} ms");
             log.resign(term);
             self.step_down();
-        } else if waiting.asked.is_none() && (!waiting.later.is_empty() || waited_ms >= CONFIRM_EVERY_MS) {
-            (waiting.round, waiting.asked_ms) = (waiting.round + 1, now);
-            waiting.asked = Some(std::mem::take(&mut waiting.later));
-            log.confirm(term, waiting.round);
+        } else if !is_round_open && (!confirmations.later.is_empty() || waited_ms >= CONFIRM_EVERY_MS) {
+            confirmations.round += 1;
+            confirmations.asked_ms = now;
+            confirmations.asked = Some(std::mem::take(&mut confirmations.later));
+            log.confirm(term, confirmations.round);
         }
     }
 
-    pub(super) fn confirmed(&mut self, round: u64) {
-        let is_current = round == self.confirmations.round;
-        let requests = self.confirmations.asked.take_if(|_| is_current);
-        requests.into_iter().flatten().for_each(|request| self.serve(request));
-        self.confirm((self.options.clock)());
+    pub(super) fn serve_confirmed_requests(&mut self, round: u64) {
+        if round == self.confirmations.round
+            && let Some(requests) = self.confirmations.asked.take()
+        {
+            for request in requests {
+                self.serve_request_once(request);
+            }
+        }
+        self.advance_leadership_confirmation((self.options.clock)());
     }
 
     /// Handles a request, unless it repeats one that has taken effect or still may.
-    fn serve(&mut self, event: LeaderEvent) {
+    fn serve_request_once(&mut self, event: LeaderEvent) {
         let LeaderEvent::Request { id, request } = &event else { return self.step(event) };
         let id = *id;
         let key = self.replies.get(&id).map(|call| call.caller.idempotency_key.clone()).unwrap_or_default();
 
         // One call may make several requests, such as a lookup before its change.
-        if key.is_empty() || self.term.is_none() || !is_change(request) {
+        if key.is_empty() || self.term.is_none() || !request.needs_deduplication() {
             return self.step(event);
         }
 
-        let is_twin = |(other, call): (&_, &super::PendingCall)| *other < id && call.caller.idempotency_key == key;
-        let result = match self.core.meta().answers.get(&key).and_then(answers::load) {
+        let result = match self.core.meta().answers.get(&key).and_then(answers::decode_stored_answer) {
             Some(response) => Ok(response),
             // Clients retry after this error code.
-            None if self.replies.iter().any(is_twin) => Err(Error::new(
+            None if self.has_earlier_attempt_pending(id, &key) => Err(Error::new(
                 ErrorCode::NotLeader,
                 "an earlier attempt of this request is still in progress; try again",
             )),
             None => return self.step(event),
         };
-        self.execute(LeaderEffect::Reply { id, result }, None);
+        self.execute_effect(LeaderEffect::Reply { id, result }, None);
+    }
+
+    fn has_earlier_attempt_pending(&self, id: RequestId, idempotency_key: &str) -> bool {
+        self.replies.iter().any(|(other_id, call)| *other_id < id && call.caller.idempotency_key == idempotency_key)
     }
 
     /// Ends this process's leadership. Results of background work of this term are discarded.
@@ -143,36 +164,18 @@ impl LeaderLoop {
         self.unproposed.clear();
         self.step(LeaderEvent::Follower);
         self.sessions.clear();
-        self.results = mpsc::channel(RESULTS);
+        (self.result_sender, self.result_receiver) = mpsc::channel(RESULTS_CAPACITY);
         self.confirmations = Confirmations { round: self.confirmations.round, ..Confirmations::default() };
         for (_, call) in self.replies.drain() {
             // The caller may have disconnected.
             let _ = call.reply.send(Err(if call.may_have_effect { Error::outcome_unknown() } else { not_leader() }));
         }
-        self.publish_view();
+        self.publish_replica_view();
     }
 }
 
-fn is_change(request: &LeaderRequest) -> bool {
-    use LeaderRequest::*;
-    matches!(
-        request,
-        Submit(_)
-            | Preview(_)
-            | StopJob(_)
-            | CancelJob(_)
-            | RescaleJob(_)
-            | CreateSavepoint(_)
-            | DisposeSavepoint(_)
-            | CordonWorker(_)
-            | DrainWorker(_)
-            | DeleteWorker(_)
-            | DeleteSite(_)
-    )
-}
-
 /// Whether a command is the routine progress of a running job, which is not worth publishing.
-pub(super) fn is_routine(command: &MetaCommand) -> bool {
+pub(super) fn is_routine_job_progress(command: &MetaCommand) -> bool {
     use MetaCommand::{Complete, Note, Reserve, Retire, Totals};
     matches!(command, Complete { .. } | Reserve { .. } | Retire { .. } | Note { .. } | Totals { .. })
 }

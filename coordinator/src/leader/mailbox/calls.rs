@@ -176,6 +176,27 @@ pub enum LeaderRequest {
     },
 }
 
+impl LeaderRequest {
+    /// Whether the request is a change that must take effect only once when a client retries it.
+    pub(in crate::leader) fn needs_deduplication(&self) -> bool {
+        use LeaderRequest::*;
+        matches!(
+            self,
+            Submit(_)
+                | Preview(_)
+                | StopJob(_)
+                | CancelJob(_)
+                | RescaleJob(_)
+                | CreateSavepoint(_)
+                | DisposeSavepoint(_)
+                | CordonWorker(_)
+                | DrainWorker(_)
+                | DeleteWorker(_)
+                | DeleteSite(_)
+        )
+    }
+}
+
 impl From<ManagementRequest> for LeaderRequest {
     fn from(request: ManagementRequest) -> LeaderRequest {
         LeaderRequest::Manage(Box::new(request))

@@ -15,13 +15,14 @@ pub type SiteJobListUpdate = Result<SiteWanted, Error>;
 
 impl SiteChannel {
     pub fn new() -> (SiteChannel, watch::Receiver<SiteJobListUpdate>) {
-        let (sender, told) = watch::channel(Ok(SiteWanted::default()));
-        (SiteChannel(Arc::new(sender)), told)
+        let (sender, receiver) = watch::channel(Ok(SiteWanted::default()));
+        (SiteChannel(Arc::new(sender)), receiver)
     }
 
     /// Sends an edge site a new job list without blocking. A slow site reads only the latest list.
-    pub fn tell(&self, told: SiteJobListUpdate) {
-        drop(self.0.send_replace(told)); // discard the previous value
+    #[deprecated(note = "RENAME tell send_job_list")]
+    pub fn tell(&self, update: SiteJobListUpdate) {
+        drop(self.0.send_replace(update)); // discard the previous value
     }
 }
 

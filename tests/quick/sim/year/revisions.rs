@@ -95,7 +95,7 @@ pub fn submit(
     now: u64,
 ) -> Result<LeaderEvent, Error> {
     let (stores, caller) = (Arc::new(CheckpointStores::new(1)), Arc::new(ApiCaller::local("a person")));
-    wait(texts::submit(id, stores, request, job, state, now, caller, (division(meta, cut), None)))
+    wait(texts::plan_submission(id, stores, request, job, state, now, caller, (division(meta, cut), None)))
 }
 
 pub fn replace(
@@ -108,7 +108,7 @@ pub fn replace(
 ) -> Result<LeaderEvent, Error> {
     let job = meta.jobs.get(job).cloned().ok_or_else(|| Error::new(ErrorCode::NotFound, "the job has gone"))?;
     let (stores, place) = (Arc::new(CheckpointStores::new(1)), CheckpointLocation::of(STATE, &job.plan)?);
-    wait(texts::replace(id, stores, place, job, request, manifest, division(meta, cut)))
+    wait(texts::plan_replacement(id, stores, place, job, request, manifest, division(meta, cut)))
 }
 
 /// The labels of a site in `region`.

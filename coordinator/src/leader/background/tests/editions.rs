@@ -14,7 +14,7 @@ async fn job_of_an_earlier_edition_keeps_its_operators() {
     assert_ne!(counts(&first), counts(&newest));
     let job = JobRecord { sql: sql.clone(), plan: first.encode(), overrides: BTreeMap::new(), ..job().await };
     let rescale = RescaleJobRequest { parallelism: Some(4), ..RescaleJobRequest::default() };
-    let change = match replan(RequestId(1), job.clone(), rescale, None).await.expect("it plans") {
+    let change = match plan_rescale(RequestId(1), job.clone(), rescale, None).await.expect("it plans") {
         LeaderEvent::Replanned { change, .. } => change,
         other => panic!("{other:?}"),
     };
@@ -40,12 +40,18 @@ async fn job_whose_join_feeds_a_guard_and_a_sink_keeps_its_edition() {
     assert!(second.operators.len() < newest.operators.len());
     for (edition, ran) in [(PlannerEdition::Second, &second), (PlannerEdition::default(), &newest)] {
         let job = JobRecord { sql: sql.into(), plan: ran.encode(), ..job().await };
-        assert_eq!(PlanInput::dated(&job, None, PlannerBackend::Here).await.expect("it plans").edition, edition);
+        assert_eq!(
+            PlanInput::from_job_with_matching_edition(&job, None, PlannerBackend::Here)
+                .await
+                .expect("it plans")
+                .edition,
+            edition
+        );
         let mut manifest = checkpoint(&job).as_ref().clone();
         let is_join = |id| ran.operator(id).is_some_and(|op| op.kind.has_state());
         manifest.operators.iter_mut().filter(|op| !is_join(op.id)).for_each(|op| op.subtasks.clear());
         let mut submitted = input(PlannerEdition::default());
-        submitted.date_by_savepoint(&PlanOptions::default(), &manifest).await.expect("it plans");
+        submitted.select_edition_for_savepoint(&PlanOptions::default(), &manifest).await.expect("it plans");
         assert_eq!(submitted.edition, edition);
         let mut resumed = Plan { earlier: vec![second.clone()], ..newest.clone() };
         crate::manifests::job::date_back(&mut resumed, &manifest);
