@@ -10,6 +10,7 @@ mod tests;
 
 use crate::remote::Client;
 use crate::show::tiers::is_ready;
+use ef_proto::status::CoordinatorStatus;
 use ef_proto::wire::generated::control::{ListCoordinatorsRequest, ListWorkersRequest};
 use ef_store::FileLock;
 use process::ClusterProcess;
@@ -224,7 +225,10 @@ async fn coordinators_ready(url: &str, count: usize) -> Result<(), String> {
     let client = Client::connect(url, false).map_err(|e| e.message)?;
     let looked = client.until(Some(START_LIMIT), async |client| {
         let listed = client.list_coordinators(ListCoordinatorsRequest {}).await?.coordinators;
-        let voters = listed.iter().filter(|it| it.role != "LEARNER" && it.state == "READY").count();
+        let voters = listed
+            .iter()
+            .filter(|it| it.role != "LEARNER" && CoordinatorStatus::parse(&it.state) == CoordinatorStatus::Ready)
+            .count();
         Ok(if voters >= count { Break(voters) } else { Continue(voters) })
     });
     match looked.await.map_err(|e| e.message)? {

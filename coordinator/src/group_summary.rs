@@ -1,15 +1,16 @@
 //! What this coordinator knows about the cluster's coordinators, for the API layer. `group` keeps it current.
 
+use ef_proto::status::CoordinatorStatus;
 use ef_proto::wire::generated::control::{CoordinatorHealth, ListCoordinatorsResponse};
 
 /// The values of a listed coordinator's `role` and `state`.
 pub const LEADER: &str = "LEADER";
 pub const FOLLOWER: &str = "FOLLOWER";
 pub const LEARNER: &str = "LEARNER";
-pub const READY: &str = "READY";
-pub const CATCHING_UP: &str = "CATCHING_UP";
-pub const UNREACHABLE: &str = "UNREACHABLE";
-pub const UNHEALTHY: &str = "UNHEALTHY";
+pub const READY: &str = CoordinatorStatus::Ready.name();
+pub const CATCHING_UP: &str = CoordinatorStatus::CatchingUp.name();
+pub const UNREACHABLE: &str = CoordinatorStatus::Unreachable.name();
+pub const UNHEALTHY: &str = CoordinatorStatus::Unhealthy.name();
 
 /// After this many failed polls in a row, a coordinator counts as cut off from the state store.
 pub const STORE_FAILURES_MAX: u32 = 2;

@@ -11,13 +11,15 @@ use std::collections::BTreeMap;
 
 /// The stages of a site in an upgrade.
 pub mod stage {
-    pub const PENDING: &str = "PENDING";
-    pub const ADMITTED: &str = "ADMITTED";
-    pub const DOWNLOADING: &str = "DOWNLOADING";
-    pub const TRIAL: &str = "TRIAL";
-    pub const DONE: &str = "DONE";
-    pub const DEFERRED: &str = "DEFERRED";
-    pub const FAILED: &str = "FAILED";
+    use ef_proto::status::SiteUpgradeStatus;
+
+    pub const PENDING: &str = SiteUpgradeStatus::Pending.name();
+    pub const ADMITTED: &str = SiteUpgradeStatus::Admitted.name();
+    pub const DOWNLOADING: &str = SiteUpgradeStatus::Downloading.name();
+    pub const TRIAL: &str = SiteUpgradeStatus::Trial.name();
+    pub const DONE: &str = SiteUpgradeStatus::Done.name();
+    pub const DEFERRED: &str = SiteUpgradeStatus::Deferred.name();
+    pub const FAILED: &str = SiteUpgradeStatus::Failed.name();
 }
 
 /// What the leader knows about a site now.

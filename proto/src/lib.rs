@@ -28,6 +28,7 @@ pub mod schema;
 pub mod secret;
 pub mod state_loss;
 pub mod state_transfer;
+pub mod status;
 pub mod wire;
 pub mod zone;
 

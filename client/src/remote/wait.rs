@@ -3,6 +3,7 @@
 
 use super::{Client, PAUSE_MIN, longer};
 use ef_proto::error::{Error, ErrorCode};
+use ef_proto::status::SavepointStatus;
 use ef_proto::wire::generated::control::{Job, JobRequest, Savepoint, SavepointRequest};
 use std::ops::ControlFlow::{self, Break, Continue};
 use std::time::Duration;
@@ -75,7 +76,7 @@ impl Client {
                 .job
                 .ok_or_else(|| Error::corrupt(format!("the description of job `{id}` has no `job` field")))?;
             id.clone_from(&job.id);
-            let there = states.contains(&job.state.as_str()) || super::ENDED.contains(&job.state.as_str());
+            let there = states.contains(&job.state.as_str()) || job.status().has_ended();
             Ok(if there { Break(job) } else { Continue(job) })
         })
         .await
@@ -85,7 +86,7 @@ impl Client {
     pub async fn wait_savepoint(&self, id: &str, limit: Option<Duration>) -> Result<Waited<Savepoint>, Error> {
         self.until(limit, async |client| {
             let savepoint = client.get_savepoint(SavepointRequest { savepoint: id.into() }).await?;
-            Ok(if savepoint.state == "IN_PROGRESS" { Continue(savepoint) } else { Break(savepoint) })
+            Ok(if savepoint.status() == SavepointStatus::InProgress { Continue(savepoint) } else { Break(savepoint) })
         })
         .await
     }

@@ -3,6 +3,7 @@
 use super::describe::DescriptionBuilder;
 use super::human::{self, NOTHING, age, or_nothing, since, timestamp};
 use super::table::{Cell, Table, fixed, moving};
+use ef_proto::status::CredentialStatus;
 use ef_proto::wire::generated::access::{Authority, Caller, Member, Token};
 use ef_proto::wire::generated::control::Coordinator;
 use serde_json::Value;
@@ -27,7 +28,7 @@ fn left(now_ms: u64, expires_at_ms: u64) -> String {
 pub fn tokens(tokens: &[Token], now_ms: u64, wide: bool) -> Table {
     table(tokens, 7, wide, |token| {
         let uses = match token.uses_left {
-            0 if token.state != "USED" => "any".into(),
+            0 if token.status() != CredentialStatus::Used => "any".into(),
             left => (token.used + left).to_string(),
         };
 

@@ -5,6 +5,7 @@ use super::human::{age, duration, or_nothing, size, timestamp};
 use super::table::{Table, fixed};
 use super::{sites, views};
 use ef_proto::counters::{Counter, CounterKind, CounterValues};
+use ef_proto::status::RevisionStatus;
 use ef_proto::wire::generated::control::{
     Job, JobDescription, JobEvent, Losses, Savepoint, SlowestTask, StateDescription, WorkerDescription,
 };
@@ -178,7 +179,7 @@ fn slowest_task(task: &SlowestTask) -> String {
 /// Formats the job's current revision, plus the state of the newest submitted revision if that one is not running.
 fn revision(job: &Job) -> String {
     match &job.replacement {
-        Some(last) if last.state != "RUNNING" => {
+        Some(last) if last.status() != RevisionStatus::Running => {
             let why = if last.reason.is_empty() { String::new() } else { format!(": {}", last.reason) };
             format!("{}; revision {} is {}{why}", job.revision, last.revision, last.state)
         }

@@ -8,13 +8,14 @@ use super::views;
 use ef_proto::backlog::{BacklogAccuracy, by_now, full_in_ms};
 use ef_proto::checkpoint::StateSummary;
 use ef_proto::counters::Counter;
+use ef_proto::status::{JobStatus, SiteStatus, SiteUpgradeStatus};
 use ef_proto::wire::generated::control::{Backlog, Site, SiteJob, SiteRelease, TableCopy};
 
 pub fn sites(sites: &[Site], now_ms: u64, wide: bool) -> Table {
     let has_releases = sites.iter().any(|site| site.release.is_some());
     Table::of(sites, |site| {
         let wanted = site.jobs.iter().filter(|job| job.wanted > 0);
-        let running = wanted.clone().filter(|job| job.state == "RUNNING");
+        let running = wanted.clone().filter(|job| job.status() == JobStatus::Running);
         let mut cells = vec![
             fixed("NAME", &site.name),
             fixed("TIER", &site.tier),
@@ -43,9 +44,10 @@ pub fn sites(sites: &[Site], now_ms: u64, wide: bool) -> Table {
 /// The release that a site runs, and an upgrade that it has not completed.
 fn release(site: &Site) -> [(&'static str, String); 2] {
     let SiteRelease { version, target, stage, reason, .. } = site.release.clone().unwrap_or_default();
-    let upgrade = match stage.as_str() {
-        "" | "DONE" => String::new(),
-        _ => format!("{target} {stage}{}{reason}", if reason.is_empty() { "" } else { ": " }),
+    let upgrade = if stage.is_empty() || SiteUpgradeStatus::parse(&stage) == SiteUpgradeStatus::Done {
+        String::new()
+    } else {
+        format!("{target} {stage}{}{reason}", if reason.is_empty() { "" } else { ": " })
     };
     [("RELEASE", or_nothing(&version)), ("UPGRADE", or_nothing(&upgrade))]
 }
@@ -126,12 +128,12 @@ fn open_windows(jobs: &[SiteJob]) -> Option<StateSummary> {
 /// Why a job assigned to the site is not running as it should, or makes no progress.
 fn reason(job: &SiteJob) -> Option<String> {
     let behind = job.revision != job.wanted;
-    let state = match job.state.as_str() {
-        "" => "not taken yet".into(),
-        "RUNNING" if behind => format!("runs revision {} of {}", job.revision, job.wanted),
-        "RUNNING" if job.reason.is_empty() => return None,
-        "RUNNING" => return Some(format!("{}: {}", job.name, job.reason)),
-        state => state.to_string(),
+    let state = match job.status() {
+        _ if job.state.is_empty() => "not taken yet".into(),
+        JobStatus::Running if behind => format!("runs revision {} of {}", job.revision, job.wanted),
+        JobStatus::Running if job.reason.is_empty() => return None,
+        JobStatus::Running => return Some(format!("{}: {}", job.name, job.reason)),
+        _ => job.state.clone(),
     };
     let why = if job.reason.is_empty() { String::new() } else { format!(", {}", job.reason) };
     Some(format!("{}: {state}{why}", job.name))
@@ -189,7 +191,7 @@ pub fn site(site: &Site, now_ms: u64) -> String {
 fn table_copy(site: &Site, job: &str, copy: &TableCopy, now_ms: u64) -> Vec<Cell> {
     let age = match copy.current_until_ms {
         _ if copy.checksum.is_empty() => "no copy yet".into(),
-        0 if site.state == "CONNECTED" => "current".into(),
+        0 if site.status() == SiteStatus::Connected => "current".into(),
         0 => since(now_ms, site.seen_at_ms),
         until_ms => since(now_ms, until_ms),
     };

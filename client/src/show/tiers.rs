@@ -1,6 +1,7 @@
 //! Summarizes the fleet's workers by tier.
 
 use ef_proto::placement;
+use ef_proto::status::WorkerStatus;
 use ef_proto::wire::generated::control::{Worker, WorkerDescription};
 use serde::Serialize;
 use std::collections::BTreeSet;
@@ -20,7 +21,7 @@ pub struct Tier {
 }
 
 pub fn is_ready(worker: &Worker) -> bool {
-    worker.state == "READY"
+    worker.status() == WorkerStatus::Ready
 }
 
 /// Tiers in order from device to cloud. Tiers without workers are omitted; tiers unknown to this version come last.

@@ -10,7 +10,7 @@ use ef_proto::wire::generated::control::{Job, TaskTime};
 /// Formats the jobs that have not ended as a table, busiest first. Why a job is stalled, and its rarer counters, are
 /// printed below the table, because more columns would not fit the terminal.
 pub fn jobs(jobs: &[Job], now_ms: u64) -> String {
-    let mut jobs: Vec<&Job> = jobs.iter().filter(|job| !crate::remote::ENDED.contains(&job.state.as_str())).collect();
+    let mut jobs: Vec<&Job> = jobs.iter().filter(|job| !job.status().has_ended()).collect();
     jobs.sort_by_key(|job| (std::cmp::Reverse(job.rows_in_per_second), job.id.clone()));
     let table = Table::of(jobs.iter().copied(), |job| {
         let counts = CounterValues::from(&job.counters);

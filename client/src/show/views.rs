@@ -4,6 +4,7 @@
 use super::human::{age, count, cpu, duration, or_nothing, since, size};
 use super::table::{Table, fixed, moving};
 use super::tiers::Tier;
+use ef_proto::status::{CheckpointStatus, JobStatus};
 use ef_proto::wire::generated::control::{
     Checkpoint, Job, OperatorStatus, Rescaled, Savepoint, StateMapping, TaskTime, Worker, WorkerTask,
 };
@@ -22,7 +23,7 @@ pub fn sites_running(job: &Job) -> String {
 pub fn jobs(jobs: &[Job], now_ms: u64, wide: bool) -> Table {
     let divided = jobs.iter().any(|job| job.sites > 0);
     // Show the REASON column even without `-o wide` if a job is stalled or has failed.
-    let shows_reason = jobs.iter().any(|job| !job.waits.is_empty() || job.state == "FAILED");
+    let shows_reason = jobs.iter().any(|job| !job.waits.is_empty() || job.status() == JobStatus::Failed);
     Table::of(jobs, |job| {
         let mut cells = vec![
             fixed("ID", &job.id),
@@ -63,7 +64,7 @@ pub fn jobs(jobs: &[Job], now_ms: u64, wide: bool) -> Table {
 /// Why a job is in its state. For a restarting or failed job this is the root cause of its last failure, which is more
 /// informative than the state's own reason. In all other states that root cause is outdated and is not shown.
 pub fn why(job: &Job) -> &str {
-    let fails = matches!(job.state.as_str(), "DEPLOYING" | "RESTARTING" | "FAILED");
+    let fails = matches!(job.status(), JobStatus::Deploying | JobStatus::Restarting | JobStatus::Failed);
     if fails && !job.cause.is_empty() { &job.cause } else { &job.reason }
 }
 
@@ -148,7 +149,7 @@ pub fn tiers(tiers: &[Tier], wide: bool) -> Table {
 
 pub fn checkpoints(checkpoints: &[Checkpoint], now_ms: u64, wide: bool) -> Table {
     Table::of(checkpoints, |checkpoint| {
-        let running = checkpoint.state == "IN_PROGRESS";
+        let running = checkpoint.status() == CheckpointStatus::InProgress;
         let mut cells = vec![
             fixed("EPOCH", checkpoint.epoch),
             fixed("STATE", &checkpoint.state),
@@ -176,7 +177,10 @@ pub fn savepoints(savepoints: &[Savepoint], now_ms: u64, wide: bool) -> Table {
             fixed("NAME", &savepoint.job_name),
             fixed("STATE", &savepoint.state),
             fixed("EPOCH", epoch(savepoint.epoch)),
-            fixed("SIZE", if savepoint.state == "IN_PROGRESS" { or_nothing("") } else { size(savepoint.bytes) }),
+            fixed(
+                "SIZE",
+                if savepoint.status() == CheckpointStatus::InProgress { or_nothing("") } else { size(savepoint.bytes) },
+            ),
             moving("AGE", since(now_ms, savepoint.created_at_ms)),
             fixed("PATH", or_nothing(&savepoint.path)),
         ];

@@ -10,6 +10,7 @@ use crate::security::{CoordinatorCertificates, seal_authority};
 use crate::workers::check_name;
 use ef_proto::error::{Error, ErrorCode};
 use ef_proto::placement::{Tier, check_site};
+use ef_proto::status::CredentialStatus;
 use ef_proto::wire::generated::access::access_server;
 use ef_proto::wire::generated::access::{self as wire, *};
 use ef_tls::{AccessToken as Text, ClusterKey, MemberRole, TokenSecret, check_public_key, fingerprint};
@@ -49,7 +50,8 @@ impl AccessService {
         let old = security.old_root()?.map(|root| root.to_string()).unwrap_or_default();
         let at_ms = security.now_ms();
         let members = handle.list_members(at_ms).await?;
-        let waits = |member: &wire::Member| !old.is_empty() && member.root == old && member.state == "VALID";
+        let waits =
+            |member: &wire::Member| !old.is_empty() && member.root == old && member.status() == CredentialStatus::Valid;
 
         Ok(Authority {
             cluster: security.cluster(),
@@ -244,8 +246,9 @@ impl access_server::Access for AccessService {
         if let Some(oldest) = self.security()?.oldest_root()?.filter(|_| !ends && !force) {
             let at_ms = self.security()?.now_ms();
             let members = handle.list_members(at_ms).await?;
-            let offline =
-                members.iter().filter(|member| member.root == oldest.to_string() && member.state != "REVOKED");
+            let offline = members
+                .iter()
+                .filter(|member| member.root == oldest.to_string() && member.status() != CredentialStatus::Revoked);
             let offline: Vec<&str> = offline.map(|member| member.name.as_str()).collect();
 
             if !offline.is_empty() {

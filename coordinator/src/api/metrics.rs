@@ -17,6 +17,7 @@ pub use health::HealthMetrics;
 use super::process::ProcessMetrics;
 use crate::stall;
 use ef_proto::counters::{Counter, CounterKind, CounterUnit, CounterValues};
+use ef_proto::status::{JobStatus, SiteStatus, WorkerStatus};
 use ef_proto::wire::generated::control::{
     Backlog, Checkpoint, CheckpointCounts, ClusterResponse, Job, OperatorStatus, Site, SlowestTask, Worker, WorkerPool,
 };
@@ -27,8 +28,17 @@ use std::fmt::{Display, Write};
 pub const CONTENT_TYPE: &str = "text/plain; version=0.0.4; charset=utf-8";
 
 /// All job states. Each is exported to Prometheus even if no job is in it, so that a query for it returns 0.
-const JOB_STATES: [&str; 9] =
-    ["PENDING", "DEPLOYING", "RUNNING", "RESTARTING", "STOPPING", "CANCELLING", "FINISHED", "CANCELLED", "FAILED"];
+const JOB_STATES: [JobStatus; 9] = [
+    JobStatus::Pending,
+    JobStatus::Deploying,
+    JobStatus::Running,
+    JobStatus::Restarting,
+    JobStatus::Stopping,
+    JobStatus::Cancelling,
+    JobStatus::Finished,
+    JobStatus::Cancelled,
+    JobStatus::Failed,
+];
 
 /// All values for one Prometheus scrape of the `/metrics` route.
 #[derive(Clone, Debug, Default)]
@@ -151,7 +161,7 @@ fn coordinator(page: &mut MetricsWriter, metric_values: &ClusterMetrics) {
 }
 
 fn jobs(page: &mut MetricsWriter, jobs: &[JobMetrics], now_ms: u64) {
-    let mut by_state: BTreeMap<&str, u64> = JOB_STATES.into_iter().map(|state| (state, 0)).collect();
+    let mut by_state: BTreeMap<&str, u64> = JOB_STATES.into_iter().map(|state| (state.name(), 0)).collect();
     for job in jobs {
         *by_state.entry(&job.job.state).or_default() += 1;
     }
@@ -323,7 +333,7 @@ fn workers(page: &mut MetricsWriter, workers: &[Worker]) {
     for worker in workers {
         *by_state.entry((worker.tier.as_str(), worker.state.as_str())).or_default() += 1;
         // The slots of a lost worker are not available.
-        if worker.state == "READY" {
+        if worker.status() == WorkerStatus::Ready {
             let (all, free) = slots.entry(&worker.tier).or_default();
             *all += u64::from(worker.slots);
             *free += u64::from(worker.slots_free);
@@ -358,7 +368,7 @@ fn workers(page: &mut MetricsWriter, workers: &[Worker]) {
     };
 
     family("up", "1 for a worker that is ready, 0 for one that is lost.", &|w| {
-        u64::from(w.state == "READY").to_string()
+        u64::from(w.status() == WorkerStatus::Ready).to_string()
     });
 
     family("cordoned", "1 for a worker that accepts no new tasks.", &|w| u64::from(w.cordoned).to_string());
@@ -372,7 +382,7 @@ fn workers(page: &mut MetricsWriter, workers: &[Worker]) {
 
 fn sites(page: &mut MetricsWriter, sites: &[Site], now_ms: u64) {
     // While a site is offline its descendants have no metrics, so that one outage raises one alert.
-    let sites = sites.iter().filter(|site| site.state != "UNKNOWN");
+    let sites = sites.iter().filter(|site| site.status() != SiteStatus::Unknown);
     let mut family = |name: &str, help: &str, value: &dyn Fn(&Site) -> String| {
         let name = format!("edgeflow_site_{name}");
         page.family(&name, "gauge", help);
@@ -383,7 +393,7 @@ fn sites(page: &mut MetricsWriter, sites: &[Site], now_ms: u64) {
 
     let backlogs = |site: &Site| -> Vec<Backlog> { site.jobs.iter().filter_map(|job| job.backlog).collect() };
     family("up", "1 for a site that is connected, 0 for one that is offline.", &|s| {
-        u64::from(s.state == "CONNECTED").to_string()
+        u64::from(s.status() == SiteStatus::Connected).to_string()
     });
 
     let help = "Rows buffered at the site that wait to be sent to this cluster, as last reported.";

@@ -9,7 +9,7 @@ use crate::launcher_state::{LauncherState, ReleaseTrial, TrialProgress, Unpacked
 use crate::stall::StallKind;
 use crate::upgrade_waves::stage;
 use ef_proto::error::{Error, ErrorCode};
-use ef_proto::job_state::{JobState, has_ended};
+use ef_proto::status::JobStatus;
 use ef_proto::wire::generated::control::site_management_client::SiteManagementClient;
 use ef_proto::wire::generated::control::*;
 use ef_tls::TrustedReleaseKeys;
@@ -183,7 +183,7 @@ impl Installer<'_> {
             let is_stuck = [StallKind::Disk, StallKind::Server, StallKind::Room, StallKind::Checkpoint]
                 .iter()
                 .any(|it| it.name() == job.waits);
-            job.state == JobState::Running.name() && job.workers > 0 && !is_stuck
+            job.status() == JobStatus::Running && job.workers > 0 && !is_stuck
         };
 
         let jobs = self.jobs().await?.into_iter().filter(can_checkpoint).map(|job| job.id).collect();
@@ -229,8 +229,9 @@ impl Installer<'_> {
         let mut lacks = None;
         for job in jobs.iter().filter(|job| trial.jobs.contains(&job.id)) {
             let has_checkpoint = job.last_checkpoint > *first.entry(job.id.clone()).or_insert(job.last_checkpoint);
-            let was_ended = job.state == "STOPPED" || (has_ended(&job.state) && job.state != JobState::Failed.name());
-            let is_working = has_checkpoint && job.state == JobState::Running.name();
+            let was_ended =
+                job.status() == JobStatus::Stopped || (job.status().has_ended() && job.status() != JobStatus::Failed);
+            let is_working = has_checkpoint && job.status() == JobStatus::Running;
             if !(is_working || was_ended) {
                 let request = TriggerCheckpointRequest { job: job.id.clone(), dry_run: false };
                 // A job that does not run yet refuses, and is asked again.

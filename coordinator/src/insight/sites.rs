@@ -4,6 +4,7 @@ use super::finding::{FindingSeverity, FindingSubject};
 use super::formatting::{percent, quoted, size, span};
 use crate::stall::StallKind;
 use ef_proto::backlog::{BacklogAccuracy, by_now, full_in_ms};
+use ef_proto::status::{JobStatus, SiteStatus};
 use ef_proto::wire::generated::control::{Finding, Site, SiteJob, SiteRow};
 
 /// An offline site's disk is reported as a problem when its space is estimated to run out within this time.
@@ -19,7 +20,7 @@ pub fn row(site: &Site, jobs: &[SiteJob], now_ms: u64) -> SiteRow {
     let (backlog, known) = by_now(site, jobs, now_ms);
     let wanted = || jobs.iter().filter(|job| job.wanted > 0);
     let reason = |job: &SiteJob| (!job.reason.is_empty()).then(|| format!("{}: {}", job.name, job.reason));
-    let is_offline = site.state == "AWAY";
+    let is_offline = site.status() == SiteStatus::Offline;
 
     SiteRow {
         name: site.name.clone(),
@@ -30,7 +31,7 @@ pub fn row(site: &Site, jobs: &[SiteJob], now_ms: u64) -> SiteRow {
         version: site.version.clone(),
         away_since_ms: if is_offline { site.seen_at_ms } else { 0 },
         jobs: wanted().count() as u32,
-        jobs_running: wanted().filter(|job| job.state == "RUNNING").count() as u32,
+        jobs_running: wanted().filter(|job| job.status() == JobStatus::Running).count() as u32,
         backlog: (known != BacklogAccuracy::Nothing && jobs.iter().any(|job| job.backlog.is_some())).then_some(backlog),
         is_estimated: known == BacklogAccuracy::About,
         full_at_ms: full_in_ms(site, jobs, site.seen_at_ms).map(|ms| site.seen_at_ms.saturating_add(ms)),
@@ -52,14 +53,14 @@ pub fn slow_clock_message(site: &str, time_ms: i64) -> String {
 pub fn finding(site: &Site, jobs: &[SiteJob], now_ms: u64) -> Option<Finding> {
     let name = &site.name;
     let subject = FindingSubject::named("site", &site.name);
-    let is_offline = site.state == "AWAY";
+    let is_offline = site.status() == SiteStatus::Offline;
     let describe = || format!("efctl describe site {}", quoted(name));
     let offline_for = || format!("Site `{name}` has been offline for {}", span(now_ms.saturating_sub(site.seen_at_ms)));
 
-    match site.state.as_str() {
+    match site.status() {
         // The finding about its parent explains this.
-        "UNKNOWN" => return None,
-        "SILENT" => {
+        SiteStatus::Unknown => return None,
+        SiteStatus::Silent => {
             let text =
                 format!("Site `{name}` has sent no heartbeat for {}.", span(now_ms.saturating_sub(site.seen_at_ms)));
             let remedy = "Check whether the site's process is frozen, or its link is down or overloaded.";
@@ -100,7 +101,9 @@ pub fn finding(site: &Site, jobs: &[SiteJob], now_ms: u64) -> Option<Finding> {
         return Some(subject.finds(FindingSeverity::Warning, "site_away", offline_for() + ".", remedy, &commands));
     }
 
-    let fails = |job: &&SiteJob| job.wanted > 0 && (job.state == "FAILED" || job.waits == StallKind::Failure.name());
+    let fails = |job: &&SiteJob| {
+        job.wanted > 0 && (job.status() == JobStatus::Failed || job.waits == StallKind::Failure.name())
+    };
     if let Some(job) = jobs.iter().find(fails) {
         let text = format!("Job `{}` fails at site `{name}`: {}", job.name, job.reason);
         let remedy = "Correct the rule, the site's labels or the job's SQL; the site then resumes automatically. With \
@@ -140,7 +143,7 @@ pub fn finding(site: &Site, jobs: &[SiteJob], now_ms: u64) -> Option<Finding> {
         ));
     }
 
-    (site.state == "CLONED").then(|| {
+    (site.status() == SiteStatus::Cloned).then(|| {
         let text = format!("Two machines connect as site `{name}`.");
         let remedy = "Give one of the two machines a different --site name and an empty data directory.";
         subject.finds(FindingSeverity::Warning, "site_cloned", text, remedy, &[describe()])

@@ -6,6 +6,7 @@
 use crate::access::UserRole;
 use ef_proto::error::{Error, ErrorCode};
 use ef_proto::placement::{Tier, fits};
+use ef_proto::status::CredentialStatus;
 use ef_tls::MemberRole;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
@@ -211,7 +212,7 @@ impl TokenRecord {
 
     /// Whether the token is unusable and old enough to be dropped from the list.
     fn is_over(&self, now_ms: u64) -> bool {
-        self.state(now_ms) != "VALID" && self.created_at_ms + TOKEN_SHOWN_MS < now_ms
+        self.state(now_ms) != CredentialStatus::Valid.name() && self.created_at_ms + TOKEN_SHOWN_MS < now_ms
     }
 
     pub fn is_used_up(&self) -> bool {
@@ -220,10 +221,10 @@ impl TokenRecord {
 
     pub fn state(&self, now_ms: u64) -> &'static str {
         match self {
-            TokenRecord { revoked: true, .. } => "REVOKED",
-            TokenRecord { expires_at_ms: 1.., .. } if self.expires_at_ms <= now_ms => "EXPIRED",
-            _ if self.is_used_up() => "USED",
-            _ => "VALID",
+            TokenRecord { revoked: true, .. } => CredentialStatus::Revoked.name(),
+            TokenRecord { expires_at_ms: 1.., .. } if self.expires_at_ms <= now_ms => CredentialStatus::Expired.name(),
+            _ if self.is_used_up() => CredentialStatus::Used.name(),
+            _ => CredentialStatus::Valid.name(),
         }
     }
 }

@@ -7,6 +7,7 @@ use super::{TierSplit, hex};
 use ef_proto::compact::CompactSort;
 use ef_proto::ids::{Epoch, OperatorId};
 use ef_proto::plan::Plan;
+use ef_proto::status::RevisionStatus;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 use std::mem::replace;
@@ -61,10 +62,10 @@ pub enum ReplacementStage {
 impl ReplacementStage {
     pub fn name(&self) -> &'static str {
         match self {
-            ReplacementStage::Waiting => "WAITING",
-            ReplacementStage::Starting => "STARTING",
-            ReplacementStage::Running => "RUNNING",
-            ReplacementStage::GivenUp(_) => "GIVEN_UP",
+            ReplacementStage::Waiting => RevisionStatus::Waiting.name(),
+            ReplacementStage::Starting => RevisionStatus::Starting.name(),
+            ReplacementStage::Running => RevisionStatus::Running.name(),
+            ReplacementStage::GivenUp(_) => RevisionStatus::Aborted.name(),
         }
     }
 }

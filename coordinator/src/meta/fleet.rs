@@ -11,10 +11,12 @@ const RELEASES_MAX: usize = 32;
 
 /// The states of an upgrade.
 pub mod upgrade_state {
-    pub const RUNNING: &str = "RUNNING";
-    pub const DONE: &str = "DONE";
-    pub const HALTED: &str = "HALTED";
-    pub const CANCELLED: &str = "CANCELLED";
+    use ef_proto::status::UpgradeStatus;
+
+    pub const RUNNING: &str = UpgradeStatus::Running.name();
+    pub const DONE: &str = UpgradeStatus::Done.name();
+    pub const HALTED: &str = UpgradeStatus::Halted.name();
+    pub const CANCELLED: &str = UpgradeStatus::Cancelled.name();
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]

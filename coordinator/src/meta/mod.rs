@@ -36,6 +36,7 @@ pub use sites::{DescendantSite, SitePartsMode, SiteRecord, TierSplit, everywhere
 use ef_proto::error::Error;
 use ef_proto::ids::{Epoch, JobId, WorkerId};
 use ef_proto::placement::Tier;
+use ef_proto::status::SavepointStatus;
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
@@ -124,10 +125,10 @@ pub enum SavepointState {
 impl SavepointState {
     pub fn name(self) -> &'static str {
         match self {
-            SavepointState::InProgress => "IN_PROGRESS",
-            SavepointState::Completed => "COMPLETED",
-            SavepointState::Failed => "FAILED",
-            SavepointState::Disposed => "DISPOSED",
+            SavepointState::InProgress => SavepointStatus::InProgress.name(),
+            SavepointState::Completed => SavepointStatus::Completed.name(),
+            SavepointState::Failed => SavepointStatus::Failed.name(),
+            SavepointState::Disposed => SavepointStatus::Disposed.name(),
         }
     }
 }

@@ -1,6 +1,7 @@
 //! What a site reports to its parent about its own descendants.
 
 use super::reconciler::SiteReportDetails;
+use ef_proto::status::SiteStatus;
 use ef_proto::wire::generated::control::{ListSitesResponse, Site, SiteBelow, SiteJob};
 use std::collections::BTreeSet;
 
@@ -17,7 +18,8 @@ pub(super) fn report(ListSitesResponse { mut sites, deleted }: ListSitesResponse
     let entries = |site: &Site| 1 + site.jobs.len();
 
     if sites.iter().map(entries).sum::<usize>() > ENTRIES_MAX {
-        let is_healthy = |site: &Site| site.state == "CONNECTED" && site.jobs.iter().all(|job| job.reason.is_empty());
+        let is_healthy =
+            |site: &Site| site.status() == SiteStatus::Connected && site.jobs.iter().all(|job| job.reason.is_empty());
         let (healthy, unhealthy): (Vec<Site>, Vec<Site>) = sites.into_iter().partition(is_healthy);
         let mut sum = 0;
         let fits = |site: &Site| {

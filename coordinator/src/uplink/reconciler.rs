@@ -9,11 +9,12 @@
 
 use ef_proto::error::{Error, ErrorCode};
 use ef_proto::ids::JobId;
+use ef_proto::rpc;
+use ef_proto::status::{JobStatus, RevisionStatus};
 use ef_proto::wire::generated::control::{
     Backlog, Job, Losses, Replacement, Site, SiteBelow, SiteJob, SiteRevision, SiteState, SiteText, SiteWanted,
     SitesBelow, SubmitRequest,
 };
-use ef_proto::{job_state, rpc};
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -186,11 +187,11 @@ fn above(job: &Job) -> &str {
 }
 
 fn has_ended(job: &Job) -> bool {
-    job_state::has_ended(&job.state)
+    job.status().has_ended()
 }
 
 fn leaves(job: &Job) -> bool {
-    matches!(job.state.as_str(), "CANCELLING" | "STOPPING")
+    matches!(job.status(), JobStatus::Cancelling | JobStatus::Stopping)
 }
 
 impl SiteReconciler {
@@ -324,7 +325,7 @@ impl SiteReconciler {
     /// Schedules a retry of new SQL from the parent that failed at this site and was rolled back, since the cause may
     /// be gone. SQL that was aborted because the job ended is not retried.
     fn look_for_return(&mut self, job: &Job, now_ms: u64) {
-        let is_rolled_back = |new: &&Replacement| new.state == "GIVEN_UP" && !has_ended(job);
+        let is_rolled_back = |new: &&Replacement| new.status() == RevisionStatus::Aborted && !has_ended(job);
         let Some(new) = job.replacement.as_ref().filter(is_rolled_back) else { return };
         let text = self.next.jobs.get_mut(above(job));
         if let Some(text) = text.filter(|text| text.here == job.id && text.number == new.revision) {
@@ -367,9 +368,9 @@ impl SiteReconciler {
         };
 
         // Cancel a job even if it is already stopping: it may be waiting for a parent that no longer accepts its rows.
-        let runs = |job: &Job| !has_ended(job) && job.state != "CANCELLING";
+        let runs = |job: &Job| !has_ended(job) && job.status() != JobStatus::Cancelling;
         if let Some(job) = jobs.iter_mut().find(|job| runs(job) && unwanted(job)) {
-            job.state = "CANCELLING".into();
+            job.state = JobStatus::Cancelling.name().into();
             return Some((SiteReconcilerAction::Cancel(job.id.clone()), PendingAction::Change));
         }
 
@@ -394,18 +395,19 @@ impl SiteReconciler {
             // A paused job resumes when the parent no longer wants it paused. If there is new SQL that can run here, it
             // resumes with that.
             let resumes = !text.hold && (!text.here.is_empty() || text.ends() || is_refused);
-            let state = here.state.as_str();
             let job = here.id.clone();
-            let (next, action) = match state {
-                "STOPPED" if resumes => ("PENDING", SiteReconcilerAction::Hold { job, hold: false }),
-                "STOPPED" => continue,
-                _ if text.hold => ("STOPPING", SiteReconcilerAction::Hold { job, hold: true }),
-                "RUNNING" if text.ends() => ("STOPPING", SiteReconcilerAction::Stop { job, drain: text.drain }),
+            let (next, action) = match here.status() {
+                JobStatus::Stopped if resumes => (JobStatus::Pending, SiteReconcilerAction::Hold { job, hold: false }),
+                JobStatus::Stopped => continue,
+                _ if text.hold => (JobStatus::Stopping, SiteReconcilerAction::Hold { job, hold: true }),
+                JobStatus::Running if text.ends() => {
+                    (JobStatus::Stopping, SiteReconcilerAction::Stop { job, drain: text.drain })
+                }
                 _ => continue,
             };
 
             // Assume that the job is in the requested state until the leader's next job list arrives.
-            here.state = next.into();
+            here.state = next.name().into();
             return Some((action, PendingAction::Change));
         }
         None
@@ -473,11 +475,11 @@ impl SiteReconciler {
         let state = match here {
             // Report the local job's state, which may still be that of its previous SQL revision.
             Some(here) if !(text.here.is_empty() && has_ended(here)) => here.state.as_str(),
-            _ if refused => "FAILED",
-            _ if text.hold => "STOPPED",
-            _ if text.here.is_empty() && !text.ends() => "PENDING",
+            _ if refused => JobStatus::Failed.name(),
+            _ if text.hold => JobStatus::Stopped.name(),
+            _ if text.here.is_empty() && !text.ends() => JobStatus::Pending.name(),
             // A job that the site's leader no longer lists ended long ago, so report it as finished.
-            _ => "FINISHED",
+            _ => JobStatus::Finished.name(),
         };
 
         let reason = match (failure, here) {

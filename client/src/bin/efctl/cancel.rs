@@ -5,6 +5,7 @@ use super::exit::Exit;
 use super::session::CliSession;
 use super::wait::{self, WaitArgs};
 use ef_client::show::human;
+use ef_proto::status::JobStatus;
 use ef_proto::wire::generated::control::{CancelJobRequest, CancelJobResponse};
 
 #[derive(clap::Args)]
@@ -31,10 +32,10 @@ pub async fn run(args: CancelArgs, session: &mut CliSession) -> Result<(), Exit>
     session.line(format_args!("job {job} cancelling{}", wait::dry(dry_run)))?;
     let Some(events) = events else { return Ok(()) };
     let ended = wait::job_end(session, &job, wait, events).await?;
-    match ended.state.as_str() {
-        "CANCELLED" => session.line(format_args!("job {} cancelled", wait::named(&ended))),
+    match ended.status() {
+        JobStatus::Cancelled => session.line(format_args!("job {} cancelled", wait::named(&ended))),
         // The job finished before the cancellation took effect.
-        "FINISHED" => {
+        JobStatus::Finished => {
             session.line(format_args!("job {} had finished already, so nothing was cancelled", wait::named(&ended)))
         }
         _ => Err(wait::not_as_wanted(&ended)),

@@ -3,9 +3,10 @@
 use super::exit::Exit;
 use super::session::CliSession;
 use super::wait::{self, WaitArgs};
-use ef_client::remote::{Client, ENDED};
+use ef_client::remote::Client;
 use ef_client::show::human;
 use ef_proto::error::Error;
+use ef_proto::status::CheckpointStatus;
 use ef_proto::wire::generated::control::{Checkpoint, JobRequest, TriggerCheckpointRequest};
 use std::ops::ControlFlow::{self, Break, Continue};
 
@@ -38,7 +39,7 @@ pub async fn run(args: CheckpointArgs, session: &mut CliSession) -> Result<(), E
     let checkpoint = checkpoint
         .ok_or_else(|| Exit::Failed(format!("job {job} has ended before the requested checkpoint completed")))?;
     let Checkpoint { epoch, duration_ms, bytes, new_bytes, reason, .. } = &checkpoint;
-    if checkpoint.state == "FAILED" {
+    if checkpoint.status() == CheckpointStatus::Failed {
         return Err(Exit::Failed(format!("checkpoint {epoch} of job {job} failed: {reason}")));
     }
 
@@ -60,17 +61,17 @@ async fn look(
 ) -> Result<ControlFlow<Option<Checkpoint>, Option<Checkpoint>>, Error> {
     // Read the job state first, so that a checkpoint completed just before the job ends is not missed.
     let description = client.describe_job(JobRequest { job: job.into() }).await?;
-    let state = description.job.unwrap_or_default().state;
+    let job_status = description.job.unwrap_or_default().status();
     let checkpoints = client.list_checkpoints(JobRequest { job: job.into() }).await?.checkpoints;
     let mut later = checkpoints.into_iter().filter(|checkpoint| checkpoint.epoch > before);
-    let done = later.find(|checkpoint| match checkpoint.state.as_str() {
-        "COMPLETED" => true,
-        "FAILED" => checkpoint.cause == "requested",
+    let done = later.find(|checkpoint| match checkpoint.status() {
+        CheckpointStatus::Completed => true,
+        CheckpointStatus::Failed => checkpoint.cause == "requested",
         _ => false,
     });
     Ok(match done {
         Some(checkpoint) => Break(Some(checkpoint)),
-        None if ENDED.contains(&state.as_str()) => Break(None),
+        None if job_status.has_ended() => Break(None),
         None => Continue(None),
     })
 }

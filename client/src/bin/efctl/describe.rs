@@ -7,6 +7,7 @@ use super::submit::absolute;
 use clap::{Subcommand, ValueEnum};
 use ef_client::show::{describe, sites};
 use ef_proto::error::ErrorCode;
+use ef_proto::status::SavepointStatus;
 use ef_proto::wire::generated::control::*;
 use serde::Serialize;
 
@@ -98,7 +99,7 @@ pub async fn savepoint(id: &str, output: DescribeFormat, session: &mut CliSessio
 
     // An incomplete savepoint has no contents to describe, only a status and perhaps a reason.
     if let Some(record) = &record
-        && record.state != "COMPLETED"
+        && record.status() != SavepointStatus::Completed
     {
         let now_ms = session.now_ms();
         return session.print(&shown(record, output, |record| describe::savepoint(record, now_ms)));

@@ -4,7 +4,7 @@
 use super::exit::Exit;
 use super::session::CliSession;
 use super::wait::{self, WaitArgs};
-use ef_client::remote::ENDED;
+use ef_proto::status::RevisionStatus;
 use ef_proto::wire::generated::control::{Job, JobRequest, SubmitResponse};
 use std::ops::ControlFlow::{Break, Continue};
 
@@ -39,11 +39,12 @@ pub async fn outcome(response: &SubmitResponse, wait: Option<WaitArgs>, session:
 
 async fn settled(id: &str, revision: u32, wait: WaitArgs, session: &mut CliSession) -> Result<(), Exit> {
     let client = session.client.clone();
-    let ended = |job: &Job| ENDED.contains(&job.state.as_str());
+    let ended = |job: &Job| job.status().has_ended();
     let look = client.until(wait.limit(), async |client| {
         let job = client.describe_job(JobRequest { job: id.into() }).await?.job.unwrap_or_default();
         let last = job.replacement.clone().unwrap_or_default();
-        let in_progress = last.revision == revision && ["WAITING", "STARTING"].contains(&last.state.as_str());
+        let in_progress =
+            last.revision == revision && matches!(last.status(), RevisionStatus::Waiting | RevisionStatus::Starting);
         Ok(if in_progress && !ended(&job) { Continue(job) } else { Break(job) })
     });
 
@@ -54,7 +55,7 @@ async fn settled(id: &str, revision: u32, wait: WaitArgs, session: &mut CliSessi
         format!("job {} is {}, and its revision {revision} is {stage}", wait::named(job), job.state)
     })?;
     let last = job.replacement.clone().unwrap_or_default();
-    let aborted = last.revision == revision && last.state != "RUNNING";
+    let aborted = last.revision == revision && last.status() != RevisionStatus::Running;
     if job.revision == revision && !aborted {
         return Ok(());
     }

@@ -4,8 +4,8 @@ use super::exit::Exit;
 use super::session::CliSession;
 use super::wait::{self, WaitArgs};
 use clap::ArgGroup;
-use ef_client::remote::ENDED;
 use ef_client::show::views;
+use ef_proto::status::JobStatus;
 use ef_proto::wire::generated::control::*;
 use std::collections::BTreeMap;
 use std::ops::ControlFlow::{Break, Continue};
@@ -69,18 +69,19 @@ async fn rescaled(response: &RescaleJobResponse, wait: WaitArgs, session: &mut C
             let mut operators = description.operators.iter();
             operators.any(|operator| operator.id == wanted.id && operator.parallelism == wanted.new_parallelism)
         };
-        let runs = job.state == "RUNNING" && response.operators.iter().all(is_so);
-        Ok(if runs || ENDED.contains(&job.state.as_str()) { Break(job) } else { Continue(job) })
+        let runs = job.status() == JobStatus::Running && response.operators.iter().all(is_so);
+        Ok(if runs || job.status().has_ended() { Break(job) } else { Continue(job) })
     });
 
     let waited =
         session.unless_interrupted(format!("the rescaling of job {id} continues in the background"), done).await?;
     let job = wait::reached(waited, wait, |job| {
-        let cause = if job.state == "RUNNING" { ", and its rescaling still waits for a checkpoint" } else { "" };
+        let cause =
+            if job.status() == JobStatus::Running { ", and its rescaling still waits for a checkpoint" } else { "" };
         format!("job {} is {}{cause}", wait::named(job), job.state)
     })?;
-    match job.state.as_str() {
-        "RUNNING" => session.line(format_args!("job {} rescaled", wait::named(&job))),
+    match job.status() {
+        JobStatus::Running => session.line(format_args!("job {} rescaled", wait::named(&job))),
         _ => Err(wait::not_as_wanted(&job)),
     }
 }

@@ -8,6 +8,7 @@ use super::submit::{absolute, absolute_directory};
 use super::wait::{self, WaitArgs};
 use clap::Subcommand;
 use ef_client::show::{human, views};
+use ef_proto::status::SavepointStatus;
 use ef_proto::wire::generated::control::*;
 
 #[derive(clap::Args)]
@@ -100,13 +101,13 @@ pub async fn complete(id: &str, wait: WaitArgs, session: &mut CliSession) -> Res
     let pending_message = format!("savepoint {id} continues; `efctl savepoint describe {id}` shows its progress");
     let waited = session.unless_interrupted(pending_message, client.wait_savepoint(id, wait.limit())).await?;
     let done = wait::reached(waited, wait, |savepoint| format!("savepoint {id} is {}", savepoint.state))?;
-    match done.state.as_str() {
-        "COMPLETED" => {
+    match done.status() {
+        SavepointStatus::Completed => {
             let took = human::duration(done.completed_at_ms.saturating_sub(done.created_at_ms));
             let size = human::size(done.bytes);
             session.line(format_args!("savepoint {id} completed in {took}: {size} in {}", done.path))
         }
-        state => Err(Exit::Failed(format!("savepoint {id} is {state}: {}", human::or_nothing(&done.reason)))),
+        _ => Err(Exit::Failed(format!("savepoint {id} is {}: {}", done.state, human::or_nothing(&done.reason)))),
     }
 }
 

@@ -5,6 +5,7 @@ use super::savepoint;
 use super::session::CliSession;
 use super::submit::absolute_directory;
 use super::wait::{self, WaitArgs};
+use ef_proto::status::JobStatus;
 use ef_proto::wire::generated::control::{ListJobsRequest, StopJobRequest, StopJobResponse};
 
 #[derive(clap::Args)]
@@ -40,7 +41,7 @@ pub async fn run(args: StopArgs, session: &mut CliSession) -> Result<(), Exit> {
     session.line(format_args!("job {job} stopping{with}{}", wait::dry(dry_run)))?;
     let Some(events) = events else { return Ok(()) };
     let ended = wait::job_end(session, &job, wait, events).await?;
-    if ended.state != "FINISHED" {
+    if ended.status() != JobStatus::Finished {
         return Err(wait::not_as_wanted(&ended));
     }
     if !savepoint.is_empty() {

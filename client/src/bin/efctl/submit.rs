@@ -9,6 +9,7 @@ use super::session::CliSession;
 use super::wait::{self, WaitArgs};
 use ef_client::show::views;
 use ef_proto::state_loss::{StateLoss, left};
+use ef_proto::status::JobStatus;
 use ef_proto::wire::generated::control::{SubmitRequest, SubmitResponse};
 use std::collections::BTreeMap;
 
@@ -103,8 +104,8 @@ pub async fn run(args: SubmitArgs, session: &mut CliSession) -> Result<(), Exit>
     // The job was just submitted, so show all of its events, from the first one.
     let events = session.client.watch_events(&response.job, true);
     let job = wait::job_end(session, &response.job, args.wait, events).await?;
-    match job.state.as_str() {
-        "FINISHED" => session.line(format_args!("job {} finished", wait::named(&job))),
+    match job.status() {
+        JobStatus::Finished => session.line(format_args!("job {} finished", wait::named(&job))),
         _ => Err(wait::not_as_wanted(&job)),
     }
 }

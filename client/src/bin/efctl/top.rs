@@ -8,6 +8,7 @@ use ef_client::show::table::{Table, fixed};
 use ef_client::show::{tiers, top, views};
 use ef_client::terminal;
 use ef_proto::error::{Error, ErrorCode};
+use ef_proto::status::JobStatus;
 use ef_proto::wire::generated::control::*;
 
 /// The terminal escape that moves the cursor to the top left. `efctl top` redraws from there line by line, because
@@ -82,7 +83,7 @@ fn summary(cluster: &ClusterResponse, workers: &[Worker], jobs: &[Job], now_ms: 
     let ready = workers.iter().filter(|worker| tiers::is_ready(worker));
     let (slots, free) =
         ready.clone().fold((0, 0), |(slots, free), worker| (slots + worker.slots, free + worker.slots_free));
-    let running = jobs.iter().filter(|job| job.state == "RUNNING");
+    let running = jobs.iter().filter(|job| job.status() == JobStatus::Running);
 
     format!(
         "EdgeFlow {}, up {}, term {}: {} of {} workers ready, {free} of {slots} slots free, {} of {} jobs running\n",

@@ -6,6 +6,7 @@ use super::session::CliSession;
 use super::wait::{WaitArgs, dry};
 use clap::Subcommand;
 use ef_client::show::human;
+use ef_proto::status::UpgradeStatus;
 use ef_proto::wire::generated::control::{CancelUpgradeRequest, GetUpgradeRequest, SiteUpgrade, UpgradeSitesRequest};
 use std::collections::BTreeMap;
 use tokio::time::{Instant, sleep};
@@ -92,13 +93,13 @@ async fn follow(wait: WaitArgs, session: &mut CliSession) -> Result<(), Exit> {
         if std::mem::replace(&mut printed, summary(&upgrade)) != printed {
             session.print(&printed)?;
         }
-        match upgrade.state.as_str() {
-            "DONE" => return Ok(()),
-            "RUNNING" if deadline.is_some_and(|deadline| Instant::now() >= deadline) => {
+        match upgrade.status() {
+            UpgradeStatus::Done => return Ok(()),
+            UpgradeStatus::Running if deadline.is_some_and(|deadline| Instant::now() >= deadline) => {
                 return Err(Exit::GoesOn("the upgrade continues; see `efctl upgrade status`".into()));
             }
-            "RUNNING" => sleep(session.refresh).await,
-            state => return Err(Exit::Failed(format!("the upgrade is {state}"))),
+            UpgradeStatus::Running => sleep(session.refresh).await,
+            _ => return Err(Exit::Failed(format!("the upgrade is {}", upgrade.state))),
         }
     }
 }

@@ -5,6 +5,7 @@ use super::session::CliSession;
 use ef_client::remote::{ENDED, Follow, Waited};
 use ef_client::show::{describe, human, views};
 use ef_proto::connector::parse_duration_ms;
+use ef_proto::status::JobStatus;
 use ef_proto::wire::generated::control::{Job, JobEvent, WatchEventsRequest};
 use std::fmt::Display;
 use std::pin::pin;
@@ -113,9 +114,9 @@ pub fn dry(dry_run: bool) -> impl Display {
 
 /// The error for a job that ended in an unexpected state.
 pub fn not_as_wanted(job: &Job) -> Exit {
-    let verb = match job.state.as_str() {
-        "FAILED" => "failed",
-        "CANCELLED" => "was cancelled",
+    let verb = match job.status() {
+        JobStatus::Failed => "failed",
+        JobStatus::Cancelled => "was cancelled",
         _ => "has finished",
     };
     match views::why(job) {

@@ -3,7 +3,7 @@
 use super::exit::Exit;
 use super::session::CliSession;
 use super::wait::{self, WaitArgs};
-use ef_client::remote::ENDED;
+use ef_proto::status::JobStatus;
 use ef_proto::wire::generated::control::*;
 use std::ops::ControlFlow::{Break, Continue};
 
@@ -60,9 +60,9 @@ pub async fn drain(args: DrainArgs, session: &mut CliSession) -> Result<(), Exit
     let redeployed = client.until(wait.limit(), async |client| {
         for job in &response.jobs {
             let described = client.describe_job(JobRequest { job: job.clone() }).await?;
-            let state = described.job.map(|job| job.state).unwrap_or_default();
+            let status = described.job.unwrap_or_default().status();
             let is_placed = described.operators.iter().flat_map(|op| &op.workers).all(|worker| !worker.is_empty());
-            if !(ENDED.contains(&state.as_str()) || state == "RUNNING" && is_placed) {
+            if !(status.has_ended() || status == JobStatus::Running && is_placed) {
                 return Ok(Continue(job.clone()));
             }
         }

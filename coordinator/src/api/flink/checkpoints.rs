@@ -4,6 +4,7 @@ use super::{FlinkJobPath, FlinkResult, vertices};
 use axum::Json;
 use ef_proto::error::{Error, ErrorCode};
 use ef_proto::job_config::JobConfig;
+use ef_proto::status::CheckpointStatus;
 use ef_proto::wire::generated::control::*;
 use serde_json::{Value, json};
 
@@ -17,14 +18,16 @@ fn statistics(checkpoint: &Checkpoint, subtasks: u32) -> Value {
         "trigger_timestamp": checkpoint.triggered_at_ms, "latest_ack_timestamp": end_ms, "end_to_end_duration": checkpoint.duration_ms,
         "state_size": checkpoint.bytes, "checkpointed_size": checkpoint.new_bytes,
         "alignment_buffered": 0, "processed_data": 0, "persisted_data": 0, "tasks": {},
-        "num_subtasks": subtasks, "num_acknowledged_subtasks": if checkpoint.state == "COMPLETED" { subtasks } else { 0 },
+        "num_subtasks": subtasks, "num_acknowledged_subtasks": if checkpoint.status() == CheckpointStatus::Completed { subtasks } else { 0 },
     });
 
-    match checkpoint.state.as_str() {
-        "COMPLETED" => {
+    match checkpoint.status() {
+        CheckpointStatus::Completed => {
             (shown["external_path"], shown["discarded"]) = (json!(checkpoint.path), json!(!checkpoint.retained))
         }
-        "FAILED" => (shown["failure_timestamp"], shown["failure_message"]) = (json!(end_ms), json!(checkpoint.reason)),
+        CheckpointStatus::Failed => {
+            (shown["failure_timestamp"], shown["failure_message"]) = (json!(end_ms), json!(checkpoint.reason))
+        }
         _ => {}
     }
     shown
@@ -43,7 +46,9 @@ pub async fn list(job: FlinkJobPath) -> FlinkResult {
     let shown = |checkpoint: &Checkpoint| statistics(checkpoint, job.row.subtasks);
     let latest = |is: fn(&Checkpoint) -> bool| checkpoints.iter().rfind(|checkpoint| is(checkpoint)).map(shown);
     let of = |value: fn(&Checkpoint) -> u64| {
-        summarize_distribution(checkpoints.iter().filter(|it| it.state == "COMPLETED").map(value).collect())
+        summarize_distribution(
+            checkpoints.iter().filter(|it| it.status() == CheckpointStatus::Completed).map(value).collect(),
+        )
     };
 
     Ok(Json(json!({
@@ -56,8 +61,8 @@ pub async fn list(job: FlinkJobPath) -> FlinkResult {
             "alignment_buffered": of(|_| 0), "processed_data": of(|_| 0), "persisted_data": of(|_| 0),
         },
         "latest": {
-            "completed": latest(|it| it.state == "COMPLETED"), "failed": latest(|it| it.state == "FAILED"),
-            "savepoint": latest(|it| it.state == "COMPLETED" && it.cause == "savepoint"), "restored": null,
+            "completed": latest(|it| it.status() == CheckpointStatus::Completed), "failed": latest(|it| it.status() == CheckpointStatus::Failed),
+            "savepoint": latest(|it| it.status() == CheckpointStatus::Completed && it.cause == "savepoint"), "restored": null,
         },
         "history": checkpoints.iter().rev().map(shown).collect::<Vec<_>>(),
     })))

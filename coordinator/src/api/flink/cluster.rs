@@ -6,6 +6,7 @@ use crate::leader::LeaderHandle;
 use axum::Json;
 use axum::extract::{Path, Query};
 use ef_proto::error::Error;
+use ef_proto::status::{JobStatus, WorkerStatus};
 use ef_proto::wire::generated::control::{ClusterRequest, ListWorkersRequest, Worker, WorkerRequest};
 use serde_json::{Value, json};
 
@@ -23,8 +24,8 @@ pub async fn config() -> Json<Value> {
 
 pub async fn overview(CallerHandle(handle): CallerHandle) -> FlinkResult {
     let all = handle.get_overview().await?;
-    let [finished, cancelled, failed] =
-        ["FINISHED", "CANCELLED", "FAILED"].map(|state| all.jobs.get(state).copied().unwrap_or(0));
+    let [finished, cancelled, failed] = [JobStatus::Finished, JobStatus::Cancelled, JobStatus::Failed]
+        .map(|state| all.jobs.get(state.name()).copied().unwrap_or(0));
     Ok(Json(json!({
         "taskmanagers": all.workers_ready, "slots-total": all.slots, "slots-available": all.slots_free,
         "jobs-running": all.job_rows.len() as u32 - finished - cancelled - failed,
@@ -70,7 +71,7 @@ fn task_manager(worker: &Worker) -> Value {
 
 pub async fn workers(CallerHandle(handle): CallerHandle) -> FlinkResult {
     let workers = handle.list_workers(ListWorkersRequest {}).await?.workers;
-    let ready = workers.iter().filter(|worker| worker.state == "READY");
+    let ready = workers.iter().filter(|worker| worker.status() == WorkerStatus::Ready);
     Ok(Json(json!({ "taskmanagers": ready.map(task_manager).collect::<Vec<_>>() })))
 }
 

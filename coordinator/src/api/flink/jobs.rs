@@ -11,6 +11,7 @@ use axum::extract::Query;
 use axum::http::StatusCode;
 use ef_proto::counters::{Counter, CounterValues};
 use ef_proto::error::Error;
+use ef_proto::status::{CheckpointStatus, JobStatus};
 use ef_proto::wire::generated::control::*;
 use serde_json::{Value, json};
 
@@ -28,24 +29,31 @@ const STATES: [&str; 10] = [
     "INITIALIZING",
 ];
 
+/// The names that Flink has for the state of a job, and for that of its subtasks.
+pub(super) struct FlinkStates {
+    job: &'static str,
+    pub subtasks: &'static str,
+}
+
 /// Maps the job's state to Flink's job state and subtask state.
-pub(super) fn states(job: &JobRow) -> (&'static str, &'static str) {
-    match job.state.as_str() {
-        "PENDING" => ("CREATED", "CREATED"),
-        "DEPLOYING" => ("RUNNING", "DEPLOYING"),
-        "RUNNING" | "STOPPING" => ("RUNNING", "RUNNING"),
-        "RESTARTING" => ("RESTARTING", "CANCELED"),
-        "CANCELLING" => ("CANCELLING", "CANCELING"),
-        "CANCELLED" => ("CANCELED", "CANCELED"),
-        "FINISHED" => ("FINISHED", "FINISHED"),
-        "FAILED" => ("FAILED", "FAILED"),
+pub(super) fn flink_states(job: &JobRow) -> FlinkStates {
+    let (job, subtasks) = match job.status() {
+        JobStatus::Pending => ("CREATED", "CREATED"),
+        JobStatus::Deploying => ("RUNNING", "DEPLOYING"),
+        JobStatus::Running | JobStatus::Stopping => ("RUNNING", "RUNNING"),
+        JobStatus::Restarting => ("RESTARTING", "CANCELED"),
+        JobStatus::Cancelling => ("CANCELLING", "CANCELING"),
+        JobStatus::Cancelled => ("CANCELED", "CANCELED"),
+        JobStatus::Finished => ("FINISHED", "FINISHED"),
+        JobStatus::Failed => ("FAILED", "FAILED"),
         _ => ("SUSPENDED", "CANCELED"),
-    }
+    };
+    FlinkStates { job, subtasks }
 }
 
 /// Adds the start time, end time and duration, which most Flink responses have.
 pub(super) fn with_times(job: &JobRow, mut shown: Value) -> Value {
-    let end_ms = matches!(job.state.as_str(), "FINISHED" | "CANCELLED" | "FAILED").then_some(job.since_ms);
+    let end_ms = job.status().has_ended().then_some(job.since_ms);
     shown["start-time"] = job.submitted_at_ms.into();
     shown["end-time"] = end_ms.map_or(json!(-1), Value::from);
     shown["duration"] = end_ms.unwrap_or_else(now_ms).saturating_sub(job.submitted_at_ms).into();
@@ -55,7 +63,10 @@ pub(super) fn with_times(job: &JobRow, mut shown: Value) -> Value {
 /// Counts subtasks by state. All subtasks of a job are reported in the same state.
 fn count_by_state(job: &JobRow, subtasks: u32, name: fn(&str) -> String) -> Value {
     Value::Object(
-        STATES.iter().map(|state| (name(state), if *state == states(job).1 { subtasks } else { 0 }.into())).collect(),
+        STATES
+            .iter()
+            .map(|state| (name(state), if *state == flink_states(job).subtasks { subtasks } else { 0 }.into()))
+            .collect(),
     )
 }
 
@@ -63,15 +74,17 @@ fn summary(job: &JobRow) -> Value {
     let mut tasks = count_by_state(job, job.subtasks, str::to_lowercase);
     tasks["total"] = job.subtasks.into();
     let shown = json!({
-        "jid": job_id(&job.id), "name": job.name, "state": states(job).0, "last-modification": job.since_ms, "tasks": tasks,
+        "jid": job_id(&job.id), "name": job.name, "state": flink_states(job).job, "last-modification": job.since_ms, "tasks": tasks,
         "pending-operators": 0,
     });
     with_times(job, shown)
 }
 
 pub async fn ids(CallerHandle(handle): CallerHandle) -> FlinkResult {
-    let jobs =
-        job_rows(&handle).await?.into_iter().map(|job| json!({ "id": job_id(&job.id), "status": states(&job).0 }));
+    let jobs = job_rows(&handle)
+        .await?
+        .into_iter()
+        .map(|job| json!({ "id": job_id(&job.id), "status": flink_states(&job).job }));
     Ok(Json(json!({ "jobs": jobs.collect::<Vec<_>>() })))
 }
 
@@ -81,16 +94,13 @@ pub async fn overview(CallerHandle(handle): CallerHandle) -> FlinkResult {
 
 /// Presents a job as a Flink application with this one job.
 fn as_application(job: &JobRow, jobs: Value) -> Value {
-    let status = match states(job).0 {
-        ended @ ("FINISHED" | "CANCELED" | "FAILED") => ended,
-        _ => "RUNNING",
-    };
+    let status = if job.status().has_ended() { flink_states(job).job } else { "RUNNING" };
     with_times(job, json!({ "id": job_id(&job.id), "name": job.name, "status": status, "jobs": jobs }))
 }
 
 pub async fn applications(CallerHandle(handle): CallerHandle) -> FlinkResult {
     let jobs = job_rows(&handle).await?;
-    let all = jobs.iter().map(|job| as_application(job, json!({ states(job).0: 1 })));
+    let all = jobs.iter().map(|job| as_application(job, json!({ flink_states(job).job: 1 })));
     Ok(Json(json!({ "applications": all.collect::<Vec<_>>() })))
 }
 
@@ -101,7 +111,7 @@ pub async fn application(FlinkJobPath { row, .. }: FlinkJobPath) -> Json<Value> 
 }
 
 pub async fn status(FlinkJobPath { row, .. }: FlinkJobPath) -> Json<Value> {
-    Json(json!({ "status": states(&row).0 }))
+    Json(json!({ "status": flink_states(&row).job }))
 }
 
 pub async fn details(job: FlinkJobPath) -> FlinkResult {
@@ -112,7 +122,7 @@ pub async fn details(job: FlinkJobPath) -> FlinkResult {
         let last = CounterValues::from(&vertex.last.counters);
         let shown = json!({
             "id": vertex.id, "slotSharingGroupId": long_id(""), "name": vertex.name, "maxParallelism": graph.max_parallelism,
-            "parallelism": vertex.task.parallelism, "status": states(row).1,
+            "parallelism": vertex.task.parallelism, "status": flink_states(row).subtasks,
             "tasks": count_by_state(row, vertex.task.parallelism, str::to_string), "metrics": io_metrics(&first, &last),
         });
         with_times(row, shown)
@@ -120,9 +130,9 @@ pub async fn details(job: FlinkJobPath) -> FlinkResult {
 
     let vertices = vertices(&graph);
     let mut timestamps = json!({ "INITIALIZING": row.submitted_at_ms, "CREATED": row.submitted_at_ms });
-    timestamps[states(row).0] = row.since_ms.into();
+    timestamps[flink_states(row).job] = row.since_ms.into();
     let shown = json!({
-        "jid": job_id(&row.id), "name": row.name, "isStoppable": false, "state": states(row).0, "job-type": "STREAMING",
+        "jid": job_id(&row.id), "name": row.name, "isStoppable": false, "state": flink_states(row).job, "job-type": "STREAMING",
         "maxParallelism": graph.max_parallelism, "now": now_ms(), "timestamps": timestamps,
         "vertices": vertices.iter().map(vertex).collect::<Vec<_>>(), "pending-operators": 0,
         "status-counts": count_by_state(row, vertices.len() as u32, str::to_string), "plan": show_plan(row, &graph),
@@ -202,7 +212,7 @@ pub async fn exceptions(FlinkJobPath { handle, row, .. }: FlinkJobPath) -> Flink
 pub async fn metrics(job: FlinkJobPath, Query(wanted): Query<FlinkMetricsQuery>) -> FlinkResult {
     let described = job.describe().await?;
     let checkpoints = job.list_checkpoints().await?;
-    let last = checkpoints.into_iter().rfind(|checkpoint| checkpoint.state == "COMPLETED");
+    let last = checkpoints.into_iter().rfind(|checkpoint| checkpoint.status() == CheckpointStatus::Completed);
     let metric_values = JobMetrics {
         job: described.job.unwrap_or_default(),
         counts: described.checkpoints,

@@ -8,6 +8,7 @@ use axum::body::Bytes;
 use axum::http::StatusCode;
 use axum::{Extension, Json};
 use ef_proto::error::{Error, ErrorCode};
+use ef_proto::status::{CheckpointStatus, JobStatus, SavepointStatus};
 use ef_proto::wire::generated::control::*;
 use serde::Deserialize;
 use serde_json::{Value, json};
@@ -152,9 +153,9 @@ pub async fn savepoint_status(job: FlinkJobPath, Extension(triggers): Extension<
     let found = savepoints.into_iter().find(|savepoint| long_id(&savepoint.id) == wanted);
     let savepoint =
         found.ok_or_else(|| Error::new(ErrorCode::NotFound, "the job has no savepoint with this trigger id"))?;
-    status(match savepoint.state.as_str() {
-        "IN_PROGRESS" => None,
-        "FAILED" => Some(json!({ "failure-cause": failure_cause(&savepoint.reason) })),
+    status(match savepoint.status() {
+        SavepointStatus::InProgress => None,
+        SavepointStatus::Failed => Some(json!({ "failure-cause": failure_cause(&savepoint.reason) })),
         _ => Some(json!({ "location": savepoint.path })),
     })
 }
@@ -183,9 +184,9 @@ pub async fn checkpoint_status(job: FlinkJobPath, Extension(triggers): Extension
     let next = checkpoints.iter().filter(|it| it.epoch > after).min_by_key(|it| it.epoch);
     let failed = |reason: &str| Some(json!({ "failureCause": failure_cause(reason) }));
     status(match next {
-        Some(next) if next.state == "COMPLETED" => Some(json!({ "checkpointId": next.epoch })),
-        Some(next) if next.state == "FAILED" => failed(&next.reason),
-        None if job.row.state != "RUNNING" => {
+        Some(next) if next.status() == CheckpointStatus::Completed => Some(json!({ "checkpointId": next.epoch })),
+        Some(next) if next.status() == CheckpointStatus::Failed => failed(&next.reason),
+        None if job.row.status() != JobStatus::Running => {
             failed(&format!("no checkpoint has started: the job is {}", job.row.state))
         }
         _ => None,

@@ -1,6 +1,6 @@
 //! Flink's routes for one vertex and its subtasks.
 
-use super::jobs::{io_metrics, states, with_times};
+use super::jobs::{flink_states, io_metrics, with_times};
 use super::{FlinkJobPath, FlinkMetricsQuery, FlinkResult, metric, vertices};
 use crate::api::metrics::FLINK_SUBTASKS;
 use crate::api::now_ms;
@@ -32,7 +32,7 @@ pub async fn details(job: FlinkJobPath) -> FlinkResult {
     let subtask = |(first, last): &(SubtaskRow, SubtaskRow)| {
         let counts = CounterValues::from_iter([(Counter::RowsIn, first.rows_in), (Counter::RowsOut, last.rows_out)]);
         let shown = json!({
-            "subtask": first.index, "status": states(&job.row).1, "attempt": job.row.restarts, "endpoint": first.worker,
+            "subtask": first.index, "status": flink_states(&job.row).subtasks, "attempt": job.row.restarts, "endpoint": first.worker,
             "host": first.worker, "taskmanager-id": first.worker, "metrics": io_metrics(&counts, &counts), "status-duration": {},
         });
         with_times(&job.row, shown)
@@ -48,7 +48,7 @@ pub async fn times(job: FlinkJobPath) -> FlinkResult {
     let task = find(&job).await?;
     let subtask = |(first, _): &(SubtaskRow, SubtaskRow)| {
         let mut timestamps = json!({ "CREATED": job.row.submitted_at_ms });
-        timestamps[states(&job.row).1] = job.row.since_ms.into();
+        timestamps[flink_states(&job.row).subtasks] = job.row.since_ms.into();
         with_times(&job.row, json!({ "subtask": first.index, "endpoint": first.worker, "timestamps": timestamps }))
     };
     let subtasks: Vec<Value> = task.subtasks.iter().map(subtask).collect();

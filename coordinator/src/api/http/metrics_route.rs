@@ -13,6 +13,7 @@ use axum::http::header;
 use axum::response::{IntoResponse, Response as Page};
 use ef_proto::error::{Error, ErrorCode};
 use ef_proto::ids::JobId;
+use ef_proto::status::CheckpointStatus;
 use ef_proto::wire::generated::control::*;
 use serde::Deserialize;
 use std::sync::Arc;
@@ -123,7 +124,7 @@ async fn collect_job_metrics(handle: &LeaderHandle, job: &Job, with_subtasks: bo
     let checkpoints = handle.list_checkpoints(request).await?.checkpoints;
     let last = checkpoints
         .into_iter()
-        .filter(|checkpoint| checkpoint.state == "COMPLETED")
+        .filter(|checkpoint| checkpoint.status() == CheckpointStatus::Completed)
         .max_by_key(|checkpoint| checkpoint.epoch);
     let mut tasks = Vec::new();
 

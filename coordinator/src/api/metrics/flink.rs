@@ -3,6 +3,7 @@
 
 use super::{ClusterMetrics, JobMetrics, MetricsWriter};
 use crate::api::flink_id::job_id;
+use ef_proto::status::JobStatus;
 use ef_proto::wire::generated::control::{SubtaskRow, Worker};
 
 /// The metrics of one task, which Flink calls a vertex.
@@ -25,9 +26,11 @@ type FlinkWorkerMetric = (&'static str, fn(&Worker) -> f64);
 pub(in crate::api) const JOBS: [FlinkJobMetric; 11] = [
     ("numRestarts", |it, _| Some(it.job.restarts.into())),
     ("fullRestarts", |it, _| Some(it.job.restarts.into())),
-    ("uptime", |it, now_ms| Some(if it.job.state == "RUNNING" { now_ms.saturating_sub(it.job.since_ms) } else { 0 })),
+    ("uptime", |it, now_ms| {
+        Some(if it.job.status() == JobStatus::Running { now_ms.saturating_sub(it.job.since_ms) } else { 0 })
+    }),
     ("downtime", |it, now_ms| {
-        Some(if it.job.state == "RESTARTING" { now_ms.saturating_sub(it.job.since_ms) } else { 0 })
+        Some(if it.job.status() == JobStatus::Restarting { now_ms.saturating_sub(it.job.since_ms) } else { 0 })
     }),
     ("lastCheckpointDuration", |it, _| Some(it.last.as_ref()?.duration_ms)),
     ("lastCheckpointSize", |it, _| Some(it.last.as_ref()?.new_bytes)),
@@ -59,7 +62,7 @@ pub(in crate::api) const WORKERS: [FlinkWorkerMetric; 3] = [
 
 pub fn render_as_flink(metric_values: &ClusterMetrics, now_ms: u64) -> String {
     let mut page = MetricsWriter::default();
-    let ready = || metric_values.workers.iter().filter(|worker| worker.state == "READY");
+    let ready = || metric_values.workers.iter().filter(|worker| worker.status() == None);
     let jobs: Vec<(String, &JobMetrics)> =
         metric_values.jobs.iter().filter(|it| it.job.ended_at_ms == 0).map(|it| (job_id(&it.job.id), it)).collect();
 

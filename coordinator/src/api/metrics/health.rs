@@ -2,6 +2,7 @@
 //! replicated log.
 
 use super::{ClusterMetrics, MetricsWriter, seconds};
+use ef_proto::status::CredentialStatus;
 use ef_proto::wire::generated::access::Member;
 use ef_proto::wire::generated::control::{Finding, SiteRow};
 use std::collections::BTreeSet;
@@ -44,7 +45,7 @@ pub(super) fn write(page: &mut MetricsWriter, metric_values: &ClusterMetrics, no
 
     let name = "edgeflow_member_certificate_expiry_seconds";
     page.family(name, "gauge", "When the certificate of a worker or a site expires, in seconds since 1970.");
-    for member in members.iter().filter(|member| member.state != "REVOKED") {
+    for member in members.iter().filter(|member| member.status() != CredentialStatus::Revoked) {
         page.sample(name, &[("role", &member.role), ("member", &member.name)], seconds(member.expires_at_ms));
     }
 

@@ -4,6 +4,7 @@
 use super::MetricsWriter;
 use crate::models::ModelUsageSnapshot;
 use ef_proto::plan::Guard;
+use ef_proto::status::ModelUseStatus;
 use ef_proto::wire::generated::control::{ModelUse, Tally};
 use std::collections::BTreeMap;
 
@@ -36,7 +37,7 @@ pub(super) fn write(page: &mut MetricsWriter, ModelUsageSnapshot { uses, tallies
     );
 
     of_uses("edgeflow_model_behind", "1 while the job does not yet run its assigned model versions.", |used| {
-        (used.state != "CURRENT").into()
+        (used.status() != ModelUseStatus::Current).into()
     });
 
     let mut of_tallies = |name: &str, kind: &str, help: &str, tallies: &[&Tally], value: fn(&Tally) -> f64| {

@@ -136,5 +136,5 @@ impl LearnOperator {
 
 #[deprecated(note = "RENAME period_reason describe_period")]
 fn period_reason(end_ms: i64) -> String {
-    format!("its rows before {}", ef_proto::losses::shown(end_ms))
+    format!("its rows before {}", ef_proto::clock::format_timestamp(end_ms))
 }

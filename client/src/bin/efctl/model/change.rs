@@ -7,6 +7,7 @@ use crate::wait::{self, WaitArgs};
 use ef_client::remote::{Client, Models};
 use ef_client::show::{human, models};
 use ef_proto::model::CHAMPION;
+use ef_proto::status::ModelUseStatus;
 use ef_proto::wire::generated::control::{ChangeModelRequest, ModelChange, ModelDescription, ModelRequest, ModelUse};
 use ef_registry::changes::champion;
 use std::ops::ControlFlow::{Break, Continue};
@@ -165,7 +166,7 @@ async fn switched(
     let refuses = |model: &ModelDescription, used: &ModelUse| {
         let wanted = models::state(model).aliases.get(alias).copied().unwrap_or(0);
         // A job's REFUSED state may be left over from an earlier model version, so check which version it refused.
-        used.state == "REFUSED"
+        used.status() == ModelUseStatus::Refused
             && match used.refused_version {
                 // EdgeFlow 0.1.0 does not set `refused_version`; it names the model version only in the reason text.
                 0 => used.reason.contains(&format!("version {wanted} of")),
@@ -173,8 +174,9 @@ async fn switched(
             }
     };
 
-    let is_done =
-        |model: &ModelDescription| open(model).iter().all(|used| used.state == "AWAY" || refuses(model, used));
+    let is_done = |model: &ModelDescription| {
+        open(model).iter().all(|used| used.status() == ModelUseStatus::Offline || refuses(model, used))
+    };
     let pending_message = |model: &ModelDescription| {
         let waiting =
             open(model).into_iter().map(|used| format!("{} is {} {}", models::user(&used), used.state, used.reason));
@@ -186,7 +188,7 @@ async fn switched(
     for used in model.uses.iter().filter(|used| used.reference == reference && used.scores) {
         let ModelUse { version, generation, since_epoch, .. } = used;
         match open.contains(used) {
-            true if used.state == "AWAY" => session.tell(format_args!(
+            true if used.status() == ModelUseStatus::Offline => session.tell(format_args!(
                 "{} switches to the new model version when it is back online, and keeps its current version \
                  until then",
                 models::user(used)

@@ -4,6 +4,7 @@
 use super::kubernetes::{KubernetesApi, Resource};
 use ef_client::remote::Client;
 use ef_proto::error::{Error, ErrorCode};
+use ef_proto::status::WorkerStatus;
 use ef_proto::wire::generated::control::{DeleteWorkerRequest, ListWorkersRequest, ListWorkersResponse, Worker};
 use std::collections::BTreeMap;
 
@@ -42,8 +43,9 @@ impl PoolScaler {
                 continue;
             }
 
-            let is_removed =
-                |worker: &&Worker| worker.state == "LOST" && ordinal(set, worker).is_some_and(|it| it >= replicas(set));
+            let is_removed = |worker: &&Worker| {
+                worker.status() == WorkerStatus::Lost && ordinal(set, worker).is_some_and(|it| it >= replicas(set))
+            };
             for worker in cluster.workers.iter().filter(is_removed) {
                 match client.delete_worker(DeleteWorkerRequest { worker: worker.id.clone(), dry_run: false }).await {
                     Ok(_) => tracing::info!("deleted worker `{}`, whose pod was removed", worker.id),
@@ -73,7 +75,9 @@ impl PoolScaler {
         let (since_ms, peak) = if peak < replicas(set) { (since_ms, peak.max(needed)) } else { (now, needed) };
         self.surplus.insert(set.metadata.name.clone(), (since_ms, peak));
         let stays = |worker: &&Worker| {
-            worker.state == "READY" && !worker.cordoned && ordinal(set, worker).is_some_and(|it| it < peak)
+            worker.status() == WorkerStatus::Ready
+                && !worker.cordoned
+                && ordinal(set, worker).is_some_and(|it| it < peak)
         };
         let has_space = cluster.workers.iter().filter(stays).count() as u32 == peak;
         (has_space && now >= since_ms + 1000 * u64::from(number("scale-down-delay-seconds")?)).then_some(peak)

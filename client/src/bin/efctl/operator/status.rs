@@ -3,6 +3,7 @@
 use super::kubernetes::Resource;
 use crate::apply::{DONE, REFUSED};
 use ef_proto::error::Error;
+use ef_proto::status::JobStatus;
 use ef_proto::wire::generated::control::{ApplyResult, Job};
 use serde_json::{Value, json};
 
@@ -36,16 +37,18 @@ pub fn updated(resource: &Resource, observed: &ObservedJob<'_>, now: u64) -> Opt
         (result, Ok(_)) => ("False", "Progressing", result.map_or("", |result| &result.message)),
     };
 
-    let state = match job.map(|job| job.state.as_str()) {
+    let state = match job.map(|job| job.status()) {
         _ if observed.job.is_err() => "UNKNOWN",
-        None | Some("FINISHED") if observed.is_suspended && applied.0 == "True" => "SUSPENDED",
-        state => state.unwrap_or("NONE"),
+        None | Some(JobStatus::Finished) if observed.is_suspended && applied.0 == "True" => "SUSPENDED",
+        _ => job.map_or("NONE", |job| &job.state),
     };
     let reason = job.map_or("", |job| if job.reason.is_empty() { &job.cause } else { &job.reason });
-    let ready = match (state, observed.job) {
-        (_, Err(error)) => ("Unknown", "CoordinatorUnreachable", error.message.as_str()),
+    let is_as_specified =
+        state == "SUSPENDED" || matches!(JobStatus::parse(state), JobStatus::Running | JobStatus::Finished);
+    let ready = match observed.job {
+        Err(error) => ("Unknown", "CoordinatorUnreachable", error.message.as_str()),
         _ if applied.0 != "True" => ("False", applied.1, applied.2),
-        ("RUNNING" | "SUSPENDED" | "FINISHED", _) => ("True", "AsSpecified", ""),
+        _ if is_as_specified => ("True", "AsSpecified", ""),
         _ => ("False", "NotRunning", reason),
     };
 
