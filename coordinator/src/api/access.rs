@@ -23,6 +23,7 @@ use tonic::{Request, Response, Status};
 type Result<T> = std::result::Result<Response<T>, Status>;
 
 /// Number of audit log lines buffered for a client that is streaming the log.
+#[deprecated(note = "RENAME AHEAD BUFFERED_LINES_MAX")]
 const AHEAD: usize = 64;
 
 /// The gRPC service for tokens, enrolment of machines, certificates and the audit log.
@@ -45,18 +46,19 @@ impl AccessService {
         })
     }
 
+    #[deprecated(note = "RENAME describe read_authority")]
     async fn describe(&self, handle: &LeaderHandle) -> std::result::Result<Authority, Error> {
         let security = self.security()?;
         let old = security.old_root()?.map(|root| root.to_string()).unwrap_or_default();
         let at_ms = security.now_ms();
         let members = handle.list_members(at_ms).await?;
-        let waits =
+        let has_old_root =
             |member: &wire::Member| !old.is_empty() && member.root == old && member.status() == CredentialStatus::Valid;
 
         Ok(Authority {
             cluster: security.cluster(),
             root: security.root().map(|root| root.to_string()).unwrap_or_default(),
-            waiting_for: members.into_iter().filter(waits).map(|member| member.name).collect(),
+            waiting_for: members.into_iter().filter(has_old_root).map(|member| member.name).collect(),
             old_root: old,
             roots: security.roots(),
             certificate_expires_at_ms: security.current.get().credentials.expires_at_ms,
@@ -64,6 +66,7 @@ impl AccessService {
     }
 }
 
+#[deprecated(note = "RENAME role parse_member_role")]
 fn role(text: &str) -> std::result::Result<MemberRole, Error> {
     let known = MemberRole::parse(text).filter(|role| *role != MemberRole::Coordinator);
     known.ok_or_else(|| {
@@ -71,6 +74,7 @@ fn role(text: &str) -> std::result::Result<MemberRole, Error> {
     })
 }
 
+#[deprecated(note = "RENAME check_member check_member_name")]
 fn check_member(role: MemberRole, name: &str) -> std::result::Result<(), Error> {
     match role {
         MemberRole::Site => check_site(name).map_err(Error::invalid),
@@ -78,7 +82,29 @@ fn check_member(role: MemberRole, name: &str) -> std::result::Result<(), Error> 
     }
 }
 
+fn check_user_token(name: &str, level: UserRole, uses: u32, jobs: &[String]) -> std::result::Result<(), Error> {
+    if name.is_empty() {
+        return Err(Error::invalid("a token for a person needs a name, which the audit log records with each change"));
+    }
+
+    if uses != 0 {
+        return Err(Error::invalid("a person's token has no use limit; `uses` is for tokens of machines"));
+    }
+
+    if level == UserRole::Admin && !jobs.is_empty() {
+        return Err(Error::invalid(
+            "an admin can grant access to others, so an admin token cannot be limited by job patterns",
+        ));
+    }
+
+    for pattern in jobs {
+        limits::check_required_name("pattern of jobs", pattern)?;
+    }
+    Ok(())
+}
+
 /// Describes the caller of a request. Fails if the caller is not authenticated.
+#[deprecated(note = "RENAME who describe_caller")]
 pub(super) fn who(
     handle: &LeaderHandle,
     security: Option<&CoordinatorCertificates>,
@@ -139,35 +165,13 @@ impl access_server::Access for AccessService {
     async fn create_token(&self, request: Request<CreateTokenRequest>) -> Result<CreateTokenResponse> {
         let (handle, request) = guard::split_request(&self.handle, request);
         let security = self.security()?;
-        let CreateTokenRequest { role: named, tier, site, uses, lifetime_ms, name, jobs, takeover } = request;
+        let CreateTokenRequest { role: role_name, tier, site, uses, lifetime_ms, name, jobs, takeover } = request;
         limits::check_name("name", &name)?;
         limits::check_name("site", &site)?;
 
-        let grants = match (UserRole::parse(&named), MemberRole::parse(&named)) {
+        let grants = match (UserRole::parse(&role_name), MemberRole::parse(&role_name)) {
             (Some(level), _) => {
-                if name.is_empty() {
-                    return Err(Error::invalid(
-                        "a token for a person needs a name, which the audit log records with each change",
-                    )
-                    .into());
-                }
-
-                if uses != 0 {
-                    return Err(
-                        Error::invalid("a person's token has no use limit; `uses` is for tokens of machines").into()
-                    );
-                }
-
-                if level == UserRole::Admin && !jobs.is_empty() {
-                    return Err(Error::invalid(
-                        "an admin can grant access to others, so an admin token cannot be limited by job patterns",
-                    )
-                    .into());
-                }
-
-                for pattern in &jobs {
-                    limits::check_required_name("pattern of jobs", pattern)?;
-                }
+                check_user_token(&name, level, uses, &jobs)?;
                 TokenGrant::Call { name, level, jobs }
             }
             (None, Some(role)) => {
@@ -182,7 +186,7 @@ impl access_server::Access for AccessService {
             }
             (None, None) => {
                 let message = format!(
-                    "unknown role `{named}`; viewer, operator, admin, worker, site and coordinator are accepted"
+                    "unknown role `{role_name}`; viewer, operator, admin, worker, site and coordinator are accepted"
                 );
                 return Err(Error::invalid(message).into());
             }
@@ -232,24 +236,28 @@ impl access_server::Access for AccessService {
     /// Rotates the root certificate: the first call starts the rotation, the next one completes it.
     async fn replace_root(&self, request: Request<ReplaceRootRequest>) -> Result<Authority> {
         let (handle, ReplaceRootRequest { force }) = guard::split_request(&self.handle, request);
-        let now = self.describe(&handle).await?;
-        let ends = !now.old_root.is_empty();
-        if ends && !force && !now.waiting_for.is_empty() {
+        let current = self.describe(&handle).await?;
+        let completes_rotation = !current.old_root.is_empty();
+        if completes_rotation && !force && !current.waiting_for.is_empty() {
             let message = format!(
                 "the root certificate is being replaced, and these members still have a certificate signed \
                  by the old root: {}; they renew their certificates as soon as they are connected",
-                now.waiting_for.join(", ")
+                current.waiting_for.join(", ")
             );
             return Err(Error::new(ErrorCode::Conflict, message).into());
         }
 
-        if let Some(oldest) = self.security()?.oldest_root()?.filter(|_| !ends && !force) {
+        if let Some(oldest) = self.security()?.oldest_root()?
+            && !completes_rotation
+            && !force
+        {
             let at_ms = self.security()?.now_ms();
             let members = handle.list_members(at_ms).await?;
-            let offline = members
+            let offline: Vec<&str> = members
                 .iter()
-                .filter(|member| member.root == oldest.to_string() && member.status() != CredentialStatus::Revoked);
-            let offline: Vec<&str> = offline.map(|member| member.name.as_str()).collect();
+                .filter(|member| member.root == oldest.to_string() && member.status() != CredentialStatus::Revoked)
+                .map(|member| member.name.as_str())
+                .collect();
 
             if !offline.is_empty() {
                 let message = format!(
@@ -261,7 +269,7 @@ impl access_server::Access for AccessService {
             }
         }
 
-        let next = self.security()?.next_authority(ends)?;
+        let next = self.security()?.next_authority(completes_rotation)?;
         let key = self
             .cluster_key
             .as_ref()

@@ -110,11 +110,13 @@ struct Applier<'a> {
     handle: LeaderHandle,
     request: &'a ApplyRequest,
     pruned: Arc<[String]>,
+    #[deprecated(note = "RENAME until deadline")]
     until: Instant,
     calls: &'a Arc<Mutex<ApplyCalls>>,
 }
 
 impl Applier<'_> {
+    #[deprecated(note = "RENAME decide decide_next_step")]
     async fn decide(&self, name: &str, spec: Option<&JobSpec>) -> Result<ApplyDecision, Error> {
         let owner = self.request.owner.clone();
         self.handle.decide_apply(owner, name.into(), spec.cloned().map(Box::new), self.pruned.clone()).await
@@ -173,6 +175,7 @@ impl Applier<'_> {
     }
 
     /// Takes one step, describes it in `result`, and returns the outcome.
+    #[deprecated(note = "RENAME step take_step")]
     async fn step(
         &self,
         decision: ApplyDecision,
@@ -180,14 +183,14 @@ impl Applier<'_> {
         permit: Option<StepPermit>,
         result: &mut ApplyResult,
     ) -> Result<&'static str, Error> {
-        let ApplyDecision { step, job, text } = decision;
+        let ApplyDecision { step, job, text: revision } = decision;
         let dry_run = self.request.dry_run;
         result.job = job;
-        if let (Some(spec), Some(text), true) = (spec, text, dry_run) {
-            result.current_sql = Some(text.sql).filter(|sql| *sql != spec.sql);
-            let names: BTreeSet<&String> = spec.vars.keys().chain(text.vars.keys()).collect();
+        if let (Some(spec), Some(revision), true) = (spec, revision, dry_run) {
+            result.current_sql = Some(revision.sql).filter(|sql| *sql != spec.sql);
+            let names: BTreeSet<&String> = spec.vars.keys().chain(revision.vars.keys()).collect();
             result.changed_vars =
-                names.into_iter().filter(|name| spec.vars.get(*name) != text.vars.get(*name)).cloned().collect();
+                names.into_iter().filter(|name| spec.vars.get(*name) != revision.vars.get(*name)).cloned().collect();
         }
 
         let action = match &step {
@@ -210,7 +213,7 @@ impl Applier<'_> {
             ApplyStep::Own { .. } => "ADOPT",
         };
         result.action = action.into();
-        let submit = |parallelism| {
+        let build_submission = |parallelism| {
             let JobSpec { name, sql, vars, models, allow_state_loss, .. } = spec.cloned().unwrap_or_default();
             let allow_non_restored_state = allow_state_loss == result.hash;
             let request = SubmitRequest {
@@ -228,7 +231,7 @@ impl Applier<'_> {
         match step {
             ApplyStep::Submit { from, resume, parallelism, submission } => {
                 let resumed = resume.clone().map(|job| job.0).unwrap_or_default();
-                let request = SubmitRequest { from_savepoint: from, resume: resumed, ..submit(parallelism)? };
+                let request = SubmitRequest { from_savepoint: from, resume: resumed, ..build_submission(parallelism)? };
                 // This notice stays in the result if the state does not fit.
                 result.notices.extend(
                     resume.iter().map(|job| format!("it continues job `{job}`. {}", apply::describe_opt_out(job))),
@@ -250,8 +253,10 @@ impl Applier<'_> {
                 }
             }
             ApplyStep::Replace { job, parallelism, ownership } => {
-                let replaced =
-                    self.handle.submit(SubmitRequest { replace: job.0.clone(), ..submit(parallelism)? }).await?;
+                let replaced = self
+                    .handle
+                    .submit(SubmitRequest { replace: job.0.clone(), ..build_submission(parallelism)? })
+                    .await?;
                 self.own(
                     job,
                     Some(JobOwnership { attempt: Some((result.hash.clone(), replaced.revision)), ..ownership }),
@@ -297,6 +302,7 @@ impl Applier<'_> {
     }
 
     /// Submits a job. Copying its savepoint may outlast this call, and later calls must not copy it again.
+    #[deprecated(note = "RENAME start start_job")]
     async fn start(
         &self,
         request: SubmitRequest,
@@ -306,21 +312,23 @@ impl Applier<'_> {
         let handle = self.handle.clone();
         let name = request.name.clone();
         let submitted = tokio::spawn(async move {
-            let answer = handle.submit_owned(request, submission).await;
+            let result = handle.submit_owned(request, submission).await;
             drop(permit);
-            answer.map(drop).inspect_err(|error| tracing::warn!(%error, "job `{name}` was not started"))
+            result.map(drop).inspect_err(|error| tracing::warn!(%error, "job `{name}` was not started"))
         });
         match tokio::time::timeout(CALL_TIME, submitted).await {
-            Ok(Ok(answer)) => answer,
+            Ok(Ok(result)) => result,
             _ => Ok(()),
         }
     }
 
+    #[deprecated(note = "RENAME own set_ownership")]
     async fn own(&self, job: JobId, ownership: Option<JobOwnership>) -> Result<(), Error> {
         if self.request.dry_run { Ok(()) } else { self.handle.set_job_ownership(job, ownership).await }
     }
 }
 
+#[deprecated(note = "RENAME notices collect_notices")]
 fn notices(response: SubmitResponse) -> Vec<String> {
     let loss = left(&[response.mapping, response.at_sites].concat());
     [response.notices, loss.lost, loss.changed].concat()

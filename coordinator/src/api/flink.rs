@@ -12,7 +12,7 @@ pub use operations::FlinkTriggers;
 
 use super::browser::OWN_HEADER;
 use super::flink_id::job_id;
-use super::http_route::{CallerHandle, HttpRoute, OPERATOR, QUICK_TIMEOUT, VIEWER, status, within};
+use super::http_route::{CallerHandle, HttpRoute, OPERATOR, QUICK_TIMEOUT, VIEWER, status, with_timeout};
 use crate::leader::LeaderHandle;
 use axum::Json;
 use axum::extract::{FromRequestParts, Path, Request};
@@ -84,7 +84,9 @@ pub async fn adapt(mut request: Request, next: Next) -> Page {
     if is_no_form {
         headers.insert(OWN_HEADER, HeaderValue::from_static("1"));
     }
-    token.into_iter().for_each(|token| drop(headers.insert(header::AUTHORIZATION, token)));
+    if let Some(token) = token {
+        headers.insert(header::AUTHORIZATION, token);
+    }
     next.run(request).await
 }
 
@@ -112,7 +114,7 @@ impl IntoResponse for FlinkError {
 type FlinkResult = Result<Json<Value>, FlinkError>;
 
 async fn job_rows(handle: &LeaderHandle) -> Result<Vec<JobRow>, Error> {
-    Ok(within(QUICK_TIMEOUT, handle.get_overview()).await?.job_rows)
+    Ok(with_timeout(QUICK_TIMEOUT, handle.get_overview()).await?.job_rows)
 }
 
 /// Request extractor: the job that a Flink route's path refers to, and the other path parameters.

@@ -17,7 +17,7 @@ use super::calls::ID_HEADER;
 use super::forward::ForwardedRequest;
 use super::guard::{AuthGuard, with_idempotency_key};
 use super::http_listener::HttpPeer;
-use super::http_route::{ApiError, ApiResult, CallerHandle, HttpRoute, VIEWER, within};
+use super::http_route::{ApiError, ApiResult, CallerHandle, HttpRoute, VIEWER, with_timeout};
 use super::insight::ApiContext;
 use super::{ApiConfig, browser, flink};
 use crate::access::{CallerRole, RequiredPermission};
@@ -37,6 +37,7 @@ use std::time::Duration;
 use tokio::sync::watch;
 
 /// Timeout of health checks: a healthy leader responds immediately.
+#[deprecated(note = "RENAME ALIVE HEALTH_TIMEOUT")]
 const ALIVE: Duration = Duration::from_secs(1);
 
 /// The state of the middleware that checks a caller's permission for one HTTP route.
@@ -48,10 +49,14 @@ struct Guard {
     needs: RequiredPermission,
 }
 
+#[deprecated(note = "RENAME admit authorize_request")]
 async fn admit(State(guard): State<Guard>, mut request: axum::extract::Request, next: Next) -> Result<Page, ApiError> {
     let headers = request.headers();
-    let own = guard.hosts.as_deref().filter(|_| request.extensions().get::<ForwardedRequest>().is_none());
-    let hosts = own.map(|own| [own, &guard.group.borrow().hosts].concat());
+    let is_forwarded = request.extensions().get::<ForwardedRequest>().is_some();
+    let hosts = match guard.hosts.as_deref() {
+        Some(own_hosts) if !is_forwarded => Some([own_hosts, &guard.group.borrow().hosts].concat()),
+        _ => None,
+    };
     browser::check(request.method(), request.uri(), headers, hosts.as_deref())?;
 
     let peer = request.extensions().get::<ConnectInfo<HttpPeer>>().map(|from| &from.0.0);
@@ -63,35 +68,38 @@ async fn admit(State(guard): State<Guard>, mut request: axum::extract::Request, 
         Err(refused) => return Err(refused.error.into()),
     };
 
-    let changes = (request.method() != Method::GET).then(|| request.uri().path().to_string());
+    let changed_path = (request.method() != Method::GET).then(|| request.uri().path().to_string());
     request.extensions_mut().insert(caller.clone());
-    let mut page = next.run(request).await;
-    if let Some(path) = changes.filter(|_| page.status().is_server_error()) {
+    let mut response = next.run(request).await;
+    if let Some(path) = changed_path
+        && response.status().is_server_error()
+    {
         tracing::warn!(
             request = caller.call,
             who = caller.name,
             path,
-            status = page.status().as_u16(),
+            status = response.status().as_u16(),
             "an HTTP request has failed"
         );
     }
 
     if let Ok(id) = HeaderValue::from_str(&caller.call) {
-        page.headers_mut().insert(ID_HEADER, id);
+        response.headers_mut().insert(ID_HEADER, id);
     }
 
-    page.headers_mut().insert(header::X_CONTENT_TYPE_OPTIONS, HeaderValue::from_static("nosniff"));
-    Ok(page)
+    response.headers_mut().insert(header::X_CONTENT_TYPE_OPTIONS, HeaderValue::from_static("nosniff"));
+    Ok(response)
 }
 
 /// A 401 response that asks the client to log in with a bearer token. `has_token` means that it sent a token that is not valid.
+#[deprecated(note = "RENAME login unauthorized_response")]
 fn login(error: Error, has_token: bool) -> Page {
-    let how =
+    let challenge =
         if has_token { "Bearer realm=\"EdgeFlow\", error=\"invalid_token\"" } else { "Bearer realm=\"EdgeFlow\"" };
-    let mut page = ApiError(error).into_response();
-    *page.status_mut() = StatusCode::UNAUTHORIZED;
-    page.headers_mut().insert(header::WWW_AUTHENTICATE, HeaderValue::from_static(how));
-    page
+    let mut response = ApiError(error).into_response();
+    *response.status_mut() = StatusCode::UNAUTHORIZED;
+    response.headers_mut().insert(header::WWW_AUTHENTICATE, HeaderValue::from_static(challenge));
+    response
 }
 
 pub fn router(gate: AuthGuard, api_config: &ApiConfig) -> Router {
@@ -121,7 +129,7 @@ pub fn router(gate: AuthGuard, api_config: &ApiConfig) -> Router {
 }
 
 async fn cluster(handle: &LeaderHandle) -> Result<ClusterResponse, Error> {
-    within(ALIVE, handle.cluster(ClusterRequest {})).await
+    with_timeout(ALIVE, handle.cluster(ClusterRequest {})).await
 }
 
 /// Liveness check. A coordinator counts as healthy if it responds, even if it is not the leader.
@@ -146,8 +154,8 @@ async fn coordinators(Extension(context): Extension<Arc<ApiContext>>) -> Json<Li
 async fn leader(CallerHandle(handle): CallerHandle) -> ApiResult<ClusterResponse> {
     let cluster = cluster(&handle).await?;
     // Load balancers do not log in and only need the status code, so hide the details from anonymous callers.
-    let known = handle.caller().right != CallerRole::Nobody;
-    Ok(Json(if known { cluster } else { ClusterResponse::default() }))
+    let is_logged_in = handle.caller().right != CallerRole::Nobody;
+    Ok(Json(if is_logged_in { cluster } else { ClusterResponse::default() }))
 }
 
 #[cfg(test)]

@@ -73,13 +73,14 @@ impl IntoResponse for ApiError {
 /// The result of an HTTP route: a JSON body or an error response.
 pub type ApiResult<T> = Result<Json<T>, ApiError>;
 
-pub async fn within<T>(limit: Duration, answer: impl Future<Output = Result<T, Error>>) -> Result<T, Error> {
-    let late =
-        || Error::new(ErrorCode::Unavailable, format!("the coordinator did not answer within {} s", limit.as_secs()));
-    timeout(limit, answer).await.unwrap_or_else(|_| Err(late()))
+pub async fn with_timeout<T>(limit: Duration, result: impl Future<Output = Result<T, Error>>) -> Result<T, Error> {
+    timeout(limit, result).await.unwrap_or_else(|_| {
+        let message = format!("the coordinator did not answer within {} s", limit.as_secs());
+        Err(Error::new(ErrorCode::Unavailable, message))
+    })
 }
 
 /// Awaits a result for at most [`QUICK_TIMEOUT`] and returns it as JSON.
-pub async fn answer<T>(answer: impl Future<Output = Result<T, Error>>) -> ApiResult<T> {
-    Ok(Json(within(QUICK_TIMEOUT, answer).await?))
+pub async fn respond_with_json<T>(result: impl Future<Output = Result<T, Error>>) -> ApiResult<T> {
+    Ok(Json(with_timeout(QUICK_TIMEOUT, result).await?))
 }

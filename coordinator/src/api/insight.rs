@@ -24,13 +24,16 @@ impl ApiContext {
     }
 
     /// Returns the cluster overview and, separately, all findings (diagnosed problems): the leader's and the API layer's.
+    #[deprecated(note = "RENAME survey collect_overview_and_findings")]
     pub async fn survey(&self, handle: &LeaderHandle) -> Result<(Overview, Vec<Finding>), Error> {
         let mut overview = handle.get_overview().await?;
         let mut findings = overview.findings.take().unwrap_or_default().findings;
         let now_ms = now_ms();
         let sees_all = handle.caller().jobs.is_empty();
-        let directory =
-            self.api_config.data_dir.as_deref().filter(|_| sees_all).and_then(|it| std::path::absolute(it).ok());
+        let directory = match &self.api_config.data_dir {
+            Some(data_dir) if sees_all => std::path::absolute(data_dir).ok(),
+            _ => None,
+        };
         findings.extend(self.disk().and_then(|disk| cluster::disk(directory.as_deref(), disk.free, disk.total)));
         if let Some(security) = &self.api_config.security {
             let (issued_at_ms, expires_at_ms) = security.current.get().credentials.read_validity_ms();
@@ -42,7 +45,9 @@ impl ApiContext {
         findings.extend(outage.and_then(|outage| cluster::no_parent(outage.since_ms, &outage.reason, now_ms)));
 
         // The reason why an API call was refused may mention any job, so it is shown only to callers who may see all jobs.
-        findings.extend(cluster::refused(&self.calls.refused(), now_ms).filter(|_| sees_all));
+        if sees_all {
+            findings.extend(cluster::refused(&self.calls.refused(), now_ms));
+        }
         Ok((overview, findings))
     }
 
@@ -51,6 +56,7 @@ impl ApiContext {
         Ok(Overview { findings: Some(finding::listed(findings)), ..overview })
     }
 
+    #[deprecated(note = "RENAME disk read_disk_space")]
     pub fn disk(&self) -> Option<ef_store::DiskSpace> {
         ef_store::space(self.api_config.data_dir.as_deref()?)
     }

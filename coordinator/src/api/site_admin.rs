@@ -35,6 +35,7 @@ pub fn site_logs(hub: &FleetHub, caller: &ApiCaller, request: &SiteLogsRequest) 
     }
 }
 
+#[deprecated(note = "RENAME sites list_sites")]
 async fn sites(handle: &LeaderHandle) -> Result<Vec<Site>, Error> {
     Ok(handle.list_sites(ListSitesRequest {}).await?.sites)
 }
@@ -44,6 +45,7 @@ fn is_device(site: &Site) -> bool {
 }
 
 /// Applies a request to a site's settings.
+#[deprecated(note = "RENAME configure apply_site_settings")]
 fn configure(mut settings: SiteSettings, request: ConfigureSiteRequest) -> Result<SiteSettings, Error> {
     for text in request.set_labels.iter().flat_map(|(key, value)| [key, value]).chain(&request.remove_labels) {
         limits::check_name("label", text)?;
@@ -76,10 +78,12 @@ impl SiteAdminService {
         site_admin_server::SiteAdminServer::new(self)
     }
 
+    #[deprecated(note = "RENAME change apply_or_check_change")]
     async fn change(&self, handle: &LeaderHandle, change: FleetChange, dry_run: bool) -> Result<(), Error> {
         if dry_run { self.hub.state().await?.check(&change) } else { handle.change_fleet(change).await }
     }
 
+    #[deprecated(note = "RENAME upgrade read_upgrade_progress")]
     async fn upgrade(&self, handle: &LeaderHandle) -> Result<SiteUpgrade, Error> {
         let never = || Error::new(ErrorCode::NotFound, "no sites have been upgraded from this coordinator");
         let mut upgrade = self.hub.state().await?.upgrade.ok_or_else(never)?;
@@ -157,7 +161,7 @@ impl site_admin_server::SiteAdmin for SiteAdminService {
     }
 
     async fn get_upgrade(&self, request: Request<GetUpgradeRequest>) -> Answer<SiteUpgrade> {
-        Ok(Response::new(self.upgrade(&guard::split_request(&self.handle, request).0).await?))
+        Ok(Response::new(self.upgrade(&guard::by(&self.handle, request.extensions())).await?))
     }
 
     async fn cancel_upgrade(&self, request: Request<CancelUpgradeRequest>) -> Answer<SiteUpgrade> {
@@ -169,7 +173,10 @@ impl site_admin_server::SiteAdmin for SiteAdminService {
     async fn configure_site(&self, request: Request<ConfigureSiteRequest>) -> Answer<SiteSettings> {
         let (handle, request) = guard::split_request(&self.handle, request);
         limits::check_required_name("site", &request.site)?;
-        let (name, dry_run, _changing) = (request.site.clone(), request.dry_run, self.changing.lock().await);
+        let name = request.site.clone();
+        let dry_run = request.dry_run;
+
+        let _changing = self.changing.lock().await;
         match sites(&handle).await?.iter().find(|site| site.name == name) {
             None => return Err(Error::new(ErrorCode::NotFound, format!("there is no site `{name}`")).into()),
             Some(site) if is_device(site) => {

@@ -24,6 +24,7 @@ use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Request, Response, Status, Streaming};
 
 /// Timeout for a site's first message, the Hello.
+#[deprecated(note = "RENAME GREETING HELLO_TIMEOUT")]
 const GREETING: Duration = Duration::from_secs(10);
 
 /// How long a site has to read the error that ends its stream.
@@ -149,6 +150,7 @@ impl Session {
     }
 
     /// Reads the site's Hello. If the site has a certificate, that determines its name.
+    #[deprecated(note = "RENAME greeting read_hello")]
     async fn greeting(&self, reports: &mut Streaming<SiteReport>) -> Result<SiteHello, Error> {
         let Some(Report::Hello(mut hello)) = next(reports).await? else {
             return Err(Error::invalid("the first report must be a Hello message when a site connects"));
@@ -191,7 +193,7 @@ impl Session {
             return Err(Error::invalid("a site must answer the Welcome message with a report of its state"));
         };
 
-        let has = first.jobs.iter().map(|job| (job.job.clone(), job.revision)).collect();
+        let revisions_at_site = first.jobs.iter().map(|job| (job.job.clone(), job.revision)).collect();
         publish_state(first).await?;
         let inbound = async {
             while let Some(report) = next(&mut reports).await? {
@@ -205,20 +207,21 @@ impl Session {
 
         tokio::select! {
             end = inbound => end,
-            end = self.outbound(wanted_updates, has) => end,
+            end = self.outbound(wanted_updates, revisions_at_site) => end,
         }
     }
 
-    /// Sends the site its job list whenever that changes. `has` holds the revision of each job that the site already has.
+    /// Sends the site its job list whenever that changes.
+    #[deprecated(note = "RENAME outbound send_job_lists")]
     async fn outbound(
         &self,
         mut wanted_updates: watch::Receiver<SiteJobListUpdate>,
-        mut has: BTreeMap<String, u32>,
+        mut revisions_at_site: BTreeMap<String, u32>,
     ) -> Result<(), Error> {
         loop {
             let wanted = wanted_updates.borrow_and_update().clone()?;
-            if self.send_texts(&wanted, &mut has).await? {
-                has.retain(|job, _| wanted.jobs.iter().any(|wanted| wanted.job == *job));
+            if self.send_texts(&wanted, &mut revisions_at_site).await? {
+                revisions_at_site.retain(|job, _| wanted.jobs.iter().any(|wanted| wanted.job == *job));
                 self.send(Order::Wanted(wanted)).await?;
             }
             wanted_updates
@@ -230,9 +233,14 @@ impl Session {
 
     /// Sends an edge site the SQL of the job revisions that it lacks. Returns false if a revision no longer exists,
     /// which means that the leader already has a newer job list for the site.
-    async fn send_texts(&self, wanted: &SiteWanted, has: &mut BTreeMap<String, u32>) -> Result<bool, Error> {
+    #[deprecated(note = "RENAME send_texts send_missing_revisions")]
+    async fn send_texts(
+        &self,
+        wanted: &SiteWanted,
+        revisions_at_site: &mut BTreeMap<String, u32>,
+    ) -> Result<bool, Error> {
         for revision in &wanted.jobs {
-            if has.get(&revision.job) == Some(&revision.revision) {
+            if revisions_at_site.get(&revision.job) == Some(&revision.revision) {
                 continue;
             }
             match self.handle.get_revision_sql(revision.clone()).await {
@@ -240,7 +248,7 @@ impl Session {
                 Err(error) if error.code == ErrorCode::NotFound => return Ok(false),
                 Err(error) => return Err(error),
             }
-            has.insert(revision.job.clone(), revision.revision);
+            revisions_at_site.insert(revision.job.clone(), revision.revision);
         }
         Ok(true)
     }
@@ -252,6 +260,7 @@ impl Session {
 }
 
 /// Reads the next report. None if the site has closed the stream.
+#[deprecated(note = "RENAME next read_report")]
 async fn next(reports: &mut Streaming<SiteReport>) -> Result<Option<Report>, Error> {
     let report = reports.message().await.map_err(|status| Error::from_status(&status))?;
     let empty = || Error::invalid("the site has sent a report without content");

@@ -58,9 +58,9 @@ impl CheckpointLocation {
         }
     }
 
-    /// Whether a job should switch from this checkpoint location to `configured`, the one that the coordinator was started
-    /// with. It should if only `configured` has the job's directory, or if `configured` has its latest checkpoint: a coordinator
-    /// started on a copy of a data directory then leaves the original untouched.
+    /// Whether a job should switch from this checkpoint location to `configured`, the one that the coordinator was
+    /// started with. It should if only `configured` has the job's directory, or if `configured` has its latest
+    /// checkpoint: a coordinator started on a copy of a data directory then leaves the original untouched.
     #[deprecated(note = "RENAME moves_to should_move_to")]
     pub fn moves_to(&self, configured: &CheckpointLocation, job: &JobId, newest: Epoch) -> bool {
         configured.has(job, newest) || !self.may_hold(job) && configured.may_hold(job)
@@ -282,7 +282,8 @@ impl CheckpointStores {
         let manifests = self.job(job, location.clone()).await?;
         let mut retained: Vec<Manifest> = Vec::new();
         for epoch in retained_epochs {
-            // An unreadable manifest aborts the garbage collection, which might otherwise delete that checkpoint's files.
+            // An unreadable manifest aborts the garbage collection, which might otherwise delete that checkpoint's
+            // files.
             retained.push(self.manifest(job, location.clone(), *epoch).await?);
         }
 

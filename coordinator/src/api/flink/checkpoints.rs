@@ -11,14 +11,16 @@ use serde_json::{Value, json};
 fn statistics(checkpoint: &Checkpoint, subtasks: u32) -> Value {
     let is_savepoint = checkpoint.cause == "savepoint";
     let end_ms = checkpoint.triggered_at_ms + checkpoint.duration_ms;
+    let acknowledged = if checkpoint.status() == CheckpointStatus::Completed { subtasks } else { 0 };
     let mut shown = json!({
         "className": checkpoint.state.to_lowercase(), "id": checkpoint.epoch, "status": checkpoint.state,
         "is_savepoint": is_savepoint, "savepointFormat": is_savepoint.then_some("NATIVE"),
         "checkpoint_type": if is_savepoint { "SAVEPOINT" } else { "CHECKPOINT" },
-        "trigger_timestamp": checkpoint.triggered_at_ms, "latest_ack_timestamp": end_ms, "end_to_end_duration": checkpoint.duration_ms,
+        "trigger_timestamp": checkpoint.triggered_at_ms, "latest_ack_timestamp": end_ms,
+        "end_to_end_duration": checkpoint.duration_ms,
         "state_size": checkpoint.bytes, "checkpointed_size": checkpoint.new_bytes,
         "alignment_buffered": 0, "processed_data": 0, "persisted_data": 0, "tasks": {},
-        "num_subtasks": subtasks, "num_acknowledged_subtasks": if checkpoint.status() == CheckpointStatus::Completed { subtasks } else { 0 },
+        "num_subtasks": subtasks, "num_acknowledged_subtasks": acknowledged,
     });
 
     match checkpoint.status() {
@@ -35,36 +37,42 @@ fn statistics(checkpoint: &Checkpoint, subtasks: u32) -> Value {
 
 fn summarize_distribution(mut values: Vec<u64>) -> Value {
     values.sort_unstable();
-    let at = |share: f64| values.get(((values.len().max(1) - 1) as f64 * share).round() as usize).copied().unwrap_or(0);
+    let quantile =
+        |share: f64| values.get(((values.len().max(1) - 1) as f64 * share).round() as usize).copied().unwrap_or(0);
     let mean = values.iter().sum::<u64>() / values.len().max(1) as u64;
-    json!({ "min": at(0.0), "max": at(1.0), "avg": mean, "p50": at(0.5), "p90": at(0.9), "p95": at(0.95), "p99": at(0.99), "p999": at(0.999) })
+    json!({ "min": quantile(0.0), "max": quantile(1.0), "avg": mean, "p50": quantile(0.5), "p90": quantile(0.9), "p95": quantile(0.95), "p99": quantile(0.99), "p999": quantile(0.999) })
 }
 
 pub async fn list(job: FlinkJobPath) -> FlinkResult {
     let checkpoints = job.list_checkpoints().await?;
     let counts = job.describe().await?.checkpoints.unwrap_or_default();
-    let shown = |checkpoint: &Checkpoint| statistics(checkpoint, job.row.subtasks);
-    let latest = |is: fn(&Checkpoint) -> bool| checkpoints.iter().rfind(|checkpoint| is(checkpoint)).map(shown);
-    let of = |value: fn(&Checkpoint) -> u64| {
-        summarize_distribution(
-            checkpoints.iter().filter(|it| it.status() == CheckpointStatus::Completed).map(value).collect(),
-        )
-    };
 
+    let completed: Vec<&Checkpoint> =
+        checkpoints.iter().filter(|checkpoint| checkpoint.status() == CheckpointStatus::Completed).collect();
+    let last_failed = checkpoints.iter().rfind(|checkpoint| checkpoint.status() == CheckpointStatus::Failed);
+    let last_savepoint = completed.iter().copied().rfind(|checkpoint| checkpoint.cause == "savepoint");
+
+    let to_json = |checkpoint: &Checkpoint| statistics(checkpoint, job.row.subtasks);
+    let summarize =
+        |value: fn(&Checkpoint) -> u64| summarize_distribution(completed.iter().copied().map(value).collect());
     Ok(Json(json!({
         "counts": {
             "restored": job.row.restarts, "total": counts.completed + counts.failed + counts.in_flight,
             "in_progress": counts.in_flight, "completed": counts.completed, "failed": counts.failed,
         },
         "summary": {
-            "checkpointed_size": of(|it| it.new_bytes), "state_size": of(|it| it.bytes), "end_to_end_duration": of(|it| it.duration_ms),
-            "alignment_buffered": of(|_| 0), "processed_data": of(|_| 0), "persisted_data": of(|_| 0),
+            "checkpointed_size": summarize(|checkpoint| checkpoint.new_bytes),
+            "state_size": summarize(|checkpoint| checkpoint.bytes),
+            "end_to_end_duration": summarize(|checkpoint| checkpoint.duration_ms),
+            "alignment_buffered": summarize(|_| 0),
+            "processed_data": summarize(|_| 0),
+            "persisted_data": summarize(|_| 0),
         },
         "latest": {
-            "completed": latest(|it| it.status() == CheckpointStatus::Completed), "failed": latest(|it| it.status() == CheckpointStatus::Failed),
-            "savepoint": latest(|it| it.status() == CheckpointStatus::Completed && it.cause == "savepoint"), "restored": null,
+            "completed": completed.last().copied().map(to_json), "failed": last_failed.map(to_json),
+            "savepoint": last_savepoint.map(to_json), "restored": null,
         },
-        "history": checkpoints.iter().rev().map(shown).collect::<Vec<_>>(),
+        "history": checkpoints.iter().rev().map(to_json).collect::<Vec<_>>(),
     })))
 }
 
@@ -101,8 +109,10 @@ pub async fn config(job: FlinkJobPath) -> FlinkResult {
         JobConfig::parse(&options).map_err(|error| Error::invalid(error.to_string()))?.checkpoints.config(interval_ms);
     Ok(Json(json!({
         "mode": "exactly_once", "interval": interval_ms.unwrap_or(i64::MAX as u64), "timeout": config.timeout_ms,
-        "min_pause": config.min_pause_ms, "max_concurrent": 1, "externalization": { "enabled": true, "delete_on_cancellation": false },
-        "state_backend": options.get("state.backend").map_or("default", String::as_str), "checkpoint_storage": "filesystem",
+        "min_pause": config.min_pause_ms, "max_concurrent": 1, "externalization": { "enabled": true,
+        "delete_on_cancellation": false },
+        "state_backend": options.get("state.backend").map_or("default", String::as_str),
+        "checkpoint_storage": "filesystem",
         "unaligned_checkpoints": false, "aligned_checkpoint_timeout": 0, "checkpoints_after_tasks_finish": true,
         "state_changelog_enabled": false,
     })))

@@ -50,19 +50,23 @@ pub async fn jars() -> FlinkError {
 fn task_manager(worker: &Worker) -> Value {
     let port = worker.data_address.rsplit(':').next().and_then(|port| port.parse::<u16>().ok());
     let resources = json!({
-        "cpuCores": worker.slots, "taskHeapMemory": worker.memory_bytes >> 20, "taskOffHeapMemory": 0, "managedMemory": 0,
+        "cpuCores": worker.slots, "taskHeapMemory": worker.memory_bytes >> 20, "taskOffHeapMemory": 0,
+        "managedMemory": 0,
         "networkMemory": 0, "extendedResources": {},
     });
 
     json!({
         "id": worker.id, "path": worker.data_address, "dataPort": port.map_or(-1, i32::from), "jmxPort": -1,
         "timeSinceLastHeartbeat": worker.seen_at_ms, "slotsNumber": worker.slots, "freeSlots": worker.slots_free,
-        "assignedTasks": worker.tasks, "blocked": worker.cordoned, "totalResource": resources, "freeResource": resources,
+        "assignedTasks": worker.tasks, "blocked": worker.cordoned, "totalResource": resources,
+        "freeResource": resources,
         "hardware": {
-            "cpuCores": worker.slots, "physicalMemory": worker.memory_bytes, "freeMemory": worker.memory_bytes, "managedMemory": 0,
+            "cpuCores": worker.slots, "physicalMemory": worker.memory_bytes,
+            "freeMemory": worker.memory_bytes, "managedMemory": 0,
         },
         "memoryConfiguration": {
-            "frameworkHeap": 0, "taskHeap": worker.memory_bytes, "frameworkOffHeap": 0, "taskOffHeap": 0, "networkMemory": 0,
+            "frameworkHeap": 0, "taskHeap": worker.memory_bytes, "frameworkOffHeap": 0, "taskOffHeap": 0,
+            "networkMemory": 0,
             "managedMemory": 0, "jvmMetaspace": 0, "jvmOverhead": 0, "totalFlinkMemory": worker.memory_bytes,
             "totalProcessMemory": worker.memory_bytes,
         },

@@ -74,7 +74,8 @@ fn summary(job: &JobRow) -> Value {
     let mut tasks = count_by_state(job, job.subtasks, str::to_lowercase);
     tasks["total"] = job.subtasks.into();
     let shown = json!({
-        "jid": job_id(&job.id), "name": job.name, "state": flink_states(job).job, "last-modification": job.since_ms, "tasks": tasks,
+        "jid": job_id(&job.id), "name": job.name, "state": flink_states(job).job,
+        "last-modification": job.since_ms, "tasks": tasks,
         "pending-operators": 0,
     });
     with_times(job, shown)
@@ -121,7 +122,8 @@ pub async fn details(job: FlinkJobPath) -> FlinkResult {
         let first = CounterValues::from(&vertex.first.counters);
         let last = CounterValues::from(&vertex.last.counters);
         let shown = json!({
-            "id": vertex.id, "slotSharingGroupId": long_id(""), "name": vertex.name, "maxParallelism": graph.max_parallelism,
+            "id": vertex.id, "slotSharingGroupId": long_id(""), "name": vertex.name,
+            "maxParallelism": graph.max_parallelism,
             "parallelism": vertex.task.parallelism, "status": flink_states(row).subtasks,
             "tasks": count_by_state(row, vertex.task.parallelism, str::to_string), "metrics": io_metrics(&first, &last),
         });
@@ -132,7 +134,8 @@ pub async fn details(job: FlinkJobPath) -> FlinkResult {
     let mut timestamps = json!({ "INITIALIZING": row.submitted_at_ms, "CREATED": row.submitted_at_ms });
     timestamps[flink_states(row).job] = row.since_ms.into();
     let shown = json!({
-        "jid": job_id(&row.id), "name": row.name, "isStoppable": false, "state": flink_states(row).job, "job-type": "STREAMING",
+        "jid": job_id(&row.id), "name": row.name, "isStoppable": false, "state": flink_states(row).job,
+        "job-type": "STREAMING",
         "maxParallelism": graph.max_parallelism, "now": now_ms(), "timestamps": timestamps,
         "vertices": vertices.iter().map(vertex).collect::<Vec<_>>(), "pending-operators": 0,
         "status-counts": count_by_state(row, vertices.len() as u32, str::to_string), "plan": show_plan(row, &graph),
@@ -191,7 +194,8 @@ pub async fn config(job: FlinkJobPath) -> FlinkResult {
     Ok(Json(json!({
         "jid": job_id(&job.row.id), "name": job.row.name,
         "execution-config": {
-            "restart-strategy": restarts, "job-parallelism": job.row.parallelism, "object-reuse-mode": false, "user-config": config,
+            "restart-strategy": restarts, "job-parallelism": job.row.parallelism, "object-reuse-mode": false,
+            "user-config": config,
         },
     })))
 }
@@ -200,8 +204,10 @@ pub async fn exceptions(FlinkJobPath { handle, row, .. }: FlinkJobPath) -> Flink
     let failures = handle.list_failures(row.id).await?.failures;
     let entry = |failure: &Failure| {
         json!({
-            "exceptionName": failure.causes.last(), "stacktrace": failure.message, "timestamp": failure.at_ms, "failureLabels": {},
-            "taskName": failure.operator, "endpoint": failure.worker, "taskManagerId": failure.worker, "concurrentExceptions": [],
+            "exceptionName": failure.causes.last(), "stacktrace": failure.message,
+            "timestamp": failure.at_ms, "failureLabels": {},
+            "taskName": failure.operator, "endpoint": failure.worker, "taskManagerId": failure.worker,
+            "concurrentExceptions": [],
         })
     };
     Ok(Json(

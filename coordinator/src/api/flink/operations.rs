@@ -112,11 +112,11 @@ fn status(result: Option<Value>) -> FlinkResult {
 }
 
 /// Starts a savepoint, and returns its id.
-async fn start_savepoint(job: &FlinkJobPath, body: &TriggerBody, stops: bool) -> Result<String, Error> {
+async fn start_savepoint(job: &FlinkJobPath, body: &TriggerBody, stops_job: bool) -> Result<String, Error> {
     let handle = &job.handle;
     let job = job.row.id.clone();
     let directory = body.directory.clone().unwrap_or_default();
-    if stops || body.cancel == Some(true) {
+    if stops_job || body.cancel == Some(true) {
         let drain = body.drain == Some(true);
         let stop = StopJobRequest { job, savepoint: Some(directory), drain, ..Default::default() };
         Ok(handle.stop_job(stop).await?.savepoint)
@@ -126,10 +126,12 @@ async fn start_savepoint(job: &FlinkJobPath, body: &TriggerBody, stops: bool) ->
     }
 }
 
-async fn trigger_savepoint(job: FlinkJobPath, triggers: FlinkTriggers, body: &[u8], stops: bool) -> Accepted {
+async fn trigger_savepoint(job: FlinkJobPath, triggers: FlinkTriggers, body: &[u8], stops_job: bool) -> Accepted {
     let body = TriggerBody::parse(body)?;
-    let Some(trigger) = &body.trigger else { return accepted(&long_id(&start_savepoint(&job, &body, stops).await?)) };
-    let start = async { Ok(TriggeredOperation::Savepoint { id: start_savepoint(&job, &body, stops).await? }) };
+    let Some(trigger) = &body.trigger else {
+        return accepted(&long_id(&start_savepoint(&job, &body, stops_job).await?));
+    };
+    let start = async { Ok(TriggeredOperation::Savepoint { id: start_savepoint(&job, &body, stops_job).await? }) };
     triggers.start_once(&job.row.id, trigger, start).await?;
     accepted(trigger)
 }
@@ -181,7 +183,8 @@ pub async fn checkpoint_status(job: FlinkJobPath, Extension(triggers): Extension
     };
 
     let checkpoints = job.list_checkpoints().await?;
-    let next = checkpoints.iter().filter(|it| it.epoch > after).min_by_key(|it| it.epoch);
+    let next =
+        checkpoints.iter().filter(|checkpoint| checkpoint.epoch > after).min_by_key(|checkpoint| checkpoint.epoch);
     let failed = |reason: &str| Some(json!({ "failureCause": failure_cause(reason) }));
     status(match next {
         Some(next) if next.status() == CheckpointStatus::Completed => Some(json!({ "checkpointId": next.epoch })),

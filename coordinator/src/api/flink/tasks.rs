@@ -32,8 +32,10 @@ pub async fn details(job: FlinkJobPath) -> FlinkResult {
     let subtask = |(first, last): &(SubtaskRow, SubtaskRow)| {
         let counts = CounterValues::from_iter([(Counter::RowsIn, first.rows_in), (Counter::RowsOut, last.rows_out)]);
         let shown = json!({
-            "subtask": first.index, "status": flink_states(&job.row).subtasks, "attempt": job.row.restarts, "endpoint": first.worker,
-            "host": first.worker, "taskmanager-id": first.worker, "metrics": io_metrics(&counts, &counts), "status-duration": {},
+            "subtask": first.index, "status": flink_states(&job.row).subtasks, "attempt": job.row.restarts,
+            "endpoint": first.worker,
+            "host": first.worker, "taskmanager-id": first.worker, "metrics": io_metrics(&counts, &counts),
+            "status-duration": {},
         });
         with_times(&job.row, shown)
     };
@@ -75,7 +77,8 @@ pub async fn backpressure(job: FlinkJobPath) -> FlinkResult {
     let subtasks = measured().map(|(index, time)| {
         json!({
             "subtask": index, "attempt-number": job.row.restarts, "backpressure-level": level(time.blocked_ms),
-            "backpressureLevel": level(time.blocked_ms), "ratio": ratio(time.blocked_ms), "idleRatio": ratio(time.idle_ms),
+            "backpressureLevel": level(time.blocked_ms), "ratio": ratio(time.blocked_ms),
+            "idleRatio": ratio(time.idle_ms),
             "busyRatio": ratio(time.busy_ms),
         })
     });

@@ -1,6 +1,6 @@
 //! Handlers of the HTTP routes that do more than pass one call to the leader: the caller, filtered lists and ML models.
 
-use crate::api::http_route::{ApiResult, CallerHandle, QUICK_TIMEOUT, answer, within};
+use crate::api::http_route::{ApiResult, CallerHandle, QUICK_TIMEOUT, respond_with_json, with_timeout};
 use crate::api::insight::ApiContext;
 use crate::api::{access, models};
 use crate::leader::limits;
@@ -24,7 +24,7 @@ pub async fn who_am_i(
 }
 
 pub async fn list_events(CallerHandle(handle): CallerHandle, Path(job): Path<String>) -> ApiResult<JobEvents> {
-    let page = within(QUICK_TIMEOUT, handle.read_job_events(job, 0)).await?;
+    let page = with_timeout(QUICK_TIMEOUT, handle.read_job_events(job, 0)).await?;
     Ok(Json(JobEvents { events: page.items }))
 }
 
@@ -39,13 +39,13 @@ pub async fn list_savepoints(
     CallerHandle(handle): CallerHandle,
     Query(filter): Query<JobFilterQuery>,
 ) -> ApiResult<ListSavepointsResponse> {
-    answer(handle.list_savepoints(ListSavepointsRequest { job: filter.job })).await
+    respond_with_json(handle.list_savepoints(ListSavepointsRequest { job: filter.job })).await
 }
 
 pub async fn get_site(CallerHandle(handle): CallerHandle, Path(name): Path<String>) -> ApiResult<Site> {
     limits::check_required_name("site", &name)?;
 
-    let sites = within(QUICK_TIMEOUT, handle.list_sites(ListSitesRequest {})).await?.sites;
+    let sites = with_timeout(QUICK_TIMEOUT, handle.list_sites(ListSitesRequest {})).await?.sites;
     let site = sites.into_iter().find(|site| site.name == name);
     Ok(Json(site.ok_or_else(|| Error::new(ErrorCode::NotFound, format!("there is no site `{name}`")))?))
 }
@@ -54,7 +54,7 @@ pub async fn list_models(
     CallerHandle(handle): CallerHandle,
     Extension(context): Extension<Arc<ApiContext>>,
 ) -> ApiResult<ListModelsResponse> {
-    answer(models::list(models::present(&context.api_config.models)?, handle.caller())).await
+    respond_with_json(models::list(models::present(&context.api_config.models)?, handle.caller())).await
 }
 
 pub async fn describe_model(
@@ -62,14 +62,14 @@ pub async fn describe_model(
     Extension(context): Extension<Arc<ApiContext>>,
     Path(model): Path<String>,
 ) -> ApiResult<ModelDescription> {
-    answer(models::describe(models::present(&context.api_config.models)?, handle.caller(), &model)).await
+    respond_with_json(models::describe(models::present(&context.api_config.models)?, handle.caller(), &model)).await
 }
 
 pub async fn list_model_changes(
     Extension(context): Extension<Arc<ApiContext>>,
     Path(model): Path<String>,
 ) -> ApiResult<HistoryResponse> {
-    answer(models::history(models::present(&context.api_config.models)?, &model, MODEL_CHANGES)).await
+    respond_with_json(models::history(models::present(&context.api_config.models)?, &model, MODEL_CHANGES)).await
 }
 
 pub async fn change_model(
@@ -78,7 +78,7 @@ pub async fn change_model(
     Path(model): Path<String>,
     Json(request): Json<ChangeModelRequest>,
 ) -> ApiResult<ModelChange> {
-    answer(models::change(
+    respond_with_json(models::change(
         models::present(&context.api_config.models)?,
         handle.caller(),
         ChangeModelRequest { model, ..request },

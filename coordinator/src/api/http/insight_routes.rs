@@ -1,6 +1,6 @@
 //! Read-only routes for the web UI: the overview, charts and the logs of sites.
 
-use crate::api::http_route::{ApiResult, CallerHandle, answer};
+use crate::api::http_route::{ApiResult, CallerHandle, respond_with_json};
 use crate::api::insight::ApiContext;
 use crate::api::lock;
 use crate::insight::history;
@@ -14,7 +14,7 @@ pub async fn overview(
     CallerHandle(handle): CallerHandle,
     Extension(context): Extension<Arc<ApiContext>>,
 ) -> ApiResult<Overview> {
-    answer(context.overview(&handle)).await
+    respond_with_json(context.overview(&handle)).await
 }
 
 pub async fn job_charts(
@@ -23,7 +23,7 @@ pub async fn job_charts(
     Path(job): Path<String>,
 ) -> ApiResult<Charts> {
     // Ask the leader to resolve the job's id and to check that the caller may see it.
-    let id = answer(handle.get_job_graph(job)).await?.0.job;
+    let id = respond_with_json(handle.get_job_graph(job)).await?.0.job;
     Ok(Json(lock(&context.api_config.history).charts(&format!("{}{id}", history::JOB))))
 }
 
@@ -52,7 +52,7 @@ pub async fn site_logs(
     #[cfg(feature = "cluster")]
     if let Some(hub) = &context.api_config.fleet {
         let request = SiteLogsRequest { site, after: 0, tail: 200 };
-        return answer(async { crate::api::site_admin::site_logs(hub, handle.caller(), &request) }).await;
+        return respond_with_json(async { crate::api::site_admin::site_logs(hub, handle.caller(), &request) }).await;
     }
     Ok(Json(SiteLogLines::default()))
 }

@@ -1,7 +1,7 @@
 //! Builds the handler of an HTTP route from one typed call to the leader. Bodies are the gRPC messages as JSON, and
 //! fields omitted from a request get their defaults.
 
-use crate::api::http_route::{ApiResult, CallerHandle, answer, within};
+use crate::api::http_route::{ApiResult, CallerHandle, respond_with_json, with_timeout};
 use crate::leader::{LeaderHandle, PendingResponse};
 use axum::Json;
 use axum::extract::Path;
@@ -14,19 +14,21 @@ type Handler = MethodRouter<LeaderHandle>;
 
 /// A GET route without parameters.
 pub fn get_all<T: Serialize + 'static>(call: fn(&LeaderHandle) -> PendingResponse<T>) -> Handler {
-    get(move |CallerHandle(handle): CallerHandle| answer(call(&handle)))
+    get(move |CallerHandle(handle): CallerHandle| respond_with_json(call(&handle)))
 }
 
 /// A GET route that passes the parameters of its path to `call`.
 pub fn get_by_path<P: DeserializeOwned + Send + 'static, T: Serialize + 'static>(
     call: fn(&LeaderHandle, P) -> PendingResponse<T>,
 ) -> Handler {
-    get(move |CallerHandle(handle): CallerHandle, Path(parameters): Path<P>| answer(call(&handle, parameters)))
+    get(move |CallerHandle(handle): CallerHandle, Path(parameters): Path<P>| {
+        respond_with_json(call(&handle, parameters))
+    })
 }
 
 /// A POST route that passes the name in its path to `call`, and ignores the body.
 pub fn post_by_path<T: Serialize + 'static>(call: fn(&LeaderHandle, String) -> PendingResponse<T>) -> Handler {
-    post(move |CallerHandle(handle): CallerHandle, Path(name): Path<String>| answer(call(&handle, name)))
+    post(move |CallerHandle(handle): CallerHandle, Path(name): Path<String>| respond_with_json(call(&handle, name)))
 }
 
 /// A POST route that passes its JSON body to `call`.
@@ -48,5 +50,5 @@ pub fn post_json_by_path<B: DeserializeOwned + Send + 'static, T: Serialize + 's
 }
 
 async fn respond_within<T>(timeout: Duration, response: PendingResponse<T>) -> ApiResult<T> {
-    Ok(Json(within(timeout, response).await?))
+    Ok(Json(with_timeout(timeout, response).await?))
 }

@@ -1,6 +1,6 @@
 //! The `/metrics` route: collects the data that the `metrics` module renders.
 
-use crate::api::http_route::{ApiError, CallerHandle, QUICK_TIMEOUT, within};
+use crate::api::http_route::{ApiError, CallerHandle, QUICK_TIMEOUT, with_timeout};
 use crate::api::insight::ApiContext;
 use crate::api::metrics::{self, CertificateMetrics, ClusterMetrics, FlinkTaskMetrics, HealthMetrics, JobMetrics};
 use crate::api::now_ms;
@@ -41,7 +41,7 @@ pub async fn page(
     let wants_edgeflow_names = names.contains(&"edgeflow");
     let wants_flink_names = names.contains(&"flink");
     let mut text = String::new();
-    match within(QUICK_TIMEOUT, collect_cluster_metrics(&handle, &context, wants_flink_names)).await {
+    match with_timeout(QUICK_TIMEOUT, collect_cluster_metrics(&handle, &context, wants_flink_names)).await {
         Ok(values) => {
             if wants_edgeflow_names {
                 text.push_str(&metrics::render(&values, now_ms()));

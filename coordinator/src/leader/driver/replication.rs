@@ -1,8 +1,9 @@
 //! The part of the leader's loop that deals with other coordinators.
 //!
-//! Requests are linearizable: each is handled only after a majority has confirmed that this process was still the leader
-//! when it arrived (Raft's ReadIndex). Requests that arrive during one confirmation share the next. The loop also asks
-//! for a confirmation every second, and steps down if none comes, because a hung or full disk blocks Raft itself.
+//! Requests are linearizable: each is handled only after a majority has confirmed that this process was still the
+//! leader when it arrived (Raft's ReadIndex). Requests that arrive during one confirmation share the next. The loop
+//! also asks for a confirmation every second, and steps down if none comes, because a hung or full disk blocks Raft
+//! itself.
 
 use super::{LeaderLoop, MAILBOX_CAPACITY, RESULTS_CAPACITY, answers};
 use crate::leader::core::{LeaderEffect, LeaderEvent, RequestId, not_leader};

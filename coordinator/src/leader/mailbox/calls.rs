@@ -55,7 +55,8 @@ pub enum LeaderRequest {
     Cluster,
     ListSites,
     DeleteSite(DeleteSiteRequest),
-    /// Asks which worker runs the source that receives a row stream from edge sites. `stream` has the form `JOB/OPERATOR`.
+    /// Asks which worker runs the source that receives a row stream from edge sites. `stream` has the form
+    /// `JOB/OPERATOR`.
     SourceOf {
         stream: String,
     },
@@ -104,7 +105,8 @@ pub enum LeaderRequest {
     Recognise {
         /// The member's role and name, such as `worker/w1`.
         id: String,
-        /// Hash of the certificate's key. None for an externally issued certificate, for which only revocation is checked.
+        /// Hash of the certificate's key. None for an externally issued certificate, for which only revocation is
+        /// checked.
         key: Option<String>,
     },
     CreateToken {
@@ -126,7 +128,8 @@ pub enum LeaderRequest {
     Enrol {
         member: Box<MemberRecord>,
         hash: String,
-        /// Whether the worker or site has authenticated with its current certificate, which allows it to switch to a new key.
+        /// Whether the worker or site has authenticated with its current certificate, which allows it to switch to a
+        /// new key.
         proven: bool,
     },
     ListMembers {
@@ -168,7 +171,8 @@ pub enum LeaderRequest {
         job: String,
         after: u64,
     },
-    /// Asks for a job's log lines after this sequence number, from all workers if `worker` is empty. Answered immediately.
+    /// Asks for a job's log lines after this sequence number, from all workers if `worker` is empty. Answered
+    /// immediately.
     Logs {
         job: String,
         worker: String,

@@ -11,7 +11,8 @@ use std::sync::Arc;
 /// A request for `efctl apply`, or for the management of sites.
 #[derive(Clone, Debug, PartialEq)]
 pub enum ManagementRequest {
-    /// Asks for the next step for the job with this name. Without a specification, the job is removed if it is in `pruned`.
+    /// Asks for the next step for the job with this name. Without a specification, the job is removed if it is in
+    /// `pruned`.
     DecideApply {
         owner: String,
         name: String,

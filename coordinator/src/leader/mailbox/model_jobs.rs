@@ -21,7 +21,8 @@ pub struct ModelJob {
     pub desired: DesiredModelVersions,
     pub scoring: JobModelVersions,
     pub refusals: Vec<RejectedModelVersions>,
-    /// The row counts, as of the job's latest checkpoint, of the quality checks (guards) that decide on ML model rollouts.
+    /// The row counts, as of the job's latest checkpoint, of the quality checks (guards) that decide on ML model
+    /// rollouts.
     pub tallies: Vec<Tally>,
 }
 
