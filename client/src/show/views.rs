@@ -4,7 +4,7 @@
 use super::human::{age, count, cpu, duration, or_nothing, since, size};
 use super::table::{Table, fixed, moving};
 use super::tiers::Tier;
-use ef_proto::status::{CheckpointStatus, JobStatus};
+use ef_proto::status::{CheckpointStatus, JobStatus, SavepointStatus};
 use ef_proto::wire::generated::control::{
     Checkpoint, Job, OperatorStatus, Rescaled, Savepoint, StateMapping, TaskTime, Worker, WorkerTask,
 };
@@ -179,7 +179,7 @@ pub fn savepoints(savepoints: &[Savepoint], now_ms: u64, wide: bool) -> Table {
             fixed("EPOCH", epoch(savepoint.epoch)),
             fixed(
                 "SIZE",
-                if savepoint.status() == CheckpointStatus::InProgress { or_nothing("") } else { size(savepoint.bytes) },
+                if savepoint.status() == SavepointStatus::InProgress { or_nothing("") } else { size(savepoint.bytes) },
             ),
             moving("AGE", since(now_ms, savepoint.created_at_ms)),
             fixed("PATH", or_nothing(&savepoint.path)),

@@ -22,7 +22,7 @@ const BUFFERED_ITEMS_MAX: usize = 64;
 pub(super) fn stream_pages<T: Send + 'static>(
     follow: bool,
     closing: watch::Receiver<bool>,
-    read_page: impl Fn(u64) -> PendingResponse<JobFeedPage<T>> + Send + 'static,
+    read_page: impl Fn(u64) -> PendingResponse<JobFeedPage<T>> + Send + Sync + 'static,
 ) -> ReceiverStream<Result<T, Status>> {
     let (client, items) = mpsc::channel(BUFFERED_ITEMS_MAX);
     tokio::spawn(async move {

@@ -8,7 +8,7 @@ use crate::insight::cluster;
 use crate::insight::finding::{self, FindingSubject};
 use crate::leader::LeaderHandle;
 use ef_proto::error::Error;
-use ef_proto::wire::generated::control::{Finding, Findings, JobGraph, Overview, WhyRequest, insight_server};
+use ef_proto::wire::generated::control::{Finding, Findings, Overview, WhyRequest, insight_server};
 use std::sync::Arc;
 
 /// The data that an API request handler can read directly, without a request to the coordinator's state machine.

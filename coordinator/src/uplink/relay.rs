@@ -11,7 +11,7 @@ use crate::leader::{LeaderHandle, StreamSourceLocation};
 use crate::meta::access::member_id;
 use crate::security::CoordinatorCertificates;
 use ef_proto::connector::BRIDGE_MESSAGE_BYTES_MAX;
-use ef_proto::error::{Error, ErrorCode, causes};
+use ef_proto::error::{ErrorCode, causes};
 use ef_proto::placement::is_within;
 use ef_proto::wire::generated::bridge::bridge_client::BridgeClient;
 use ef_proto::wire::generated::bridge::up::Body;

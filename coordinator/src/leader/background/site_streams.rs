@@ -9,7 +9,7 @@ use crate::planner::{self, JobPartSpec, PlanOptions};
 use ef_proto::connector::{crossing, sent_as};
 use ef_proto::error::{Error, ErrorKind};
 use ef_proto::schema::Schema;
-use ef_proto::wire::generated::control::{self};
+use ef_proto::wire::generated::control;
 
 /// When a job's SQL is replaced, maps the new row streams from edge sites to the old ones, so that rows still buffered
 /// at the sites arrive. Returns the old streams.

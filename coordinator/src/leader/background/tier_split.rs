@@ -11,7 +11,7 @@ use ef_proto::error::Error;
 use ef_proto::ids::JobId;
 use ef_proto::placement::{PlacementConstraint, Tier};
 use ef_proto::plan::Plan;
-use ef_proto::wire::generated::control::{self};
+use ef_proto::wire::generated::control;
 use std::collections::{BTreeMap, BTreeSet};
 
 /// Maximum number of edge sites named in a heading of EXPLAIN output; the rest are only counted.
