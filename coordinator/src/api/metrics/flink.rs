@@ -3,7 +3,7 @@
 
 use super::{ClusterMetrics, JobMetrics, MetricsWriter};
 use crate::api::flink_id::job_id;
-use ef_proto::status::JobStatus;
+use ef_proto::status::{JobStatus, WorkerStatus};
 use ef_proto::wire::generated::control::{SubtaskRow, Worker};
 
 /// The metrics of one task, which Flink calls a vertex.
@@ -62,7 +62,7 @@ pub(in crate::api) const WORKERS: [FlinkWorkerMetric; 3] = [
 
 pub fn render_as_flink(metric_values: &ClusterMetrics, now_ms: u64) -> String {
     let mut page = MetricsWriter::default();
-    let ready = || metric_values.workers.iter().filter(|worker| worker.status() == None);
+    let ready = || metric_values.workers.iter().filter(|worker| worker.status() == WorkerStatus::Ready);
     let jobs: Vec<(String, &JobMetrics)> =
         metric_values.jobs.iter().filter(|it| it.job.ended_at_ms == 0).map(|it| (job_id(&it.job.id), it)).collect();
 
