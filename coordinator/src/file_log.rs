@@ -187,10 +187,8 @@ impl Writer {
         let kept = [Record::Snapshot(index, state), Record::Term(self.term)].into_iter().chain(later);
         let bytes: Vec<u8> = kept.flat_map(|record| record.encode()).collect();
         let new = self.path.with_extension("new");
-        let mut file = File::create(&new)?;
-        file.write_all(&bytes)?;
-        file.sync_all()?;
-        fs::rename(&new, &self.path)?;
+        let file = File::create(&new)?;
+        ef_store::write_and_rename(&file, &new, &self.path, &bytes)?;
         (self.file, self.length) = (file, bytes.len() as u64);
         ef_store::sync_directory(self.path.parent().unwrap_or(Path::new("")))
     }

@@ -30,7 +30,7 @@ pub use location::StoreLocation;
 pub use lock::FileLock;
 pub use options::StoreOptions;
 pub use space::{DiskSpace, space, taken, writable};
-pub use sync::{sync, sync_directory};
+pub use sync::{replace_file, sync, sync_directory, write_and_rename};
 pub use transfer::{fetch, send};
 
 use bytes::Bytes;

@@ -1,7 +1,7 @@
 //! Syncs files and directories, so that they survive a power loss.
 
 use std::fs::File;
-use std::io;
+use std::io::{self, Write};
 use std::path::Path;
 
 /// The errors of a file system that cannot sync directories, such as a virtual machine's shared folder: EBADF and
@@ -21,6 +21,19 @@ pub fn sync_directory(directory: &Path) -> io::Result<()> {
     // `Path::parent` returns an empty path for a bare file name.
     let directory = if directory.as_os_str().is_empty() { Path::new(".") } else { directory };
     sync(&File::open(directory)?)
+}
+
+/// Replaces the file at `path`, so that after a crash it has the old or the new content. `temporary` is in the same directory.
+pub fn replace_file(path: &Path, temporary: &Path, content: &[u8]) -> io::Result<()> {
+    write_and_rename(&File::create(temporary)?, temporary, path, content)?;
+    sync_directory(path.parent().unwrap_or(Path::new("")))
+}
+
+/// [`replace_file`] for a caller that has opened `temporary` as `file`, and that syncs the directory afterwards.
+pub fn write_and_rename(mut file: &File, temporary: &Path, path: &Path, content: &[u8]) -> io::Result<()> {
+    file.write_all(content)?;
+    file.sync_all()?;
+    std::fs::rename(temporary, path)
 }
 
 #[cfg(test)]

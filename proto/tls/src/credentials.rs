@@ -151,12 +151,10 @@ pub fn write_private(path: &Path, text: &str) -> Result<(), Error> {
 
     let new = Path::new(&name);
     let write = || {
-        let mut file = std::fs::OpenOptions::new().write(true).create(true).truncate(true).mode(0o600).open(new)?;
+        let file = std::fs::OpenOptions::new().write(true).create(true).truncate(true).mode(0o600).open(new)?;
         // Set the permissions explicitly, because a leftover temporary file keeps its old ones when it is reopened.
         file.set_permissions(std::fs::Permissions::from_mode(0o600))?;
-        file.write_all(text.as_bytes())?;
-        file.sync_all()?;
-        std::fs::rename(new, path)?;
+        ef_store::write_and_rename(&file, new, path, text.as_bytes())?;
         ef_store::sync_directory(path.parent().unwrap_or(Path::new(".")))
     };
     write().map_err(failed)

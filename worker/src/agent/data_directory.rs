@@ -131,14 +131,9 @@ impl WorkerDataDir {
         let Some(directory) = &self.directory else { return Ok(()) };
         let path = directory.join(name);
         let temporary = directory.join(format!("{name}.new"));
-        let written = || -> std::io::Result<()> {
-            let mut file = File::create(&temporary)?;
-            writeln!(file, "{text}")?;
-            file.sync_all()?;
-            std::fs::rename(&temporary, &path)?;
-            ef_store::sync_directory(directory)
-        };
-        written().unavailable(|| format!("cannot write `{}`", path.display()))
+
+        ef_store::replace_file(&path, &temporary, format!("{text}\n").as_bytes())
+            .unavailable(|| format!("cannot write `{}`", path.display()))
     }
 }
 

@@ -60,13 +60,8 @@ pub fn write_durably(directory: &Path, name: &str, value: &impl Serialize) -> Re
     let new = directory.join(format!("{name}.new"));
     let failed = || format!("cannot write `{}`", path.display());
     let bytes = serde_json::to_vec(value).internal(failed)?;
-    let written = File::create(&new).and_then(|mut file| {
-        file.write_all(&bytes)?;
-        file.sync_all()?;
-        std::fs::rename(&new, &path)?;
-        sync_directory(directory)
-    });
-    written.unavailable(failed)
+
+    ef_store::replace_file(&path, &new, &bytes).unavailable(failed)
 }
 
 /// The value that [`write_durably`] has written. None: there is no such file.

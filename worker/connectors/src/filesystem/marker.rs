@@ -40,11 +40,8 @@ impl PublishMarkers<'_> {
     pub fn write(&self, subtask: u32, epoch: u64) -> Result<()> {
         let path = self.path(subtask);
         let temporary = self.directory.join(format!(".published-{}-{subtask}.tmp", self.job));
-        File::create(&temporary)
-            .and_then(|mut file| writeln!(file, "{epoch}").and_then(|()| file.sync_all()))
-            .map_err(|e| cannot("write", &temporary, &e))?;
-        fs::rename(&temporary, &path).map_err(|e| cannot("rename", &temporary, &e))?;
-        sync_directory(self.directory)
+        ef_store::replace_file(&path, &temporary, format!("{epoch}\n").as_bytes())
+            .map_err(|e| cannot("write", &temporary, &e))
     }
 
     /// Removes the sink's marker files that record a published epoch after `to`, the checkpoint that the job starts
