@@ -10,7 +10,7 @@ use std::path::Path;
 use tonic::metadata::{Ascii, MetadataValue};
 use tonic::service::Interceptor;
 use tonic::service::interceptor::InterceptedService;
-use tonic::transport::{Channel, Endpoint};
+use tonic::transport::Channel;
 use tonic::{Request, Status};
 
 /// The Unix socket in a coordinator's data directory, which authenticates the directory's owner.
@@ -116,9 +116,8 @@ pub(super) fn peers(urls: &str, options: Options) -> Result<(Vec<CoordinatorPeer
             CoordinatorAddress::Network { tls: false, .. } => (ClientTransport::Plain, address.with_tls(false)),
             CoordinatorAddress::Path(path) => (ClientTransport::Socket(socket(path).into()), "http://localhost".into()),
         };
-        let endpoint = Endpoint::from_shared(dialled)
+        let endpoint = ef_tls::create_endpoint(&dialled, CONNECT_TIMEOUT)
             .map_err(|e| Error::invalid(format!("`{url}` is not a coordinator URL: {e}")))?
-            .connect_timeout(CONNECT_TIMEOUT)
             .tcp_keepalive(Some(KEEP_ALIVE))
             .http2_keep_alive_interval(KEEP_ALIVE)
             .keep_alive_timeout(KEEP_ALIVE);

@@ -16,7 +16,7 @@ use crate::leader::not_leader;
 use crate::security::CoordinatorCertificates;
 use axum::extract::{ConnectInfo, State};
 use axum::middleware::Next;
-use axum::response::{IntoResponse, Response as Page};
+use axum::response::Response as Page;
 use body::{Protocol, UntilLeaderChange};
 use ef_proto::error::{Error, ErrorCode};
 use ef_tls::{COORDINATORS_KEY, ClientTransport, Fingerprint, MemberIdentity, MemberRole, PeerInfo, PeerTransport};
@@ -31,8 +31,8 @@ use tokio::time::{Instant, sleep, timeout_at};
 use tonic::Status;
 use tonic::body::Body;
 use tonic::codegen::http::{HeaderValue, Request, Response, Version, header};
-use tonic::transport::{Channel, Endpoint};
-use tower::{Layer, Service, ServiceExt};
+use tonic::transport::Channel;
+use tower::{Layer, Service};
 
 /// The header with a [`CallerConnection`] as JSON.
 const FORWARDED: &str = "ef-forwarded";
@@ -147,8 +147,7 @@ impl LeaderForwarder {
             let LeaderRoute::To { address, .. } = &route else { return Ok(None) };
             let security = self.security.as_ref().filter(|_| self.group.borrow().uses_tls);
             let way = security.map_or(ClientTransport::Plain, |security| security.current.way(MemberRole::Coordinator));
-            let endpoint =
-                Endpoint::from_shared(format!("http://{address}")).map_err(|_| no_leader())?.connect_timeout(CONNECT);
+            let endpoint = ef_tls::create_endpoint(&format!("http://{address}"), CONNECT).map_err(|_| no_leader())?;
 
             tokio::select! {
                 connected = way.connect(&endpoint) => match connected {

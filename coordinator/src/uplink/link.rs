@@ -20,7 +20,6 @@ use ef_proto::wire::generated::control::{SiteHello, SiteOrder, SiteReport, SiteS
 use ef_tls::member::{CoordinatorList, MemberHandle, RenewalClocks};
 use ef_tls::{ClientTransport, ROOT_KEY, ReceivedBytes, speaks_tls};
 use rand::rngs::SmallRng;
-use rand::{Rng, SeedableRng};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
@@ -29,7 +28,7 @@ use tokio::task::JoinSet;
 use tokio::time::{sleep, timeout};
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::codegen::http::Uri;
-use tonic::transport::{Channel, Endpoint};
+use tonic::transport::Channel;
 use tonic::{Status, Streaming};
 
 const CONNECT: Duration = Duration::from_secs(10);
@@ -143,8 +142,7 @@ impl ParentLink {
 
     async fn talk(&mut self, url: &str, member: Option<&MemberHandle>, welcomed: &mut bool) -> Result<(), Error> {
         let broken = |e: tonic::transport::Error| unavailable(&causes(&e));
-        let endpoint = Endpoint::from_shared(url.to_string()).map_err(broken)?;
-        let endpoint = endpoint.connect_timeout(CONNECT);
+        let endpoint = ef_tls::create_endpoint(url, CONNECT).map_err(broken)?;
         let way = member.map_or(ClientTransport::Plain, MemberHandle::way);
         let connected = timeout(CONNECT, way.connect_heard(&endpoint, ARRIVAL)).await;
         let (channel, heard) = connected.map_err(|_| silent(CONNECT))?.map_err(broken)?;

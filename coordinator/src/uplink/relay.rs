@@ -22,7 +22,7 @@ use std::time::Duration;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc, watch};
 use tokio::time::{sleep, timeout};
 use tokio_stream::wrappers::ReceiverStream;
-use tonic::transport::{Channel, Endpoint};
+use tonic::transport::Channel;
 use tonic::{Request, Response, Status, Streaming};
 
 /// Number of messages buffered per direction of a relayed row stream. HTTP/2 has its own buffers.
@@ -189,8 +189,7 @@ impl BridgeRelay {
 
 async fn dial(way: &ClientTransport, url: &str, keepalive: Option<Duration>) -> Result<Channel, Status> {
     let failed = |why: String| Status::unavailable(format!("cannot reach {url}: {why}"));
-    let endpoint = Endpoint::from_shared(url.to_string()).map_err(|e| failed(causes(&e)))?;
-    let mut endpoint = endpoint.connect_timeout(PATIENCE).tcp_nodelay(true);
+    let mut endpoint = ef_tls::create_endpoint(url, PATIENCE).map_err(|e| failed(causes(&e)))?;
     if let Some(interval) = keepalive {
         endpoint = endpoint.http2_keep_alive_interval(interval).keep_alive_while_idle(true);
     }

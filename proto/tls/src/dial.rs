@@ -21,6 +21,16 @@ use tower::{Service, service_fn};
 
 const SOCKET_BYTES_MAX: usize = 107;
 
+/// Creates the endpoint of a gRPC server, for [`ClientTransport::connect`]. Fails if the URL is invalid.
+pub fn create_endpoint(url: &str, connect_timeout: Duration) -> Result<Endpoint, Error> {
+    Ok(Endpoint::from_shared(url.to_owned())?.connect_timeout(connect_timeout).tcp_nodelay(true))
+}
+
+/// Pings the server at this interval, to detect a broken connection on which nothing is sent.
+pub fn enable_keepalive(endpoint: Endpoint, interval: Duration, timeout: Duration) -> Endpoint {
+    endpoint.http2_keep_alive_interval(interval).keep_alive_timeout(timeout).keep_alive_while_idle(true)
+}
+
 /// How a gRPC client connects to a server and authenticates it.
 #[derive(Clone, Debug)]
 pub enum ClientTransport {

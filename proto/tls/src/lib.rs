@@ -39,7 +39,7 @@ pub use authority::{CertificateAuthority, IssuedCertificate, check_public_key};
 pub use cluster_key::ClusterKey;
 pub use credentials::{MemberKeyPair, TlsCredentials, write_private};
 pub use current::{ActiveTlsConfig, AlpnProtocol, ReloadableCredentials};
-pub use dial::ClientTransport;
+pub use dial::{ClientTransport, create_endpoint, enable_keepalive};
 pub use files::{ReplacementCheck, TlsFiles};
 pub use identity::{MemberIdentity, MemberRole};
 pub use in_process::{InProcessConnector, InProcessListener, inside};

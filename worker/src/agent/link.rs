@@ -15,15 +15,12 @@ use ef_proto::wire::generated::agent::agents_client::AgentsClient;
 use ef_tls::member::{CoordinatorList, MemberHandle};
 use ef_tls::{ActiveTlsConfig, ClientTransport, ROOT_KEY};
 use rand::rngs::SmallRng;
-use rand::{Rng, SeedableRng};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 use tokio::sync::{mpsc, oneshot, watch};
 use tokio::time::timeout;
-use tokio_stream::StreamExt;
 use tokio_stream::wrappers::ReceiverStream;
-use tonic::transport::Endpoint;
 use tonic::{Response, Status};
 
 #[deprecated(note = "RENAME CONNECT CONNECT_TIMEOUT")]
@@ -235,12 +232,8 @@ async fn session(
     let broken = |e: tonic::transport::Error| StreamEndReason::Broken(causes(&e));
     // Subscribe to certificate changes before reading the certificate, so that no replacement is missed.
     let mut changes = member.map(|member| member.current().changes());
-    let endpoint = Endpoint::from_shared(url.to_string()).map_err(broken)?;
-    let endpoint = endpoint
-        .connect_timeout(CONNECT)
-        .http2_keep_alive_interval(KEEPALIVE_EVERY)
-        .keep_alive_timeout(KEEPALIVE_ANSWER)
-        .keep_alive_while_idle(true);
+    let endpoint = ef_tls::create_endpoint(url, CONNECT).map_err(broken)?;
+    let endpoint = ef_tls::enable_keepalive(endpoint, KEEPALIVE_EVERY, KEEPALIVE_ANSWER);
     let way = member.map_or(ClientTransport::Plain, MemberHandle::way);
     let (channel, heard) = way.connect_heard(&endpoint, KEEPALIVE_EVERY + KEEPALIVE_ANSWER).await.map_err(broken)?;
     let mut client = AgentsClient::new(channel).max_decoding_message_size(ORDER_BYTES_MAX);

@@ -9,7 +9,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, Weak};
 use std::time::Duration;
 use tokio::sync::OnceCell;
-use tonic::transport::{Channel, Endpoint};
+use tonic::transport::Channel;
 
 /// Shortest and longest pause between two attempts to connect.
 const PAUSE_MIN: Duration = Duration::from_millis(50);
@@ -81,14 +81,9 @@ impl WorkerConnection {
     /// Connects, retrying if the connection is refused, because the peer may still be starting.
     async fn connect(&self) -> Result<Channel> {
         let ExchangeTimeouts { keepalive_interval, keepalive_timeout, connect, .. } = self.timing;
-        let endpoint = Endpoint::from_shared(format!("http://{}", self.address))
-            .invalid(|| format!("`{}` is not a valid worker address", self.address))?
-            .connect_timeout(connect)
-            .tcp_nodelay(true)
-            // Detects a broken connection on which nothing is sent.
-            .http2_keep_alive_interval(keepalive_interval)
-            .keep_alive_timeout(keepalive_timeout)
-            .keep_alive_while_idle(true);
+        let endpoint = ef_tls::create_endpoint(&format!("http://{}", self.address), connect)
+            .invalid(|| format!("`{}` is not a valid worker address", self.address))?;
+        let endpoint = ef_tls::enable_keepalive(endpoint, keepalive_interval, keepalive_timeout);
 
         let mut deadline = std::pin::pin!(tokio::time::sleep(connect));
         let mut pause = PAUSE_MIN;

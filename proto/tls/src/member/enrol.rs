@@ -9,7 +9,6 @@ use ef_proto::wire::generated::access::{EnrolRequest, Enrolled};
 use std::path::Path;
 use std::time::Duration;
 use tokio::time::{sleep, timeout};
-use tonic::transport::Endpoint;
 
 const CONNECT: Duration = Duration::from_secs(5);
 /// Timeout for the response to an enrolment request. The coordinator must first commit the new member to its replicated log.
@@ -47,7 +46,7 @@ pub(super) async fn enrol(
 
 async fn ask(url: &str, way: &ClientTransport, request: EnrolRequest) -> Result<Enrolled> {
     let unreached = |e: tonic::transport::Error| Error::new(ErrorCode::Unavailable, causes(&e));
-    let endpoint = Endpoint::from_shared(url.to_string()).map_err(unreached)?.connect_timeout(CONNECT);
+    let endpoint = crate::create_endpoint(url, CONNECT).map_err(unreached)?;
     let answer = async {
         let channel = way.connect(&endpoint).await.map_err(unreached)?;
         AccessClient::new(channel).enrol(request).await.map_err(|status| Error::from_status(&status))

@@ -20,7 +20,7 @@ use std::sync::{Arc, Mutex, OnceLock};
 use std::time::Duration;
 use tokio::time::Instant;
 use tonic::codegen::BoxStream;
-use tonic::transport::{Channel, Endpoint};
+use tonic::transport::Channel;
 use tonic::{Request, Response, Status, Streaming};
 
 const CONNECT: Duration = Duration::from_secs(10);
@@ -117,15 +117,13 @@ impl ParentEndpoint {
 
     /// Connects to one of [`urls`](Self::urls). The error is the reason for users.
     pub async fn connect(&self, url: &str) -> Result<Channel, String> {
-        let endpoint = Endpoint::from_shared(url.to_owned()).map_err(|error| format!("address `{url}`: {error}"))?;
-        let endpoint = endpoint.connect_timeout(CONNECT).tcp_nodelay(true);
-        // Detects a broken connection on which nothing is sent.
-        let endpoint = endpoint.http2_keep_alive_interval(self.keepalive).keep_alive_timeout(KEEPALIVE_TIMEOUT);
+        let endpoint = ef_tls::create_endpoint(url, CONNECT).map_err(|error| format!("address `{url}`: {error}"))?;
+        let endpoint = ef_tls::enable_keepalive(endpoint, self.keepalive, KEEPALIVE_TIMEOUT);
         let way = match &self.by {
             EndpointSecurity::Way(way) => way.clone(),
             EndpointSecurity::Member(current) => current.way(MemberRole::Coordinator),
         };
-        way.connect(&endpoint.keep_alive_while_idle(true)).await.map_err(|error| causes(&error))
+        way.connect(&endpoint).await.map_err(|error| causes(&error))
     }
 }
 
