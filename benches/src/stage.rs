@@ -135,25 +135,7 @@ pub fn read(source: &plan::Source, output: &Schema) -> Vec<RecordBatch> {
 
 /// The subtask context for a source or sink with parallelism 1 that stores nothing on disk.
 pub fn place() -> SubtaskContext {
-    SubtaskContext {
-        table: "t".into(),
-        index: 0,
-        parallelism: 1,
-        job: "bench".into(),
-        operator: ef_proto::ids::OperatorId(1),
-        incarnation: 1,
-        now_ms: 0,
-        secrets: Default::default(),
-        scratch: Default::default(),
-        room: Default::default(),
-        durable: None,
-        last: Default::default(),
-        keeps_errors: false,
-        retained: 1,
-        debloat_target_ms: 0,
-        bridges: Default::default(),
-        stall_reasons: Default::default(),
-    }
+    SubtaskContext::for_table("bench", "t")
 }
 
 /// Reads all rows of a bounded source, with its physical columns.

@@ -62,7 +62,7 @@ pub use mqtt::{
     MqttSourceOptions, MqttVersion, TopicPiece,
 };
 pub use option::{OptionSpec, word, word_in_any_case};
-pub use options::{OptionError, TableOptions, distance};
+pub use options::{OptionError, TableOptions, edit_distance};
 pub use records::{
     AvroConfluentOptions, AvroOptions, DEBEZIUM_AVRO, DebeziumAvroOptions, DebeziumJsonOptions, ProtobufOptions,
     RawOptions, SchemaRegistryAuth,

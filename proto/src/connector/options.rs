@@ -219,7 +219,7 @@ impl TableOptions {
         let mut ranked: Vec<(usize, &String)> = self
             .asked
             .iter()
-            .map(|name| (distance(key, name), name))
+            .map(|name| (edit_distance(key, name), name))
             .filter(|(far, name)| *far <= 2.max(key.len() / 3) || name.split(['.', '-']).any(|part| part == last))
             .collect();
         ranked.sort();
@@ -228,7 +228,7 @@ impl TableOptions {
 }
 
 /// The Levenshtein distance between two names.
-pub fn distance(a: &str, b: &str) -> usize {
+pub fn edit_distance(a: &str, b: &str) -> usize {
     let b: Vec<char> = b.chars().collect();
     let mut row: Vec<usize> = (0..=b.len()).collect();
     for (i, x) in a.chars().enumerate() {

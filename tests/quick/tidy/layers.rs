@@ -77,6 +77,7 @@ const PROTO: &[(&str, &[&str])] = &[
             "counters",
         ],
     ),
+    ("status", &["job_state", "wire"]),
     ("backlog", &["wire"]),
     ("guarantees", &["wire"]),
     ("state_loss", &["checkpoint", "wire"]),

@@ -254,25 +254,7 @@ pub(super) mod tests {
     use rand::{Rng, SeedableRng};
 
     pub fn place(index: u32, parallelism: u32) -> SubtaskContext {
-        SubtaskContext {
-            table: "t".into(),
-            index,
-            parallelism,
-            job: "j".into(),
-            operator: OperatorId(1),
-            incarnation: 1,
-            now_ms: 5,
-            secrets: Default::default(),
-            scratch: Default::default(),
-            room: Default::default(),
-            durable: None,
-            last: Default::default(),
-            keeps_errors: false,
-            retained: 1,
-            debloat_target_ms: 0,
-            bridges: Default::default(),
-            stall_reasons: Default::default(),
-        }
+        SubtaskContext { index, parallelism, now_ms: 5, ..SubtaskContext::for_table("j", "t") }
     }
 
     /// Every row number is generated exactly once, across restores at random points and parallelisms.

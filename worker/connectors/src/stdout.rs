@@ -230,25 +230,7 @@ pub(super) mod tests {
     }
 
     pub fn place() -> SubtaskContext {
-        SubtaskContext {
-            table: "t".into(),
-            index: 0,
-            parallelism: 1,
-            job: "j".into(),
-            operator: OperatorId(1),
-            incarnation: 1,
-            now_ms: 0,
-            secrets: Default::default(),
-            scratch: Default::default(),
-            room: Default::default(),
-            durable: None,
-            last: Default::default(),
-            keeps_errors: false,
-            retained: 1,
-            debloat_target_ms: 0,
-            bridges: Default::default(),
-            stall_reasons: Default::default(),
-        }
+        SubtaskContext::for_table("j", "t")
     }
 
     fn rows() -> (Schema, RecordBatch) {

@@ -50,6 +50,29 @@ pub struct SubtaskContext {
 }
 
 impl SubtaskContext {
+    /// The only subtask of a table, without directories or secrets. Tests and benchmarks open connectors with it.
+    pub fn for_table(job: &str, table: &str) -> SubtaskContext {
+        SubtaskContext {
+            table: table.into(),
+            job: job.into(),
+            index: 0,
+            parallelism: 1,
+            operator: OperatorId(1),
+            incarnation: 1,
+            now_ms: 0,
+            secrets: Default::default(),
+            scratch: Default::default(),
+            room: Default::default(),
+            durable: None,
+            last: Default::default(),
+            keeps_errors: false,
+            retained: 1,
+            debloat_target_ms: 0,
+            bridges: Default::default(),
+            stall_reasons: Default::default(),
+        }
+    }
+
     pub fn is_last(&self) -> bool {
         self.last.load(Ordering::Acquire)
     }

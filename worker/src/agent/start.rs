@@ -61,8 +61,7 @@ impl WorkerStartFlags {
     pub async fn settle(self, clock: &Arc<ForwardOnlyClock>) -> Result<ResolvedWorkerSetup> {
         let directory = match &self.data_dir {
             Some(directory) => directory.clone(),
-            // SAFETY: `geteuid` has no preconditions and only reads the user id.
-            None => config::data_dir(unsafe { libc::geteuid() } == 0, |name| std::env::var_os(name))?,
+            None => config::data_dir(rustix::process::geteuid().is_root(), |name| std::env::var_os(name))?,
         };
         let mut identity = StoredIdentity::load(&directory)?;
 

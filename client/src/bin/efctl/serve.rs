@@ -123,8 +123,7 @@ fn site_process(data_dir: PathBuf, launched: Option<LaunchedProcess>, restarts: 
     tokio::spawn(async move {
         requested.notified().await;
         restarts.store(true, Ordering::Relaxed);
-        // SAFETY: sends a signal that this process handles.
-        unsafe { libc::kill(libc::getpid(), libc::SIGTERM) };
+        let _ = rustix::process::kill_process(rustix::process::getpid(), rustix::process::Signal::TERM);
     });
     SiteProcess { restart, check_disk: Arc::new(move |budget| service::check_disk_budget(&data_dir, budget)), launched }
 }

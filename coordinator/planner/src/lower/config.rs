@@ -5,7 +5,8 @@
 use super::graph::materialize::UpsertMaterialize;
 use crate::bind::bound::SessionSetting;
 use crate::contract::options::PlanOptions;
-use crate::text::error::{PlannerError, SqlSpan, edit_distance};
+use crate::text::error::{PlannerError, SqlSpan};
+use ef_proto::connector::edit_distance;
 use ef_proto::connector::lookup::{CAPACITY_DEFAULT, TIMEOUT_MS_DEFAULT};
 use ef_proto::connector::{
     CAMERA, MEMORY_ACCEPTED, SinkConnector, parse_duration_ms, parse_memory_bytes, parse_state_memory,

@@ -17,7 +17,7 @@ pub mod ttl;
 pub mod width;
 
 use crate::text::diagnose::convert_parser_error;
-use crate::text::error::{PlannerError, SqlSpan, edit_distance};
+use crate::text::error::{PlannerError, SqlSpan};
 use crate::text::name::SpannedName;
 use crate::text::token::{
     consume_word, expect_word, fail_on_next_token, peek_any_word, peek_word, to_sql_span, unsupported,
@@ -30,6 +30,7 @@ use common_parsers::{
 use datafusion_sql::sqlparser::parser::{Parser, ParserError};
 use datafusion_sql::sqlparser::tokenizer::Token;
 use dialect::FlinkDialect;
+use ef_proto::connector::edit_distance;
 use ef_proto::schema::Schema;
 use table::parse_create_table;
 use tree::{DropTarget, ParsedStatement, ShowTarget, StatementKind};

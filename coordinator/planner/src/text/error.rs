@@ -3,6 +3,7 @@
 //! Code without access to the text reports a [`SqlSpan`]; [`PlannerError::with_source_line`] adds the source line at
 //! the end.
 
+use ef_proto::connector::edit_distance;
 use std::fmt::{self, Display};
 
 use datafusion_common::DataFusionError;
@@ -163,22 +164,6 @@ pub fn near<'a>(name: &str, known: impl IntoIterator<Item = &'a str>) -> String 
     const LISTED_MAX: usize = 8;
     let listed: Vec<String> = known.iter().take(LISTED_MAX).map(|name| format!("`{name}`")).collect();
     format!("there are: {}{}", listed.join(", "), if known.len() > LISTED_MAX { ", …" } else { "" })
-}
-
-/// The Levenshtein distance between two strings.
-pub fn edit_distance(a: &str, b: &str) -> usize {
-    let b: Vec<char> = b.chars().collect();
-    let mut row: Vec<usize> = (0..=b.len()).collect();
-    for (i, x) in a.chars().enumerate() {
-        let mut diagonal = row[0];
-        row[0] = i + 1;
-        for (j, y) in b.iter().enumerate() {
-            let replace = diagonal + usize::from(x != *y);
-            diagonal = row[j + 1];
-            row[j + 1] = replace.min(row[j] + 1).min(diagonal + 1);
-        }
-    }
-    row[b.len()]
 }
 
 /// An internal error: the planner has produced an invalid plan.

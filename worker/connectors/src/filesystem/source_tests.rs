@@ -65,23 +65,11 @@ impl FileSourceFixture {
             watermark: None,
         };
         let place = SubtaskContext {
-            table: "t".into(),
             index,
             parallelism,
-            job: "j".into(),
             operator: ef_proto::ids::OperatorId(0),
             incarnation: 0,
-            now_ms: 0,
-            secrets: Default::default(),
-            scratch: Default::default(),
-            room: Default::default(),
-            durable: None,
-            last: Default::default(),
-            keeps_errors: false,
-            retained: 1,
-            debloat_target_ms: 0,
-            bridges: Default::default(),
-            stall_reasons: Default::default(),
+            ..SubtaskContext::for_table("j", "t")
         };
         let clock = self.clock.clone();
         FilesystemSource::new(&source, &options, &place, restored, Box::new(move || clock.load(Ordering::Relaxed)))
@@ -456,9 +444,7 @@ fn empty_pipe_does_not_block_the_task() {
     use std::os::unix::ffi::OsStrExt;
     let dir = TempDir::new().unwrap();
     let pipe = dir.path().join("pipe");
-    let name = std::ffi::CString::new(pipe.as_os_str().as_bytes()).unwrap();
-    // SAFETY: a string that ends in zero and lives through the call.
-    assert_eq!(unsafe { libc::mkfifo(name.as_ptr(), 0o600) }, 0);
+    rustix::fs::mkfifoat(rustix::fs::CWD, &pipe, 0o600.into()).expect("a named pipe");
     let mut source = setup(&pipe).open(0, 1, &[]).unwrap();
     assert_eq!(run(&mut source, 9), (vec![], Ok(false)), "the pipe has no writer yet");
     let mut writer = std::fs::OpenOptions::new().write(true).open(&pipe).unwrap();

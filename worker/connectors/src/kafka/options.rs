@@ -8,7 +8,9 @@ use super::sink_options as sink;
 use super::source_options as source;
 use ef_formats::options as format_options;
 use ef_proto::connector::kafka::IGNORED_PROPERTIES;
-use ef_proto::connector::{KafkaClientOptions, OptionError, OptionSpec, TableOptions, distance, parse_duration_ms};
+use ef_proto::connector::{
+    KafkaClientOptions, OptionError, OptionSpec, TableOptions, edit_distance, parse_duration_ms,
+};
 use ef_proto::secret::SecretTemplate;
 
 const PREFIX: &str = "properties.";
@@ -518,7 +520,7 @@ fn unknown(options: &TableOptions, name: &str, key: &str) -> OptionError {
 
     let mut near: Vec<(usize, &str)> = PROPERTIES
         .iter()
-        .map(|property| (distance(name, property.name), property.name))
+        .map(|property| (edit_distance(name, property.name), property.name))
         .filter(|(far, _)| *far <= 2.max(name.len() / 3))
         .collect();
     near.sort();

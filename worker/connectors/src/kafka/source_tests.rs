@@ -136,23 +136,11 @@ impl Table {
             }),
         };
         let place = SubtaskContext {
-            table: "t".into(),
             index,
             parallelism,
-            job: "job".into(),
-            operator: OperatorId(1),
-            incarnation: 1,
-            now_ms: 0,
-            secrets: SecretResolver::default(),
             scratch: std::env::temp_dir(),
-            room: Default::default(),
-            durable: None,
-            last: Default::default(),
-            keeps_errors: false,
-            retained: 1,
-            debloat_target_ms: 0,
-            bridges: Default::default(),
             stall_reasons: self.stall_reasons.clone(),
+            ..SubtaskContext::for_table("job", "t")
         };
         let start = Instant::now();
         let clock = Box::new(move || start.elapsed().as_millis() as i64);

@@ -80,9 +80,7 @@ fn deployment_waiting_for_its_state_is_cancelled_at_once() {
     let scratch = tempfile::tempdir().expect("a directory");
     let pipe = scratch.path().join("state/jobs/job/pipe");
     std::fs::create_dir_all(scratch.path().join("state/jobs/job")).expect("ours");
-    let name = std::ffi::CString::new(pipe.to_str().expect("text")).expect("no zero in it");
-    // SAFETY: the name is a string that ends with a zero.
-    assert_eq!(unsafe { libc::mkfifo(name.as_ptr(), 0o600) }, 0);
+    rustix::fs::mkfifoat(rustix::fs::CWD, &pipe, 0o600.into()).expect("a named pipe");
     let runtime = tokio::runtime::Builder::new_multi_thread().enable_all().build().expect("a runtime");
     runtime.block_on(async {
         let mut agent = start(scratch.path());

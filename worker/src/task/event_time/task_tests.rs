@@ -137,23 +137,10 @@ impl Job<'_> {
     ) -> (ObservedInput, Option<Vec<u8>>) {
         let plan = self.plan();
         let place = SubtaskContext {
-            table: "t".into(),
             index,
             parallelism: self.parallelism,
-            job: "j".into(),
-            operator: OperatorId(1),
             incarnation: 0,
-            now_ms: 0,
-            secrets: Default::default(),
-            scratch: Default::default(),
-            room: Default::default(),
-            durable: None,
-            last: Default::default(),
-            keeps_errors: false,
-            retained: 1,
-            debloat_target_ms: 0,
-            bridges: Default::default(),
-            stall_reasons: Default::default(),
+            ..SubtaskContext::for_table("j", "t")
         };
         let (mut parked, mut restored) = (ParkedLateRows::default(), restored.to_vec());
         for blob in &mut restored {

@@ -22,23 +22,11 @@ fn batch(ids: std::ops::Range<i64>) -> RecordBatch {
 
 fn place(index: u32, parallelism: u32, incarnation: u64) -> SubtaskContext {
     SubtaskContext {
-        table: "out".into(),
         index,
         parallelism,
-        job: "job".into(),
         operator: OperatorId(7),
         incarnation,
-        now_ms: 0,
-        secrets: Default::default(),
-        scratch: Default::default(),
-        room: Default::default(),
-        durable: None,
-        last: Default::default(),
-        keeps_errors: false,
-        retained: 1,
-        debloat_target_ms: 0,
-        bridges: Default::default(),
-        stall_reasons: Default::default(),
+        ..SubtaskContext::for_table("job", "out")
     }
 }
 
