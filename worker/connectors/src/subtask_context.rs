@@ -29,6 +29,7 @@ pub struct SubtaskContext {
     /// the job's current run.
     pub scratch: PathBuf,
     /// The space budget of the disk that holds this subtask's temporary and durable directories.
+    #[deprecated(note = "RENAME room disk_budget")]
     pub room: DiskBudget,
     /// A directory for this operator of this job on this worker that outlives restarts of the job and of the worker. It holds
     /// data that was acknowledged to a device and is not in a checkpoint yet. None: this process has no durable
@@ -37,6 +38,7 @@ pub struct SubtaskContext {
     /// True when the job cannot be resumed after its current run, so state that servers keep for it, such as MQTT
     /// sessions, can be deleted. Set from the start if checkpoints do not outlive the process, otherwise when the job
     /// ends.
+    #[deprecated(note = "RENAME last is_last_run")]
     pub last: Arc<AtomicBool>,
     /// The job has an error table for the rows that this source cannot decode, or that this sink cannot write.
     pub keeps_errors: bool,
