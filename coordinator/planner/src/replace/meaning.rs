@@ -60,7 +60,7 @@ pub fn inherit_state(
     let mut names_by_operator: ColumnNames = names.clone();
     names_by_operator
         .retain(|id, _| new.contains_key(id) && inheritances.iter().all(|inheritance| inheritance.new != *id));
-    for StateOrigin { inheritance: inheritance, key_order, .. } in &origins {
+    for StateOrigin { inheritance, key_order, .. } in &origins {
         let old_meaning = &old[&inheritance.old];
         let new_meaning = &new[&inheritance.new];
         let old_names = names.get(&inheritance.old).cloned().unwrap_or_else(|| number_columns(old_meaning));

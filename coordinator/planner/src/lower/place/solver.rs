@@ -261,10 +261,10 @@ impl<'a> PlacementSolver<'a> {
 
         let lower = self.tiers[declared.level];
         let higher = self.tiers[self.placements[node.0].level];
-        let key_hint = "or 'site.key' = 'column' in the source table, when each value of a column of the GROUP BY or of the \
-         join belongs to one site";
-        let copy_hint = "or JOIN … FOR SYSTEM_TIME AS OF a column AS PROCTIME(), which copies the joined table to the sites; a \
-                    PostgreSQL table needs 'scan.mode' = 'snapshot' for that";
+        let key_hint = "or 'site.key' = 'column' in the source table, when each value of a column of the GROUP BY \
+                        or of the join belongs to one site";
+        let copy_hint = "or JOIN … FOR SYSTEM_TIME AS OF a column AS PROCTIME(), which copies the joined table to \
+                         the sites; a PostgreSQL table needs 'scan.mode' = 'snapshot' for that";
 
         let (cause, alternative) = match &self.graph.nodes[node.0].kind {
             OperatorKind::LookupJoin(join) => (format!("table `{}` is looked up", join.table), copy_hint),

@@ -1,4 +1,5 @@
 //! A relation during lowering: the operator outputs that deliver its rows (the base), and a Calc that is still pending.
+//! As in Flink, a *Calc* is an operator that filters and projects rows.
 //!
 //! Projections and filters are merged into the pending Calc by substitution. It is materialized as one operator when a
 //! node needs real columns. Costly expressions are never computed twice: if a projection or filter would repeat one,
@@ -61,7 +62,8 @@ pub struct PendingRelation {
     /// Whether the changelog contains only insertions. It keeps its row kind column for operators that accept
     /// changelogs, because their ids and state depend on that; for other operators [`Self::drop_needless_row_kind`]
     /// removes the column.
-    #[deprecated(note = "RENAME inserts is_insert_only")]
+
+    #[deprecated(note = "RENAME inserts is_insert_only_changelog")]
     pub inserts: bool,
     #[deprecated(note = "RENAME assign pending_window")]
     pub assign: Option<PendingWindowAssign>,
@@ -77,6 +79,7 @@ pub struct PendingRelation {
     /// The projection that has no operator yet: one expression over the input columns for each output column of the
     /// logical plan node.
     pub columns: Vec<Expr>,
+    /// The name and nullability of each output column.
     pub names: Vec<Field>,
 }
 

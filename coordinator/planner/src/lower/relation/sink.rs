@@ -35,8 +35,9 @@ struct PendingSinkInput {
     /// The columns, without the row kind column `_op`.
     schema: Schema,
     changelog: bool,
-    /// Whether the input is a changelog without retractions; see [`PendingRelation::is_insert_only`].
-    #[deprecated(note = "RENAME inserts is_insert_only")]
+    /// Whether the input is a changelog without retractions; see [`PendingRelation::is_insert_only_changelog`].
+
+    #[deprecated(note = "RENAME inserts is_insert_only_changelog")]
     inserts: bool,
 }
 

@@ -17,7 +17,6 @@ pub fn computes_from_text(plan: &LogicalPlan) -> bool {
         return false;
     };
 
-    let input_fields = super::fields(input.schema());
     let computed_exprs: Vec<_> =
         plan.expressions().into_iter().map(|expr| expr.unalias()).filter(|expr| expr.try_as_col().is_none()).collect();
 
@@ -25,5 +24,6 @@ pub fn computes_from_text(plan: &LogicalPlan) -> bool {
         .iter()
         .flat_map(|expr| expr.column_refs())
         .filter_map(|column| input.schema().maybe_index_of_column(column))
-        .any(|index| matches!(input_fields[index].ty, DataType::String | DataType::Bytes))
+        .filter_map(|index| DataType::from_arrow(input.schema().field(index).data_type()))
+        .any(|ty| matches!(ty, DataType::String | DataType::Bytes))
 }

@@ -190,7 +190,9 @@ impl ImageChecker<'_> {
         } else if table.rule == ImageResidency::Blurred && dependency.blurring == Blurring::Unproven {
             (
                 "the objects of IMAGE_BLUR are not what a model has detected in that very image".into(),
-                "IMAGE_BLUR(image, objects) with the input and the unchanged output of one ML_PREDICT, and IMAGE_CROP after that".into(),
+                "IMAGE_BLUR(image, objects) with the input and the unchanged output of one ML_PREDICT, and \
+                 IMAGE_CROP after that"
+                    .into(),
             )
         } else {
             let remedy = match kind {
@@ -225,17 +227,20 @@ impl ImageChecker<'_> {
             let hint = if table.reads_images && dependency.derivation < Derivation::Influence {
                 match node.kind {
                     OperatorKind::TopN(_) => {
-                        "accepted: the first row of each key in the order of a column AS PROCTIME(), which stores only the key"
+                        "accepted: the first row of each key in the order of a column AS PROCTIME(), which \
+                         stores only the key"
                     }
                     _ => {
-                        "accepted: write the images to a table with 'format' = 'image', and keep only their names or numbers here"
+                        "accepted: write the images to a table with 'format' = 'image', and keep only their \
+                         names or numbers here"
                     }
                 }
             } else if self.is_read_by_remote_workers(table)
                 && self.images.find_private_table(dependency).is_some()
                 && since(PlannerEdition::Fourth)
             {
-                "accepted: a connected site in the table's tier, which keeps its own checkpoints, or 'residency.images' = 'any'"
+                "accepted: a connected site in the table's tier, which keeps its own checkpoints, or \
+                 'residency.images' = 'any'"
             } else {
                 continue;
             };

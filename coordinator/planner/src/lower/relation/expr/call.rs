@@ -8,7 +8,7 @@ use crate::logical::udf;
 use crate::lower::graph::columns::as_string_literal;
 use crate::text::diagnose::span_of;
 use crate::text::error::{PlannerError, SqlSpan};
-use datafusion_expr::expr::{self as df};
+use datafusion_expr::expr as df;
 use datafusion_expr::{Expr as DfExpr, Operator};
 use ef_proto::expr::{BinaryOp, Expr, ExprKind, LiteralValue, UnaryOp};
 use ef_proto::function::Builtin;

@@ -68,8 +68,7 @@ impl RelationLowering<'_> {
 
         let mut equalities = Vec::with_capacity(join.on.len());
         for (first, second) in &join.on {
-            let left_key = if is_swapped { second } else { first };
-            let right_key = if is_swapped { first } else { second };
+            let (left_key, right_key) = if is_swapped { (second, first) } else { (first, second) };
             equalities.push((expr::lower(left_key, plans[0].schema())?, expr::lower(right_key, plans[1].schema())?));
         }
 

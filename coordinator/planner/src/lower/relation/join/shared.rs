@@ -32,8 +32,8 @@ impl RelationLowering<'_> {
         let is_right_changelog = right.changelog;
         let is_single_row = is_right_changelog && primary_key.is_empty() && subquery::has_one_row(&node.right);
         if is_right_changelog && primary_key.is_empty() && !is_single_row {
-            let message = "FOR SYSTEM_TIME AS OF a table whose rows are updated needs its key: declare a primary key on \
-             that table";
+            let message = "FOR SYSTEM_TIME AS OF a table whose rows are updated needs its key: declare a primary key \
+                           on that table";
             return Err(PlannerError::new(message, node.span).hint("accepted: PRIMARY KEY (id) NOT ENFORCED"));
         }
 

@@ -32,8 +32,8 @@ pub fn check(
     if !is_uptime && is_determined_by(&call.value, keys) {
         let message =
             format!("the argument of {name} is constant in each group, so every group would get the whole time");
-        let hint = "accepted: GROUP BY the device only, with a column for each state: TIME_IN_STATE(state = 'run', ts), \
-                    TIME_IN_STATE(state = 'idle', ts)";
+        let hint = "accepted: GROUP BY the device only, with a column for each state: \
+                    TIME_IN_STATE(state = 'run', ts), TIME_IN_STATE(state = 'idle', ts)";
         return Err(PlannerError::new(message, call.span).hint(hint));
     }
     Ok(())
