@@ -102,9 +102,9 @@ fn find_row_limit(predicate: &Expr, row_number_column: usize) -> Option<RowLimit
     let is_number_left = column_of(left) == Some(row_number_column);
     let is_number_right = column_of(right) == Some(row_number_column);
     let limit = match op {
-        BinaryOp::Lt if is_number_left => as_integer_literal(right)? - 1,
+        BinaryOp::Lt if is_number_left => as_integer_literal(right)?.saturating_sub(1),
         BinaryOp::LtEq | BinaryOp::Eq if is_number_left => as_integer_literal(right)?,
-        BinaryOp::Gt if is_number_right => as_integer_literal(left)? - 1,
+        BinaryOp::Gt if is_number_right => as_integer_literal(left)?.saturating_sub(1),
         BinaryOp::GtEq | BinaryOp::Eq if is_number_right => as_integer_literal(left)?,
         _ => return None,
     };
