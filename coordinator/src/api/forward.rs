@@ -16,7 +16,7 @@ use crate::leader::not_leader;
 use crate::security::CoordinatorCertificates;
 use axum::extract::{ConnectInfo, State};
 use axum::middleware::Next;
-use axum::response::Response as Page;
+use axum::response::{IntoResponse, Response as Page};
 use body::{Protocol, UntilLeaderChange};
 use ef_proto::error::{Error, ErrorCode};
 use ef_tls::{COORDINATORS_KEY, ClientTransport, Fingerprint, MemberIdentity, MemberRole, PeerInfo, PeerTransport};
@@ -32,7 +32,7 @@ use tonic::Status;
 use tonic::body::Body;
 use tonic::codegen::http::{HeaderValue, Request, Response, Version, header};
 use tonic::transport::Channel;
-use tower::{Layer, Service};
+use tower::{Layer, Service, ServiceExt};
 
 /// The header with a [`CallerConnection`] as JSON.
 const FORWARDED: &str = "ef-forwarded";

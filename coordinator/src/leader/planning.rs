@@ -30,7 +30,7 @@ impl PlannerBackend {
     pub(super) async fn plan(&self, request: PlanRequest) -> Result<PlannedJob, Error> {
         match self {
             PlannerBackend::Here => plan_in_process(request).await,
-            PlannerBackend::Above(plan_at_parent) => ask(request).await,
+            PlannerBackend::Above(plan_at_parent) => plan_at_parent(request).await,
         }
     }
 }

@@ -81,7 +81,7 @@ async fn report(models: &ModelCoordinator, reports: mpsc::Sender<ModelReport>) {
         }
 
         let is_urgent = |ParentReport { report, is_rolled_out, .. }: &ParentReport| {
-            if is_rolled_out {
+            if *is_rolled_out {
                 *report != sent
             } else {
                 (&report.references, &report.uses) != (&sent.references, &sent.uses)

@@ -5,7 +5,6 @@ use crate::disk_budget::DiskBudget;
 use crate::error::{Error, ErrorCode, ErrorContext, Result};
 use ef_proto::ids::WorkerId;
 use ef_store::{FileLock, create_directory};
-use std::fs::File;
 use std::hash::{BuildHasher, RandomState};
 use std::io::{ErrorKind, Write};
 use std::path::{Path, PathBuf};

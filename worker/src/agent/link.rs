@@ -15,11 +15,13 @@ use ef_proto::wire::generated::agent::agents_client::AgentsClient;
 use ef_tls::member::{CoordinatorList, MemberHandle};
 use ef_tls::{ActiveTlsConfig, ClientTransport, ROOT_KEY};
 use rand::rngs::SmallRng;
+use rand::{Rng, SeedableRng};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 use tokio::sync::{mpsc, oneshot, watch};
 use tokio::time::timeout;
+use tokio_stream::StreamExt;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Response, Status};
 

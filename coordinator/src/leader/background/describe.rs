@@ -7,7 +7,6 @@ use crate::leader::stores::{CheckpointLocation, CheckpointStores};
 use crate::manifests::savepoint;
 use ef_proto::error::{Error, ErrorCode};
 use ef_proto::ids::{Epoch, JobId};
-use ef_proto::wire::generated::control::*;
 use ef_store::StoreOptions;
 use std::collections::BTreeMap;
 use std::sync::Arc;

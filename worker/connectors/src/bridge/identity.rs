@@ -4,11 +4,9 @@
 use crate::error::{Error, ErrorContext, Result};
 use ef_proto::connector::BridgeSinkOptions as Options;
 use ef_proto::wire::generated::bridge::Start;
-use ef_store::sync_directory;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
-use std::fs::File;
-use std::io::{ErrorKind, Write};
+use std::io::ErrorKind;
 use std::path::Path;
 
 const FILE: &str = "site.json";

@@ -6,9 +6,8 @@
 //! a job starts from an older checkpoint or from scratch.
 
 use super::file::cannot;
-use super::pending::sync_directory;
 use crate::error::{ErrorContext, Result};
-use std::fs::{self, File};
+use std::fs::{self};
 use std::io::{ErrorKind, Write};
 use std::path::{Path, PathBuf};
 
